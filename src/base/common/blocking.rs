@@ -1,7 +1,7 @@
-//! Waiting for the disk on a thread of the runtime, without stopping its other tasks.
+//! Blocking disk I/O on a runtime thread, without stalling the thread's other tasks.
 //!
-//! A runtime has one thread for each core. If those wait for syncs, or for a lock whose holder does, then timers, signals
-//! and the controller's heartbeats wait too, and a slow disk looks like a dead node.
+//! A runtime has one thread per core. If those threads block on an fsync, or on a lock that is held during an fsync,
+//! then timers, signals and controller heartbeats stall too, and a slow disk looks like a dead node.
 
 use std::time::Duration;
 
@@ -11,7 +11,8 @@ use tokio::runtime::{Handle, RuntimeFlavor};
 /// A lock that is held for longer than this is probably held during a sync.
 const BRIEF_LOCK_WAIT: Duration = Duration::from_millis(2);
 
-/// Runs work that may wait for the disk. Another thread takes over this one's tasks, if the runtime can have several.
+/// Runs `work`, which may block on disk I/O. On a multi-threaded runtime, another thread takes over this thread's
+/// tasks.
 pub fn in_place<T>(work: impl FnOnce() -> T) -> T {
     match Handle::try_current().map(|runtime| runtime.runtime_flavor()) {
         Ok(RuntimeFlavor::MultiThread) => tokio::task::block_in_place(work),
@@ -19,55 +20,55 @@ pub fn in_place<T>(work: impl FnOnce() -> T) -> T {
     }
 }
 
-/// A mutex whose holder may wait for the disk.
+/// A mutex that may be held across blocking disk I/O.
 #[derive(Debug)]
 pub struct DiskMutex<T>(Mutex<T>);
 
 impl<T> DiskMutex<T> {
-    /// Creates it.
+    /// Creates an unlocked mutex that holds `value`.
     pub fn new(value: T) -> DiskMutex<T> {
         DiskMutex(Mutex::new(value))
     }
 
-    /// Waits for the lock; [`in_place`] if that takes long.
+    /// Acquires the lock. If it is not available quickly, continues to wait via [`in_place`].
     #[inline]
     pub fn lock(&self) -> MutexGuard<'_, T> {
         self.0.try_lock_for(BRIEF_LOCK_WAIT).unwrap_or_else(|| in_place(|| self.0.lock()))
     }
 
-    /// Returns the lock if it is free.
+    /// Acquires the lock if it is free.
     pub fn try_lock(&self) -> Option<MutexGuard<'_, T>> {
         self.0.try_lock()
     }
 
-    /// Returns the lock if it is free within this time.
+    /// Acquires the lock, or returns `None` after waiting for `time`.
     pub fn try_lock_for(&self, time: Duration) -> Option<MutexGuard<'_, T>> {
         self.0.try_lock_for(time)
     }
 
-    /// Returns the value, which needs no lock.
+    /// Returns a mutable reference to the value, without locking.
     pub fn get_mut(&mut self) -> &mut T {
         self.0.get_mut()
     }
 }
 
-/// A lock for several readers or one writer, who may wait for the disk.
+/// A reader-writer lock that may be held across blocking disk I/O.
 #[derive(Debug)]
 pub struct DiskRwLock<T>(RwLock<T>);
 
 impl<T> DiskRwLock<T> {
-    /// Creates it.
+    /// Creates an unlocked lock that holds `value`.
     pub fn new(value: T) -> DiskRwLock<T> {
         DiskRwLock(RwLock::new(value))
     }
 
-    /// Waits for a shared lock; [`in_place`] if that takes long.
+    /// Acquires a shared lock. If it is not available quickly, continues to wait via [`in_place`].
     #[inline]
     pub fn read(&self) -> RwLockReadGuard<'_, T> {
         self.0.try_read_for(BRIEF_LOCK_WAIT).unwrap_or_else(|| in_place(|| self.0.read()))
     }
 
-    /// Waits for the exclusive lock; [`in_place`] if that takes long.
+    /// Acquires the exclusive lock. If it is not available quickly, continues to wait via [`in_place`].
     #[inline]
     pub fn write(&self) -> RwLockWriteGuard<'_, T> {
         self.0.try_write_for(BRIEF_LOCK_WAIT).unwrap_or_else(|| in_place(|| self.0.write()))

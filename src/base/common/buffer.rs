@@ -1,10 +1,10 @@
 //! Reusable page-aligned buffers.
 //!
-//! A request of a megabyte needs a megabyte of memory for a few hundred microseconds. A new allocation costs a page
-//! fault for each 4 KiB. It also begins 16 bytes after a page boundary, which makes copying from the kernel nearly
-//! three times slower. So large buffers are anonymous maps, which are aligned and kept in a [`BufferPool`]. A filled
-//! buffer becomes [`Bytes`], and returns to its pool when the last slice of it is dropped. Small buffers come from the
-//! allocator.
+//! A one-megabyte request needs a megabyte of memory for a few hundred microseconds. A fresh allocation costs a page
+//! fault per 4 KiB. It also starts 16 bytes past a page boundary, which makes copying from the kernel nearly three
+//! times slower. Large buffers are therefore anonymous memory maps, which are page-aligned and cached in a
+//! [`BufferPool`]. A filled buffer becomes [`Bytes`], and returns to its pool when its last slice is dropped. Small
+//! buffers come from the allocator.
 
 use std::io;
 use std::sync::{Arc, Weak};
@@ -13,14 +13,14 @@ use bytes::Bytes;
 use memmap2::MmapMut;
 use parking_lot::Mutex;
 
-/// Buffers of at least this size are maps and are pooled.
+/// Buffers of at least this size are pooled memory maps.
 const POOLED_FROM: usize = 64 << 10;
 /// The largest buffer that the pool keeps. A larger one is unmapped after use.
 const POOLED_UP_TO: usize = 8 << 20;
-/// The usual size of a huge page. Linux aligns a map to it if the size of the map is a multiple of it.
+/// The usual huge page size. Linux aligns a memory map to this boundary if the map's length is a multiple of it.
 const HUGE_PAGE: usize = 2 << 20;
 
-/// A buffer to fill.
+/// A writable buffer from a [`BufferPool`].
 #[derive(Debug)]
 pub struct PoolableBytesMut {
     memory: PoolableBytesStorage,
@@ -34,17 +34,17 @@ enum PoolableBytesStorage {
 }
 
 impl PoolableBytesMut {
-    /// Returns its size in bytes.
+    /// Returns the buffer's length in bytes.
     pub fn len(&self) -> usize {
         self.len
     }
 
-    /// Returns whether its size is 0.
+    /// Returns whether the buffer's length is 0.
     pub fn is_empty(&self) -> bool {
         self.len == 0
     }
 
-    /// Returns all of its bytes. Bytes that were not written yet have any value.
+    /// Returns the whole buffer. Bytes that have not been written yet have arbitrary values.
     pub fn bytes_mut(&mut self) -> &mut [u8] {
         match &mut self.memory {
             PoolableBytesStorage::Small(vec) => vec,
@@ -52,15 +52,16 @@ impl PoolableBytesMut {
         }
     }
 
-    /// Asks for huge pages as far as the buffer fills them, because one takes a single page fault instead of 512.
+    /// Requests huge pages for the part of the buffer that fills them completely: one page fault instead of 512.
     ///
-    /// Its first byte then allocates a whole huge page, so this is not for a size that a client has only announced.
+    /// Writing a single byte then allocates a whole huge page, so do not use this for a size that a client has only
+    /// announced.
     pub fn prefer_huge_pages(&self) {
         #[cfg(target_os = "linux")]
         if let PoolableBytesStorage::Pooled(PooledBuffer { map: Some(map), .. }) = &self.memory
             && self.len >= HUGE_PAGE
         {
-            // A kernel without huge pages refuses the advice, and the map works all the same.
+            // A kernel without huge pages rejects the advice, and the map still works.
             let _ = map.advise_range(memmap2::Advice::HugePage, 0, self.len / HUGE_PAGE * HUGE_PAGE);
         }
     }
@@ -74,7 +75,7 @@ impl PoolableBytesMut {
     }
 }
 
-/// A map that belongs to a pool.
+/// A memory map that returns to its pool when dropped.
 #[derive(Debug)]
 struct PooledBuffer {
     map: Option<MmapMut>,
@@ -97,7 +98,7 @@ impl Drop for PooledBuffer {
     }
 }
 
-/// The unused maps by size: `classes[i]` contains maps of `POOLED_FROM << i` bytes.
+/// Unused memory maps by size class: `classes[i]` contains maps of `POOLED_FROM << i` bytes.
 #[derive(Debug)]
 struct BufferFreeLists {
     classes: Vec<Vec<MmapMut>>,
@@ -133,7 +134,7 @@ impl BufferFreeLists {
     }
 }
 
-/// Returns the class of maps for `len` bytes; `None` if the pool keeps no maps of that size.
+/// Returns the size class for `len` bytes, or `None` if that size is too large to pool.
 fn class_of(len: usize) -> Option<usize> {
     let class = len.div_ceil(POOLED_FROM).next_power_of_two().trailing_zeros() as usize;
     (POOLED_FROM << class <= POOLED_UP_TO).then_some(class)
@@ -153,7 +154,7 @@ impl BufferPool {
         BufferPool { shelf: Arc::new(Mutex::new(shelf)) }
     }
 
-    /// Returns a buffer for `len` bytes. Fails if the system has no memory for it.
+    /// Returns a buffer of `len` bytes. Fails if the memory cannot be mapped.
     pub fn take(&self, len: usize) -> io::Result<PoolableBytesMut> {
         if len < POOLED_FROM {
             return Ok(PoolableBytesMut { memory: PoolableBytesStorage::Small(vec![0; len]), len });

@@ -1,14 +1,15 @@
-//! The clock. All code gets the time from it, and waits with it.
+//! The clock abstraction, which all code uses to read the time and to sleep.
 //!
-//! The code that starts a broker gives it a [`Clock`]. [`SystemClock`] is the real one. [`ManualClock`] does not
-//! advance until a test advances it, and then wakes all sleepers that are due. [`WallClockOverride`] combines the wall clock of
-//! one clock with the waits of another, for a client of a broker whose clock is advanced by a test. State machines have
-//! no clock: they receive the time with each event.
+//! The code that starts a broker passes it a [`Clock`]. [`SystemClock`] is the real clock. [`ManualClock`] does not
+//! advance until a test advances it, and then wakes all sleepers that are due. [`WallClockOverride`] takes wall clock
+//! time from one clock and timers from another, for clients of a broker whose clock is driven by a test. State machines
+//! have no clock: they receive the time with each event.
 //!
-//! A test that advances a manual clock must know when the due work is done. So a broker does its timed work within a
-//! [`ClockWorkGuard`]: [`Clock::turn`] returns one after a wait, [`Clock::busy`] returns one for work that may lead to a new
-//! wait, and [`ManualClock::settled`] waits until there are none. A turn is held until the next wait has been
-//! registered, so a settled clock knows every next wait. With the system clock, turns have no effect.
+//! A test that advances a manual clock must know when the work that became due has finished. A broker therefore holds a
+//! [`ClockWorkGuard`] during timed work: [`Clock::turn`] returns a guard after sleeping, [`Clock::busy`] returns a
+//! guard for work that may set a new timer, and [`ManualClock::settled`] waits until all guards are dropped. A guard is
+//! held until the next timer is registered, so a settled clock knows about every upcoming timer. With the system clock,
+//! guards have no effect.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -23,15 +24,15 @@ use tokio::time::Instant;
 
 use super::ids::Timestamp;
 
-/// A future that ends when its time has come.
+/// A future that completes when its deadline is reached.
 pub type SleepFuture = Pin<Box<dyn Future<Output = ()> + Send>>;
-/// A future that ends with a turn to work.
+/// A future that sleeps and then yields a [`ClockWorkGuard`].
 pub type ClockWorkGuardFuture = Pin<Box<dyn Future<Output = ClockWorkGuard> + Send>>;
 
-/// Marks due work in progress. Drop it when the work is done and the next wait has been registered.
+/// Marks timed work as in progress. Drop the guard once the work is done and the next timer is registered.
 #[derive(Debug, Default)]
 pub struct ClockWorkGuard {
-    /// The number of turns, if the clock counts them.
+    /// The number of live guards, if the clock counts them.
     turns: Option<watch::Sender<usize>>,
 }
 
@@ -50,22 +51,22 @@ impl Drop for ClockWorkGuard {
     }
 }
 
-/// Returns the time and waits for it.
+/// A source of time and timers.
 pub trait Clock: Send + Sync + fmt::Debug + 'static {
     /// Returns the wall clock time in milliseconds since 1970. It may jump.
     fn now(&self) -> Timestamp;
-    /// Returns the time since some fixed moment. It never decreases.
+    /// Returns the time elapsed since an arbitrary fixed point. It never decreases.
     fn monotonic(&self) -> Duration;
     /// Waits until [`Clock::monotonic`] has advanced by `duration`.
     fn sleep(&self, duration: Duration) -> SleepFuture;
 
-    /// Waits until [`Clock::monotonic`] returns `at`, even if a test advances the clock during this call.
+    /// Waits until [`Clock::monotonic`] reaches `at`, even if a test advances the clock during this call.
     fn sleep_until(&self, at: Duration) -> SleepFuture {
         let sleep = self.sleep(at.saturating_sub(self.monotonic()));
         if self.monotonic() < at { sleep } else { Box::pin(std::future::ready(())) }
     }
 
-    /// Waits like [`Clock::sleep`], and returns a turn for the due work.
+    /// Sleeps like [`Clock::sleep`], then returns a guard to hold during the work that became due.
     fn turn(&self, duration: Duration) -> ClockWorkGuardFuture {
         let sleep = self.sleep(duration);
         Box::pin(async move {
@@ -74,7 +75,7 @@ pub trait Clock: Send + Sync + fmt::Debug + 'static {
         })
     }
 
-    /// Returns a turn for work that may lead to a wait.
+    /// Returns a guard to hold during work that may set a new timer.
     fn busy(&self) -> ClockWorkGuard {
         ClockWorkGuard::default()
     }
@@ -112,12 +113,12 @@ impl Clock for SystemClock {
     }
 }
 
-/// The wall clock of one clock, and the waits of another.
+/// A clock that takes wall clock time from one clock, and monotonic time and timers from another.
 #[derive(Debug)]
 pub struct WallClockOverride {
-    /// The clock for the time of day.
+    /// The source of wall clock time.
     pub day: SharedClock,
-    /// The clock for the waits.
+    /// The source of monotonic time and timers.
     pub waits: SharedClock,
 }
 
@@ -157,7 +158,7 @@ impl ManualClock {
         Arc::new(ManualClock { state: Mutex::new(state), turns: watch::Sender::new(0) })
     }
 
-    /// Advances the time by `duration` and wakes all sleepers that are due, in their order.
+    /// Advances the time by `duration` and wakes all sleepers that are due, in deadline order.
     ///
     /// Each sleeper sees the time after the advance. Periodic work that was due several times therefore runs once.
     pub fn advance(&self, duration: Duration) {
@@ -167,8 +168,7 @@ impl ManualClock {
         let later = state.sleepers.split_off(&after);
         let due = std::mem::replace(&mut state.sleepers, later);
         drop(state);
-        // All turns are created before the first one is sent, because otherwise the clock could seem settled in
-        // between.
+        // Create all guards before sending the first one. Otherwise the clock could appear settled in between.
         let due: Vec<_> = due.into_values().map(|sleeper| (sleeper, ClockWorkGuard::of(&self.turns))).collect();
         for (sleeper, turn) in due {
             // A sleeper that was dropped no longer waits.
@@ -176,7 +176,7 @@ impl ManualClock {
         }
     }
 
-    /// Waits until there are no turns: the due work is done, and all later waits are registered.
+    /// Waits until all guards are dropped: the due work is done, and all upcoming timers are registered.
     pub async fn settled(&self) {
         // This cannot fail, because `self` owns the sender.
         let _ = self.turns.subscribe().wait_for(|count| *count == 0).await;
@@ -184,13 +184,13 @@ impl ManualClock {
 
     /// Advances the time by `duration`, and waits until the due work is done.
     pub async fn pass(&self, duration: Duration) {
-        // Otherwise a wait that is about to be registered would begin too late.
+        // Settle first, or a timer that is about to be registered would start too late.
         self.settled().await;
         self.advance(duration);
         self.settled().await;
     }
 
-    /// Returns the number of pending waits.
+    /// Returns the number of pending timers.
     pub fn sleepers(&self) -> usize {
         self.state.lock().sleepers.values().filter(|sleeper| !sleeper.is_closed()).count()
     }
@@ -219,12 +219,12 @@ impl Clock for ManualClock {
             return Box::pin(std::future::ready(self.busy()));
         }
         let (sender, receiver) = oneshot::channel();
-        // A time beyond the maximum is never due.
+        // A deadline that saturates is never due.
         let key = (state.elapsed.saturating_add(duration), state.next);
         state.next += 1;
         state.sleepers.insert(key, sender);
         Box::pin(async move {
-            // The clock was dropped. No time will come any more, so the wait ends.
+            // If the clock is dropped, it can never advance again, so the sleep ends.
             receiver.await.unwrap_or_default()
         })
     }
@@ -254,7 +254,7 @@ mod tests {
     #[tokio::test]
     async fn manual_clock_settles_when_all_guards_are_dropped() {
         let clock = ManualClock::new(0);
-        // There are no turns.
+        // No guards exist yet.
         clock.settled().await;
         let (first, second) = (clock.turn(Duration::from_secs(1)), clock.turn(Duration::from_secs(2)));
         drop(clock.turn(Duration::from_secs(1)));
@@ -297,13 +297,13 @@ mod tests {
             clock.pass(Duration::from_secs(60)).await;
             assert_eq!(done.load(std::sync::atomic::Ordering::Relaxed), expected);
         }
-        // Several due times lead to a single run.
+        // Several missed periods result in a single run.
         clock.pass(Duration::from_secs(6_000)).await;
         assert_eq!(done.load(std::sync::atomic::Ordering::Relaxed), 11);
         job.abort();
     }
 
-    /// A clock that advances between the read of the time and the wait.
+    /// A clock that advances between reading the time and starting a sleep.
     #[derive(Debug)]
     struct RacingClock(Arc<ManualClock>);
 

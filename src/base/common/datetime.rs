@@ -1,4 +1,5 @@
-//! Timestamps in text form and in Kafka's: `2013-01-01T05:15:00.000Z` and milliseconds since 1970. Durations in ISO 8601.
+//! Converts between text timestamps (`2013-01-01T05:15:00.000Z`) and Kafka's milliseconds since 1970. Also parses ISO
+//! 8601 durations.
 
 use chrono::{DateTime, Datelike, NaiveDate, NaiveTime, Timelike};
 
@@ -6,8 +7,8 @@ use crate::ids::Timestamp;
 
 const NANOS_PER_SECOND: i128 = 1_000_000_000;
 
-/// Parses a timestamp: milliseconds since 1970, or a text as in [`parse_nanos`]. Fractions of a millisecond are cut off.
-/// `None` for anything else.
+/// Parses a timestamp, either as milliseconds since 1970 or in a format that [`parse_nanos`] accepts. Fractions of a
+/// millisecond are rounded down. Returns `None` for any other input.
 pub fn parse(text: &str) -> Option<Timestamp> {
     if let Ok(millis) = text.parse() {
         return Some(millis);
@@ -15,8 +16,10 @@ pub fn parse(text: &str) -> Option<Timestamp> {
     Timestamp::try_from(parse_iso(text)?.0.div_euclid(1_000_000)).ok()
 }
 
-/// Parses the time in a record's field as microseconds since 1970, rounded down. Eight digits that can be a date from
-/// 1900 to 2099 are that date, any other number of up to 15 digits is milliseconds, and the rest is as in [`parse_nanos`].
+/// Parses a timestamp from a record field as microseconds since 1970, rounded down.
+///
+/// Eight digits that look like a date from 1900 to 2099 are read as `YYYYMMDD`. Any other number of up to 15 digits is
+/// read as milliseconds. Other input must be in a format that [`parse_nanos`] accepts.
 pub fn parse_micros(text: &str) -> Option<i64> {
     let parts = |date: i64| (date / 10_000, date / 100 % 100, date % 100);
     if let Some((1900..=2099, 1..=12, 1..=31)) = digits(text, 8).map(parts) {
@@ -30,9 +33,11 @@ pub fn parse_micros(text: &str) -> Option<i64> {
     i64::try_from(parse_iso(text)?.0.div_euclid(1_000)).ok()
 }
 
-/// Parses a time in ISO 8601 as nanoseconds since 1970. The time of day, its minutes, seconds and their fraction may be
-/// left out, and so may the zone (`Z`, `UTC`, `+02:00`, `+0200`, `+02`): then it is UTC. A time of day needs no colons,
-/// and the date before it no dashes. `None` for anything else, and for fractions of a nanosecond.
+/// Parses an ISO 8601 timestamp as nanoseconds since 1970.
+///
+/// The time of day, minutes, seconds and fractional seconds are optional. So is the time zone (`Z`, `UTC`, `+02:00`,
+/// `+0200`, `+02`), which defaults to UTC. Colons may be omitted, and so may the date's dashes if a time follows.
+/// Returns `None` for any other input, and for sub-nanosecond precision.
 pub fn parse_nanos(text: &str) -> Option<i128> {
     parse_iso(text).and_then(|(nanos, is_exact)| is_exact.then_some(nanos))
 }
@@ -42,7 +47,7 @@ fn parse_iso(text: &str) -> Option<(i128, bool)> {
     let (date, time) = text.split_once(['T', 't', ' ']).unwrap_or((text, ""));
     let [year, month, day] = match date.as_bytes() {
         [_, _, _, _, b'-', _, _, b'-', _, _] => [0..4, 5..7, 8..10],
-        // Eight digits alone may be a number.
+        // Without a time, eight digits could be a plain number.
         [_, _, _, _, _, _, _, _] if date.len() < text.len() => [0..4, 4..6, 6..8],
         _ => return None,
     }
@@ -54,7 +59,7 @@ fn parse_iso(text: &str) -> Option<(i128, bool)> {
     Some((i128::from(seconds) * NANOS_PER_SECOND + nanos, fraction.trim_end_matches('0').len() <= 9))
 }
 
-/// Returns the seconds since midnight in UTC, and the digits of their fraction.
+/// Returns the seconds since midnight UTC, and the fractional digits.
 fn parse_time(text: &str) -> Option<(i64, &str)> {
     let (mut parts, mut count, mut rest) = ([0; 3], 0, text);
     while count < parts.len() && rest.starts_with(|letter: char| letter.is_ascii_digit() || letter == ':') {
@@ -62,7 +67,8 @@ fn parse_time(text: &str) -> Option<(i64, &str)> {
         parts[count] = digits(part, 2).filter(|part| *part < if count == 0 { 24 } else { 60 })?;
         (count, rest) = (count + 1, after);
     }
-    // Some programs write a comma, as Python's `logging` does. Only seconds have a fraction: `12.30` may mean 12:30.
+    // Some applications use a decimal comma, such as Python's `logging`. Only seconds may have a fraction, because
+    // `12.30` could mean 12:30.
     let (fraction, zone) = match rest.strip_prefix(['.', ',']) {
         Some(rest) if count == 3 && rest.starts_with(|letter: char| letter.is_ascii_digit()) => {
             rest.split_at(rest.bytes().take_while(u8::is_ascii_digit).count())
@@ -84,16 +90,16 @@ fn parse_time(text: &str) -> Option<(i64, &str)> {
     Some(((hour * 60 + minute - offset) * 60 + second, fraction))
 }
 
-/// Formats a timestamp in UTC with milliseconds. A record may have any timestamp: one that is more than 260,000 years
-/// away is shown as its number.
+/// Formats a timestamp in UTC with milliseconds. Records may carry any timestamp, so a value that is more than 260,000
+/// years away is formatted as a plain number.
 pub fn show(millis: Timestamp) -> String {
     let Some(at) = DateTime::from_timestamp_millis(millis) else { return millis.to_string() };
     let (year, month, day, milli) = (at.year(), at.month(), at.day(), at.timestamp_subsec_millis());
     format!("{year:04}-{month:02}-{day:02}T{:02}:{:02}:{:02}.{milli:03}Z", at.hour(), at.minute(), at.second())
 }
 
-/// Parses a duration in ISO 8601 as nanoseconds: `PT1.5S`, `-P1DT2H`, `p2w`. `None` for years and months, which have no
-/// fixed length, and for fractions of a nanosecond.
+/// Parses an ISO 8601 duration as nanoseconds: `PT1.5S`, `-P1DT2H`, `p2w`. Returns `None` for years and months, which
+/// have no fixed length, and for sub-nanosecond precision.
 pub fn parse_duration_nanos(text: &str) -> Option<i128> {
     let (sign, rest) = text.strip_prefix('-').map_or((1, text), |rest| (-1, rest));
     let rest = rest.strip_prefix(['P', 'p'])?;
@@ -118,14 +124,14 @@ pub fn parse_duration_nanos(text: &str) -> Option<i128> {
     Some(sign * total)
 }
 
-/// Parses a duration in a config as milliseconds; `None` if it is negative, or no duration. Like Java, it accepts
-/// `PT1.S`.
+/// Parses an ISO 8601 duration from a config value as milliseconds. Returns `None` if it is negative or invalid. Like
+/// Java, accepts `PT1.S`.
 pub fn parse_duration_millis(text: &str) -> Option<i64> {
     let nanos = parse_duration_nanos(&text.to_ascii_uppercase().replace(".S", "S").replace("T.", "T0."))?;
     i64::try_from(nanos / 1_000_000).ok().filter(|_| !text.starts_with('-'))
 }
 
-/// Parses a decimal number, times a billion.
+/// Parses a decimal number and multiplies it by one billion.
 fn billionths(text: &str) -> Option<i128> {
     let (whole, fraction) = text.split_once('.').unwrap_or((text, "0"));
     let is_number = |text: &str| !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit());

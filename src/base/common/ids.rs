@@ -1,4 +1,4 @@
-//! Ids and offsets, under Kafka's names.
+//! Id and offset types, named as in Kafka.
 
 use std::fmt;
 use std::str::FromStr;
@@ -51,7 +51,7 @@ impl Uuid {
         }
     }
 
-    /// Returns the text form that is usual outside of Kafka: 8-4-4-4-12 hexadecimal digits.
+    /// Returns the standard UUID text form: 8-4-4-4-12 hexadecimal digits.
     pub fn hyphenated(&self) -> String {
         let hex = format!("{:032x}", u128::from_be_bytes(self.0));
         [&hex[..8], &hex[8..12], &hex[12..16], &hex[16..20], &hex[20..]].join("-")
@@ -66,7 +66,7 @@ impl Uuid {
 impl fmt::Display for Uuid {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let value = u128::from_be_bytes(self.0);
-        // 22 characters have 132 bits: the last one contains the two lowest bits, shifted up by four.
+        // 22 characters encode 132 bits, so the last character holds the two lowest bits, shifted left by four.
         for index in 0..22u32 {
             let six = if index < 21 { (value >> (122 - 6 * index)) & 63 } else { (value & 3) << 4 };
             write!(f, "{}", BASE64[six as usize] as char)?;
@@ -81,7 +81,7 @@ impl fmt::Debug for Uuid {
     }
 }
 
-/// The error for a text that is not a [`Uuid`].
+/// The error for a string that is not a valid [`Uuid`].
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{0:?} is not an id: it must be 22 characters of URL-safe base64")]
 pub struct InvalidUuid(pub String);
@@ -121,7 +121,7 @@ impl TopicPartition {
 }
 
 impl fmt::Display for TopicPartition {
-    /// Writes `topic-partition`, which is also the name of the partition's folder.
+    /// Writes `topic-partition`, which is also the name of the partition's directory.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}-{}", self.topic, self.partition)
     }

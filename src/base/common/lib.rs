@@ -1,11 +1,10 @@
 //! The lowest layer, which every other module may use.
 //!
-//! It contains ids and plain aliases ([`ids`]), page-aligned buffers ([`buffer`]), timestamps in text form
-//! ([`datetime`]), limits on rates ([`quota`] for replication, [`token_bucket`] for clients), ranges of offsets ([`runs`]), the identity of clients
-//! ([`principal`]), the [`clock`], the [`transport`] and
-//! the [`shutdown`] signal, the task [`supervisor`], and what differs between Unix and Windows for several crates ([`os`]).
-//! Two of the three traits for access to the outside are defined here, so that a simulator or a
-//! test can replace them. Nothing here depends on brokers, logs or messages.
+//! It contains ids and type aliases ([`ids`]), page-aligned buffers ([`buffer`]), timestamp parsing ([`datetime`]),
+//! rate limits ([`quota`] for replication, [`token_bucket`] for clients), offset ranges ([`runs`]), client identities
+//! ([`principal`]), the [`clock`], the [`transport`], the [`shutdown`] signal, the task [`supervisor`], and shared
+//! platform-specific code ([`os`]). Two of the three traits that abstract the outside world are defined here, so that a
+//! simulator or a test can replace them. Nothing here depends on brokers, logs or messages.
 
 pub mod blocking;
 pub mod buffer;

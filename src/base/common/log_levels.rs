@@ -1,8 +1,8 @@
-//! The levels of this process's log, which can change while it runs.
+//! Process-wide log levels, which can be changed at runtime.
 //!
-//! A logger is a part of the code by its path, such as `strandline::replica`. It has the level of the longest path that
-//! it begins with, and otherwise that of `root`. Users write these names in their settings, so they do not follow the
-//! crates: [`logger_of`] translates.
+//! A logger is identified by a path, such as `strandline::replica`. Its level is that of the longest configured prefix,
+//! or of `root` if none matches. Users write logger names in their settings, so the names are independent of the crate
+//! layout: [`logger_of`] maps module paths to logger names.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -20,7 +20,7 @@ use tracing_subscriber::registry::LookupSpan;
 /// The logger of all code without a level of its own.
 pub const ROOT: &str = "root";
 
-/// Each part of this library that logs.
+/// The components of this library that emit log messages.
 pub const PARTS: &[&str] = &[
     "arrow",
     "broker",
@@ -81,11 +81,11 @@ pub fn logger_of(target: &str) -> String {
     renamed.unwrap_or_else(|| target.to_owned())
 }
 
-/// Hides openraft's log lines, which repeat our own. A user's directive for it takes precedence, because the last one
-/// counts.
+/// Silences openraft's log lines, which duplicate our own. A user's directive for openraft overrides this, because the
+/// last directive wins.
 const QUIET: &str = "openraft=off";
 
-/// A level by its name in Kafka.
+/// A log level, paired with its Kafka name.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct LoggerLevel(&'static str, LevelFilter);
 
@@ -103,13 +103,13 @@ impl LoggerLevel {
     /// Returns the level with this name.
     ///
     /// # Errors
-    /// The names that there are.
+    /// Returns a list of the valid names if `name` is unknown.
     pub fn named(name: &str) -> Result<LoggerLevel, String> {
         let found = LEVELS.into_iter().find(|level| level.0 == name);
         found.ok_or_else(|| LEVELS.map(|level| level.0).join(", "))
     }
 
-    /// Returns its name.
+    /// Returns the level's Kafka name.
     pub fn name(self) -> &'static str {
         self.0
     }
@@ -119,23 +119,23 @@ impl LoggerLevel {
     }
 }
 
-/// The levels of a log.
+/// The log level configuration of one subscriber.
 struct LogLevels {
     /// The directives with which the process was started.
     given: String,
-    /// The levels that were set since.
+    /// The levels that were set at runtime.
     set: Mutex<BTreeMap<String, LoggerLevel>>,
-    /// What follows from both.
+    /// The effective filter: the startup directives plus the runtime overrides.
     filter: RwLock<Targets>,
 }
 
 static LEVELS_OF_THIS_PROCESS: OnceLock<Arc<LogLevels>> = OnceLock::new();
 
-/// Starts the log on stderr with these directives, such as `info,strandline::replica=debug`. If the process already has a
-/// log, that one stays, and its levels cannot change.
+/// Starts logging to stderr with `directives`, such as `info,strandline::replica=debug`. If the process already has a
+/// global subscriber, that subscriber is kept, and its levels cannot be changed.
 ///
 /// # Errors
-/// A directive is wrong.
+/// A directive is invalid.
 pub fn start(directives: &str, has_colours: bool) -> Result<(), ParseError> {
     let levels = LogLevels::new(directives)?;
     if tracing::subscriber::set_global_default(levels.log(std::io::stderr, has_colours)).is_ok() {
@@ -148,7 +148,7 @@ fn parse(directives: &str) -> Result<Targets, ParseError> {
     directives.split(',').map(str::trim).filter(|part| !part.is_empty()).collect::<Vec<_>>().join(",").parse()
 }
 
-/// A line of the log: time, level, logger, message and fields.
+/// Formats a log line: time, level, logger, message and fields.
 struct LogLineFormatter;
 
 impl<S, N> FormatEvent<S, N> for LogLineFormatter
@@ -173,7 +173,8 @@ where
     }
 }
 
-/// Returns each logger with its level. There are none if the log belongs to the program that started the broker.
+/// Returns every logger and its level. The map is empty if the application that embeds the broker installed its own
+/// subscriber.
 pub fn all() -> BTreeMap<String, LoggerLevel> {
     LEVELS_OF_THIS_PROCESS.get().map(|levels| levels.all()).unwrap_or_default()
 }
@@ -191,13 +192,13 @@ impl LogLevels {
         Ok(Arc::new(LogLevels { filter: RwLock::new(parse(&given)?), given, set: Mutex::default() }))
     }
 
-    /// Returns a log with these levels.
+    /// Returns a subscriber that filters by these levels.
     fn log<W>(self: &Arc<Self>, writer: W, has_colours: bool) -> impl Subscriber + Send + Sync + use<W>
     where
         W: for<'a> MakeWriter<'a> + Send + Sync + 'static,
     {
         let levels = self.clone();
-        // It runs once for each place that logs: `tracing` caches the answer.
+        // The filter runs once per call site, because `tracing` caches the result.
         let filter = filter_fn(move |metadata| {
             levels.filter.read().would_enable(&logger_of(metadata.target()), metadata.level())
         });
@@ -207,7 +208,7 @@ impl LogLevels {
     }
 
     fn all(&self) -> BTreeMap<String, LoggerLevel> {
-        // Filters of spans are no loggers.
+        // Skip span filters, which are not loggers.
         let directives =
             self.given.split(',').filter(|part| !part.trim().is_empty() && !part.contains(['[', ']', '{', '}']));
         let given = directives.filter_map(|part| match part.trim().split_once('=') {
@@ -244,7 +245,7 @@ impl LogLevels {
             path => format!(",{path}={}", level.1),
         };
         let directives: String = set.iter().map(directive).collect();
-        // Each directive was checked, or is made of a known logger and a known level.
+        // Parsing should succeed: each directive was validated earlier, or consists of a known logger and level.
         if let Ok(filter) = parse(&format!("{}{directives}", self.given)) {
             *self.filter.write() = filter;
             tracing::callsite::rebuild_interest_cache();
@@ -273,7 +274,7 @@ mod tests {
         }
     }
 
-    // One test, because `tracing` has one cache for all threads.
+    // This is a single test, because all threads share the call site cache of `tracing`.
     #[test]
     fn log_lines_are_filtered_and_labelled_by_logger() {
         let levels = LogLevels::new("WARN,strandline::replica=debug,strandline::broker=info,x[span]=debug,").unwrap();

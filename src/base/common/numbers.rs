@@ -1,4 +1,4 @@
-//! Counts and sizes as people read them.
+//! Human-readable formatting of counts and sizes.
 
 /// Formats a number with commas as thousands separators.
 pub fn grouped(number: i64) -> String {

@@ -1,4 +1,4 @@
-//! What differs between Unix and Windows for several crates: files, their URLs, error numbers, forks and the machine's name.
+//! Platform-specific code shared by several crates: files, file URLs, error numbers, fork handling and the host name.
 
 #[cfg(unix)]
 mod fork;

@@ -1,4 +1,4 @@
-//! Who sent a request: the principal of its connection.
+//! The principal: the authenticated identity of the connection that sent a request.
 
 use std::fmt;
 use std::str::FromStr;
@@ -13,7 +13,7 @@ pub struct Principal {
 }
 
 impl Principal {
-    /// The type of users.
+    /// The principal type for users.
     pub const USER: &'static str = "User";
 
     /// Returns the user with this name.
@@ -39,7 +39,7 @@ impl fmt::Display for Principal {
     }
 }
 
-/// A text that is not a principal.
+/// The error for a string that is not a valid principal.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{0:?} is not a principal: it must be a type, a colon and a name, such as User:alice")]
 pub struct InvalidPrincipal(String);
@@ -47,7 +47,7 @@ pub struct InvalidPrincipal(String);
 impl FromStr for Principal {
     type Err = InvalidPrincipal;
 
-    /// Reads `User:alice`. The name may contain colons.
+    /// Parses a string such as `User:alice`. The name may contain colons.
     fn from_str(text: &str) -> Result<Principal, InvalidPrincipal> {
         match text.split_once(':') {
             Some((kind, name)) if !kind.is_empty() => Ok(Principal { kind: kind.to_owned(), name: name.to_owned() }),

@@ -1,16 +1,16 @@
-//! A limit on a rate, in bytes per second over a sliding range of windows. A state machine without I/O.
+//! A rate limit in bytes per second, measured over sliding windows. This is a state machine without I/O.
 //!
 //! ```text
 //!   oldest counted window                           now
 //!   |-- 900 B --|-- 0 --|-- 1,200 B --|-- 400 B -----|        rate = 2,500 B / (now - start of the oldest)
 //! ```
-//! A `ByteRateQuota` counts the bytes that were transferred, including those beyond the limit: a request is served
-//! completely, and the next one waits until the rate has come down. The rate is the number of bytes since the start of
-//! the oldest window, divided by the time since then. The divisor is at least one window, so that the very first bytes
-//! do not count as a burst. A window expires when no bytes were added to it for the length of all windows together. So
-//! even a very large burst delays later requests for at most that long.
+//! A `ByteRateQuota` counts all transferred bytes, including those over the limit: a request is served in full, and the
+//! next request waits until the rate has dropped. The rate is the number of bytes since the start of the oldest window,
+//! divided by the time since then. The divisor is at least one window length, so that the very first bytes do not count
+//! as a burst. A window expires once its last update is older than the combined length of all windows. Even a very
+//! large burst therefore delays later requests for at most that long.
 //!
-//! The rules are those of Kafka's replication quotas. In addition, `ByteRateQuota::free_at` returns when the rate will be
+//! The rules match Kafka's replication quotas. In addition, `ByteRateQuota::free_at` returns when the rate will be
 //! within the limit if no more bytes are counted, so that a request can sleep until then.
 
 use std::collections::VecDeque;
@@ -53,12 +53,12 @@ pub struct ByteRateQuota {
     /// The limit in bytes per second.
     rate: u64,
     windows: QuotaWindows,
-    /// The oldest first.
+    /// The samples, oldest first.
     counted: VecDeque<QuotaWindowSample>,
 }
 
 impl Default for ByteRateQuota {
-    /// Without a limit.
+    /// Returns an unlimited quota.
     fn default() -> ByteRateQuota {
         ByteRateQuota { rate: u64::MAX, windows: QuotaWindows::default(), counted: VecDeque::new() }
     }
@@ -94,7 +94,7 @@ impl ByteRateQuota {
         }
     }
 
-    /// Returns when the rate will be within the limit if no more bytes are counted, or `None` if it is now.
+    /// Returns when the rate will be within the limit if no more bytes are counted, or `None` if it already is.
     pub fn free_at(&self, now: Duration) -> Option<Duration> {
         let memory = self.windows.retention();
         let live = self.counted.iter().filter(|window| now < window.last + memory);
@@ -172,7 +172,7 @@ mod tests {
         let mut quota = limited_to(1_000);
         quota.record(1_000_000, START);
         assert_eq!(quota.free_at(START), Some(after(11_000)));
-        // Later bytes in the same window extend its life.
+        // Later bytes in the same window postpone its expiry.
         quota.record(1, after(999));
         assert_eq!(quota.free_at(after(999)), Some(after(11_999)));
         assert_eq!(quota.free_at(after(11_999)), None);

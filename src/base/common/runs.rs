@@ -1,17 +1,17 @@
-//! Ranges of neighbouring offsets that have the same value.
+//! A run-length encoded map from offsets to values.
 
 use std::collections::BTreeMap;
 
 use super::ids::Offset;
 
-/// Values by offset. Neighbouring offsets with the same value take the space of one.
+/// A map from offsets to values. Consecutive offsets with the same value are stored as a single run.
 #[derive(Debug, Clone, PartialEq)]
 pub struct OffsetRangeMap<T> {
-    /// The last offset and the value of each run, by its first offset.
+    /// Maps each run's first offset to its last offset and value.
     runs: BTreeMap<Offset, (Offset, T)>,
 }
 
-/// Neighbouring offsets with the same value.
+/// A run of consecutive offsets with the same value.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct OffsetRun<T> {
     /// The first offset.
@@ -44,14 +44,14 @@ impl<T: Clone + PartialEq> OffsetRangeMap<T> {
         self.runs.first_key_value().map(|(first, (last, value))| OffsetRun { first: *first, last: *last, value })
     }
 
-    /// Returns the runs that end at or after `offset`, in their order.
+    /// Returns the runs that end at or after `offset`, in offset order.
     pub fn from(&self, offset: Offset) -> impl Iterator<Item = OffsetRun<&T>> {
         let begins = self.runs.range(..=offset).next_back().filter(|(_, (last, _))| *last >= offset);
         let begin = begins.map_or(offset, |(first, _)| *first);
         self.runs.range(begin..).map(|(first, (last, value))| OffsetRun { first: *first, last: *last, value })
     }
 
-    /// Returns the parts of the runs that are within a range.
+    /// Returns the runs that overlap `first..=last`, clipped to that range.
     pub fn within(&self, first: Offset, last: Offset) -> impl Iterator<Item = OffsetRun<&T>> {
         self.from(first).take_while(move |run| run.first <= last).map(move |run| OffsetRun {
             first: run.first.max(first),
@@ -60,7 +60,7 @@ impl<T: Clone + PartialEq> OffsetRangeMap<T> {
         })
     }
 
-    /// Sets the value of a range.
+    /// Sets every offset in `first..=last` to `value`.
     pub fn set(&mut self, first: Offset, last: Offset, value: T) {
         self.split_at(first);
         self.split_at(last + 1);
@@ -70,7 +70,7 @@ impl<T: Clone + PartialEq> OffsetRangeMap<T> {
         self.join(first, last);
     }
 
-    /// Changes the values that a range has; none if it ends before it begins.
+    /// Calls `change` on each existing run within `first..=last`. Does nothing if the range is empty.
     pub fn change(&mut self, first: Offset, last: Offset, mut change: impl FnMut(OffsetRun<&mut T>)) {
         if first > last {
             return;
@@ -83,7 +83,7 @@ impl<T: Clone + PartialEq> OffsetRangeMap<T> {
         self.join(first, last);
     }
 
-    /// Removes the values of a range; none if it ends before it begins.
+    /// Removes the values in `first..=last`. Does nothing if the range is empty.
     pub fn remove(&mut self, first: Offset, last: Offset) {
         if first > last {
             return;
@@ -104,7 +104,7 @@ impl<T: Clone + PartialEq> OffsetRangeMap<T> {
         }
     }
 
-    /// Divides the run that contains `offset`, so that a run begins there.
+    /// Splits the run that contains `offset`, so that a run starts there.
     fn split_at(&mut self, offset: Offset) {
         let Some((_, (last, value))) = self.runs.range_mut(..offset).next_back() else { return };
         if *last >= offset {
@@ -114,7 +114,7 @@ impl<T: Clone + PartialEq> OffsetRangeMap<T> {
         }
     }
 
-    /// Joins equal neighbours, from the run before `first` to the one after `last`.
+    /// Merges adjacent runs with equal values, from the run before `first` to the run after `last`.
     fn join(&mut self, first: Offset, last: Offset) {
         let before = self.runs.range(..first).next_back();
         let Some(mut at) = before.or_else(|| self.runs.range(first..).next()).map(|(begin, _)| *begin) else { return };

@@ -1,4 +1,4 @@
-//! A signal that ends all tasks of a broker, and a wait until they have ended.
+//! A shutdown signal for all of a broker's tasks, and a way to wait for them to exit.
 
 use std::future::Future;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
@@ -22,7 +22,7 @@ pub struct Shutdown {
     supervisor: Supervisor,
 }
 
-/// Sends its signal when it is dropped.
+/// A guard that signals shutdown when dropped.
 #[derive(Debug)]
 pub struct ShutdownOnDrop(Shutdown);
 
@@ -39,7 +39,7 @@ impl Default for Shutdown {
 }
 
 impl Shutdown {
-    /// Creates a signal that is not sent yet.
+    /// Creates a signal that has not been sent yet.
     pub fn new() -> Shutdown {
         Shutdown::default()
     }
@@ -49,19 +49,19 @@ impl Shutdown {
         Shutdown { signal: Arc::new(watch::channel(false).0), tasks: Arc::default(), supervisor }
     }
 
-    /// Returns the supervisor of its tasks.
+    /// Returns the supervisor that the spawned tasks report to.
     pub fn supervisor(&self) -> &Supervisor {
         &self.supervisor
     }
 
-    /// Creates a signal that is sent when the guard is dropped. A task that waits for blocking work keeps the guard, so
-    /// that the work ends with the task, also if that is aborted.
+    /// Creates a signal that is sent when the returned guard is dropped. A task that waits for blocking work holds the
+    /// guard, so that the work stops when the task ends, even if the task is aborted.
     pub fn scoped() -> (Shutdown, ShutdownOnDrop) {
         let signal = Shutdown::new();
         (signal.clone(), ShutdownOnDrop(signal))
     }
 
-    /// Returns the result of a future; `None` if the signal is sent first.
+    /// Awaits `work` and returns its result, or `None` if shutdown is signaled first.
     pub async fn unless_begun<T>(&self, work: impl Future<Output = T>) -> Option<T> {
         tokio::select! {
             result = work => Some(result),
@@ -79,7 +79,7 @@ impl Shutdown {
         *self.signal.borrow()
     }
 
-    /// Waits until the signal is sent. Returns at once if it was already.
+    /// Waits until the signal is sent. Returns immediately if it already was.
     pub async fn begun(&self) {
         let mut receiver = self.signal.subscribe();
         // This cannot fail, because `self` owns the sender.
@@ -89,7 +89,7 @@ impl Shutdown {
     /// Starts a supervised task that [`Shutdown::finish`] waits for. The task must end soon after the signal.
     #[track_caller]
     pub fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
-        // Boxed, because the runtime's code for a task is compiled for each type of future.
+        // Boxed, because the runtime's task code is monomorphized for each future type.
         self.spawn_boxed(task.boxed());
     }
 
@@ -101,7 +101,8 @@ impl Shutdown {
         tasks.spawn(self.supervisor.supervise(task));
     }
 
-    /// Runs blocking work on its own thread; `None` if the runtime ends before it could begin. A panic resumes in the caller.
+    /// Runs `work` on a blocking thread. Returns `None` if the runtime shuts down before the work starts. A panic
+    /// propagates to the caller.
     ///
     /// [`Shutdown::finish`] waits for this work even if the caller no longer waits for its result, because it may hold
     /// files open.
@@ -122,8 +123,8 @@ impl Shutdown {
         tasks.spawn_blocking(self.supervisor.supervise_blocking(work));
     }
 
-    /// Ends every task at once, as the end of the process would, and waits until none is left. Blocking work cannot be
-    /// aborted, so this waits for it.
+    /// Aborts every task immediately, as a process exit would, and waits until all have stopped. Blocking work cannot
+    /// be aborted, so this waits for it to finish.
     pub async fn abort(&self) {
         loop {
             let mut tasks = std::mem::take(&mut *self.tasks.lock());
@@ -133,7 +134,7 @@ impl Shutdown {
             tasks.abort_all();
             while tasks.join_next().await.is_some() {}
         }
-        // For clones that check the signal later.
+        // Send the signal too, for clones that check it later.
         self.begin();
     }
 

@@ -2,8 +2,8 @@
 
 use std::ops::Range;
 
-/// Returns the number in the environment variable `name`; otherwise `usual` times `STRANDLINE_TIMES`, rounded up. That
-/// factor is above 1 in `make soak`, and below 1 in `make test`.
+/// Returns how many seeds to run: the value of the environment variable `name` if set, or else `usual` times
+/// `STRANDLINE_TIMES`, rounded up. That factor is above 1 in `make soak`, and below 1 in `make test`.
 pub fn seeds(name: &str, usual: u64) -> u64 {
     if let Ok(text) = std::env::var(name) {
         return text.parse().expect("a number of seeds");

@@ -22,7 +22,7 @@ use tokio::runtime::Handle;
 use tokio::sync::{oneshot, watch};
 use tokio::task::JoinHandle;
 
-/// Every description of a failed task begins with this.
+/// The prefix of every task failure message.
 pub const TASK_PANICKED: &str = "a background task panicked";
 /// In a debug build, unexpected panics are appended to the file that this variable names, so that tests can fail on them.
 const PANIC_LOG_VARIABLE: &str = "STRANDLINE_PANIC_LOG";
@@ -32,7 +32,7 @@ pub type SpawnSite = &'static Location<'static>;
 type PanicPayload = Box<dyn Any + Send>;
 type TaskFailureCallback = Box<dyn Fn(&str) + Send + Sync>;
 
-/// The payload of a panic that a test has requested.
+/// The payload of a panic that a test injected.
 #[derive(Debug)]
 pub struct InjectedPanic;
 
@@ -42,11 +42,11 @@ pub struct Supervisor(Arc<SupervisorState>);
 
 #[derive(Default)]
 struct SupervisorState {
-    /// The description of the first task's panic.
+    /// The message for the first task that panicked.
     failure: watch::Sender<Option<String>>,
     on_failure: OnceLock<TaskFailureCallback>,
     request_panics: AtomicU64,
-    /// In a debug build, a trigger for an injected panic in each task.
+    /// In a debug build, one trigger per task for injecting a panic.
     triggers: Mutex<Vec<(SpawnSite, oneshot::Sender<()>)>>,
 }
 
@@ -109,7 +109,7 @@ impl Supervisor {
         let site = Location::caller();
         let supervisor = self.clone();
         let mut caught = self.catch(site, task);
-        // The owner learns the cause before the task is dropped, so that the task's waiters receive that cause.
+        // Record the failure before the task is dropped, so that anything waiting on the task sees the cause.
         poll_fn(move |context| {
             caught.poll_unpin(context).map(|result| result.unwrap_or_else(|panic| supervisor.fail(site, panic)))
         })
@@ -129,20 +129,20 @@ impl Supervisor {
         self.catch(site, requests).map(move |result| result.map_err(|panic| self.count(site, &panic)).ok())
     }
 
-    /// As [`Supervisor::isolate`], for a part of a request that runs inside a supervised task.
+    /// Like [`Supervisor::isolate`], but for the part of a request that runs inside a supervised task.
     #[track_caller]
     pub fn isolate_call<T>(&self, call: impl FnOnce() -> T) -> Option<T> {
         let site = Location::caller();
         catch_unwind(AssertUnwindSafe(call)).map_err(|panic| self.count(site, &panic)).ok()
     }
 
-    /// Returns the kinds of tasks that are running, for [`Supervisor::inject_panic`]. Empty in a release build.
+    /// Returns the spawn sites of the running tasks, for [`Supervisor::inject_panic`]. Empty in a release build.
     pub fn running_sites(&self) -> Vec<SpawnSite> {
         let triggers = self.0.triggers.lock();
         triggers.iter().filter(|(_, trigger)| !trigger.is_closed()).map(|(site, _)| *site).collect()
     }
 
-    /// Makes the running tasks from `site` panic, for tests. Returns whether there are any.
+    /// Makes the running tasks that were spawned at `site` panic, for tests. Returns whether there were any.
     pub fn inject_panic(&self, site: SpawnSite) -> bool {
         let triggers: Vec<_> = self.0.triggers.lock().extract_if(.., |(started_at, _)| *started_at == site).collect();
         triggers.into_iter().filter_map(|(_, trigger)| trigger.send(()).ok()).count() > 0
@@ -178,7 +178,7 @@ impl Supervisor {
         let mut triggers = self.0.triggers.lock();
         if triggers.len() == triggers.capacity() {
             triggers.retain(|(_, trigger)| !trigger.is_closed());
-            // Doubling keeps the cost per task constant.
+            // Doubling the capacity keeps the amortized cost per task constant.
             let running = triggers.len();
             triggers.reserve(running);
         }

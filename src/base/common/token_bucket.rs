@@ -1,21 +1,21 @@
-//! A limit on a rate that allows a burst after a quiet time. A state machine without I/O.
+//! A token bucket: a rate limit that allows a burst after an idle period. This is a state machine without I/O.
 //!
-//! The bucket holds as many tokens as the rate yields in a number of seconds, the *burst*. It fills at the rate. Who
-//! spends more tokens than there are leaves it below zero, and must wait until it is at zero again. One large request
-//! is therefore served at once, and paid for by the wait afterwards.
+//! The bucket refills at `rate` tokens per second and holds at most `burst` seconds' worth. Spending more tokens than
+//! are available makes the balance negative, and the caller must wait until it is back at zero. A large request is
+//! therefore served immediately, and the delay comes afterwards.
 
 use std::time::Duration;
 
-/// The tokens that are left under a limit. Times come from a monotonic clock.
+/// A token bucket rate limiter. Times come from a monotonic clock.
 #[derive(Debug, Clone)]
 pub struct TokenBucket {
-    /// Below 0 if too many were spent.
+    /// The balance, which is negative after overspending.
     tokens: f64,
     /// Tokens per second.
     rate: f64,
-    /// How many seconds' worth it can hold.
+    /// The capacity, in seconds' worth of tokens.
     burst: f64,
-    /// When `tokens` was right.
+    /// When `tokens` was last updated.
     at: Duration,
 }
 
@@ -25,38 +25,38 @@ impl TokenBucket {
         TokenBucket { tokens: rate * burst, rate, burst, at: now }
     }
 
-    /// Changes the rate. Tokens that no longer fit are lost.
+    /// Changes the rate. Tokens beyond the new capacity are discarded.
     pub fn set_rate(&mut self, rate: f64, now: Duration) {
         *self = TokenBucket { tokens: self.tokens_at(now).min(rate * self.burst), rate, burst: self.burst, at: now };
     }
 
-    /// Returns whether there is nothing to remember.
+    /// Returns whether the bucket is full, and therefore equivalent to a new bucket.
     pub fn is_full(&self, now: Duration) -> bool {
         self.tokens_at(now) >= self.rate * self.burst
     }
 
-    /// Returns how long it takes until the bucket is no longer below zero.
+    /// Returns how long it will take until the balance is no longer negative.
     pub fn wait(&self, now: Duration) -> Duration {
         self.time_for(-self.tokens_at(now))
     }
 
-    /// Spends tokens, even if there are too few. Returns how long to wait then.
+    /// Spends tokens, even if that makes the balance negative. Returns how long the caller must wait.
     pub fn spend(&mut self, tokens: f64, now: Duration) -> Duration {
         (self.tokens, self.at) = (self.tokens_at(now) - tokens, now);
         self.wait(now)
     }
 
-    /// Spends tokens like [`TokenBucket::spend`], but forgets what takes longer to wait for than one burst lasts.
+    /// Like [`TokenBucket::spend`], but caps the debt so that the wait never exceeds `burst` seconds.
     pub fn spend_and_forget(&mut self, tokens: f64, now: Duration) -> Duration {
         self.tokens = (self.tokens_at(now) - tokens).max(-self.rate * self.burst);
         self.at = now;
         self.wait(now)
     }
 
-    /// Spends tokens if there are enough. A full bucket is always enough, because more would never come.
+    /// Spends tokens if enough are available. A full bucket always suffices, because it cannot accumulate more.
     ///
     /// # Errors
-    /// How long it takes until there are enough.
+    /// Returns how long it will take until enough tokens are available.
     pub fn try_spend(&mut self, tokens: f64, now: Duration) -> Result<(), Duration> {
         let missing = tokens.min(self.rate * self.burst) - self.tokens_at(now);
         match self.time_for(missing) {

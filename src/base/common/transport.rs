@@ -1,7 +1,7 @@
-//! The transport. All code listens and connects through it.
+//! The network abstraction, which all code uses to listen and to connect.
 //!
-//! [`TcpTransport`] is the real one. A simulator or an in-process client provides its own, and the code above works in the same
-//! way.
+//! [`TcpTransport`] is the real implementation. A simulator or an in-process client provides its own, and higher layers
+//! work unchanged.
 
 mod addresses;
 mod tcp;
@@ -19,7 +19,7 @@ use tokio::io::{AsyncRead, AsyncWrite};
 pub use addresses::connect_to_any;
 pub use tcp::{TcpConnection, TcpTransport};
 
-/// Both directions of a connection.
+/// A bidirectional byte stream.
 pub trait TransportStream: AsyncRead + AsyncWrite + Send + Unpin + fmt::Debug + Any {}
 
 impl<T: AsyncRead + AsyncWrite + Send + Unpin + fmt::Debug + 'static> TransportStream for T {}
@@ -27,10 +27,10 @@ impl<T: AsyncRead + AsyncWrite + Send + Unpin + fmt::Debug + 'static> TransportS
 /// A connection of any transport.
 pub type BoxStream = Box<dyn TransportStream>;
 
-/// A pending result.
+/// A boxed future that resolves to an I/O result.
 pub type IoFuture<'a, T> = Pin<Box<dyn Future<Output = io::Result<T>> + Send + 'a>>;
 
-/// Listens and connects.
+/// Opens listeners and outgoing connections.
 pub trait Transport: Send + Sync + fmt::Debug + 'static {
     /// Binds `host:port`. Port 0 chooses any free port, and an empty host means all addresses.
     fn bind<'a>(&'a self, host: &'a str, port: u16) -> IoFuture<'a, Box<dyn TransportListener>>;
@@ -50,8 +50,8 @@ pub type SharedTransport = Arc<dyn Transport>;
 pub trait TransportListener: Send + Sync + fmt::Debug {
     /// Returns the bound address, with the real port.
     fn local_addr(&self) -> io::Result<SocketAddr>;
-    /// Limits how many sent bytes the system may buffer for a client that does not read them. It applies to connections
-    /// accepted from now on. Without a limit, the system decides.
+    /// Limits the kernel send buffer, which fills up when a client stops reading. Applies to connections that are
+    /// accepted after this call. Without a limit, the operating system chooses the size.
     fn limit_send_buffer(&self, bytes: usize) -> io::Result<()>;
     /// Returns the next connection and the client's address.
     fn accept(&self) -> IoFuture<'_, (BoxStream, SocketAddr)>;

@@ -1,8 +1,9 @@
-//! Text with a unit: durations and sizes.
+//! Parses durations and sizes with units, such as `5s` and `2GiB`.
 
 use crate::datetime::parse_duration_nanos;
 
-/// The units of time as pandas and SQL spell them, with their milliseconds. Months and years have no fixed length.
+/// Time units as pandas and SQL spell them, and their lengths in milliseconds. Months and years are omitted because
+/// they have no fixed length.
 const TIMES: [(&[&str], f64); 8] = [
     (&["ns", "nanosecond", "nanoseconds"], 1e-6),
     (&["us", "µs", "microsecond", "microseconds"], 1e-3),
@@ -14,7 +15,8 @@ const TIMES: [(&[&str], f64); 8] = [
     (&["w", "week", "weeks"], 604_800e3),
 ];
 
-/// The units of size, with their bytes. A letter alone, as in "2G", is a power of 1024, as it is for the JVM and Docker.
+/// Size units and their values in bytes. A single letter, as in "2G", is a power of 1024, as it is for the JVM and
+/// Docker.
 const SIZES: [(&str, i64); 13] = [
     ("b", 1),
     ("k", 1 << 10),
@@ -31,18 +33,19 @@ const SIZES: [(&str, i64); 13] = [
     ("tib", 1 << 40),
 ];
 
-/// The ends of the names of configs that are times, with the milliseconds in their units.
+/// The name suffixes of duration configs, and the milliseconds per unit.
 const TIME_KEYS: [(&str, f64); 4] = [("ms", 1.0), ("seconds", 1e3), ("minutes", 60e3), ("hours", 3600e3)];
-/// The words in the names of configs that are sizes, or sizes per second.
+/// Words in a config name that indicate a size or a byte rate.
 const SIZE_KEYS: [&str; 5] = ["bytes", "byte", "size", "memory", "throttled"];
 
-/// Returns a duration in the unit with which the name of a config ends; `None` if that config is no time.
+/// Formats `millis` in the unit given by the suffix of the config name `key`. Returns `None` if `key` is not a
+/// duration.
 pub fn in_unit_of(key: &str, millis: f64) -> Option<String> {
     let (_, length) = TIME_KEYS.iter().find(|(unit, _)| key.rsplit(['.', '_']).next() == Some(*unit))?;
     Some(format!("{:.0}", millis / length))
 }
 
-/// Returns the value of a config as Kafka spells it: "7d" and "2GiB" become numbers, and other text is unchanged.
+/// Converts a config value to Kafka's format: "7d" and "2GiB" become plain numbers, and other text is unchanged.
 pub fn config_text(key: &str, text: &str) -> String {
     let is_size = key.split(['.', '_']).any(|word| SIZE_KEYS.contains(&word));
     let size = || bytes(text).filter(|_| is_size).map(|bytes| bytes.to_string());

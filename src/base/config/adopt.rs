@@ -1,15 +1,15 @@
-//! What a client does with the settings that people bring: a `client.properties` for several programs, the dict of another
-//! client, or keywords of its own.
+//! Normalizes user-supplied client settings: a `client.properties` shared by several applications, a dict written for
+//! another client library, or this client's own keyword arguments.
 //!
 //! | setting | result |
 //! |---|---|
-//! | a key of this client, by the name that any client has for it | it counts |
-//! | a key of another kind of client: a producer's at a consumer | a notice |
-//! | for the client of a schema registry | it counts there |
-//! | for another program: serializers, interceptors | a notice |
-//! | one that would change what the user gets, such as a proxy | an error that says what to do instead |
-//! | a misspelt key | an error with the right name |
-//! | any other name | a notice; an error if it was written for this client alone |
+//! | a key of this client, under any client library's name for it | applied |
+//! | a key of another kind of client, such as a producer key passed to a consumer | a notice |
+//! | a schema registry setting | passed to the schema registry client |
+//! | a setting for other software, such as serializers or interceptors | a notice |
+//! | an unsupported setting that would change behavior, such as a proxy | an error that explains why |
+//! | a misspelled key | an error that suggests the correct name |
+//! | any other name | a notice, or an error if the settings were written for this client alone |
 
 use std::borrow::Cow;
 
@@ -21,24 +21,24 @@ use super::{find, misspelt, nearest};
 /// Where a setting comes from.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ClientSettingOrigin {
-    /// A file or a dict, which may also be for other programs.
+    /// A file or dict that other applications may also use.
     Shared,
-    /// Written for this client.
+    /// Written specifically for this client.
     Own,
 }
 
-/// The settings that count, by Kafka's names, and notices about the others.
+/// The settings that apply, under their Kafka names, plus notices about ignored settings.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct NormalizedClientSettings {
-    /// Names and values, in their order.
+    /// Names and values, in input order.
     pub pairs: Vec<(&'static str, String)>,
-    /// Those for the schema registry.
+    /// Settings for the schema registry client.
     pub registry: Vec<(String, String)>,
-    /// Sentences for the user.
+    /// Messages that tell the user which settings have no effect.
     pub notices: Vec<ConfigWarning>,
 }
 
-/// The kinds of clients that have keys of their own.
+/// The client types that have their own keys.
 const KINDS: [ConfigScope; 3] = [ConfigScope::Producer, ConfigScope::Consumer, ConfigScope::Admin];
 
 const REGISTRY: &str = "they are for schema registry serializers";
@@ -48,8 +48,8 @@ const TUNING: &str = "they are specific to another client library";
 const KERBEROS: &str = "they are for brokers, or for the Kerberos binding of another client";
 const STREAMS: &str = "they are for Kafka Streams, Connect or a framework";
 
-/// The settings of other programs, with the reason why they have no effect. A name that ends with a dot means all
-/// names that begin so, and one that begins with a dot for all that end so.
+/// Settings for other software, grouped by the reason they have no effect. A name that ends with a dot is a prefix
+/// pattern, and a name that starts with a dot is a suffix pattern.
 const FOREIGN: &[(&str, &[&str])] = &[
     (
         REGISTRY,
@@ -149,7 +149,7 @@ const FOREIGN: &[(&str, &[&str])] = &[
     ),
 ];
 
-/// Settings of other clients that would change what the user gets: the values that would not, and what to do instead.
+/// Unsupported settings of other clients that would change behavior, as (name, harmless values, explanation).
 const REJECTED: &[(&str, &[&str], &str)] = &[
     (
         "enable.auto.offset.store",
@@ -163,10 +163,10 @@ const REJECTED: &[(&str, &[&str], &str)] = &[
     ("socks5.proxy", &[], "connections through a proxy are not supported"),
 ];
 
-/// Returns the settings of a client of this scope; [`ConfigScope::Client`] means all clients together.
+/// Normalizes settings for a client of type `scope`. [`ConfigScope::Client`] accepts the keys of every client type.
 ///
 /// # Errors
-/// A setting is misspelt, or would change what the user gets.
+/// A setting is misspelled, or is unsupported and would change behavior.
 pub fn adopt<P, K, V>(
     scope: ConfigScope,
     origin: ClientSettingOrigin,
@@ -185,7 +185,7 @@ where
         None => without_effect.push((why, vec![name.to_owned()])),
     };
     for (name, text) in pairs {
-        // Python's clients have underscores for the dots.
+        // Python clients use underscores instead of dots.
         let (name, text) = (&*name.as_ref().replace('_', "."), text.as_ref());
         let kinds = || KINDS.iter().filter_map(|kind| find(*kind, name));
         if let Some(def) = find(scope, name).or_else(|| kinds().next().filter(|_| scope == ConfigScope::Client)) {
@@ -205,7 +205,7 @@ where
                 ClientSettingOrigin::Own => nearest(scope, name),
                 ClientSettingOrigin::Shared => misspelt(scope, name),
             });
-            // An unknown setting of security may matter, even if it looks like nothing that is known.
+            // Never ignore an unknown security setting, even if it does not resemble any known key.
             let matters = ["security.", "ssl.", "sasl."].iter().any(|start| name.starts_with(start));
             if origin == ClientSettingOrigin::Own || similar.is_some() || matters {
                 let nearest = similar.or_else(|| scopes(scope).find_map(|scope| nearest(scope, name)));
@@ -222,19 +222,19 @@ where
     Ok(adopted)
 }
 
-/// Returns the scopes whose keys a setting may mean.
+/// Returns the client types that `scope` covers.
 fn scopes(scope: ConfigScope) -> impl Iterator<Item = ConfigScope> {
     KINDS.into_iter().filter(move |kind| scope == ConfigScope::Client || scope == *kind)
 }
 
-/// Returns whether a setting is for the client of a schema registry.
+/// Returns whether `name` is a schema registry client setting.
 pub fn is_for_registry(name: &str) -> bool {
     ["schema.registry.", "basic.auth.", "bearer.auth."].iter().any(|start| name.starts_with(start))
         || name == "auto.register.schemas"
         || name.ends_with(".subject.name.strategy")
 }
 
-/// Returns why a setting of another program has no effect; `None` if it is not known as one.
+/// Returns why a setting meant for other software has no effect, or `None` if `name` is not a known foreign setting.
 pub fn is_foreign(name: &str) -> Option<&'static str> {
     let matches_pattern = |known: &str| match (known.strip_prefix('.'), known.ends_with('.')) {
         (Some(_), _) => name.ends_with(known),
@@ -244,7 +244,7 @@ pub fn is_foreign(name: &str) -> Option<&'static str> {
     FOREIGN.iter().find(|(_, names)| names.iter().any(|known| matches_pattern(known))).map(|(why, _)| *why)
 }
 
-/// Returns a value as Kafka writes it: other clients have other words for some, and other units.
+/// Converts a value from another client's spelling or unit to Kafka's.
 fn translate_value<'a>(name: &str, def: &KeyDef, text: &'a str) -> Cow<'a, str> {
     let word = text.trim().to_ascii_lowercase();
     let other = match (name, word.as_str()) {
@@ -264,7 +264,7 @@ fn translate_value<'a>(name: &str, def: &KeyDef, text: &'a str) -> Cow<'a, str> 
             (ConfigType::Boolean, "1" | "yes" | "t" | "on") => "true",
             (ConfigType::Boolean, "0" | "no" | "f" | "off") => "false",
             (ConfigType::Int | ConfigType::Long | ConfigType::Short, _) => {
-                // Python has fractions where Kafka has whole numbers: 30_000.0.
+                // Python callers may pass a float such as 30_000.0 where Kafka expects an integer.
                 let whole = word.parse::<f64>().ok().filter(|number| word.contains('.') && number.fract() == 0.0);
                 return whole.map_or(Cow::Borrowed(text), |number| Cow::Owned(format!("{number:.0}")));
             }

@@ -16,16 +16,16 @@ pub enum AlterConfigOp {
     Set(String),
     /// Removes the value, so that the default applies.
     Delete,
-    /// Adds words to a list, unless it has them already.
+    /// Appends items to a list, skipping those already present.
     Append(String),
-    /// Removes words from a list.
+    /// Removes items from a list.
     Subtract(String),
 }
 
-/// Applies a change to `given`, the layer that changes (such as a topic's overrides). `current` is the whole current
-/// configuration. If a list has no value in the layer, the change starts from its value in `current`.
+/// Applies a change to `given`, the layer being altered (such as a topic's overrides). `current` is the effective
+/// configuration. If the layer has no value for a list, appending or subtracting starts from the value in `current`.
 ///
-/// The result is not checked yet: create a [`ConfigValues`] from it.
+/// The result is not validated. To validate it, build a [`ConfigValues`] from it.
 pub fn apply(
     owner: &ConfigOwner,
     given: &mut BTreeMap<String, String>,
@@ -33,10 +33,10 @@ pub fn apply(
     name: &str,
     change: AlterConfigOp,
 ) -> Result<(), ConfigError> {
-    // The name of a listener counts in any case.
+    // Listener names are case-insensitive.
     let listener_key = is_of_listener(owner.scope, name).then(|| name.to_ascii_lowercase());
     let name = listener_key.as_deref().unwrap_or(name);
-    // This includes unknown keys, as in Apache Kafka, because its tools delete all keys that they may have set.
+    // Deleting an unknown key succeeds, as in Apache Kafka, whose tools delete every key that they might have set.
     if change == AlterConfigOp::Delete {
         given.remove(name);
         return Ok(());

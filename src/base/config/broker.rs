@@ -1,8 +1,8 @@
-//! A broker's keys: the supported ones, those that are accepted without effect, with the reason, and (in
-//! [`super::broker_unsupported`]) Kafka's keys that are not supported yet.
+//! Broker config keys that are supported, or accepted without effect for a stated reason. Kafka keys that are not
+//! supported yet are in [`super::broker_unsupported`].
 //!
-//! Defaults are Kafka's, except that `node.id` and `process.roles` have one. Kafka requires them, but here a broker
-//! starts without any configuration.
+//! Defaults match Kafka's, except that `node.id` and `process.roles` are optional. Kafka requires them, but a
+//! Strandline broker can start without any configuration.
 
 use SupportLevel::{Honoured, NoEffect};
 use ValidRange::{Any, AtLeast, Between, Fraction, OneOf, OneOfIgnoringCase, SpecialOrAtLeast, SpecialOrBetween};
@@ -167,7 +167,7 @@ keys! {
     /// Threads for log recovery at startup.
     NUM_RECOVERY_THREADS_PER_DATA_DIR: Int = "num.recovery.threads.per.data.dir", (2), AtLeast(1), High, THREADS, ClusterWide;
 
-    // The data dir.
+    // The data directory.
 
     /// Data directory, used if `log.dirs` is not set.
     LOG_DIR: List = "log.dir", ("/tmp/kafka-logs"), Any, High, Honoured;
@@ -223,7 +223,7 @@ keys! {
     /// Whether to allow access to resources that have no ACLs.
     ALLOW_EVERYONE_IF_NO_ACL_FOUND: Bool = "allow.everyone.if.no.acl.found", (false), Any, Medium, Honoured;
 
-    // Defaults of the topics' keys.
+    // Defaults for topic configs.
 
     /// Default `cleanup.policy` for topics.
     LOG_CLEANUP_POLICY: List = "log.cleanup.policy", ("delete"), OneOf(&["compact", "delete"]), Medium, Honoured, ClusterWide;
@@ -403,7 +403,7 @@ keys! {
     /// Number of group coordinator threads.
     GROUP_COORDINATOR_THREADS: Int = "group.coordinator.threads", (4), AtLeast(1), High, THREADS;
 
-    // Accepted because Kafka's sample files set them.
+    // Replication, quotas, broker liveness and transactions.
 
     /// Whether a broker transfers partition leadership before it stops. If false, failover waits until the broker's
     /// session expires.

@@ -1,7 +1,7 @@
-//! Kafka's broker keys that are not supported yet. Each has one line: name, kind, default, range.
+//! Kafka broker keys that are not supported yet, one per line: name, type, default and range.
 //!
-//! They are listed so that any value other than Kafka's default is refused with an error and not silently ignored. A
-//! key that becomes supported moves to [`super::broker`].
+//! They are listed so that any value other than Kafka's default is rejected rather than silently ignored. A key that
+//! becomes supported moves to [`super::broker`].
 
 use ValidRange::{AtLeast, NonEmpty};
 

@@ -1,26 +1,26 @@
-//! A data dir in an object store: which URLs name one, its other defaults, and its rules.
+//! Configuration of a data directory in an object store: URL detection, default overrides and validation.
 
 use super::value::Value;
 use super::values::{ConfigLayer, ConfigValues};
 use super::{broker, listener, rules, share};
 
-/// The schemes of the stores.
+/// The supported object store URL schemes.
 const SCHEMES: [&str; 8] = ["s3", "s3a", "gs", "az", "azure", "abfs", "abfss", "file"];
-/// The default size of segments. A segment is loaded as a whole.
+/// The default segment size. It is small because a segment is loaded in full.
 const SEGMENT_BYTES: i64 = 16 << 20;
 
-/// Returns whether a data dir is the URL of an object store.
+/// Returns whether `data_dir` is an object store URL.
 pub fn is_url(data_dir: &str) -> bool {
     data_dir.split_once("://").is_some_and(|(scheme, _)| SCHEMES.contains(&scheme))
 }
 
-/// Returns the URL of a broker's data dir, without a slash at its end; `None` for a folder.
+/// Returns the data directory's URL without a trailing slash, or `None` for a local directory.
 pub fn url(values: &ConfigValues) -> Option<String> {
     let data_dir = rules::data_dirs(values).into_iter().next().filter(|data_dir| is_url(data_dir))?;
     Some(data_dir.trim_end_matches('/').to_owned())
 }
 
-/// Returns the defaults that differ for the data dir at `url`.
+/// Returns the default overrides for a data directory at `url`.
 pub(super) fn defaults(url: &str) -> ConfigLayer {
     let sizes = [
         broker::LOG_SEGMENT_BYTES.name(),
@@ -33,12 +33,12 @@ pub(super) fn defaults(url: &str) -> ConfigLayer {
     layer
 }
 
-/// Returns the sentence that refuses several nodes for the data dir at `url`.
+/// Returns the error message for a multi-node cluster whose data directory is at `url`.
 pub fn only_one_broker(url: &str) -> String {
     format!("{url} is in an object store, so its cluster has only one broker: several need a folder each")
 }
 
-/// Checks that a broker with its data dir in an object store has no other nodes.
+/// Checks that a broker whose data directory is in an object store is the only node of its cluster.
 pub(super) fn rules(values: &ConfigValues) -> Option<String> {
     let url = url(values)?;
     let has_voters = listener::voters(values).ok()?.iter().any(|(id, ..)| *id != rules::node_id(values));

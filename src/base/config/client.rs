@@ -1,4 +1,4 @@
-//! The keys of producers, consumers and admin clients: first the common ones, then those of each client.
+//! Config keys of producers, consumers and admin clients: first the common keys, then the keys of each client type.
 //!
 //! Names and defaults are Kafka's. There are no serializers, because keys and values are bytes.
 
@@ -11,9 +11,9 @@ use super::value::{Bool, Bytes, Class, Int, IntMs, KIB, List, LongBytes, MIB, MI
 const SYSTEM_BUFFERS: SupportLevel = NoEffect("the operating system chooses the buffer size");
 const NO_METRICS: SupportLevel = NoEffect("the client does not collect these metrics");
 const BOOTSTRAPS: SupportLevel = NoEffect("the client tries the bootstrap servers whenever no other broker answers");
-/// The reason for keys that name Java code which only observes.
+/// Why keys that name Java interceptors or metric reporters have no effect.
 const OBSERVERS: &str = "Java classes are not loaded";
-/// The reason for keys about partitions with slow brokers.
+/// Why keys that steer records away from slow brokers have no effect.
 const STICKS: &str = "keyless records go to any partition with a leader";
 
 keys! {

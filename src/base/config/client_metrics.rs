@@ -1,4 +1,4 @@
-//! The keys of a subscription to the metrics of clients (KIP-714).
+//! Config keys of a client metrics subscription (KIP-714).
 
 use SupportLevel::Honoured;
 use ValidRange::{Any, Between};
@@ -8,11 +8,11 @@ use super::key::{SupportLevel, ValidRange, keys};
 use super::value::{IntMs, List, MINUTE};
 use super::values::ConfigValues;
 
-/// The largest compiled pattern, in bytes.
+/// The size limit for a compiled regular expression, in bytes.
 const MAX_PATTERN_BYTES: usize = 1 << 20;
 
 keys! {
-    /// The keys of a subscription to the metrics of clients.
+    /// Config keys of a client metrics subscription.
     ClientMetrics TABLE;
 
     /// How often the clients push their metrics. If several subscriptions match a client, the shortest interval applies.
@@ -25,7 +25,7 @@ keys! {
     MATCH: List = "match", (""), Any, Medium, Honoured, ClusterWide;
 }
 
-/// What a pattern is compared with.
+/// The client attribute that a pattern is matched against.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ClientMatchAttribute {
     /// `client_instance_id`
@@ -51,10 +51,10 @@ const ATTRIBUTES: [(&str, ClientMatchAttribute); 6] = [
     ("client_source_port", ClientMatchAttribute::Port),
 ];
 
-/// Returns the patterns of `match`. Each must match a whole value.
+/// Compiles the patterns in the `match` config. Each pattern must match the whole attribute value.
 ///
 /// # Errors
-/// A sentence about a pattern that is wrong.
+/// Returns a message that describes the invalid pattern.
 pub fn patterns(values: &ConfigValues) -> Result<Vec<(ClientMatchAttribute, Regex)>, String> {
     let pattern = |text: &String| {
         let wrong = |must: String| format!("match has {text:?}: {must}");
@@ -63,7 +63,7 @@ pub fn patterns(values: &ConfigValues) -> Result<Vec<(ClientMatchAttribute, Rege
         let (name, pattern) = text.split_once('=').filter(|(_, pattern)| !pattern.contains('=')).ok_or_else(must)?;
         let (_, attribute) = ATTRIBUTES.iter().find(|(known, _)| *known == name.trim()).ok_or_else(must)?;
         let regex = RegexBuilder::new(&format!("^(?:{})$", pattern.trim())).size_limit(MAX_PATTERN_BYTES).build();
-        // The text of the error draws the pattern in several lines, and ends with the reason.
+        // A regex error spans several lines to show the pattern, and its last line is the reason.
         let reason = |error: regex::Error| error.to_string().lines().last().map(str::to_owned).unwrap_or_default();
         let regex = regex
             .map_err(|error| wrong(format!("its pattern is not a valid regular expression: {}", reason(error))))?;

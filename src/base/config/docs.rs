@@ -1,4 +1,4 @@
-//! Writes the key tables as Markdown, for the documentation.
+//! Renders the config key tables as Markdown for the documentation.
 
 use std::collections::BTreeMap;
 use std::fmt::Write;
@@ -7,7 +7,7 @@ use super::all;
 use super::key::{ConfigScope, ConfigValueUnit, KeyDef, SupportLevel, UpdateMode, ValidRange};
 use super::value::DefaultValue;
 
-/// The scopes whose keys are documented, with the name of their owners.
+/// The documented scopes, each with its label for the "Applies to" column.
 const SCOPES: [(ConfigScope, &str); 6] = [
     (ConfigScope::Topic, "topics"),
     (ConfigScope::Group, "groups"),
@@ -41,7 +41,8 @@ pub fn markdown(scope: ConfigScope) -> String {
     page
 }
 
-/// Returns the keys without an effect as a Markdown table: name, owners, what it does in Kafka, what it does here.
+/// Returns a Markdown table of the ignored and unsupported keys: name, scopes, behavior in Kafka, and behavior in
+/// Strandline.
 pub fn without_effect() -> String {
     let mut rows: BTreeMap<(&str, String), Vec<&str>> = BTreeMap::new();
     let mut texts: BTreeMap<&str, &str> = BTreeMap::new();

@@ -1,4 +1,4 @@
-//! Configuration errors. Each is a sentence with the given value, its place, and what would be valid.
+//! Configuration errors. Each message states the given value, where it was set, and what would be valid.
 
 use std::fmt;
 
@@ -35,7 +35,7 @@ impl fmt::Display for ConfigOwner {
     }
 }
 
-/// The reason why a configuration is refused.
+/// The reason a configuration was rejected.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ConfigError {
     /// There is no such key.
@@ -57,10 +57,10 @@ pub enum ConfigError {
         key: String,
         /// The given value; `***` if it is sensitive.
         value: String,
-        /// What a valid value must be.
+        /// A description of the valid values.
         must: String,
     },
-    /// The key is Kafka's, and is not supported yet.
+    /// The key exists in Kafka, but is not supported yet.
     #[error(
         "{key} for {owner} is {value}: this {} does not support it yet; remove it or use the default ({default})",
         if matches!(owner.scope, ConfigScope::Broker | ConfigScope::Topic | ConfigScope::Group) { "broker" } else { "client" }
@@ -75,14 +75,14 @@ pub enum ConfigError {
         /// The default, the only value that is accepted.
         default: String,
     },
-    /// A setting of another client that has no equivalent, and whose value matters.
+    /// Another client's setting that has no equivalent here, and that cannot safely be ignored.
     #[error("{name} is not supported by {owner}: {instead}")]
     Foreign {
         /// The owner of the configuration.
         owner: ConfigOwner,
         /// The given name.
         name: String,
-        /// What happens here, and what to do instead.
+        /// How this client behaves, and what to do instead.
         instead: &'static str,
     },
     /// The key has no default and no value.
@@ -120,9 +120,9 @@ pub enum ConfigError {
     /// A properties file has a line that cannot be read.
     #[error("line {line}: {sentence}")]
     Syntax {
-        /// The line number, from 1.
+        /// The line number, starting at 1.
         line: usize,
-        /// The problem in the line.
+        /// What is wrong with the line.
         sentence: String,
     },
 }

@@ -1,4 +1,4 @@
-//! A group's keys. They apply to one consumer group instead of the broker's `group.consumer.*` keys.
+//! Group config keys, which override the broker's `group.consumer.*` keys for one consumer group.
 
 use SupportLevel::Honoured;
 use ValidRange::AtLeast;
@@ -13,7 +13,7 @@ const fn from(name: &'static str) -> ConfigSynonymDef {
     ConfigSynonymDef { name, factor: 1 }
 }
 
-/// The keys of a time of groups: the broker's, its lower and upper limit, and that of a group.
+/// The keys for one group timing setting: (broker default, lower bound, upper bound, per-group override).
 pub type GroupTimeoutConfigKeys = (Key<IntMs>, Key<IntMs>, Key<IntMs>, Key<IntMs>);
 
 keys! {
@@ -31,7 +31,7 @@ keys! {
         synonyms [from(b::GROUP_CONSUMER_ASSIGNMENT_INTERVAL_MS.name())];
 }
 
-/// The keys with the broker's lower and upper limit for each.
+/// Each group key, with the broker keys for its lower and upper bound.
 pub const LIMITS: [(Key<IntMs>, Key<IntMs>, Key<IntMs>); 3] = [
     (CONSUMER_SESSION_TIMEOUT_MS, b::GROUP_CONSUMER_MIN_SESSION_TIMEOUT_MS, b::GROUP_CONSUMER_MAX_SESSION_TIMEOUT_MS),
     (
@@ -46,8 +46,8 @@ pub const LIMITS: [(Key<IntMs>, Key<IntMs>, Key<IntMs>); 3] = [
     ),
 ];
 
-/// Returns the sentence for the first broken rule: values are within the broker's limits, and a session is longer than
-/// the time between heartbeats.
+/// Returns the error message for the first violated rule. Values must be within the broker's bounds, and the session
+/// timeout must exceed the heartbeat interval.
 pub(super) fn rules(values: &ConfigValues, broker: &ConfigValues) -> Option<String> {
     for (key, min_key, max_key) in LIMITS {
         let (value, low, high) = (values.get(key), broker.get(min_key), broker.get(max_key));

@@ -10,7 +10,8 @@ use std::marker::PhantomData;
 
 use super::value::{DefaultValue, ValueType};
 
-/// The owner of a key. The same name may exist in several scopes (`compression.type`: broker, topic, producer).
+/// The kind of resource that a key configures. The same name may exist in several scopes (`compression.type`: broker,
+/// topic, producer).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub enum ConfigScope {
     /// A broker's keys (server.properties, and dynamic broker configs).
@@ -19,7 +20,7 @@ pub enum ConfigScope {
     Topic,
     /// A group's keys.
     Group,
-    /// The keys of a subscription to the metrics of clients.
+    /// The keys of a client metrics subscription.
     ClientMetrics,
     /// The keys of all clients.
     Client,
@@ -46,12 +47,12 @@ impl fmt::Display for ConfigScope {
     }
 }
 
-/// Kafka's type of a key, with its code in DescribeConfigs.
+/// A key's Kafka type. The discriminant is the type code in DescribeConfigs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ConfigType {
-    /// `true` or `false`. Case does not matter.
+    /// `true` or `false`, case-insensitive.
     Boolean = 1,
-    /// Text.
+    /// A string.
     String = 2,
     /// A 32-bit number.
     Int = 3,
@@ -61,11 +62,11 @@ pub enum ConfigType {
     Long = 5,
     /// A floating point number.
     Double = 6,
-    /// Words separated by commas.
+    /// A comma-separated list.
     List = 7,
     /// The name of a Java class.
     Class = 8,
-    /// Text that is never shown.
+    /// A sensitive string that is never displayed.
     Password = 9,
 }
 
@@ -111,47 +112,47 @@ pub enum ValidRange {
     AtLeast(i64),
     /// From the first to the second number, both inclusive.
     Between(i64, i64),
-    /// The first number, whose meaning is the text, or at least the second number.
+    /// A special value, a description of its meaning, and the minimum for all other values.
     SpecialOrAtLeast(i64, &'static str, i64),
-    /// The first number, whose meaning is the text, or between the other two.
+    /// A special value, a description of its meaning, and the inclusive bounds for all other values.
     SpecialOrBetween(i64, &'static str, i64, i64),
     /// A fraction from the first to the second number, both inclusive.
     Fraction(f64, f64),
-    /// One of these words. In a list, every word must be one of them.
+    /// One of these strings. In a list, every item must be one of them.
     OneOf(&'static [&'static str]),
-    /// One of these words. Case does not matter.
+    /// One of these strings, case-insensitive.
     OneOfIgnoringCase(&'static [&'static str]),
-    /// Text that is not empty.
+    /// A non-empty string.
     NonEmpty,
-    /// `*`, or pairs `partition:broker`.
+    /// `*`, or a list of `partition:broker` pairs.
     ThrottledReplicas,
-    /// A word of the first list, or this prefix followed by anything.
+    /// One of the listed strings, or any string that starts with the prefix.
     OneOfOrPrefix(&'static [&'static str], &'static str),
 }
 
-/// The importance of a key. The documentation has it, but DescribeConfigs does not.
+/// The importance of a key. It appears in the documentation, but not in DescribeConfigs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Importance {
-    /// Check it before production use.
+    /// Review before production use.
     High,
-    /// Check it if there is a reason.
+    /// Review when there is a specific need.
     Medium,
     /// Rarely changed.
     Low,
 }
 
-/// How this system supports a key.
+/// How far Strandline supports a key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum SupportLevel {
     /// Supported.
     Honoured,
     /// Accepted without effect. The reason is logged or returned when it is set.
     NoEffect(&'static str),
-    /// Known but not supported yet: any value except the default is refused.
+    /// Known but not supported yet: any value except the default is rejected.
     NotYet,
 }
 
-/// Whether a key may change while the broker runs. A topic's keys always may, and a client's never.
+/// Whether a broker key can be updated at runtime. Topic keys always can, and client keys never can.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum UpdateMode {
     /// Only with a restart.
@@ -162,8 +163,8 @@ pub enum UpdateMode {
     PerListener,
     /// For a single broker or for all brokers.
     ClusterWide,
-    /// For a single broker or for all brokers, but only dynamically. In a broker's properties it has no effect, and
-    /// DescribeConfigs leaves it out if it is not set.
+    /// For a single broker or for all brokers, but only dynamically. The key has no effect in a broker's properties
+    /// file, and DescribeConfigs omits it if it is not set.
     OnlyWhileRunning,
 }
 
@@ -172,11 +173,11 @@ pub enum UpdateMode {
 pub struct ConfigSynonymDef {
     /// The broker key's name.
     pub name: &'static str,
-    /// The factor from its value to the other key's (hours or minutes to milliseconds).
+    /// The multiplier that converts this key's value to the other key's unit (hours or minutes to milliseconds).
     pub factor: i64,
 }
 
-/// One row of a table.
+/// The definition of a config key, and one row of a key table.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub struct KeyDef {
     /// Kafka's name.
@@ -191,25 +192,25 @@ pub struct KeyDef {
     pub default: DefaultValue,
     /// The valid values.
     pub range: ValidRange,
-    /// Its importance.
+    /// The key's importance.
     pub importance: Importance,
-    /// Whether it is supported.
+    /// Whether the key is supported.
     pub support: SupportLevel,
-    /// Whether it may change at run time.
+    /// Whether the key can be updated at runtime.
     pub update: UpdateMode,
-    /// The broker keys that are used if it is not set, in order of precedence.
+    /// The broker keys to fall back to if this key is not set, in order of precedence.
     pub synonyms: &'static [ConfigSynonymDef],
-    /// Its purpose, in one or two sentences.
+    /// The user-facing description, in one or two sentences.
     pub text: &'static str,
 }
 
 impl KeyDef {
-    /// Returns whether its value is sensitive.
+    /// Returns whether the key's value is sensitive.
     pub fn is_sensitive(&self) -> bool {
         self.config_type == ConfigType::Password
     }
 
-    /// Returns whether it can only change with a restart.
+    /// Returns whether changing the key requires a restart.
     pub fn is_read_only(&self) -> bool {
         self.scope == ConfigScope::Broker && self.update == UpdateMode::ReadOnly
     }
@@ -236,17 +237,17 @@ impl<K: ValueType> Clone for Key<K> {
 impl<K: ValueType> Copy for Key<K> {}
 
 impl<K: ValueType> Key<K> {
-    /// Creates a key for its row. The macro `keys!` calls this.
+    /// Creates a typed key from its definition. Called by the `keys!` macro.
     pub const fn new(def: &'static KeyDef) -> Key<K> {
         Key { def, kind: PhantomData }
     }
 
-    /// Returns its row in the table.
+    /// Returns the key's definition.
     pub const fn def(&self) -> &'static KeyDef {
         self.def
     }
 
-    /// Returns its name.
+    /// Returns the key's name.
     pub const fn name(&self) -> &'static str {
         self.def.name
     }
@@ -293,9 +294,11 @@ macro_rules! keys {
 }
 pub(crate) use keys;
 
-/// Declares a table of Kafka's keys that are not supported yet: after a comment that says what the key does in Kafka, one
-/// line with name, kind, default and range. After `=>` follows the reason why a key has no effect, if any value is
-/// accepted. A key that clients and brokers have needs only one comment.
+/// Declares a table of Kafka keys that are not supported yet.
+///
+/// Each entry is a comment that describes what the key does in Kafka, then one line with the name, type, default and
+/// range. An optional `=> reason` accepts any value and explains why the key has no effect. A key that both clients and
+/// brokers have needs the comment only once.
 macro_rules! not_yet {
     ($(#[doc = $about:literal])* $scope:ident $table:ident; $(
         $(#[doc = $text:literal])*

@@ -1,19 +1,19 @@
-//! The keys of brokers, topics and clients. Each is defined once.
+//! Config keys for brokers, topics and clients. Each key is defined once.
 //!
 //! | file | content |
 //! |---|---|
 //! | [`key`] | the definition of a key: [`key::Key`], its row [`key::KeyDef`], and the macro for tables |
 //! | [`value`] | converts text to a checked value, and to the Rust type of its key |
 //! | [`topic`], [`group`], [`share`], [`streams`], [`broker`], [`client`], [`client_metrics`], [`security`] | the tables of keys; [`broker_unsupported`] has Kafka's keys that are not supported yet |
-//! | [`names`] | the names that other clients have for the same keys |
-//! | [`adopt`] | the settings that people bring to a client: which count, which are for other programs |
-//! | [`values`] | a checked configuration: the given values over the defaults, each with its source |
+//! | [`names`] | other clients' names for the same keys |
+//! | [`adopt`] | normalizes user-supplied client settings, and identifies settings meant for other software |
+//! | [`values`] | a validated configuration: explicit values layered over defaults, with the source of each value |
 //! | [`stored`] | configs from the metadata log, without invalid entries |
 //! | [`alter`] | the operations of AlterConfigs: set, delete, append, subtract |
 //! | [`rules`] | rules that involve several keys |
-//! | [`bucket`] | a data dir in an object store |
+//! | [`bucket`] | a data directory in an object store |
 //! | [`listener`] | `NAME://host:port` |
-//! | [`listener_overrides`] | the keys of single listeners |
+//! | [`listener_overrides`] | per-listener keys |
 //! | [`properties`] | server.properties |
 //! | [`docs`] | the tables as Markdown |
 //!
@@ -29,9 +29,9 @@
 //! assert_eq!(flights.get(topic::RETENTION_MS), 3_600_000);
 //! ```
 //!
-//! Every key of Kafka 4.3 is known. A key that is not supported is refused with an error if its value differs from the
-//! default. A key without effect here is accepted, and the reason is reported. This module does not depend on the code
-//! that reads the values.
+//! Every Kafka 4.3 key is known. An unsupported key is rejected if its value differs from the default. A key that has
+//! no effect here is accepted, and the reason is reported. This module does not depend on the code that reads the
+//! values.
 
 use std::collections::HashMap;
 use std::sync::OnceLock;
@@ -69,7 +69,7 @@ pub use listener_overrides::is_of_listener;
 pub use value::{IntMs, Password, ThrottledReplicas, split_list};
 pub use values::{ConfigSource, ConfigValues, DescribedConfig, DescribedSynonym, check, shown};
 
-/// Returns the tables of a scope. Those of producers, consumers and admin clients begin with the keys of all clients.
+/// Returns a scope's key tables. For producers, consumers and admin clients, the common client keys come first.
 fn tables(scope: ConfigScope) -> &'static [&'static [&'static KeyDef]] {
     static TABLES: OnceLock<HashMap<ConfigScope, Vec<&'static [&'static KeyDef]>>> = OnceLock::new();
     let tables = TABLES.get_or_init(|| {
@@ -127,19 +127,19 @@ pub fn find(scope: ConfigScope, name: &str) -> Option<&'static KeyDef> {
         }
         index
     });
-    // The index has 'static names. A look-up with a borrowed name works, because the map is covariant in its key.
+    // The index has `'static` names. Looking up a borrowed name works because the map is covariant in its key.
     let index: &HashMap<(ConfigScope, &str), &'static KeyDef> = index;
     index.get(&(scope, name)).copied()
 }
 
 /// Returns the most similar known key, if one is similar enough.
 pub fn nearest(scope: ConfigScope, name: &str) -> Option<&'static str> {
-    // Names are short. The limit keeps a hostile name from using much time.
+    // Real names are short. The limit bounds the CPU time that a malicious name can cost.
     if name.len() > 200 {
         return None;
     }
     let dotted = name.to_ascii_lowercase().replace(['_', '-'], ".");
-    // Names whose lengths differ that much need not be compared. A hostile request may contain many names.
+    // Skip the edit distance if the lengths differ too much, because a malicious request may contain many names.
     let might_be = |near: &str| dotted.len().abs_diff(near.len()) <= near.len() / 3 || !dotted.is_ascii();
     all(scope)
         .filter(|def| might_be(def.name))
@@ -149,14 +149,14 @@ pub fn nearest(scope: ConfigScope, name: &str) -> Option<&'static str> {
         .map(|(_, near)| near)
 }
 
-/// Returns the known key that was most likely meant: at most two characters differ.
+/// Returns the known key that `name` is probably a misspelling of: the edit distance is at most 2.
 pub fn misspelt(scope: ConfigScope, name: &str) -> Option<&'static str> {
     let near = nearest(scope, name)?;
     (strsim::levenshtein(&name.to_ascii_lowercase().replace(['_', '-'], "."), near) <= 2).then_some(near)
 }
 
-/// Returns whether a broker key is neither Kafka's nor a misspelled key of Kafka's. It may belong to a plug-in, another
-/// vendor or an older Kafka.
+/// Returns whether a broker key is neither a Kafka key nor a misspelling of one. Such a key may belong to a plugin,
+/// another vendor or an older Kafka version.
 pub fn is_foreign(scope: ConfigScope, name: &str) -> bool {
     let is_known =
         || find(scope, name).is_some() || is_internal(scope, name) || listener_overrides::is_of_listener(scope, name);

@@ -1,7 +1,7 @@
 //! Listeners: `NAME://host:port`, both the addresses that the broker binds and those that it advertises.
 //!
-//! A [`ListenerSpec`] is one bound listener with its role and its security protocol. The accept loop, the addresses
-//! that the broker registers and the checks of the configuration all read it.
+//! A [`ListenerSpec`] is one bound listener with its role and security protocol. It is used by the accept loop, broker
+//! registration and config validation.
 
 use std::collections::HashMap;
 use std::fmt;
@@ -11,25 +11,25 @@ use super::value::Text;
 use super::values::ConfigValues;
 use super::{broker, security};
 
-/// The clients that a listener is meant for.
+/// Which peers a listener serves.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ListenerRole {
-    /// Clients, and brokers that replicate.
+    /// Clients, and other brokers for replication.
     Client,
     /// Brokers and controllers (`controller.listener.names`).
     Controller,
 }
 
-/// Kafka's security protocols, with their numbers in a broker's registration.
+/// Kafka's security protocols. The discriminant is the protocol's code in a broker registration.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum SecurityProtocol {
-    /// Neither encryption nor login.
+    /// No encryption and no authentication.
     Plaintext = 0,
     /// TLS.
     Ssl = 1,
-    /// A login without encryption.
+    /// SASL authentication without encryption.
     SaslPlaintext = 2,
-    /// A login over TLS.
+    /// SASL authentication over TLS.
     SaslSsl = 3,
 }
 
@@ -42,7 +42,7 @@ impl SecurityProtocol {
         SecurityProtocol::SaslSsl,
     ];
 
-    /// Returns Kafka's name for it.
+    /// Returns the protocol's Kafka name.
     pub fn name(self) -> &'static str {
         match self {
             SecurityProtocol::Plaintext => "PLAINTEXT",
@@ -52,22 +52,22 @@ impl SecurityProtocol {
         }
     }
 
-    /// Returns the protocol with this name, in any case.
+    /// Returns the protocol with this name, ignoring case.
     pub fn named(name: &str) -> Option<SecurityProtocol> {
         SecurityProtocol::ALL.into_iter().find(|protocol| protocol.name().eq_ignore_ascii_case(name))
     }
 
-    /// Returns whether it has TLS.
+    /// Returns whether the protocol uses TLS.
     pub fn has_tls(self) -> bool {
         matches!(self, SecurityProtocol::Ssl | SecurityProtocol::SaslSsl)
     }
 
-    /// Returns whether clients log in.
+    /// Returns whether the protocol uses SASL authentication.
     pub fn has_login(self) -> bool {
         matches!(self, SecurityProtocol::SaslPlaintext | SecurityProtocol::SaslSsl)
     }
 
-    /// Returns Kafka's number for it.
+    /// Returns the protocol's Kafka code.
     pub fn code(self) -> i16 {
         self as i16
     }
@@ -82,16 +82,16 @@ impl fmt::Display for SecurityProtocol {
 /// A listener that the node binds.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ListenerSpec {
-    /// Its name, host and port.
+    /// The listener's name, host and port.
     pub endpoint: ListenerEndpoint,
-    /// The clients that it is meant for.
+    /// Which peers the listener serves.
     pub role: ListenerRole,
-    /// How its connections are protected.
+    /// The listener's security protocol.
     pub protocol: SecurityProtocol,
 }
 
 impl ListenerSpec {
-    /// Returns the URL of an HTTP server on this listener. If it is bound to all addresses, this machine's.
+    /// Returns the URL of an HTTP server on this listener. A wildcard host is replaced with `localhost`.
     pub fn url(&self) -> String {
         let scheme = if self.protocol.has_tls() { "https" } else { "http" };
         let ListenerEndpoint { host, port, .. } = &self.endpoint;
@@ -103,10 +103,10 @@ impl ListenerSpec {
     }
 }
 
-/// One listener.
+/// A listener's name and address.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ListenerEndpoint {
-    /// Its name in capitals.
+    /// The listener name, in uppercase.
     pub name: String,
     /// The host. If it is empty, the broker binds all addresses, and advertises this machine's host name.
     pub host: String,
@@ -142,7 +142,7 @@ pub fn parse(text: &str) -> Result<ListenerEndpoint, String> {
     Ok(ListenerEndpoint { name: name.to_ascii_uppercase(), host: host.to_owned(), port })
 }
 
-/// Returns the listeners of this role in `listeners`, in their order.
+/// Returns the entries of `listeners` that have this role, in configured order.
 pub fn bound(values: &ConfigValues, role: ListenerRole) -> Result<Vec<ListenerSpec>, String> {
     let protocols = protocols(values)?;
     let mut specs = Vec::new();
@@ -167,17 +167,17 @@ pub fn bound(values: &ConfigValues, role: ListenerRole) -> Result<Vec<ListenerSp
     Ok(specs)
 }
 
-/// Returns the listener of the schema registry in `schema.registry.listener`, if there is one.
+/// Returns the schema registry's listener (`schema.registry.listener`), if configured.
 pub fn schema_registry(values: &ConfigValues) -> Result<Option<ListenerSpec>, String> {
     http_service_listener(values, broker::SCHEMA_REGISTRY_LISTENER)
 }
 
-/// Returns the listener of the catalog of tables in `iceberg.catalog.listener`, if there is one.
+/// Returns the Iceberg catalog's listener (`iceberg.catalog.listener`), if configured.
 pub fn iceberg_catalog(values: &ConfigValues) -> Result<Option<ListenerSpec>, String> {
     http_service_listener(values, broker::ICEBERG_CATALOG_LISTENER)
 }
 
-/// Returns the listener of a service over HTTP.
+/// Returns the listener of the HTTP service that `key` configures.
 fn http_service_listener(values: &ConfigValues, key: Key<Option<Text>>) -> Result<Option<ListenerSpec>, String> {
     let Some(text) = values.get(key) else { return Ok(None) };
     let name = key.name();
@@ -208,9 +208,9 @@ fn voter(text: &str) -> Result<(i32, String, u16), String> {
     }
 }
 
-/// Returns the address at which other nodes reach the controller listener that is bound to `host` and `port`. It comes
-/// from `advertised.listeners` if that has one, and otherwise is the bound address. An empty host means this machine's
-/// host name.
+/// Returns the address at which other nodes reach the controller listener that is bound to `host` and `port`. This is
+/// the controller entry in `advertised.listeners`, or else the bound address. An empty host means this machine's host
+/// name.
 pub fn advertised_controller(values: &ConfigValues, host: &str, port: u16) -> Result<(String, u16), String> {
     let advertised = parse_all(&values.get(broker::ADVERTISED_LISTENERS).unwrap_or_default())?;
     let advertised = advertised.into_iter().find(|endpoint| is_controller_listener(values, endpoint));
@@ -234,7 +234,7 @@ pub fn bootstrap_servers(values: &ConfigValues) -> Result<Vec<(String, u16)>, St
     servers.iter().map(server).collect()
 }
 
-/// Returns the address of a controller that is its own only bootstrap server, and so has no other nodes to find.
+/// Returns this controller's address if it is its own only bootstrap server, and so has no other nodes to discover.
 pub fn names_itself_alone(values: &ConfigValues) -> Result<Option<(String, u16)>, String> {
     let servers = bootstrap_servers(values)?;
     let own = bound(values, ListenerRole::Controller)?;
@@ -278,7 +278,8 @@ fn is_controller_listener(values: &ConfigValues, endpoint: &ListenerEndpoint) ->
     controllers.iter().any(|name| name.eq_ignore_ascii_case(&endpoint.name))
 }
 
-/// Returns the security protocol of a listener by its name. A listener for controllers that is not in the map has none.
+/// Returns the security protocol of the named listener. A name that is not in the map, as is allowed for a controller
+/// listener, gets `PLAINTEXT`.
 pub fn protocol_of(values: &ConfigValues, name: &str) -> Result<SecurityProtocol, String> {
     Ok(protocols(values)?.get(&name.to_ascii_uppercase()).copied().unwrap_or(SecurityProtocol::Plaintext))
 }
@@ -300,9 +301,9 @@ fn protocols(values: &ConfigValues) -> Result<HashMap<String, SecurityProtocol>,
     super::value::split_list(&text).iter().map(pair).collect()
 }
 
-/// Returns the name of the listener for connections between brokers: `inter.broker.listener.name` if it is set, or the
-/// one with `security.inter.broker.protocol`. Otherwise it is the listener named PLAINTEXT, after their protocol, or the
-/// first one if there is none.
+/// Returns the name of the inter-broker listener. In order of precedence, this is `inter.broker.listener.name`, the
+/// listener whose protocol is `security.inter.broker.protocol`, the listener named `PLAINTEXT`, or the first advertised
+/// listener.
 pub fn inter_broker(values: &ConfigValues) -> Result<String, String> {
     if let Some(name) = values.get(broker::INTER_BROKER_LISTENER_NAME) {
         return Ok(name.to_ascii_uppercase());
@@ -324,7 +325,7 @@ pub fn inter_broker(values: &ConfigValues) -> Result<String, String> {
     })
 }
 
-/// Returns the problem with the listeners, if there is one.
+/// Validates the listener configuration, and returns the first error message.
 pub(super) fn check(values: &ConfigValues) -> Option<String> {
     try_check(values).err()
 }

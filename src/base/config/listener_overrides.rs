@@ -1,6 +1,6 @@
-//! The keys of single listeners: `listener.name.<listener>.KEY`, or with a mechanism before the key.
+//! Per-listener keys: `listener.name.<listener>.KEY`, optionally with a SASL mechanism before `KEY`.
 //!
-//! Those for certificates and keys can change while the broker runs, and only for one listener of one broker.
+//! Keystore and truststore settings can be updated at runtime, but only for one listener of one broker.
 
 use std::collections::BTreeMap;
 
@@ -10,21 +10,22 @@ use super::key::{ConfigScope, KeyDef, UpdateMode};
 use super::value::Value;
 use super::values::{ConfigSource, check};
 
-/// The prefix of the keys of one listener.
+/// The prefix of per-listener keys.
 const PREFIX: &str = "listener.name.";
 
-/// The given values of the keys of listeners, each with its source. The name of the listener is in lower case.
+/// Per-listener values, by full key name and source. The listener name is in lowercase.
 pub(super) type ListenerOverrides = BTreeMap<(String, ConfigSource), Value>;
 
-/// Returns whether a name is that of a listener's own key. It may be unknown.
+/// Returns whether `name` has the per-listener prefix. The key after the prefix may be unknown.
 pub fn is_of_listener(scope: ConfigScope, name: &str) -> bool {
     scope == ConfigScope::Broker && name.starts_with(PREFIX)
 }
 
-/// Returns the key in the name of a listener's own key, and the position of the dot before it.
+/// Finds the key at the end of a per-listener name. Returns the position of the preceding dot, and the key's
+/// definition.
 pub(super) fn find_prefixed(scope: ConfigScope, name: &str) -> Option<(usize, &'static KeyDef)> {
     let inner = |at: usize| find(scope, &name[at + 1..]).filter(|def| is_per_listener(def.name)).map(|def| (at, def));
-    // The name of the listener may have dots itself.
+    // The listener name may itself contain dots.
     name.match_indices('.').skip(2).find_map(|(at, _)| inner(at))
 }
 
@@ -33,10 +34,10 @@ fn is_per_listener(name: &str) -> bool {
     name.starts_with("ssl.") || name.starts_with("sasl.") || name == "connections.max.reauth.ms"
 }
 
-/// Adds a listener's own key from `source`.
+/// Adds a per-listener value from `source`.
 ///
 /// # Errors
-/// The key or its value is wrong, or cannot change while the broker runs.
+/// The key or its value is invalid, or the key cannot be updated at runtime.
 pub(super) fn add(
     values: &mut ListenerOverrides,
     owner: &ConfigOwner,

@@ -4,10 +4,12 @@
 //! mirroring --promote----------------> stopped
 //!           --failover--> stopping --> stopped
 //! ```
-//! It has `mirror.source` and `mirror.state=mirroring` from its creation on. While it is `stopping`, neither a mirror nor a
-//! client can append, so a failover can read its exact ends. Once it is `stopped`, it is an ordinary topic.
+//! A mirror topic is created with `mirror.source` and `mirror.state=mirroring`. While it is `stopping`, neither a
+//! mirror nor a client can append, so a failover can read its exact end offsets. Once it is `stopped`, it is an
+//! ordinary topic.
 //!
-//! `mirror.origin` and `mirror.failovers` are its history. They stay, and mirrors, forks and snapshots pass them on.
+//! `mirror.origin` and `mirror.failovers` record the topic's history. They are never removed, and mirrors, forks and
+//! snapshots inherit them.
 
 use strandline_common::ids::Offset;
 
@@ -21,7 +23,7 @@ pub const STOPPING: &str = "stopping";
 /// The state after a promotion or a failover.
 pub const STOPPED: &str = "stopped";
 
-/// The configs whose effective values a copy takes from its source.
+/// The configs whose effective values a mirror topic copies from its source.
 pub const FOLLOWED: [&str; 8] = [
     "cleanup.policy",
     "delete.retention.ms",
@@ -33,7 +35,7 @@ pub const FOLLOWED: [&str; 8] = [
     "retention.ms",
 ];
 
-/// Returns whether a config is one that only mirrors set.
+/// Returns whether `name` is a `mirror.*` config, which only mirrors set.
 pub fn is_own_key(name: &str) -> bool {
     name.starts_with("mirror.")
 }
@@ -48,13 +50,13 @@ pub fn topic_of(source: &str) -> &str {
     source.rsplit_once('/').map_or(source, |(_, topic_id)| topic_id)
 }
 
-/// Returns the ids of the earlier topics of a topic with these values of `mirror.origin` and `mirror.source`. A copy that an
-/// earlier release created has only the second.
+/// Returns the ids of a topic's predecessors, given its `mirror.origin` and `mirror.source`. Mirror topics created by
+/// earlier releases have only `mirror.source`.
 pub fn earlier_ids<'a>(origin: Option<&'a str>, source: Option<&'a str>) -> Option<&'a str> {
     origin.or(source.map(topic_of))
 }
 
-/// Returns a value of `mirror.origin` or `mirror.failovers` with one more entry.
+/// Appends an entry to a `mirror.origin` or `mirror.failovers` value.
 pub fn extended(history: Option<&str>, entry: &str) -> String {
     match history {
         None | Some("") => entry.to_owned(),
@@ -68,7 +70,8 @@ pub fn failover_entry(source: &str, ends: &[Offset]) -> String {
     format!("{}:{}", topic_of(source), ends.join("/"))
 }
 
-/// Returns the ends of a copy of `source` at its own failover; `None` if all entries of `failovers` are those of earlier topics.
+/// Returns the end offsets recorded when the mirror of `source` failed over, or `None` if every entry in `failovers`
+/// belongs to a predecessor.
 pub fn failover_ends(source: &str, failovers: &str) -> Option<Vec<Offset>> {
     let last = failovers.rsplit(',').next()?;
     let (topic_id, ends) = last.split_once(':')?;
@@ -85,24 +88,25 @@ pub fn mirrored_cluster(values: &ConfigValues) -> Option<String> {
     source.map(|source| cluster_of(&source).to_owned())
 }
 
-/// Returns whether a topic is in a failover.
+/// Returns whether a failover of the topic is in progress.
 pub fn is_stopping(values: &ConfigValues) -> bool {
     values.get(MIRROR_STATE).as_deref() == Some(STOPPING)
 }
 
-/// Returns the sentence for a client that writes to a mirror topic.
+/// Returns the error message for a client that writes to a mirror topic.
 pub fn read_only(topic: &str, cluster_id: &str) -> String {
     format!(
         "topic {topic:?} is a read-only mirror of cluster {cluster_id}: write to the source, or run strandline mirror promote"
     )
 }
 
-/// Checks that a change makes no topic a mirror topic, ends a mirror only by its state, and rewrites no failover.
+/// Validates a config change. An existing topic cannot become a mirror topic, mirroring can only be ended through
+/// `mirror.state`, and `mirror.failovers` is append-only.
 ///
 /// # Errors
-/// A sentence for any other change.
+/// Returns a message that describes the violated rule.
 pub fn check_change(before: &ConfigValues, after: &ConfigValues) -> Result<(), String> {
-    // A mirror and a failover may change this config at the same time. The later one must read it again.
+    // A mirror and a failover may update this config concurrently. The later writer must read it again.
     if let (Some(known), Some(wanted)) = (before.get(MIRROR_FAILOVERS), after.get(MIRROR_FAILOVERS))
         && !format!("{wanted},").starts_with(&format!("{known},"))
     {
@@ -125,7 +129,7 @@ pub fn check_change(before: &ConfigValues, after: &ConfigValues) -> Result<(), S
     }
 }
 
-/// Returns the violated rule of a mirror topic.
+/// Returns an error message unless `mirror.source` and `mirror.state` are both set or both unset.
 pub(super) fn rules(values: &ConfigValues) -> Option<String> {
     let is_half = values.get(MIRROR_SOURCE).is_some() != values.get(MIRROR_STATE).is_some();
     is_half.then(|| "mirror.source and mirror.state must be set together: let strandline mirror manage both".to_owned())

@@ -1,17 +1,17 @@
-//! The names that Java's clients, librdkafka and the Python clients have for the same settings.
+//! The names that the Java client, librdkafka and the Python clients use for the same settings.
 //!
-//! A client accepts all of them. The documentation shows the table of those for TLS and SASL.
+//! A client accepts all of these names. The documentation includes the table of TLS and SASL names.
 
 use std::fmt::Write;
 
 /// One setting and its names. An empty name means that the client has no such key.
 #[derive(Debug, Clone, Copy)]
 pub struct SettingAliases {
-    /// What it sets.
+    /// A short description of the setting.
     pub what: &'static str,
     /// The key in this project: Java's name, or librdkafka's if Java has none.
     pub key: &'static str,
-    /// Java's name, or where Java has it.
+    /// Java's name, or where Java configures the setting.
     pub java: &'static str,
     /// librdkafka's name (confluent-kafka).
     pub librdkafka: &'static str,
@@ -63,7 +63,8 @@ names! {
     "Client principal": "sasl.kerberos.principal", "principal in sasl.jaas.config", "sasl.kerberos.principal", "";
 }
 
-/// The Python arguments with dots for underscores: a keyword argument is looked up in this form.
+/// Python argument names and their keys. Underscores are replaced with dots, because keyword arguments are looked up in
+/// that form.
 const DOTTED: &[(&str, &str)] = &[
     ("ssl.cafile", "ssl.truststore.location"),
     ("ssl.certfile", "ssl.certificate.location"),
@@ -74,7 +75,7 @@ const DOTTED: &[(&str, &str)] = &[
     ("sasl.plain.password", "sasl.password"),
 ];
 
-/// The names of librdkafka and the Python clients for settings other than those of TLS and SASL.
+/// librdkafka and Python client aliases that the documented table omits.
 const UNDOCUMENTED_ALIASES: &[(&str, &str)] = &[
     ("metadata.broker.list", "bootstrap.servers"),
     ("socket.timeout.ms", "request.timeout.ms"),
@@ -93,7 +94,7 @@ const UNDOCUMENTED_ALIASES: &[(&str, &str)] = &[
     ("auto.commit.enable", "enable.auto.commit"),
 ];
 
-/// Returns the names that are no keys themselves, each with its key.
+/// Returns every alias as an (alias, key) pair.
 pub fn others() -> impl Iterator<Item = (&'static str, &'static str)> {
     let librdkafka = NAMES.iter().map(|names| (names.librdkafka, names.key));
     let librdkafka = librdkafka.filter(|(other, key)| !other.is_empty() && other != key);

@@ -1,6 +1,7 @@
-//! The history of a forked or restored topic: the lives that it continues, and which offsets it shares with each.
+//! The lineage of a forked or restored topic: the incarnations that it continues, and the offsets that it shares with
+//! each.
 //!
-//! It is the value of `remote.log.restore.from`, as JSON with the newest life first:
+//! The lineage is stored in `remote.log.restore.from` as JSON, with the newest incarnation first:
 //!
 //! ```text
 //! {"version":1,"lives":[{"folder":"CLUSTER/flights-ID","epoch":3,"ends":[120,7],"is_fork":true}]}
@@ -11,10 +12,10 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-/// The version of the record that is written.
+/// The format version that this release writes.
 const VERSION: u32 = 1;
 
-/// The stored record.
+/// The stored JSON record.
 #[derive(Debug, Serialize, Deserialize)]
 struct TopicLineage {
     version: u32,
@@ -25,50 +26,54 @@ fn is_default<T: Default + PartialEq>(value: &T) -> bool {
     *value == T::default()
 }
 
-/// The life of a topic that a fork or a restored topic continues.
+/// An earlier incarnation of a topic, which a fork or a restored topic continues.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TopicOrigin {
-    /// The origin's folder in the object store: `<cluster id>/<topic>-<topic id>`.
+    /// The origin's key prefix in the object store: `<cluster id>/<topic>-<topic id>`.
     pub folder: String,
-    /// The first leader epoch of the new life.
+    /// The first leader epoch of the new incarnation.
     pub epoch: i32,
-    /// For each partition, the offset before which both lives have the same records; `None` for all in the store.
+    /// For each partition, the offset below which both incarnations have the same records. `None` means every record in
+    /// the store.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ends: Option<Vec<i64>>,
-    /// Whether the new life is beside its origin, and does not take its place.
+    /// Whether the new incarnation coexists with its origin rather than replacing it.
     #[serde(default, skip_serializing_if = "is_default")]
     pub is_fork: bool,
-    /// Whether the new life began with all records on its disks, and so uses no segment of its origin.
+    /// Whether the new incarnation started with all records on local disk, and so uses none of the origin's segments.
     #[serde(default, skip_serializing_if = "is_default")]
     pub is_complete: bool,
-    /// The rows of the origin's table before `ends` that the new life lacks.
+    /// Rows below `ends` that are in the origin's table, but are missing from the new incarnation.
     #[serde(default, skip_serializing_if = "is_default")]
     pub undone: RolledBackRecords,
-    /// For a topic with a table: the origin's own origin, because its table may not have inherited anything yet.
+    /// For a topic with a table, the origin's own origin. It is needed because the origin's table may not have
+    /// inherited any data yet.
     #[serde(skip)]
     pub earlier: Option<Box<TopicOrigin>>,
 }
 
-/// The largest number of lives that an [`TopicOrigin`] names.
+/// The maximum number of incarnations in a [`TopicOrigin`] chain.
 const MAX_INCARNATIONS: usize = 8;
 
-/// The records before the ends of an [`TopicOrigin`] that its table may have, although they do not count in the new life.
+/// Records below a [`TopicOrigin`]'s `ends` that the origin's table may contain, but that are not part of the new
+/// incarnation.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RolledBackRecords {
-    /// By partition, the first offset of the transactions that the new life has aborted. The origin may have committed them.
+    /// By partition, the first offset of the transactions that the new incarnation aborted. The origin may have
+    /// committed them.
     #[serde(default, skip_serializing_if = "is_default")]
     pub aborted: BTreeMap<i32, i64>,
-    /// The time as of which the new life was restored.
+    /// The point in time to which the new incarnation was restored.
     #[serde(default, skip_serializing_if = "is_default")]
     pub as_of: Option<i64>,
-    /// By partition, the offset from which the log lacks the records up to its end. Only the timestamps of their rows show
-    /// whether they are older than `as_of`.
+    /// By partition, the first offset of a range at the end of the log whose records are missing. Only the row
+    /// timestamps in the table show whether those records are older than `as_of`.
     #[serde(default, skip_serializing_if = "is_default")]
     pub unknown: BTreeMap<i32, i64>,
 }
 
 impl TopicOrigin {
-    /// Parses the record; `None` if it is damaged, or has an unknown version.
+    /// Parses the stored record. Returns `None` if it is corrupt or has an unknown version.
     pub fn parse(text: &str) -> Option<TopicOrigin> {
         let lives = match serde_json::from_str::<TopicLineage>(text) {
             Ok(TopicLineage { version: VERSION, lives }) => lives,
@@ -78,13 +83,13 @@ impl TopicOrigin {
         TopicOrigin::of_lives(lives).filter(|origin| origin.lives().all(TopicOrigin::is_valid))
     }
 
-    /// Returns whether no epoch and no offset is negative.
+    /// Returns whether the epoch and all offsets are non-negative.
     fn is_valid(&self) -> bool {
         let undone = self.undone.aborted.values().chain(self.undone.unknown.values());
         self.epoch >= 0 && self.ends.iter().flatten().chain(undone).all(|offset| *offset >= 0)
     }
 
-    /// Returns the first of these lives, with the next ones as its earlier ones.
+    /// Links incarnations, given newest first, into a chain of at most `MAX_INCARNATIONS`. Returns the newest.
     pub fn of_lives(lives: Vec<TopicOrigin>) -> Option<TopicOrigin> {
         lives
             .into_iter()
@@ -93,12 +98,13 @@ impl TopicOrigin {
             .reduce(|earlier, origin| TopicOrigin { earlier: Some(Box::new(earlier)), ..origin })
     }
 
-    /// Returns this life and the earlier ones, the newest first.
+    /// Iterates over this incarnation and the earlier ones, newest first.
     pub fn lives(&self) -> impl Iterator<Item = &TopicOrigin> {
         std::iter::successors(Some(self), |origin| origin.earlier.as_deref())
     }
 
-    /// Returns the earlier life as the origin of the new one: with only the records that all three have.
+    /// Returns the origin's own origin as a direct origin of the new incarnation, limited to the records that all three
+    /// share.
     pub fn skipped(&self) -> Option<TopicOrigin> {
         let mut origin = TopicOrigin::clone(self.earlier.as_ref()?);
         for (partition, end) in (0..).zip(origin.ends.as_mut()?) {
@@ -114,7 +120,8 @@ impl TopicOrigin {
         Some(origin)
     }
 
-    /// Returns the offset up to which a partition continues its origin. It is 0 for a partition that was added later.
+    /// Returns the offset up to which a partition shares records with its origin. It is 0 for a partition that was
+    /// added later.
     pub fn end_of(&self, partition: i32) -> Option<i64> {
         let ends = self.ends.as_ref()?;
         Some(usize::try_from(partition).ok().and_then(|index| ends.get(index)).copied().unwrap_or(0))
@@ -122,10 +129,11 @@ impl TopicOrigin {
 }
 
 impl fmt::Display for TopicOrigin {
-    /// Writes the record.
+    /// Writes the stored JSON record.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let mut lives: Vec<TopicOrigin> = self.lives().cloned().collect();
-        // The value of a config is limited, and a topic may have thousands of unused partitions.
+        // Drop trailing zeros, because config values have a size limit and a topic may have thousands of unused
+        // partitions.
         for ends in lives.iter_mut().filter_map(|origin| origin.ends.as_mut()) {
             ends.truncate(ends.iter().rposition(|end| *end > 0).unwrap_or(0) + 1);
         }
@@ -133,7 +141,7 @@ impl fmt::Display for TopicOrigin {
     }
 }
 
-/// Parses one life as releases without a version have stored it. They put `<` between the lives.
+/// Parses one incarnation in the legacy unversioned format, which separates incarnations with `<`.
 ///
 /// ```text
 /// FOLDER@EPOCH[:END,END,...[:fork][:complete][:aborted=PARTITION/OFFSET,...][:as-of=TIME:unknown=PARTITION/OFFSET,...]]

@@ -1,13 +1,13 @@
 //! Java's `.properties` format, which server.properties uses.
 //!
 //! A line is `key=value`, `key: value` or `key value`. `#` and `!` begin comments. A backslash at the end of a line
-//! joins it with the next one, without that line's leading blanks. `\t \n \r \f`, `\uXXXX` and a backslash before any
+//! joins it with the next line, whose leading whitespace is dropped. `\t \n \r \f`, `\uXXXX` and a backslash before any
 //! other character are escapes. If a key occurs twice, the last value applies, as in Java.
 
 use super::error::ConfigError;
 
-/// Returns the keys and values of a file in UTF-8 or UTF-16, with or without a byte-order mark. In any other encoding
-/// only comments may have non-ASCII characters, because the encoding of the file is not known.
+/// Parses a properties file in UTF-8 or UTF-16, with or without a byte-order mark. Any other encoding is unknown, so
+/// non-ASCII characters are then allowed only in comments.
 pub fn read(bytes: &[u8]) -> Result<Vec<(String, String)>, ConfigError> {
     if let Ok(text) = std::str::from_utf8(bytes)
         && !text.contains('\0')
@@ -25,7 +25,7 @@ pub fn read(bytes: &[u8]) -> Result<Vec<(String, String)>, ConfigError> {
     parse(&text)
 }
 
-/// Returns the text of a UTF-16 file, which is recognized by a byte-order mark or by the zeros of its ASCII characters.
+/// Decodes a UTF-16 file, which is detected by a byte-order mark or by the zero byte of an initial ASCII character.
 pub fn utf16(bytes: &[u8]) -> Option<String> {
     let little = match bytes {
         [0xFF, 0xFE, ..] => true,
@@ -102,7 +102,7 @@ fn split_at_separator(chars: &[char]) -> (usize, usize) {
 }
 
 fn unescape(chars: &[char], line: usize) -> Result<String, ConfigError> {
-    // Java's text is UTF-16, so two \u escapes may form one character.
+    // Java strings are UTF-16, so two `\u` escapes may form one character.
     let mut units: Vec<u16> = Vec::with_capacity(chars.len());
     let push = |units: &mut Vec<u16>, c: char| units.extend_from_slice(c.encode_utf16(&mut [0; 2]));
     let mut rest = chars.iter().copied();

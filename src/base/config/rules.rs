@@ -11,7 +11,7 @@ use super::value::split_list;
 use super::values::{ConfigLayer, ConfigValues};
 use super::{broker, bucket, client, client_metrics, group, listener, mirror, security, tiered, topic};
 
-/// Why a build without the feature `iceberg` has no tables.
+/// The error message for using tables in a build without the `iceberg` feature.
 pub const WITHOUT_ICEBERG: &str =
     "this program was built without Iceberg tables: reinstall it without --no-default-features";
 
@@ -100,10 +100,10 @@ fn broker_rules(values: &ConfigValues) -> Option<String> {
     connections_by_address(values).err().or_else(|| listener::check(values)).or_else(|| bucket::rules(values))
 }
 
-/// Returns the limits of single addresses (`max.connections.per.ip.overrides`).
+/// Returns the per-address connection limits (`max.connections.per.ip.overrides`).
 ///
 /// # Errors
-/// A sentence for a text that is not a list of address:number pairs.
+/// Returns a message if the value is not a list of `address:limit` pairs.
 pub fn connections_by_address(values: &ConfigValues) -> Result<HashMap<IpAddr, usize>, String> {
     let text = values.get(broker::MAX_CONNECTIONS_PER_IP_OVERRIDES);
     let pair = |pair: &String| {
@@ -118,7 +118,7 @@ pub fn connections_by_address(values: &ConfigValues) -> Result<HashMap<IpAddr, u
     split_list(&text).iter().map(|text| pair(text).ok_or_else(|| must(text))).collect()
 }
 
-/// Checks that a node is a broker, a controller, or both, and that a node among the voters is a controller.
+/// Checks that `process.roles` is consistent with the controller quorum settings and the listeners.
 fn quorum_rules(values: &ConfigValues) -> Option<String> {
     let roles = values.get(broker::PROCESS_ROLES);
     let has = |role: &str| roles.iter().any(|known| known == role);
@@ -163,13 +163,14 @@ fn quorum_rules(values: &ConfigValues) -> Option<String> {
     None
 }
 
-/// Returns the data dirs: `log.dirs`, or `log.dir` if that is not set. A checked configuration has exactly one.
+/// Returns the data directories: `log.dirs`, or `log.dir` if that is not set. A validated configuration has exactly
+/// one.
 pub fn data_dirs(values: &ConfigValues) -> Vec<String> {
     let dirs = values.get(broker::LOG_DIRS).unwrap_or_else(|| values.get(broker::LOG_DIR));
     dirs.iter().map(|dir| dir.replace(ESCAPED_COMMA, ",")).collect()
 }
 
-/// Stands for a comma within an entry of `log.dirs`. No path contains this character.
+/// The placeholder for a comma within a `log.dirs` entry. No path can contain this character.
 const ESCAPED_COMMA: &str = "\0";
 
 /// Returns a path as a single entry of `log.dirs`, even if it contains commas.
@@ -177,10 +178,11 @@ pub fn escape_data_dir(path: &str) -> String {
     path.replace(',', ESCAPED_COMMA)
 }
 
-/// Checks that a path is no URL, which would become a local folder such as `s3:`. `name` is the argument that has the path.
+/// Checks that `path` is not a URL, which would create a local directory such as `s3:`. `name` is the argument to name
+/// in the error.
 ///
 /// # Errors
-/// A sentence with the scheme of the URL. The rest may contain a secret.
+/// The message includes only the URL's scheme, because the rest may contain a secret.
 pub fn check_folder(name: &str, path: &Path) -> Result<(), String> {
     match scheme(&path.to_string_lossy()) {
         None => Ok(()),
@@ -188,10 +190,10 @@ pub fn check_folder(name: &str, path: &Path) -> Result<(), String> {
     }
 }
 
-/// As [`check_folder`], for the data dir of a broker, which may also be in an object store.
+/// Like [`check_folder`], but for a broker's data directory, which may also be an object store URL.
 ///
 /// # Errors
-/// A sentence with the scheme of the URL.
+/// The message includes only the URL's scheme.
 pub fn check_data_dir(name: &str, path: &Path) -> Result<(), String> {
     let text = path.to_string_lossy();
     match scheme(&text).filter(|_| !bucket::is_url(&text)) {
@@ -207,20 +209,20 @@ pub fn check_data_dir(name: &str, path: &Path) -> Result<(), String> {
 
 /// Returns the scheme of a URL; `None` for a path.
 fn scheme(text: &str) -> Option<&str> {
-    // Python's pathlib turns the two slashes into one. A single letter is a drive of Windows.
+    // Python's `pathlib` collapses the two slashes into one. A single letter is a Windows drive.
     let is_scheme = |word: &str| word.len() > 1 && word.chars().all(|letter| letter.is_ascii_alphanumeric());
     let shortened = text.split_once(":/").filter(|(word, _)| is_scheme(word));
     text.split_once("://").or(shortened).map(|(scheme, _)| scheme)
 }
 
-/// Checks a value of `cordoned.log.dirs` against the data dirs in `values`. Only the broker itself can do that, because
-/// others do not know its data dirs.
+/// Validates a `cordoned.log.dirs` value against the data directories in `values`. Only the broker itself can do this,
+/// because other nodes do not know its data directories.
 ///
 /// # Errors
-/// A sentence with the value.
+/// Returns a message that quotes the invalid value.
 pub fn check_cordoned(cordoned: &str, values: &ConfigValues) -> Result<(), String> {
     let (named, dirs) = (split_list(cordoned), data_dirs(values));
-    // An embedded cluster has resolved the relative path that its user knows.
+    // Also match by suffix: an embedded cluster has resolved the relative path that the user passed.
     let is_data_dir =
         |name: &String| dirs.iter().any(|dir| dir == name || Path::new(dir).ends_with(name.trim_start_matches("./")));
     if named == ["*"] || named.iter().all(is_data_dir) {
@@ -229,7 +231,7 @@ pub fn check_cordoned(cordoned: &str, values: &ConfigValues) -> Result<(), Strin
     Err(format!("cordoned.log.dirs is {cordoned}: it must be empty, * or the broker's data dir {}", dirs.join(",")))
 }
 
-/// Gives both names of the node's id the same value, as in Kafka. If both were given, they stay as they are.
+/// Copies the node id between `node.id` and `broker.id`, as Kafka does. If both are set, neither is changed.
 pub(super) fn name_node(layer: &mut ConfigLayer) {
     let (id, old_id) = (broker::NODE_ID.def(), broker::BROKER_ID.def());
     match (layer.get(id.name).cloned(), layer.get(old_id.name).cloned()) {
@@ -300,7 +302,7 @@ fn producer_rules(values: &ConfigValues) -> Option<String> {
     })
 }
 
-/// Returns a notice if a client has settings for a login or for TLS that its protocol does not use.
+/// Returns a notice if a client has SASL or TLS settings that its security protocol does not use.
 pub(super) fn unused_security(values: &ConfigValues) -> Option<String> {
     let protocol = SecurityProtocol::named(&values.get(client::SECURITY_PROTOCOL))?;
     let has_login = values.is_set(security::SASL_USERNAME) || values.is_set(security::SASL_JAAS_CONFIG);

@@ -1,7 +1,7 @@
-//! The keys of TLS and SASL: those of clients, and those of brokers.
+//! TLS and SASL config keys for clients and brokers.
 //!
-//! Most of them exist in both scopes. Clients also accept librdkafka's keys for what Java has only in `sasl.jaas.config`
-//! and in keystores ([`super::names`]). [`SecurityConfigReader`] reads them.
+//! Most keys exist in both scopes. Clients also accept librdkafka's keys for settings that Java only offers through
+//! `sasl.jaas.config` and keystores ([`super::names`]). [`SecurityConfigReader`] reads the keys.
 
 use SupportLevel::{Honoured, NoEffect};
 use ValidRange::{Any, AtLeast, Between, Fraction, OneOf, OneOfIgnoringCase};
@@ -12,51 +12,53 @@ use super::value::{
 };
 use super::values::ConfigValues;
 
-/// The reason for keys that choose between implementations of TLS in Java.
+/// For keys that select a Java TLS implementation.
 const JAVA_TLS: SupportLevel = NoEffect("this key is Java-specific");
-/// The reason for keys of tokens that only brokers check.
+/// For token validation keys, which only apply to brokers.
 const BROKERS_CHECK: SupportLevel = NoEffect("only brokers validate tokens");
 
-/// For keys with the format of a file: its content says the same.
+/// For keystore and truststore format keys. They count as supported, because the format is detected from the file's
+/// content.
 const AUTO_DETECTED: SupportLevel = Honoured;
-/// The reason for keys about when a token is replaced.
+/// For keys that control when a token is refreshed.
 const RENEWED: SupportLevel = NoEffect("once 80% of a token's lifetime has passed, the next login refreshes it");
-/// The reason for keys about retries at the token endpoint.
+/// For keys that control retries against the token endpoint.
 const RETRIED: SupportLevel = NoEffect("a failed login is retried after reconnect.backoff.ms");
 
-/// The reason for keys about when Kerberos tickets are replaced.
+/// For keys that control when Kerberos tickets are renewed.
 const TICKETS: SupportLevel = NoEffect("each login obtains a ticket from the keytab or ticket cache");
-/// The reason for keys that restrict changed certificates.
+/// For keys that restrict how a replacement certificate may differ.
 const CHANGES: SupportLevel = NoEffect("a replacement certificate is always accepted");
 
-/// The login modules of Java that a client accepts for OAUTHBEARER, because it does what they do.
+/// The Java login callback handlers that a client accepts for OAUTHBEARER, because it implements their behavior
+/// natively.
 const TOKEN_HANDLERS: &[&str] = &[
     "org.apache.kafka.common.security.oauthbearer.OAuthBearerLoginCallbackHandler",
     "org.apache.kafka.common.security.oauthbearer.secured.OAuthBearerLoginCallbackHandler",
 ];
 
-/// The classes of Java that a broker accepts for checking tokens, because it does what they do.
+/// The Java token validator classes that a broker accepts, because it implements their behavior natively.
 const TOKEN_VALIDATORS: &[&str] = &[
     "org.apache.kafka.common.security.oauthbearer.OAuthBearerValidatorCallbackHandler",
     "org.apache.kafka.common.security.oauthbearer.secured.OAuthBearerValidatorCallbackHandler",
     UNSIGNED_TOKENS,
 ];
 
-/// The class of Java that accepts tokens without a signature.
+/// The Java class that accepts unsigned tokens.
 pub const UNSIGNED_TOKENS: &str =
     "org.apache.kafka.common.security.oauthbearer.internals.unsecured.OAuthBearerUnsecuredValidatorCallbackHandler";
 
-/// Reads the keys of TLS and SASL: those of a client, or those of one listener of a broker.
+/// Reads the TLS and SASL keys of a client, or of one broker listener.
 ///
 /// ```text
-/// listener.name.<listener>.<mechanism>.KEY     counts first
+/// listener.name.<listener>.<mechanism>.KEY     highest precedence
 /// listener.name.<listener>.KEY
-/// KEY                                          but not for sasl.jaas.config
+/// KEY                                          except for sasl.jaas.config
 /// ```
 #[derive(Debug, Clone)]
 pub struct SecurityConfigReader<'a> {
     values: &'a ConfigValues,
-    /// The prefixes, the most exact one first; `None` for a client.
+    /// The key prefixes, most specific first. `None` for a client.
     prefixes: Option<Vec<String>>,
 }
 
@@ -92,7 +94,7 @@ impl<'a> SecurityConfigReader<'a> {
         }
     }
 
-    /// Returns the value of a key that is set for this listener or mechanism alone.
+    /// Returns a key's value if it is set specifically for this listener or mechanism.
     pub fn own<K: ValueType>(&self, key: Key<K>) -> Option<K::Output> {
         self.prefixes.iter().flatten().find_map(|prefix| self.values.get_prefixed(prefix, key))
     }
@@ -102,7 +104,7 @@ impl<'a> SecurityConfigReader<'a> {
         format!("{}{}", self.prefixes.iter().flatten().next().map_or("", String::as_str), key.name())
     }
 
-    /// Returns the value of a key that only clients have; for a listener, its default.
+    /// Returns the value of a client-only key, or the key's default when reading a listener.
     pub fn client_only<K: ValueType>(&self, key: Key<K>) -> K::Output {
         if self.prefixes.is_some() { default(key) } else { self.values.get(key) }
     }
@@ -114,7 +116,7 @@ fn default<K: ValueType>(key: Key<K>) -> K::Output {
 }
 
 keys! {
-    /// The keys of TLS and SASL of every client.
+    /// TLS and SASL keys common to all clients.
     Client CLIENT_TABLE;
 
     /// The SASL mechanism: PLAIN, SCRAM-SHA-256, SCRAM-SHA-512, OAUTHBEARER, or GSSAPI for Kerberos.
@@ -253,7 +255,7 @@ keys! {
 }
 
 not_yet! {
-    /// The keys of TLS and SASL of every client that are not supported yet.
+    /// Client TLS and SASL keys that are not supported yet.
     Client CLIENT_REST;
 
     /// Java class that supplies credentials.
@@ -291,7 +293,7 @@ not_yet! {
 }
 
 keys! {
-    /// The keys of TLS and SASL that only brokers have.
+    /// Broker-only TLS and SASL keys.
     Broker BROKER_TABLE;
 
     /// SASL mechanisms enabled on a listener: PLAIN, SCRAM-SHA-256, SCRAM-SHA-512, OAUTHBEARER, and GSSAPI for
@@ -339,11 +341,11 @@ keys! {
         Honoured;
 }
 
-/// Declares the keys of a broker that have the same name, type and default as those of clients. A key may have a support
-/// of its own.
+/// Declares broker keys that reuse a client key's name, type and default. An entry may override the support level and
+/// the update mode.
 macro_rules! shared {
     ($($key:ident $(($support:expr))? $(, $update:ident)?;)+) => {
-        /// The keys of TLS and SASL that brokers have in common with clients.
+        /// TLS and SASL keys that brokers share with clients.
         pub static BROKER_SHARED: &[&KeyDef] = &[$(&{
             #[allow(unused_mut)]
             let mut def = KeyDef { scope: ConfigScope::Broker, ..*$key.def() };
@@ -404,7 +406,7 @@ shared! {
 }
 
 not_yet! {
-    /// The keys of TLS and SASL of brokers that are not supported yet.
+    /// Broker TLS and SASL keys that are not supported yet.
     Broker BROKER_REST;
 
     "sasl.client.callback.handler.class" Class (null);

@@ -1,4 +1,4 @@
-//! The keys of share groups: the broker's, and those that a group sets for itself.
+//! Share group config keys: broker settings and per-group overrides.
 
 use SupportLevel::{Honoured, NoEffect};
 use ValidRange::{Any, AtLeast, Between, OneOf, OneOfOrPrefix};
@@ -121,14 +121,14 @@ keys! {
     DEAD_LETTER_COPY: Bool = "errors.deadletterqueue.copy.record.enable", (false), Any, Medium, Honoured, ClusterWide;
 }
 
-/// The times of the group's members: the broker's key, its limits and the group's key.
+/// Membership timing keys, as (broker default, lower bound, upper bound, per-group override).
 pub const GROUP_TIMES: [GroupTimeoutConfigKeys; 3] = [
     (SESSION_TIMEOUT_MS, MIN_SESSION_TIMEOUT_MS, MAX_SESSION_TIMEOUT_MS, GROUP_SESSION_TIMEOUT_MS),
     (HEARTBEAT_INTERVAL_MS, MIN_HEARTBEAT_INTERVAL_MS, MAX_HEARTBEAT_INTERVAL_MS, GROUP_HEARTBEAT_INTERVAL_MS),
     (ASSIGNMENT_INTERVAL_MS, MIN_ASSIGNMENT_INTERVAL_MS, MAX_ASSIGNMENT_INTERVAL_MS, GROUP_ASSIGNMENT_INTERVAL_MS),
 ];
 
-/// The group's keys with the broker's lower and upper limit for each.
+/// Each per-group duration key, with the broker keys for its lower and upper bound.
 const TIMES: [(Key<IntMs>, Key<IntMs>, Key<IntMs>); 4] = [
     (GROUP_SESSION_TIMEOUT_MS, MIN_SESSION_TIMEOUT_MS, MAX_SESSION_TIMEOUT_MS),
     (GROUP_HEARTBEAT_INTERVAL_MS, MIN_HEARTBEAT_INTERVAL_MS, MAX_HEARTBEAT_INTERVAL_MS),
@@ -136,13 +136,13 @@ const TIMES: [(Key<IntMs>, Key<IntMs>, Key<IntMs>); 4] = [
     (GROUP_RECORD_LOCK_DURATION_MS, MIN_RECORD_LOCK_DURATION_MS, MAX_RECORD_LOCK_DURATION_MS),
 ];
 
-/// As [`TIMES`], for numbers.
+/// Like [`TIMES`], but for integer keys.
 const COUNTS: [(Key<Int>, Key<Int>, Key<Int>); 2] = [
     (GROUP_DELIVERY_COUNT_LIMIT, MIN_DELIVERY_COUNT_LIMIT, MAX_DELIVERY_COUNT_LIMIT),
     (GROUP_PARTITION_MAX_RECORD_LOCKS, MIN_PARTITION_MAX_RECORD_LOCKS, MAX_PARTITION_MAX_RECORD_LOCKS),
 ];
 
-/// Returns the value of a group's key. A stored one outside the broker's limits is moved to the limit.
+/// Returns a per-group duration, clamped to the broker's bounds.
 pub fn time(values: &ConfigValues, key: Key<IntMs>) -> i64 {
     let limits = TIMES.iter().find(|(known, ..)| known.name() == key.name());
     limits.zip(values.base()).map_or(values.get(key), |((_, min_key, max_key), broker)| {
@@ -150,7 +150,7 @@ pub fn time(values: &ConfigValues, key: Key<IntMs>) -> i64 {
     })
 }
 
-/// As [`time`], for numbers.
+/// Like [`time`], but for integer keys.
 pub fn count(values: &ConfigValues, key: Key<Int>) -> i32 {
     let limits = COUNTS.iter().find(|(known, ..)| known.name() == key.name());
     limits.zip(values.base()).map_or(values.get(key), |((_, min_key, max_key), broker)| {
@@ -158,7 +158,7 @@ pub fn count(values: &ConfigValues, key: Key<Int>) -> i32 {
     })
 }
 
-/// Returns the sentence for the first broken rule of a group's configs.
+/// Validates a group's share configs, and returns the error message for the first violated rule.
 pub(super) fn rules(values: &ConfigValues, broker: &ConfigValues) -> Option<String> {
     let times = TIMES.iter().map(|(key, min_key, max_key)| {
         let limits = [(min_key.name(), broker.get(*min_key)), (max_key.name(), broker.get(*max_key))];

@@ -1,8 +1,9 @@
-//! Reads configs from the metadata log, and leaves out invalid entries.
+//! Reads configs from the metadata log, skipping invalid entries.
 //!
-//! Each entry was checked when it was set. A later version, other broker properties or a data dir from Apache Kafka may
-//! have other rules. A start and a topic's records must not depend on that. So an invalid entry is ignored, all others
-//! apply, and no invalid entry is replaced by a default that deletes records.
+//! Each entry was validated when it was set, but a later version, different broker properties or a data directory from
+//! Apache Kafka may follow different rules. That must neither prevent startup nor endanger a topic's records. An
+//! invalid entry is therefore ignored while all others apply, and it never falls back to a default that deletes
+//! records.
 
 use std::sync::Arc;
 
@@ -11,7 +12,8 @@ use super::value::Value;
 use super::values::{ConfigLayer, ConfigSource, ConfigValues, check};
 use super::{find, rules};
 
-/// Keys whose default deletes records, with the value that keeps them. It applies if the stored value is invalid.
+/// Keys whose default deletes records, each with a value that retains them. That value replaces an invalid stored
+/// value.
 const KEEPS_RECORDS: &[(&str, &str)] = &[
     ("cleanup.policy", ""),
     ("retention.bytes", "-1"),
@@ -22,10 +24,10 @@ const KEEPS_RECORDS: &[(&str, &str)] = &[
 ];
 
 impl ConfigValues {
-    /// Returns the stored configuration of a topic or group over the broker's, and the error for each ignored entry.
+    /// Layers the stored configuration of a topic or group over the broker's. Also returns an error for each ignored
+    /// entry.
     ///
-    /// Rules between keys are not checked, as in Kafka: a changed limit of the broker does not invalidate a topic's
-    /// config.
+    /// As in Kafka, cross-key rules are not checked, so changing a broker limit does not invalidate a topic's config.
     pub fn stored<K: AsRef<str>, V: AsRef<str>>(
         owner: ConfigOwner,
         broker: Arc<ConfigValues>,
@@ -44,7 +46,7 @@ impl ConfigValues {
         (ConfigValues::over(owner, broker, layer), rejected)
     }
 
-    /// Returns all problems of the configs of a topic or group: invalid entries, and violated rules between keys.
+    /// Returns every error in the configs of a topic or group: invalid entries, and violated cross-key rules.
     pub fn problems<K: AsRef<str>, V: AsRef<str>>(
         owner: ConfigOwner,
         broker: Arc<ConfigValues>,
@@ -55,8 +57,8 @@ impl ConfigValues {
         problems
     }
 
-    /// Does the same as [`ConfigValues::with_dynamic`] for stored entries. An entry that is invalid, by itself or together
-    /// with those before it, is ignored, and its error is returned.
+    /// Like [`ConfigValues::with_dynamic`], but for stored entries. An entry that is invalid, or that conflicts with
+    /// earlier entries, is ignored, and its error is returned.
     pub fn with_stored<K: AsRef<str>, V: AsRef<str>>(
         &self,
         source: ConfigSource,

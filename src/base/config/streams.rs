@@ -1,4 +1,4 @@
-//! The keys of streams groups: the broker's, and those that a group sets for itself.
+//! Streams group config keys: broker settings and per-group overrides.
 
 use SupportLevel::{Honoured, NoEffect};
 use ValidRange::{Any, AtLeast, OneOf};
@@ -104,14 +104,14 @@ keys! {
     GROUP_ASSIGNOR_NAME: Text = "streams.assignor.name", ("sticky"), OneOf(&["sticky"]), Medium, Honoured, ClusterWide;
 }
 
-/// The times of the group's members: the broker's key, its limits and the group's key.
+/// Membership timing keys, as (broker default, lower bound, upper bound, per-group override).
 pub const GROUP_TIMES: [GroupTimeoutConfigKeys; 3] = [
     (SESSION_TIMEOUT_MS, MIN_SESSION_TIMEOUT_MS, MAX_SESSION_TIMEOUT_MS, GROUP_SESSION_TIMEOUT_MS),
     (HEARTBEAT_INTERVAL_MS, MIN_HEARTBEAT_INTERVAL_MS, MAX_HEARTBEAT_INTERVAL_MS, GROUP_HEARTBEAT_INTERVAL_MS),
     (ASSIGNMENT_INTERVAL_MS, MIN_ASSIGNMENT_INTERVAL_MS, MAX_ASSIGNMENT_INTERVAL_MS, GROUP_ASSIGNMENT_INTERVAL_MS),
 ];
 
-/// Returns the sentence for the first broken rule of a group's configs.
+/// Validates a group's streams configs, and returns the error message for the first violated rule.
 pub(super) fn rules(values: &ConfigValues, broker: &ConfigValues) -> Option<String> {
     for (_, least, most, key) in GROUP_TIMES {
         let (value, low, high) = (values.get(key), broker.get(least), broker.get(most));

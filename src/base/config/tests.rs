@@ -1,4 +1,4 @@
-//! Tests that the tables are consistent, and that each error has its message.
+//! Tests for the consistency of the key tables, and for the message of each config error.
 
 use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
@@ -60,7 +60,7 @@ fn key_names_are_unique_within_scope() {
 
 #[test]
 fn topic_has_36_kafka_keys_and_synonyms_are_broker_keys() {
-    // DescribeConfigs leaves out the keys of restored topics and of mirror topics, unless they are set.
+    // DescribeConfigs omits the restore and mirror keys unless they are set.
     let restored = crate::topic::REMOTE_LOG_RESTORE_FROM.name();
     let is_hidden = |def: &&KeyDef| def.name == restored || crate::mirror::is_own_key(def.name);
     let own = |def: &&KeyDef| def.name.starts_with("iceberg.") || is_hidden(def);
@@ -286,7 +286,7 @@ fn describe_reports_source_and_synonyms() {
             (broker_key, "1048588", 5)
         ]
     );
-    // Those of Kafka, and four for Iceberg tables.
+    // Kafka's 36 keys, plus four for Iceberg tables.
     assert_eq!(topic.describe_all().len(), 36 + 4);
     assert!(topic.describe("nothing").is_none());
 }
@@ -358,7 +358,7 @@ fn a_list_is_appended_to_and_subtracted_from() {
     assert_eq!(policy(&change("cleanup.policy", AlterConfigOp::Append("compact".into())).unwrap()), "delete,compact");
     assert_eq!(policy(&change("cleanup.policy", AlterConfigOp::Subtract("delete".into())).unwrap()), "compact");
     assert!(change("cleanup.policy", AlterConfigOp::Delete).unwrap().is_empty());
-    // Kafka's tools delete all keys that they may have set, whether they are known or not.
+    // Kafka's tools delete every key that they might have set, whether or not it is known.
     assert!(change("no.such.key", AlterConfigOp::Delete).unwrap().is_empty());
     assert!(change("no.such.key", AlterConfigOp::Append("1".into())).is_err());
     let error = change("retention.ms", AlterConfigOp::Append("1".into())).unwrap_err();

@@ -1,13 +1,13 @@
-//! The rules for topics with tiered storage, and their limits for the part on the brokers' disks.
+//! Validation rules and local retention limits for topics with tiered storage.
 
 pub use super::origin::{RolledBackRecords, TopicOrigin};
 use super::values::ConfigValues;
 use super::{broker, topic};
 
-/// The value of `local.retention.*` that means the value of `retention.*`.
+/// The special `local.retention.*` value that means "same as `retention.*`".
 const AS_RETENTION: i64 = -2;
 
-/// Returns the limits of the local part in bytes and in milliseconds; -1 for no limit.
+/// Returns the effective local retention in bytes and in milliseconds. -1 means no limit.
 pub fn local_retention(values: &ConfigValues) -> (i64, i64) {
     let or = |local: i64, total: i64| if local == AS_RETENTION { total } else { local };
     (
@@ -16,13 +16,13 @@ pub fn local_retention(values: &ConfigValues) -> (i64, i64) {
     )
 }
 
-/// Checks that a new topic does not get the records of another one, because its configs were copied from a forked or restored
-/// topic.
+/// Checks that a new topic will not inherit another topic's records, which could happen if its configs were copied from
+/// a forked or restored topic.
 ///
 /// # Errors
-/// A sentence for a value of `remote.log.restore.from` that `topics restore` does not set for this topic.
+/// Returns a message if `remote.log.restore.from` is not a value that `topics restore` would set for this topic.
 pub fn check_new_origin(name: &str, origin: &TopicOrigin) -> Result<(), String> {
-    // The folder ends with a hyphen and the 22 characters of a topic id.
+    // The key prefix ends with a hyphen and the 22-character topic id.
     let named = origin.folder.rsplit('/').next().and_then(|last| last.get(..last.len().checked_sub(23)?));
     if origin.ends.is_none() || named == Some(name) && !origin.is_fork && !origin.is_complete {
         return Ok(());
@@ -34,10 +34,10 @@ pub fn check_new_origin(name: &str, origin: &TopicOrigin) -> Result<(), String> 
     ))
 }
 
-/// Checks that a topic does not lose the records in the object store by accident.
+/// Checks that a config change does not accidentally lose the topic's records in the object store.
 ///
 /// # Errors
-/// A sentence for a topic that gets another origin, or is no longer tiered although its records in the store are to be kept.
+/// Returns a message if the change sets a different origin, or disables tiering without `remote.log.delete.on.disable`.
 pub fn check_change(before: &ConfigValues, after: &ConfigValues) -> Result<(), String> {
     let origin = after.get(topic::REMOTE_LOG_RESTORE_FROM);
     if origin.is_some() && origin != before.get(topic::REMOTE_LOG_RESTORE_FROM) {
@@ -54,7 +54,7 @@ pub fn check_change(before: &ConfigValues, after: &ConfigValues) -> Result<(), S
         .to_owned())
 }
 
-/// Returns the violated rule of a tiered topic.
+/// Validates a tiered topic's configs, and returns the error message for the first violated rule.
 pub(super) fn rules(values: &ConfigValues) -> Option<String> {
     if values.base().is_some_and(|broker| !broker.get(broker::REMOTE_LOG_STORAGE_SYSTEM_ENABLE)) {
         return Some(

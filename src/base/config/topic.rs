@@ -1,4 +1,4 @@
-//! A topic's keys: the 36 that Kafka 4.4 documents, with Kafka's names, and those of Iceberg tables.
+//! Topic config keys: the 36 that Kafka 4.4 documents, plus Strandline's keys for Iceberg tables, mirrors and restores.
 
 use SupportLevel::{Honoured, NotYet};
 use ValidRange::{Any, AtLeast, Between, Fraction, OneOf, SpecialOrAtLeast, SpecialOrBetween, ThrottledReplicas};

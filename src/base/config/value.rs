@@ -1,7 +1,7 @@
-//! Converts text to a checked value, and a value to the Rust type of its key.
+//! Parses strings into validated values, and converts values to their key's Rust type.
 //!
-//! DescribeConfigs returns the text of the checked value. Parsing follows Kafka: text is trimmed, the case of booleans
-//! does not matter, and lists are split at commas.
+//! DescribeConfigs returns the string form of the validated value. Parsing follows Kafka: input is trimmed, booleans
+//! are case-insensitive, and lists are split at commas.
 
 use std::collections::HashSet;
 
@@ -22,7 +22,7 @@ pub(crate) const HOUR: i64 = 60 * MINUTE;
 /// A day, in milliseconds.
 pub(crate) const DAY: i64 = 24 * HOUR;
 
-/// A default in a table.
+/// A key's default value, as declared in a key table.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub enum DefaultValue {
     /// Not set.
@@ -31,11 +31,11 @@ pub enum DefaultValue {
     Required,
     /// A boolean.
     Bool(bool),
-    /// A whole number.
+    /// An integer.
     Long(i64),
-    /// A fraction.
+    /// A floating-point number.
     Double(f64),
-    /// Text, a word, or a list separated by commas.
+    /// A string or a comma-separated list.
     Text(&'static str),
 }
 
@@ -75,22 +75,22 @@ fn java_double(value: f64) -> String {
     }
 }
 
-/// A checked value.
+/// A validated config value.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Value {
     /// Not set.
     Null,
     /// A boolean.
     Bool(bool),
-    /// A whole number of any width.
+    /// An integer of any width.
     Long(i64),
-    /// A fraction.
+    /// A floating-point number.
     Double(f64),
-    /// Text. A list is stored as text and split when it is read.
+    /// A string. A list is stored as a string and split when it is read.
     Text(String),
 }
 
-/// The type of a key's value, in Kafka's table and in Rust.
+/// Maps a key's Kafka type to a Rust type.
 pub trait ValueType {
     /// Kafka's type.
     const TYPE: ConfigType;
@@ -98,7 +98,7 @@ pub trait ValueType {
     const UNIT: ConfigValueUnit;
     /// The Rust type.
     type Output;
-    /// Converts the value to that type; `None` if the value has another type, which never happens with checked values.
+    /// Converts `value` to the Rust type. Returns `None` on a type mismatch, which never happens for validated values.
     fn read(value: &Value) -> Option<Self::Output>;
 }
 
@@ -142,7 +142,7 @@ fn narrow<T: TryFrom<i64>>(value: &i64) -> Option<T> {
     T::try_from(*value).ok()
 }
 
-/// Returns the words of a list: split at commas, and trimmed. An empty text is an empty list.
+/// Splits a list at commas and trims each item. A blank string is an empty list.
 pub fn split_list(text: &str) -> Vec<String> {
     if text.trim().is_empty() { Vec::new() } else { text.split(',').map(|word| word.trim().to_owned()).collect() }
 }
@@ -164,15 +164,15 @@ kinds! {
     Ms: Long Millis, i64, literal i64 => Long, copied;
     /// Milliseconds, with 32 bits in Kafka.
     IntMs: Int Millis, i64, literal i64 => Long, copied;
-    /// A fraction.
+    /// A floating-point number.
     Double: Double Count, f64, literal f64 => Double, copied;
-    /// Text, or one word of several.
+    /// A string, possibly restricted to a set of choices.
     Text: String Count, String, literal &'static str => Text, |text: &String| owned(text);
-    /// Words separated by commas.
+    /// A comma-separated list.
     List: List Count, Vec<String>, literal &'static str => Text, |text: &String| Some(split_list(text));
-    /// A Java class. Its name is known, but it is never loaded.
+    /// A Java class name. The class is never loaded.
     Class: Class Count, String, literal &'static str => Text, |text: &String| owned(text);
-    /// Text that is never shown.
+    /// A sensitive string that is never displayed.
     Password: Password Count, String, literal &'static str => Text, |text: &String| owned(text);
 }
 
@@ -195,7 +195,7 @@ impl KeyDef {
         self.default.value()
     }
 
-    /// Parses and checks a text. The error describes the valid values.
+    /// Parses and validates `text`. The error describes the valid values.
     pub fn parse(&self, text: &str) -> Result<Value, String> {
         // A password may begin or end with a space.
         let trimmed = if self.config_type == ConfigType::Password { text } else { text.trim() };
@@ -307,7 +307,7 @@ impl ValidRange {
     }
 }
 
-/// Returns whether a text is a list of throttled replicas. Empty words are ignored, as in Apache Kafka.
+/// Returns whether `text` is a valid list of throttled replicas. Empty items are ignored, as in Apache Kafka.
 fn throttled_replicas(text: &str) -> bool {
     let number = |text: &str| !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit());
     let pair = |word: &str| word.split_once(':').is_some_and(|(partition, broker)| number(partition) && number(broker));
@@ -325,7 +325,7 @@ pub enum ThrottledReplicas {
 }
 
 impl ThrottledReplicas {
-    /// Reads a list that was checked.
+    /// Parses a list that has already been validated.
     pub fn of(words: &[String]) -> ThrottledReplicas {
         if words.concat() == "*" {
             return ThrottledReplicas::All;

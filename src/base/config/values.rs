@@ -1,9 +1,9 @@
-//! A checked configuration: layers of given values over the defaults. Each value has its source.
+//! A validated configuration: layers of explicit values over the defaults. Each value records its source.
 //!
-//! A broker's layers are, in order of precedence: the dynamic configs of this broker, the dynamic configs of all
-//! brokers, and the static ones (its properties file). A topic or group has one layer over its broker's configuration. A
-//! key of it that is not set gets the value of its synonyms there (`retention.ms`: `log.retention.ms`,
-//! `log.retention.minutes`, `log.retention.hours`). A [`ConfigValues`] is immutable, and an update creates a new one.
+//! A broker's layers are, in order of precedence: per-broker dynamic configs, cluster-wide dynamic configs, and static
+//! configs from the properties file. A topic or group adds one layer over its broker's configuration. An unset topic or
+//! group key falls back to its broker synonyms (for `retention.ms`: `log.retention.ms`, `log.retention.minutes`,
+//! `log.retention.hours`). A [`ConfigValues`] is immutable, and an update creates a new one.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -30,11 +30,11 @@ pub enum ConfigSource {
     StaticBroker = 4,
     /// The default (DEFAULT_CONFIG).
     Default = 5,
-    /// Set on the subscription to the metrics of clients (CLIENT_METRICS_CONFIG).
+    /// Set on the client metrics subscription (CLIENT_METRICS_CONFIG).
     ClientMetrics = 7,
     /// Set on the group (DYNAMIC_GROUP_CONFIG).
     DynamicGroup = 8,
-    /// Set by the code that created the client. It is never sent.
+    /// Set by the code that created the client. Never sent on the wire.
     Client = 0,
 }
 
@@ -47,7 +47,7 @@ impl ConfigSource {
 
 pub(super) type ConfigLayer = BTreeMap<&'static str, Value>;
 
-/// A checked configuration of one broker, topic or client.
+/// The validated configuration of one broker, topic or client.
 #[derive(Clone)]
 pub struct ConfigValues {
     owner: ConfigOwner,
@@ -55,14 +55,14 @@ pub struct ConfigValues {
     layers: Vec<(ConfigSource, ConfigLayer)>,
     /// Dynamic broker configs for plug-ins, with their sources. Their values are never shown.
     foreign: BTreeMap<String, ConfigSource>,
-    /// The keys of single listeners.
+    /// Per-listener overrides.
     of_listeners: ListenerOverrides,
-    /// The broker's configuration, below that of a topic or group.
+    /// For a topic or group, the broker configuration to fall back to.
     base: Option<Arc<ConfigValues>>,
 }
 
 impl fmt::Debug for ConfigValues {
-    /// Formats the given values without passwords, because log messages may contain them.
+    /// Formats the explicit values with passwords redacted, because the output may be logged.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let pair = |name: &str, value: &Value| match value.text() {
             Some(text) => format!("{name}={}", shown(self.owner.scope, name, &text)),
@@ -82,16 +82,16 @@ impl fmt::Debug for ConfigValues {
     }
 }
 
-/// A key for the response of DescribeConfigs.
+/// One config entry in a DescribeConfigs response.
 #[derive(Debug, Clone, PartialEq)]
 pub struct DescribedConfig {
     /// The key.
     pub def: &'static KeyDef,
-    /// Its value; `None` if it is null or a password.
+    /// The effective value, or `None` if it is null or a password.
     pub value: Option<String>,
     /// The source of the value.
     pub source: ConfigSource,
-    /// Whether it cannot change while the broker runs.
+    /// Whether the key cannot be updated at runtime.
     pub read_only: bool,
     /// All values that were set or could apply, in order of precedence.
     pub synonyms: Vec<DescribedSynonym>,
@@ -102,13 +102,13 @@ pub struct DescribedConfig {
 pub struct DescribedSynonym {
     /// The key's name.
     pub name: Cow<'static, str>,
-    /// Its value there; `None` if it is null or a password.
+    /// The value from this source, or `None` if it is null or a password.
     pub value: Option<String>,
     /// The source of that value.
     pub source: ConfigSource,
 }
 
-/// The reason why an accepted value has no effect, as a sentence for the user.
+/// A message that tells the user why an accepted value has no effect.
 pub(crate) type ConfigWarning = String;
 
 impl ConfigValues {
@@ -123,7 +123,7 @@ impl ConfigValues {
     }
 
     /// Creates the configuration of a client of this scope ([`ConfigScope::Producer`], [`ConfigScope::Consumer`],
-    /// [`ConfigScope::Admin`]). The names may be those of any client: see [`super::adopt`].
+    /// [`ConfigScope::Admin`]). Other client libraries' setting names are accepted too: see [`super::adopt`].
     pub fn client<P, K, V>(scope: ConfigScope, pairs: P) -> Result<(ConfigValues, Vec<ConfigWarning>), ConfigError>
     where
         P: IntoIterator<Item = (K, V)>,
@@ -137,7 +137,7 @@ impl ConfigValues {
         Ok((values, notices))
     }
 
-    /// Creates a topic's configuration over its broker's.
+    /// Creates a topic's configuration, layered over its broker's.
     pub fn topic<P, K, V>(name: &str, broker: Arc<ConfigValues>, pairs: P) -> Result<ConfigValues, ConfigError>
     where
         P: IntoIterator<Item = (K, V)>,
@@ -151,8 +151,8 @@ impl ConfigValues {
         Ok(values)
     }
 
-    /// Creates the configuration of a topic, group or subscription from a layer over the broker's, without checking the rules between
-    /// keys.
+    /// Creates the configuration of a topic, group or subscription by putting `layer` over the broker's. Cross-key
+    /// rules are not checked.
     pub(super) fn over(owner: ConfigOwner, broker: Arc<ConfigValues>, layer: ConfigLayer) -> ConfigValues {
         let source = match owner.scope {
             ConfigScope::Group => ConfigSource::DynamicGroup,
@@ -263,7 +263,8 @@ impl ConfigValues {
         read.unwrap_or_else(|| unreachable!("{} holds a value of another type", def.name))
     }
 
-    /// Returns the value of the key that has this name in this scope. The type and the default must be the same.
+    /// Looks up `key` by name, even if it was declared for another scope. Both declarations must have the same type and
+    /// default.
     pub(super) fn get_named<K: ValueType>(&self, key: Key<K>) -> K::Output {
         let set = self.set(key.name()).map(|(value, _)| value.clone());
         let value = set.unwrap_or_else(|| key.def().default_value());
@@ -285,7 +286,7 @@ impl ConfigValues {
         self.set(key.name()).is_some()
     }
 
-    /// Returns the broker's configuration, if this is that of a topic or group.
+    /// For a topic or group, returns the underlying broker configuration.
     pub(super) fn base(&self) -> Option<&ConfigValues> {
         self.base.as_deref()
     }
@@ -295,13 +296,14 @@ impl ConfigValues {
         &self.owner
     }
 
-    /// Returns the given values of a layer as normalized text.
+    /// Returns the values that `source` sets explicitly, as normalized strings.
     pub fn given(&self, source: ConfigSource) -> impl Iterator<Item = (&'static str, String)> {
         let layer = self.layers.iter().find(|(known, _)| *known == source);
         layer.into_iter().flat_map(|(_, layer)| layer).filter_map(|(name, value)| Some((*name, value.text()?)))
     }
 
-    /// Returns one key with its source and synonyms; `None` also for a dynamic-only key that is not set.
+    /// Describes one key with its source and synonyms. Returns `None` for an unknown key, or a dynamic-only key that is
+    /// not set.
     pub fn describe(&self, name: &str) -> Option<DescribedConfig> {
         let def = find(self.owner.scope, name)?;
         let synonyms = self.chain(def);
@@ -314,20 +316,20 @@ impl ConfigValues {
             None => self.inherited(def).unwrap_or_else(|| def.default_value()).text(),
         };
         let value = value.filter(|_| !def.is_sensitive());
-        // Tools that copy the configs of a topic leave out those that are read-only.
+        // Report these keys as read-only, so that tools which copy a topic's configs skip them.
         let is_own = def.name == super::topic::REMOTE_LOG_RESTORE_FROM.name() || super::mirror::is_own_key(def.name);
         let read_only = def.is_read_only() || is_own;
         Some(DescribedConfig { def, value, source, read_only, synonyms })
     }
 
-    /// Returns all keys that DescribeConfigs lists, sorted by name. The values of passwords are left out.
+    /// Describes all keys that DescribeConfigs lists, sorted by name. Password values are omitted.
     pub fn describe_all(&self) -> Vec<DescribedConfig> {
         let mut names: Vec<_> = all(self.owner.scope).map(|def| def.name).collect();
         names.sort_unstable();
         names.into_iter().filter_map(|name| self.describe(name)).collect()
     }
 
-    /// Returns the reason for each dynamic config that has no effect.
+    /// Returns a notice for each dynamic config that has no effect.
     pub fn without_effect(&self) -> impl Iterator<Item = ConfigWarning> + '_ {
         let dynamic = self.layers.iter().filter(|(source, _)| *source != ConfigSource::StaticBroker);
         dynamic.flat_map(|(_, layer)| layer).filter_map(|(name, value)| {
@@ -339,7 +341,7 @@ impl ConfigValues {
         })
     }
 
-    /// Returns the keys that are set for single listeners, each with its whole name.
+    /// Describes the per-listener overrides, keyed by their full names.
     pub fn of_listeners(&self) -> Vec<(String, DescribedConfig)> {
         let mut described: Vec<(String, DescribedConfig)> = Vec::new();
         for ((name, source), value) in &self.of_listeners {
@@ -365,7 +367,7 @@ impl ConfigValues {
         self.foreign.iter().map(|(name, source)| (name.as_str(), *source))
     }
 
-    /// Returns the given value of a name with the highest precedence.
+    /// Returns the highest-precedence explicit value for `name`, and its source.
     fn set(&self, name: &str) -> Option<(&Value, ConfigSource)> {
         self.layers.iter().find_map(|(source, layer)| layer.get(name).map(|value| (value, *source)))
     }
@@ -393,8 +395,8 @@ impl ConfigValues {
 
     /// Returns the values that were set for a key and its synonyms, then their defaults, in order of precedence.
     ///
-    /// This follows Kafka, with a surprising detail: the chain begins with the key itself (for a topic's key, with its
-    /// first synonym). If only a weaker synonym is set, its value applies but is not listed.
+    /// This follows Kafka, including a surprising detail: the chain starts at the key itself (for a topic key, at its
+    /// first synonym). If only a lower-precedence synonym is set, its value applies but is not listed.
     fn chain(&self, def: &'static KeyDef) -> Vec<DescribedSynonym> {
         let show = |value: &Value| value.text().filter(|_| !def.is_sensitive());
         let broker = self.base.as_deref().unwrap_or(self);
@@ -437,12 +439,12 @@ fn synonym_names(def: &KeyDef) -> Vec<&'static str> {
     def.synonyms.iter().map(|synonym| synonym.name).collect()
 }
 
-/// Returns a broker key with the other synonyms of the same topic key (`log.retention.ms`, `.minutes`, `.hours`), in
-/// order of precedence.
+/// Returns a broker key together with the other synonyms of the same topic key (`log.retention.ms`, `.minutes`,
+/// `.hours`), in order of precedence.
 fn broker_synonyms(def: &KeyDef) -> Vec<&'static str> {
     let shared = all(ConfigScope::Topic).map(synonym_names).find(|names| names.len() > 1 && names.contains(&def.name));
     match shared {
-        // This key also has its own meaning.
+        // `log.flush.scheduler.interval.ms` is listed alone, because it also has a meaning of its own.
         Some(names)
             if def.scope == ConfigScope::Broker
                 && def.name != super::broker::LOG_FLUSH_SCHEDULER_INTERVAL_MS.name() =>
@@ -470,7 +472,7 @@ fn no_effect(owner: &ConfigOwner, def: &KeyDef, why: &str) -> ConfigWarning {
     format!("{} for {owner} has no effect: {why}", def.name)
 }
 
-/// Returns a given value as messages may show it: `***` for a password, and for a key that is not known.
+/// Returns `value` in a form that is safe to display: `***` for a password or an unknown key.
 pub fn shown<'a>(scope: ConfigScope, name: &str, value: &'a str) -> &'a str {
     let of_listener = || find_prefixed(scope, name).map(|(_, def)| def);
     match find(scope, name).or_else(of_listener) {
@@ -479,7 +481,7 @@ pub fn shown<'a>(scope: ConfigScope, name: &str, value: &'a str) -> &'a str {
     }
 }
 
-/// Checks the given values, key by key.
+/// Validates each value individually, and collects notices about values that have no effect.
 fn check_layer<P, K, V>(owner: &ConfigOwner, pairs: P) -> Result<(ConfigLayer, Vec<ConfigWarning>), ConfigError>
 where
     P: IntoIterator<Item = (K, V)>,

@@ -7,7 +7,7 @@ use parking_lot::Mutex;
 
 use super::MonotonicCounter;
 
-/// The connections of all listeners.
+/// Connection counters for all listeners.
 #[derive(Debug, Default)]
 pub struct ConnectionMetrics {
     listeners: Mutex<BTreeMap<String, Arc<ListenerCounters>>>,
@@ -19,7 +19,7 @@ struct ListenerCounters {
     closed: MonotonicCounter,
 }
 
-/// Counts as an open connection until it is dropped.
+/// A guard that counts as one open connection until it is dropped.
 #[derive(Debug)]
 pub struct ConnectionCountGuard {
     listener: Arc<ListenerCounters>,
@@ -37,12 +37,11 @@ impl ConnectionMetrics {
         ConnectionCountGuard { listener }
     }
 
-    /// Returns the name of each listener with the number of its connections: those that were opened, and those that are
-    /// open.
+    /// Returns (listener name, total connections opened, connections currently open) for each listener.
     pub fn all(&self) -> Vec<(String, u64, u64)> {
         let listeners = self.listeners.lock();
         let read = |(name, listener): (&String, &Arc<ListenerCounters>)| {
-            // In this order, because a connection is opened before it is closed.
+            // Read `closed` first, so that it can never exceed `opened`.
             let closed = listener.closed.get();
             let opened = listener.opened.get();
             (name.clone(), opened, opened - closed)

@@ -7,10 +7,10 @@ use strandline_common::ids::{Offset, TopicPartition};
 use super::samples::MetricSamples;
 use super::table::Metric;
 
-/// A partition with its committed offset, and the number of records after that if it is known.
+/// A partition, its committed offset, and its lag if known.
 pub type PartitionLag<'a> = (&'a TopicPartition, Offset, Option<Offset>);
 
-/// Adds the offsets and the lag of a group, as sums for each topic and, if `per_partition`, for each partition.
+/// Adds a group's committed offsets and lag as per-topic sums, and also per partition if `per_partition` is set.
 pub fn add_progress<'a>(
     group_id: &str,
     progress: impl Iterator<Item = PartitionLag<'a>>,
@@ -28,7 +28,7 @@ pub fn add_progress<'a>(
         }
         let (offsets, lags) = sums.entry(&name.topic).or_insert((0, Some(0)));
         *offsets += committed;
-        // If the lag of one partition is unknown, the sum would be too small.
+        // Omit the sum if any partition's lag is unknown, because it would be too small.
         *lags = lags.zip(lag).map(|(sum, lag)| sum + lag);
     }
     for (topic, (offsets, lags)) in sums {

@@ -1,10 +1,10 @@
-//! The distribution of durations, in buckets whose width grows with the duration.
+//! A latency histogram with exponentially growing buckets.
 //!
-//! Each power of two microseconds is divided into four buckets of equal width. So a quantile differs from the true one by
-//! a quarter at most, and to record a duration takes two additions.
+//! Each power-of-two range of microseconds is divided into four equal buckets. A quantile is therefore accurate to
+//! within 25%, and recording a duration costs two atomic additions.
 //!
-//! The count and the sum include every duration. Quantiles include only the durations of the last minutes, because those
-//! since the start would hardly change any more after a few days.
+//! The count and the sum include every duration. Quantiles cover only the last few minutes, because all-time quantiles
+//! would barely change after a few days.
 
 use std::array;
 use std::time::Duration;
@@ -13,12 +13,12 @@ use parking_lot::Mutex;
 
 use super::MonotonicCounter;
 
-/// The number of buckets. The last one begins at 16 hours.
+/// The number of buckets. The last bucket starts at 16 hours.
 const BUCKETS: usize = 140;
-/// Quantiles include the durations of this time, and of at most as much before it, if they are read continuously.
+/// If the histogram is read frequently, quantiles cover between one and two windows of this length.
 const WINDOW: Duration = Duration::from_secs(60);
 
-/// Counts durations.
+/// A histogram of durations.
 #[derive(Debug)]
 pub struct Histogram {
     buckets: [MonotonicCounter; BUCKETS],
@@ -26,7 +26,7 @@ pub struct Histogram {
     earlier: Mutex<HistogramHistory>,
 }
 
-/// The buckets at two earlier reads; empty if they were zero.
+/// The bucket counts at two earlier reads. An empty vector means all zeros.
 #[derive(Debug, Default)]
 struct HistogramHistory {
     older: Vec<u64>,
@@ -45,14 +45,14 @@ impl Default for Histogram {
 }
 
 impl Histogram {
-    /// Counts a duration.
+    /// Records a duration.
     pub fn record(&self, duration: Duration) {
         let micros = u64::try_from(duration.as_micros()).unwrap_or(u64::MAX);
         self.buckets[bucket_of(micros)].add(1);
         self.micros.add(micros);
     }
 
-    /// Returns the durations so far. `now` is the time of a monotonic clock.
+    /// Takes a snapshot of the histogram. `now` comes from a monotonic clock.
     pub fn read(&self, now: Duration) -> HistogramSnapshot {
         let buckets: Vec<u64> = self.buckets.iter().map(MonotonicCounter::get).collect();
         let mut earlier = self.earlier.lock();
@@ -66,11 +66,11 @@ impl Histogram {
     }
 }
 
-/// The durations that a [`Histogram`] has counted.
+/// A snapshot of a [`Histogram`].
 #[derive(Debug, Clone, Default)]
 pub struct HistogramSnapshot {
     buckets: Vec<u64>,
-    /// Those of the last minutes.
+    /// The bucket counts for the recent window, which quantiles are based on.
     recent: Vec<u64>,
     micros: u64,
 }
@@ -86,7 +86,7 @@ impl HistogramSnapshot {
         Duration::from_micros(self.micros)
     }
 
-    /// Returns the duration that the share `rank` of the recent ones does not exceed; `None` if there are none.
+    /// Returns the quantile `rank` (0 to 1) of the recent durations, or `None` if there are none.
     pub fn quantile(&self, rank: f64) -> Option<Duration> {
         let count: u64 = self.recent.iter().sum();
         let mut left = (count as f64 * rank).max(1.0);
@@ -106,7 +106,7 @@ impl HistogramSnapshot {
         self.buckets.iter().take(bucket_of(1 << exponent)).sum()
     }
 
-    /// Adds the durations of another distribution.
+    /// Merges another snapshot into this one.
     pub fn add(&mut self, other: &HistogramSnapshot) {
         for (ours, theirs) in [(&mut self.buckets, &other.buckets), (&mut self.recent, &other.recent)] {
             ours.resize(ours.len().max(theirs.len()), 0);
@@ -125,7 +125,7 @@ fn bucket_of(micros: u64) -> usize {
     ((exponent - 1) * 4 + quarter).min(BUCKETS - 1)
 }
 
-/// Returns the shortest duration of a bucket, in microseconds.
+/// Returns a bucket's lower bound, in microseconds.
 fn start_of(bucket: usize) -> u64 {
     if bucket < 4 { bucket as u64 } else { (4 + bucket as u64 % 4) << (bucket / 4 - 1) }
 }

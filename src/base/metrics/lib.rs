@@ -1,16 +1,16 @@
-//! Metrics: what a broker counts, the table of all metrics, and their text format.
+//! Broker metrics: the counters, the table of all metrics, and their text formats.
 //!
 //! | file | content |
 //! |---|---|
-//! | [`table`] | every metric: its name, type, labels and text |
-//! | [`samples`] | the values of all metrics at one moment |
+//! | [`table`] | every metric's name, type, labels and description |
+//! | [`samples`] | a snapshot of all metric values |
 //! | [`text`] | the text formats that Prometheus reads |
 //! | [`requests`], [`traffic`], [`connections`] | the counters of requests, topics and listeners |
 //! | [`groups`] | the committed offsets and the lag of a consumer group |
 //! | [`histogram`] | the distribution of durations |
 //!
-//! The code that starts a broker gives it a [`Metrics`], like its clock. The default counts nothing. Only events are
-//! counted: a value that follows from the state of the broker is computed when the metrics are read.
+//! The code that starts a broker passes it a [`Metrics`], as it does the clock. The default `Metrics` records nothing.
+//! Only events are counted: values that derive from the broker's state are computed when the metrics are read.
 
 pub mod connections;
 pub mod groups;
@@ -29,22 +29,22 @@ use connections::ConnectionMetrics;
 use requests::RequestMetrics;
 use traffic::TopicMetrics;
 
-/// An append or a request that keeps its thread for longer than this has stalled.
+/// An append or a request that blocks its thread for longer than this counts as a stall.
 pub const STALL: Duration = Duration::from_millis(50);
 
-/// Counts the events of one broker. The default counts nothing.
+/// A handle to one broker's event counters. The default records nothing.
 #[derive(Debug, Clone, Default)]
 pub struct Metrics {
     counters: Option<Arc<BrokerCounters>>,
 }
 
 impl Metrics {
-    /// Returns metrics that count from zero.
+    /// Returns enabled metrics, with all counters at zero.
     pub fn counting() -> Metrics {
         Metrics { counters: Some(Arc::default()) }
     }
 
-    /// Returns the counters; `None` if nothing is counted.
+    /// Returns the counters, or `None` if metrics are disabled.
     pub fn counters(&self) -> Option<&BrokerCounters> {
         self.counters.as_deref()
     }
@@ -61,21 +61,21 @@ pub struct BrokerCounters {
     pub connections: ConnectionMetrics,
     /// How often a replica left the ISR of a partition that this broker leads.
     pub isr_shrinks: MonotonicCounter,
-    /// How often a replica joined the ISR of such a partition.
+    /// How often a replica joined the ISR of a partition that this broker leads.
     pub isr_expands: MonotonicCounter,
     /// The appends that took longer than [`STALL`].
     pub append_stalls: MonotonicCounter,
-    /// The syncs of segments that took longer than [`STALL`].
+    /// The segment fsyncs that took longer than [`STALL`].
     pub sync_stalls: MonotonicCounter,
-    /// How often a request kept its thread for longer than [`STALL`].
+    /// How often a request blocked its thread for longer than [`STALL`].
     pub request_stalls: MonotonicCounter,
-    /// The elections of partition leaders, while this node was the active controller.
+    /// Partition leader elections while this node was the active controller.
     pub elections: MonotonicCounter,
-    /// The elections among them of a leader that may lack acknowledged records.
+    /// Unclean elections, in which the new leader may be missing acknowledged records.
     pub unclean_elections: MonotonicCounter,
     /// The bytes that the log cleaner has read.
     pub cleaner_read: MonotonicCounter,
-    /// The bytes that it has kept.
+    /// The bytes that the log cleaner has retained.
     pub cleaner_written: MonotonicCounter,
 }
 
@@ -84,12 +84,12 @@ pub struct BrokerCounters {
 pub struct MonotonicCounter(AtomicU64);
 
 impl MonotonicCounter {
-    /// Adds a number.
+    /// Increases the counter by `number`.
     pub fn add(&self, number: u64) {
         self.0.fetch_add(number, Ordering::Relaxed);
     }
 
-    /// Returns the sum of all additions.
+    /// Returns the current count.
     pub fn get(&self) -> u64 {
         self.0.load(Ordering::Relaxed)
     }

@@ -1,6 +1,6 @@
-//! Counts the requests of each kind, with their errors and durations.
+//! Request counts, errors and latencies for each request type.
 //!
-//! The caller numbers the kinds. The counters of a kind are created by its first request.
+//! The caller assigns each request type an index (`kind`). A type's counters are allocated on its first request.
 
 use std::array;
 use std::collections::BTreeMap;
@@ -12,12 +12,12 @@ use parking_lot::Mutex;
 use super::MonotonicCounter;
 use super::histogram::{Histogram, HistogramSnapshot};
 
-/// How many kinds there may be.
+/// The maximum number of request types.
 pub const KINDS: usize = 128;
-/// How many versions of an API are counted separately. Higher ones count as the last.
+/// The number of API versions that are counted separately. Higher versions share the last counter.
 const VERSIONS: usize = 32;
 
-/// The requests of all kinds.
+/// Metrics for all request types.
 #[derive(Debug)]
 pub struct RequestMetrics {
     kinds: [OnceLock<Box<ApiMetrics>>; KINDS],
@@ -32,7 +32,7 @@ impl Default for RequestMetrics {
 #[derive(Debug)]
 struct ApiMetrics {
     versions: [MonotonicCounter; VERSIONS],
-    /// By Kafka's error code. Only failed requests lock it.
+    /// Error counts by Kafka error code. Only failed requests take this lock.
     errors: Mutex<BTreeMap<i16, u64>>,
     queued: Histogram,
     local: Histogram,
@@ -41,29 +41,29 @@ struct ApiMetrics {
     total: Histogram,
 }
 
-/// The durations of one request.
+/// The latency breakdown of one request.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct RequestDurations {
-    /// How long it waited for earlier requests.
+    /// Time spent queued behind earlier requests.
     pub queued: Duration,
-    /// How long it was worked on.
+    /// Time spent processing the request.
     pub local: Duration,
-    /// How long it waited for something else.
+    /// Time spent waiting, for example for followers, new records or the disk.
     pub remote: Duration,
-    /// For how long its connection is muted after it.
+    /// How long the connection is muted after the request.
     pub throttled: Duration,
 }
 
-/// The requests of one kind.
+/// A snapshot of the metrics for one request type.
 #[derive(Debug, Clone, Default)]
 pub struct RequestCounts {
-    /// Their number by version, without versions that were never used.
+    /// Request counts by API version. Unused versions are omitted.
     pub versions: Vec<(usize, u64)>,
     /// The number of errors by Kafka's error code.
     pub errors: BTreeMap<i16, u64>,
-    /// The distribution of each of the [`RequestDurations`], in their order.
+    /// One histogram for each field of [`RequestDurations`], in declaration order.
     pub parts: [HistogramSnapshot; 4],
-    /// The distribution of the sum of the first three.
+    /// The histogram of total latency: `queued + local + remote`.
     pub total: HistogramSnapshot,
 }
 
@@ -103,7 +103,8 @@ impl RequestMetrics {
         self.kinds.get(kind).map(|slot| &**slot.get_or_init(new))
     }
 
-    /// Returns the requests of a kind; `None` if there was none. `now` is the time of a monotonic clock.
+    /// Returns a snapshot for a request type, or `None` if nothing was recorded for it. `now` comes from a monotonic
+    /// clock.
     pub fn read(&self, kind: usize, now: Duration) -> Option<RequestCounts> {
         let kind = self.kinds.get(kind)?.get()?;
         let versions = kind.versions.iter().map(MonotonicCounter::get).enumerate().filter(|(_, count)| *count > 0);
@@ -117,7 +118,7 @@ impl RequestMetrics {
 }
 
 impl RequestCounts {
-    /// Adds the requests of another kind.
+    /// Merges the counts of another request type into this one.
     pub fn add(&mut self, other: &RequestCounts) {
         let mut versions: BTreeMap<usize, u64> = self.versions.drain(..).collect();
         other.versions.iter().for_each(|(version, count)| *versions.entry(*version).or_default() += count);

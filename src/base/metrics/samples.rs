@@ -1,4 +1,4 @@
-//! The values of all metrics at one moment.
+//! A snapshot of all metric values.
 
 use std::borrow::Cow;
 use std::time::Duration;
@@ -8,26 +8,26 @@ use serde::{Deserialize, Serialize};
 use super::histogram::HistogramSnapshot;
 use super::table::{Metric, MetricDef, MetricType};
 
-/// The quantiles of a summary, with the text of their label.
+/// The quantiles that a summary reports, with their label values.
 const QUANTILES: [(f64, &str); 6] =
     [(0.5, "0.50"), (0.75, "0.75"), (0.95, "0.95"), (0.98, "0.98"), (0.99, "0.99"), (0.999, "0.999")];
-/// The upper bounds of the buckets of a histogram: 2 to the power of these, in microseconds.
+/// The upper bounds of a histogram's buckets, as base-2 exponents of microseconds.
 const BOUNDS: [u32; 10] = [7, 9, 11, 13, 15, 17, 19, 21, 23, 25];
 
-/// How many labels a metric has at most.
+/// The maximum number of labels per metric.
 const MAX_LABELS: usize = 4;
 
 /// The name and value of the label `le` or `quantile`.
 type BucketOrQuantileLabel = (&'static str, String);
 
-/// A value.
+/// The value of a metric.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Value {
     /// The value of a gauge or a counter.
     Number(f64),
     /// The value of a summary or a histogram.
     Many {
-        /// The suffix of the name, the label `le` or `quantile` if there is one, and the number.
+        /// One entry per output line: the name suffix, the `le` or `quantile` label if any, and the value.
         numbers: Vec<(&'static str, Option<BucketOrQuantileLabel>, f64)>,
     },
 }
@@ -36,7 +36,7 @@ macro_rules! from_numbers {
     ($($type:ty)+) => {
         $(impl From<$type> for Value {
             fn from(number: $type) -> Value {
-                // Prometheus has no other numbers.
+                // All Prometheus values are floats.
                 Value::Number(number as f64)
             }
         })+
@@ -79,7 +79,7 @@ impl Value {
         Value::Many { numbers }
     }
 
-    /// Returns the value of a summary of which only the count is known.
+    /// Returns a summary that reports only its count.
     pub fn count(count: u64) -> Value {
         Value::Many { numbers: vec![("_count", None, count as f64)] }
     }
@@ -89,29 +89,29 @@ fn millis(duration: Duration) -> f64 {
     duration.as_micros() as f64 / 1e3
 }
 
-/// One number, as the text format has it.
+/// One sample, which corresponds to one line in the text format.
 #[derive(Debug, Clone, PartialEq)]
 pub struct MetricSampleLine<'a> {
-    /// The metric's name,
+    /// The metric's name.
     pub name: &'static str,
-    /// and what follows it, such as `_total`.
+    /// The name suffix, such as `_total`.
     pub suffix: &'static str,
     /// The names and values of the labels.
     pub labels: Vec<(&'static str, &'a str)>,
-    /// The number.
+    /// The sample's value.
     pub value: f64,
     /// The metric's type.
     pub kind: MetricType,
 }
 
-/// The same as a [`MetricSampleLine`], for another process or a table.
+/// An owned, serializable [`MetricSampleLine`], for sending to another process or building a table.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct MetricSample {
     /// The metric's name with its suffix.
     pub name: String,
     /// The names and values of the labels.
     pub labels: Vec<(Cow<'static, str>, String)>,
-    /// The number.
+    /// The sample's value.
     pub value: f64,
     /// The metric's type.
     pub kind: MetricType,
@@ -125,24 +125,24 @@ impl From<MetricSampleLine<'_>> for MetricSample {
     }
 }
 
-/// The values of all metrics. A large cluster has hundreds of thousands, so each is small.
+/// The values of all metrics. A large cluster has hundreds of thousands of samples, so they are stored compactly.
 #[derive(Debug)]
 pub struct MetricSamples {
-    /// In the order of the table.
+    /// The samples of each metric, indexed by [`Metric`].
     metrics: Vec<Vec<CompactMetricSample>>,
 }
 
 #[derive(Debug)]
 struct CompactMetricSample {
-    /// The values of all labels, one after the other.
+    /// All label values, concatenated.
     labels: Box<str>,
-    /// Where each of them ends.
+    /// The end position of each value in `labels`.
     ends: [u32; MAX_LABELS],
     value: Value,
 }
 
 impl CompactMetricSample {
-    /// Returns one of its numbers with the labels, of which `extra` is the last.
+    /// Builds one output line from the sample's non-empty labels, followed by `extra`.
     fn line<'a>(
         &'a self,
         row: &MetricDef,
@@ -168,7 +168,8 @@ impl Default for MetricSamples {
 }
 
 impl MetricSamples {
-    /// Adds a value. `labels` are the values of the metric's labels, in their order. An empty one is left out.
+    /// Adds a sample. `labels` holds the values of the metric's labels, in declaration order. Empty labels are omitted
+    /// from the output.
     pub fn add(&mut self, metric: Metric, labels: &[&str], value: impl Into<Value>) {
         debug_assert_eq!(labels.len(), metric.row().labels.len(), "the labels of {metric:?}");
         let mut ends = [0; MAX_LABELS];
@@ -181,7 +182,7 @@ impl MetricSamples {
         self.metrics[metric as usize].push(entry);
     }
 
-    /// Iterates over the numbers of a metric.
+    /// Iterates over the samples of one metric.
     pub fn of(&self, metric: Metric) -> impl Iterator<Item = MetricSampleLine<'_>> {
         let row = metric.row();
         self.metrics[metric as usize].iter().flat_map(move |entry| {
@@ -200,7 +201,7 @@ impl MetricSamples {
         })
     }
 
-    /// Iterates over the numbers of all metrics.
+    /// Iterates over the samples of all metrics.
     pub fn all(&self) -> impl Iterator<Item = MetricSample> {
         Metric::ALL.iter().flat_map(|metric| self.of(*metric)).map(MetricSample::from)
     }

@@ -1,9 +1,9 @@
-//! The table of all metrics. The text format, the documentation and the table in Python follow from it.
+//! The table of all metrics. The text format, the documentation and the Python metrics table are derived from it.
 //!
-//! The names are those that dashboards for Apache Kafka use: the JMX exporter of Prometheus makes them from Kafka's
-//! MBeans, and kafka_exporter has those that begin with `kafka_topic_`, `kafka_broker` and `kafka_consumergroup_`, except
-//! the lag in seconds. Metrics that neither of them has begin with `strandline_`. Prometheus shows each text alone, so a
-//! text does not refer to another row.
+//! The names match existing dashboards for Apache Kafka. Most are what the Prometheus JMX exporter derives from Kafka's
+//! MBeans. Names that start with `kafka_topic_`, `kafka_broker` or `kafka_consumergroup_` come from kafka_exporter,
+//! except for the lag in seconds. Metrics that neither exporter provides start with `strandline_`. Prometheus shows
+//! each description in isolation, so a description must not refer to another row.
 
 use std::fmt;
 
@@ -33,16 +33,16 @@ impl fmt::Display for MetricType {
     }
 }
 
-/// A row of the table.
+/// The definition of a metric, and one row of the table.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct MetricDef {
     /// The name, without the suffix `_total` of counters.
     pub name: &'static str,
     /// The type.
     pub kind: MetricType,
-    /// The names of its labels.
+    /// The label names.
     pub labels: &'static [&'static str],
-    /// What it measures.
+    /// The help text.
     pub text: &'static str,
 }
 
@@ -58,7 +58,7 @@ macro_rules! metrics {
             /// All metrics, in the order of the table.
             pub const ALL: &'static [Metric] = &[$(Metric::$metric),+];
 
-            /// Returns its row of the table.
+            /// Returns the metric's definition.
             pub const fn row(self) -> &'static MetricDef {
                 match self {
                     $(Metric::$metric => {

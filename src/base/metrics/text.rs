@@ -1,4 +1,4 @@
-//! The text formats of Prometheus: OpenMetrics 1.0, and the older one.
+//! The Prometheus exposition formats: OpenMetrics 1.0, and the older text format 0.0.4.
 //!
 //! ```text
 //! # TYPE kafka_consumergroup_lag gauge
@@ -22,10 +22,11 @@ pub enum ExpositionFormat {
 }
 
 impl ExpositionFormat {
-    /// Returns the format for a client with this `Accept` header: OpenMetrics, unless the client prefers plain text or, as
-    /// browsers do, HTML. A browser shows plain text, but would save OpenMetrics as a file.
+    /// Negotiates the format from an `Accept` header. Returns OpenMetrics unless the client prefers plain text or, as
+    /// browsers do, HTML. A browser displays plain text, but would download OpenMetrics as a file.
     pub fn accepted(accept: &str) -> ExpositionFormat {
-        // The most specific of the given types decides.
+        // `types` is ordered from most to least specific, and the first type that the header lists determines the
+        // weight.
         let weight = |types: &[&str]| {
             types.iter().find_map(|known| {
                 accept.split(',').find_map(|range| {

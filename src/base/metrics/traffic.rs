@@ -1,7 +1,7 @@
 //! Counts the records, bytes and requests of each topic.
 //!
-//! An open partition keeps the counters of its topic, so that a request need not look them up. When the last partition
-//! of a topic is closed, the topic is no longer reported, but the sum of all topics still includes it.
+//! An open partition holds a reference to its topic's counters, so that requests need not look them up. Once a topic's
+//! last partition is closed, the topic is no longer reported, but the all-topics total still includes it.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -11,12 +11,12 @@ use parking_lot::Mutex;
 
 use super::MonotonicCounter;
 
-/// What is counted for each topic.
+/// The counters that each topic has.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum TopicCounterKind {
     /// Records that were appended by the leader.
     RecordsIn,
-    /// Their bytes.
+    /// Bytes that were appended by the leader.
     BytesIn,
     /// Bytes that consumers have fetched.
     BytesOut,
@@ -26,16 +26,16 @@ pub enum TopicCounterKind {
     ReplicationOut,
     /// Produce requests for a partition.
     Produces,
-    /// Those that failed.
+    /// Failed produce requests for a partition.
     FailedProduces,
     /// Fetches of a partition by consumers.
     Fetches,
-    /// Those that failed.
+    /// Failed fetches of a partition by consumers.
     FailedFetches,
 }
 
 impl TopicCounterKind {
-    /// All kinds, in the order of their numbers.
+    /// All kinds, in discriminant order.
     pub const ALL: [TopicCounterKind; 9] = [
         TopicCounterKind::RecordsIn,
         TopicCounterKind::BytesIn,
@@ -56,12 +56,12 @@ pub struct TopicTrafficCounters {
 }
 
 impl TopicTrafficCounters {
-    /// Adds a number.
+    /// Increases a counter by `number`.
     pub fn add(&self, flow: TopicCounterKind, number: u64) {
         self.counts[flow as usize].add(number);
     }
 
-    /// Returns the sum of all additions.
+    /// Returns a counter's current value.
     pub fn get(&self, flow: TopicCounterKind) -> u64 {
         self.counts[flow as usize].get()
     }
@@ -75,9 +75,9 @@ impl TopicTrafficCounters {
 #[derive(Debug, Default)]
 pub struct TopicMetrics {
     open: Mutex<BTreeMap<String, Arc<TopicTrafficCounters>>>,
-    /// The sum of the topics that are no longer reported.
+    /// The accumulated counts of topics that are no longer reported.
     closed: TopicTrafficCounters,
-    /// The number of topics at which the closed ones are removed next.
+    /// The size of `open` that triggers the next sweep of closed topics.
     sweep_at: AtomicUsize,
 }
 
@@ -85,7 +85,8 @@ impl TopicMetrics {
     /// Returns the counters of a topic.
     pub fn of(&self, topic: &str) -> Arc<TopicTrafficCounters> {
         let mut open = self.open.lock();
-        // Otherwise deleted topics would stay until the metrics are read. The cost for each new topic is constant.
+        // Without this sweep, deleted topics would accumulate until the metrics are read. The amortized cost per new
+        // topic is constant.
         if open.len() >= self.sweep_at.load(Ordering::Relaxed) {
             self.remove_closed(&mut open);
             self.sweep_at.store(2 * open.len() + 1, Ordering::Relaxed);
@@ -93,7 +94,7 @@ impl TopicMetrics {
         open.entry(topic.to_owned()).or_default().clone()
     }
 
-    /// Adds the topics without an open partition to `closed`.
+    /// Removes the topics that have no open partition, and adds their counts to `closed`.
     fn remove_closed(&self, open: &mut BTreeMap<String, Arc<TopicTrafficCounters>>) {
         open.retain(|_, traffic| {
             // New references are only made under this lock.

@@ -1,4 +1,4 @@
-//! The clients of S3, GCS and Azure, from a URL and options.
+//! Builds S3, GCS and Azure clients from a URL and options.
 
 use std::sync::Arc;
 
@@ -11,7 +11,7 @@ use super::http::StoreHttpConnector;
 use super::settings::{AZURE, CloudClientSettings, GOOGLE, S3};
 use super::{ObjectStoreOptions, OpenStoreError};
 
-/// The kinds of stores in the cloud.
+/// The supported cloud object stores.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum CloudProvider {
     S3,
@@ -19,7 +19,7 @@ pub(super) enum CloudProvider {
     Azure,
 }
 
-/// The client of a cloud, and the options that it was created with.
+/// A cloud store client, and the options that it was created with.
 #[derive(Debug)]
 pub(super) struct CloudClient {
     pub(super) objects: Arc<dyn ObjectStore>,
@@ -28,7 +28,8 @@ pub(super) struct CloudClient {
 }
 
 impl CloudProvider {
-    /// Returns the URL of a store in the form that pyiceberg and Iceberg's Java library know. On Azure it has the account.
+    /// Returns a store's URL in the form that pyiceberg and Iceberg's Java library accept. For Azure, this includes the
+    /// account name.
     pub(super) fn url_in_tables(self, url: &str, options: &ObjectStoreOptions) -> Result<String, OpenStoreError> {
         let Some((scheme, rest)) = url.split_once("://").filter(|_| self == CloudProvider::Azure) else {
             return Ok(url.to_owned());
@@ -48,7 +49,7 @@ impl CloudProvider {
         Ok(format!("abfss://{container}@{account}.dfs.{domain}/{prefix}"))
     }
 
-    /// Returns the kind for the scheme of a URL.
+    /// Returns the provider for a URL scheme.
     pub(super) fn of(scheme: &str) -> Option<CloudProvider> {
         match scheme {
             "s3" | "s3a" => Some(CloudProvider::S3),
@@ -129,8 +130,9 @@ fn has_azure_credentials(settings: &CloudClientSettings<AzureConfigKey>) -> bool
     settings.is_true(K::SkipSignature) || !uses_metadata
 }
 
-/// Makes the HTTP client use the TLS of the rest of this program. The first call counts.
-// rustls prefers a provider with post-quantum algorithms, whose C library is far larger.
+/// Installs `ring` as the process-wide rustls provider, so that the HTTP client uses the same TLS backend as the rest
+/// of Strandline. Only the first call has an effect.
+// By default, rustls prefers a provider with post-quantum algorithms, whose C library is far larger.
 #[allow(deprecated)]
 fn use_ring() {
     let _already = tokio_rustls::rustls::crypto::ring::default_provider().install_default();

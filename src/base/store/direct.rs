@@ -1,10 +1,11 @@
-//! Writes and reads large files of a folder without the page cache (`O_DIRECT`).
+//! Direct I/O (`O_DIRECT`) for large files in a local directory store, bypassing the page cache.
 //!
-//! A copy of a remote segment is rarely read soon. Through the page cache it costs thirty times the processor time, because
-//! each page is allocated and copied, and it displaces recent records. Reading it back would compare only the memory.
+//! An uploaded segment is rarely read soon. Writing it through the page cache costs thirty times the CPU time, because
+//! each page is allocated and copied, and it evicts recent records. Reading it back from the cache would also verify
+//! only the memory, not the disk.
 //!
-//! Direct I/O needs aligned memory, positions and lengths, which whole mapped segments have. All other bytes go through
-//! the page cache, and so does everything on file systems without direct I/O.
+//! Direct I/O requires aligned memory, positions and lengths, which whole memory-mapped segments satisfy. All other
+//! bytes go through the page cache, as does everything on file systems without direct I/O.
 
 use std::fs::{self, File};
 use std::io;
@@ -12,10 +13,10 @@ use std::path::Path;
 
 use strandline_common::os::{FileExt, sync_dir};
 
-/// A multiple of the block size of usual disks.
+/// A multiple of the block size of common disks.
 const ALIGNMENT: usize = 4096;
 
-/// Creates a file and the folders above it. Fails if the file exists.
+/// Creates a file and its parent directories. Fails if the file exists.
 pub(super) fn create(path: &Path) -> io::Result<File> {
     if let Some(parent) = path.parent() {
         create_dir_synced(parent)?;
@@ -30,7 +31,7 @@ fn create_dir_synced(dir: &Path) -> io::Result<()> {
     sync_dir(parent)
 }
 
-/// Makes a new file survive a power loss, with its name.
+/// Fsyncs a new file and its parent directory, so that the file survives a power loss.
 pub(super) fn sync(file: &File, path: &Path) -> io::Result<()> {
     file.sync_all()?;
     path.parent().map_or(Ok(()), sync_dir)
@@ -51,8 +52,8 @@ pub(super) fn read_at(file: &File, buffer: &mut [u8], position: u64) -> io::Resu
     file.read_exact_at(&mut buffer[done..], position + done as u64)
 }
 
-/// Transfers the whole blocks of `len` bytes at this address without the page cache, if that is possible. Returns how many
-/// bytes these were.
+/// Uses direct I/O, if possible, for the whole blocks of the `len`-byte buffer at `address`. Returns the number of
+/// bytes transferred.
 fn transfer_direct(
     file: &File,
     address: usize,
@@ -68,7 +69,7 @@ fn transfer_direct(
     let transferred = transfer(blocks);
     set_direct(file, false)?;
     match transferred {
-        // This file system has larger blocks.
+        // The file system requires a larger alignment, so fall back to buffered I/O.
         Err(error) if error.kind() == io::ErrorKind::InvalidInput => Ok(0),
         transferred => transferred.map(|()| blocks),
     }
@@ -80,7 +81,7 @@ fn set_direct(file: &File, is_direct: bool) -> io::Result<()> {
     Ok(fcntl_setfl(file, if is_direct { OFlags::DIRECT } else { OFlags::empty() })?)
 }
 
-/// Other systems have no such flag.
+/// Direct I/O is unsupported on other platforms and in portable builds.
 #[cfg(any(not(target_os = "linux"), feature = "portable"))]
 fn set_direct(_file: &File, _is_direct: bool) -> io::Result<()> {
     Err(io::ErrorKind::Unsupported.into())

@@ -1,4 +1,5 @@
-//! A store that fails on purpose: before a request has its effect, or after it, so that only the answer is lost.
+//! A fault-injecting object store. A request can fail before it takes effect, or afterwards so that only the response
+//! is lost.
 
 use std::fmt;
 use std::ops::Range;
@@ -16,29 +17,29 @@ use object_store::{
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 
-/// What happens to a request.
+/// The outcome to inject for a request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum InjectedStoreFault {
-    /// It works.
+    /// The request succeeds.
     Works,
-    /// It fails without an effect.
+    /// The request fails without taking effect.
     Refused,
-    /// It has its effect, and its answer is lost.
+    /// The request takes effect, but its response is lost.
     AnswerLost,
-    /// There is never an answer.
+    /// The request never completes.
     Hangs,
-    /// It works after [`FaultyStore::release`].
+    /// The request blocks until [`FaultyStore::release`] is called, and then succeeds.
     Waits,
 }
 
 type StoreFaultSelector = dyn FnMut(&str, &Path) -> InjectedStoreFault + Send;
 
-/// The store.
+/// An object store wrapper that injects faults.
 #[derive(Clone)]
 pub struct FaultyStore {
     under: Arc<dyn ObjectStore>,
     choose: Arc<Mutex<Box<StoreFaultSelector>>>,
-    /// Closed when waiting requests may go on.
+    /// Blocked requests wait on this semaphore, and closing it releases them.
     gate: Arc<Semaphore>,
 }
 
@@ -59,7 +60,7 @@ fn injected_error() -> Error {
 }
 
 impl FaultyStore {
-    /// Wraps a store that works.
+    /// Wraps `under`. No faults are injected until [`FaultyStore::set`] is called.
     pub fn over(under: Arc<dyn ObjectStore>) -> FaultyStore {
         FaultyStore {
             under,
@@ -68,12 +69,13 @@ impl FaultyStore {
         }
     }
 
-    /// Lets the requests go on that wait, and all later ones.
+    /// Releases all blocked requests, and stops later requests from blocking.
     pub fn release(&self) {
         self.gate.close();
     }
 
-    /// Sets what happens to each request from now on: by its name (put, upload, get, list, delete) and its path.
+    /// Sets the function that chooses each request's fault, given the operation (put, upload, get, list, delete) and
+    /// the path.
     pub fn set(&self, choose: impl FnMut(&str, &Path) -> InjectedStoreFault + Send + 'static) {
         *self.choose.lock() = Box::new(choose);
     }
@@ -198,7 +200,7 @@ impl ObjectStore for FaultyStore {
     }
 }
 
-/// An upload in parts, each of which may fail.
+/// A multipart upload in which each part may fail.
 #[derive(Debug)]
 struct FaultyUpload {
     upload: Box<dyn MultipartUpload>,

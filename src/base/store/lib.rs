@@ -1,8 +1,8 @@
-//! The object store that keeps remote segments and tables: a folder, S3 and servers with its protocol, GCS or Azure.
+//! The object store for remote segments and tables: a local directory, S3 or an S3-compatible server, GCS, or Azure.
 //!
-//! A store is given by its URL and by options, whose names are those that polars, pyiceberg's files and the environment
-//! use too: `aws_region`, `aws_endpoint`, `google_service_account`, `azure_storage_account_key`. [`parse`] reads them
-//! from text, [`Store::open`] checks them. Nothing is sent before the first request.
+//! A store is identified by a URL and options. The option names match those of polars, pyiceberg's config files and the
+//! environment: `aws_region`, `aws_endpoint`, `google_service_account`, `azure_storage_account_key`. [`parse`] reads
+//! options from text, and [`Store::open`] validates them. Opening a store sends no request.
 //!
 //! Instance metadata is only used if the option `machine_identity` is true. Missing credentials are therefore an
 //! immediate error, not a request to an address that nobody configured.
@@ -35,43 +35,44 @@ pub use http::StoreRequestFailure;
 pub use options::{ObjectStoreOptions, parse};
 pub use read::read;
 
-/// The folder of Iceberg tables in a store. Beside it, each cluster has a folder with its remote segments.
+/// The key prefix for Iceberg tables. Each cluster's remote segments are under a sibling prefix.
 pub const TABLES: &str = "tables";
 
-/// Returns the folder that a `file://` URL names; `None` for any other URL.
+/// Returns the local directory of a `file://` URL, or `None` for any other URL.
 pub fn folder_of(url: &str) -> Option<PathBuf> {
     let path = os::path_in_url(url.strip_prefix("file://")?);
-    // A folder whose name has the escapes themselves keeps its objects.
+    // Skip percent-decoding if the literal path exists, so that objects already stored there stay reachable.
     let decoded = percent_decode_str(path).decode_utf8().ok().filter(|_| !FilePath::new(path).exists());
     Some(PathBuf::from(decoded.as_deref().unwrap_or(path)))
 }
 
-/// Returns the name of the folder in [`TABLES`] with the tables of a cluster. An id may be any text.
+/// Returns the name of a cluster's subdirectory under [`TABLES`]. A cluster id can be any string, so special characters
+/// are replaced with `_`.
 pub fn tables_folder(cluster_id: &str) -> String {
     let is_plain = |letter: char| letter.is_ascii_alphanumeric() || matches!(letter, '-' | '_');
     cluster_id.chars().map(|letter| if is_plain(letter) { letter } else { '_' }).collect()
 }
 
-/// An object store, and the folder in it that belongs to its user. Clones share the options, so that new keys reach all.
+/// An object store client and a root prefix. Clones share their options, so updated credentials apply to all of them.
 #[derive(Debug, Clone)]
 pub struct Store {
     backend: ObjectStoreBackend,
-    /// The folder: all names begin with it.
+    /// The prefix that all object paths start with.
     pub root: Path,
-    /// Its URL, for messages.
+    /// The store's URL, for messages.
     pub url: String,
-    /// Its URL in the form that readers of Iceberg tables know.
+    /// The store's URL in the form that Iceberg readers accept.
     pub url_in_tables: String,
 }
 
-/// Where the objects are.
+/// The implementation behind a [`Store`].
 #[derive(Debug, Clone)]
 enum ObjectStoreBackend {
-    /// In a folder.
+    /// A local directory.
     Folder(Arc<LocalFileSystem>),
-    /// In another store without keys.
+    /// Any other store that needs no credentials, such as an in-memory store.
     Fixed(Arc<dyn ObjectStore>),
-    /// In a cloud, whose client is replaced when the options change.
+    /// A cloud store, whose client is replaced when the options change.
     Cloud(CloudProvider, Arc<RwLock<CloudClient>>),
 }
 
@@ -86,7 +87,7 @@ pub enum OpenStoreError {
     /// The URL contains a password, so it is not shown.
     #[error("an object store URL cannot contain credentials: pass them as options, such as aws_secret_access_key")]
     CredentialsInUrl,
-    /// The option with this number has no `=`. Its text is left out, because it may be a part of a secret.
+    /// The option at this position has no `=`. Its text is omitted, because it may be part of a secret.
     #[error("option {0} has no '=': each must be name=value, and a value cannot contain a comma")]
     NoValue(usize),
     /// An option does not exist.
@@ -98,7 +99,7 @@ pub enum OpenStoreError {
         name: String,
         /// The kind of store.
         kind: &'static str,
-        /// Names that it has.
+        /// Examples of valid option names.
         examples: &'static str,
     },
     /// The options are not valid JSON. The parser's error is omitted, because it may quote a secret.
@@ -112,15 +113,15 @@ pub enum OpenStoreError {
         /// What is missing, and how to provide it.
         advice: String,
     },
-    /// The folder cannot be created.
+    /// The local directory cannot be created.
     #[error("{path}: {source}")]
     Folder {
-        /// The folder.
+        /// The directory.
         path: PathBuf,
         /// The reason.
         source: std::io::Error,
     },
-    /// The store refuses its options.
+    /// `object_store` rejected the options.
     #[error("{url}: {source}")]
     Refused {
         /// The URL.
@@ -131,7 +132,7 @@ pub enum OpenStoreError {
 }
 
 impl Store {
-    /// Opens the store at a URL, or in a folder, which is created.
+    /// Opens the store at a URL or a local path. A local directory is created if it is missing.
     ///
     /// # Errors
     /// [`OpenStoreError`].
@@ -156,12 +157,12 @@ impl Store {
         Ok(Store { backend, root, url: url.to_owned(), url_in_tables })
     }
 
-    /// Returns a store with these objects, which has no options.
+    /// Wraps an existing `ObjectStore`. The resulting store has no options.
     pub fn over(objects: Arc<dyn ObjectStore>, root: Path, url: &str) -> Store {
         Store { backend: ObjectStoreBackend::Fixed(objects), root, url: url.to_owned(), url_in_tables: url.to_owned() }
     }
 
-    /// Returns the client for one request. It must not be kept, because its keys may expire.
+    /// Returns the client for one request. Do not keep it, because its credentials may expire.
     pub fn objects(&self) -> Arc<dyn ObjectStore> {
         match &self.backend {
             ObjectStoreBackend::Folder(files) => files.clone(),
@@ -170,10 +171,10 @@ impl Store {
         }
     }
 
-    /// Replaces the options for all further requests, also those of clones.
+    /// Replaces the options for all later requests, including requests through clones.
     ///
     /// # Errors
-    /// [`OpenStoreError`]. The earlier options then stay.
+    /// [`OpenStoreError`]. The previous options then remain in effect.
     pub fn set_options(&self, options: &ObjectStoreOptions) -> Result<(), OpenStoreError> {
         if let ObjectStoreBackend::Cloud(cloud, client) = &self.backend
             && client.read().options != *options
@@ -204,8 +205,8 @@ impl Store {
         s3.log_in().await
     }
 
-    /// Returns the options with which another library that is built on `object_store` reaches this store. For S3 they
-    /// contain the current credentials, so they must not be kept.
+    /// Returns the options that another library built on `object_store` needs to access this store. For S3 they contain
+    /// the current credentials, so do not cache them.
     ///
     /// # Errors
     /// The credentials cannot be loaded.
@@ -219,13 +220,14 @@ impl Store {
         Ok(given.into_iter().map(|(name, value)| (name.to_ascii_lowercase(), value)).collect())
     }
 
-    /// Returns whether the store is a folder, so that the system caches what is read.
+    /// Returns whether the store is a local directory, in which case the operating system caches reads.
     pub fn is_folder(&self) -> bool {
         self.url.starts_with("file://")
     }
 
-    /// Removes the folder `path` as far as it has no files, and the empty folders above it. Other stores have no folders.
-    /// An empty folder does no harm, so errors are ignored.
+    /// Removes the empty directories under `path`, `path` itself if empty, and its empty ancestors. Does nothing for
+    /// non-local stores.
+    /// An empty directory is harmless, so errors are ignored.
     pub async fn remove_empty_folders(&self, path: &Path) {
         fn remove(dir: &FilePath) {
             let inside = std::fs::read_dir(dir).into_iter().flatten().flatten();
@@ -242,7 +244,7 @@ impl Store {
         let _ = removing.await;
     }
 
-    /// Returns the file of an object; `None` if the store is no folder.
+    /// Returns an object's local file path, or `None` if the store is not a local directory.
     fn file_of(&self, path: &Path) -> object_store::Result<Option<PathBuf>> {
         let ObjectStoreBackend::Folder(files) = &self.backend else { return Ok(None) };
         files.path_to_filesystem(path).map(Some)

@@ -7,14 +7,14 @@ use object_store::{ClientOptions, RetryConfig};
 
 use super::OpenStoreError;
 
-/// The option that lets a store get its keys from the machine that it runs on.
+/// The option that allows a store to get credentials from instance metadata.
 const MACHINE_IDENTITY: &str = "machine_identity";
-/// How long a request is retried. One attempt may take 30 s, so a silent store is reported within a minute.
+/// How long a request is retried. One attempt may take 30 s, so an unresponsive store is reported within a minute.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(25);
 /// The names of the option that selects an AWS profile.
 const PROFILE: [&str; 3] = ["aws_profile", "AWS_PROFILE", "profile"];
 
-/// Returns whether an option selects a source of credentials that `object_store` has no option for.
+/// Returns whether `name` is one of our own credential options, which `object_store` does not recognize.
 fn is_own(name: &str) -> bool {
     name == MACHINE_IDENTITY || PROFILE.contains(&name)
 }
@@ -23,7 +23,7 @@ fn is_request_timeout(name: &str) -> bool {
     ["timeout", "aws_timeout", "azure_timeout", "google_timeout"].contains(&name.to_ascii_lowercase().as_str())
 }
 
-/// The options of a store: the given ones over those in the environment.
+/// A store's options. Explicit options override environment variables.
 #[derive(Clone, Default, PartialEq, Eq)]
 pub struct ObjectStoreOptions {
     given: BTreeMap<String, String>,
@@ -32,7 +32,7 @@ pub struct ObjectStoreOptions {
 }
 
 impl std::fmt::Debug for ObjectStoreOptions {
-    /// Values may be secret.
+    /// Lists only the option names, because values may be secret.
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_list().entries(self.given.keys()).finish()
     }
@@ -61,7 +61,8 @@ pub fn parse(text: &str) -> Result<ObjectStoreOptions, OpenStoreError> {
 }
 
 impl ObjectStoreOptions {
-    /// Returns the text that [`parse`] reads. It is only JSON if `name=value` pairs cannot express the options.
+    /// Serializes the options in a form that [`parse`] accepts. Uses JSON only if `name=value` pairs cannot express
+    /// them.
     pub fn to_text(&self) -> String {
         let pairs: Vec<_> = self.given.iter().map(|(name, value)| format!("{name}={value}")).collect();
         let text = pairs.join(",");
@@ -71,12 +72,12 @@ impl ObjectStoreOptions {
         serde_json::Value::from_iter(self.given.clone()).to_string()
     }
 
-    /// Returns the given options with their names.
+    /// Returns the explicit options as name-value pairs.
     pub fn into_pairs(self) -> Vec<(String, String)> {
         self.given.into_iter().collect()
     }
 
-    /// Returns the same options without those of the environment.
+    /// Returns the same options, set to ignore the environment.
     #[must_use]
     pub fn alone(self) -> ObjectStoreOptions {
         ObjectStoreOptions { without_environment: true, ..self }
@@ -88,7 +89,7 @@ impl ObjectStoreOptions {
         ObjectStoreOptions { without_retries: true, ..self }
     }
 
-    /// Returns how the client repeats a request.
+    /// Returns the client's retry policy.
     pub(super) fn retries(&self) -> RetryConfig {
         let mut default = RetryConfig::default();
         if !self.given.keys().any(|name| is_request_timeout(name)) {
@@ -97,14 +98,14 @@ impl ObjectStoreOptions {
         if self.without_retries { RetryConfig { max_retries: 0, ..default } } else { default }
     }
 
-    /// Returns the given options of a store.
+    /// Returns the explicit options to pass to `object_store`.
     pub(super) fn given(&self) -> Vec<(String, String)> {
         let given = self.given.iter().filter(|(name, _)| !is_own(name));
         given.map(|(name, value)| (name.clone(), value.clone())).collect()
     }
 
-    /// Returns the options in the environment whose name begins with `prefix`. Variables that a store does not know are for
-    /// other programs, so they are left out.
+    /// Returns the recognized environment variables whose names start with `prefix`. Other variables are meant for
+    /// other software, and are ignored.
     pub(super) fn in_environment(&self, prefix: &str) -> Vec<(String, String)> {
         let names = ENVIRONMENT.iter().filter(|name| name.starts_with(prefix));
         names.filter_map(|name| Some(((*name).to_owned(), self.variable(name)?))).collect()
@@ -129,7 +130,7 @@ impl ObjectStoreOptions {
         self.given.get(MACHINE_IDENTITY).is_some_and(|value| value == "true")
     }
 
-    /// Returns the defaults of the HTTP client.
+    /// Returns the default HTTP client options.
     pub(super) fn client_options(&self) -> ClientOptions {
         let defaults = ClientOptions::new();
         if self.without_retries { defaults.with_timeout_disabled() } else { defaults }
@@ -160,7 +161,7 @@ impl ObjectStoreOptions {
     }
 }
 
-/// The variables that the clouds' own programs, or polars, read too.
+/// The recognized environment variables, which the cloud providers' own tools or polars also read.
 const ENVIRONMENT: &[&str] = &[
     "AWS_ACCESS_KEY_ID",
     "AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE",

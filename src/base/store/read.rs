@@ -1,7 +1,7 @@
-//! Reads a part of an object.
+//! Range reads from an object store.
 //!
-//! It is read into a page-aligned buffer that is used again. The `object_store` crate takes new memory instead, whose page
-//! faults take longer than the read itself.
+//! Data is read into a pooled, page-aligned buffer. The `object_store` crate would allocate fresh memory instead, whose
+//! page faults cost more than the read itself.
 
 use std::io::{self, Write};
 use std::ops::Range;
@@ -13,10 +13,10 @@ use object_store::{GetOptions, GetRange, GetResult, GetResultPayload, ObjectStor
 use strandline_common::buffer::BufferPool;
 use strandline_common::os::FileExt;
 
-/// Returns bytes of an object; fewer if it ends before. Their buffer is from `buffers`.
+/// Reads `range` of an object into a buffer from `buffers`. The result is shorter if the object ends within the range.
 ///
 /// # Errors
-/// Those of the store.
+/// Any error from the store.
 pub async fn read(
     objects: &dyn ObjectStore,
     path: &Path,
@@ -43,7 +43,7 @@ pub async fn read(
     }
 }
 
-/// Runs work on a file on a thread that may block.
+/// Runs file I/O on the blocking thread pool.
 pub(super) async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> io::Result<T> + Send + 'static,
 ) -> object_store::Result<T> {

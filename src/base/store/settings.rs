@@ -1,4 +1,4 @@
-//! The settings of a cloud's client: explicit options, merged with the environment.
+//! The settings of a cloud store client: explicit options merged with the environment.
 
 use std::str::FromStr;
 
@@ -59,8 +59,9 @@ impl<K: Copy + PartialEq> FromIterator<(K, String)> for CloudClientSettings<K> {
     }
 }
 
-/// Options that belong together. If the given ones have all of one alternative, the environment adds none of the group, as in
-/// the clouds' own clients. Otherwise a session token would be sent with another account's key.
+/// A group of related options. If the explicit options include one complete alternative, the environment is ignored for
+/// the whole group, as in the providers' own clients. Otherwise a session token could be sent with another account's
+/// key.
 struct CloudOptionGroup<K: 'static> {
     alternatives: &'static [&'static [K]],
     extras: &'static [K],
@@ -72,11 +73,11 @@ impl<K: PartialEq> CloudOptionGroup<K> {
     }
 }
 
-/// The options of one kind of store.
+/// Describes the options of one cloud provider.
 pub(super) struct CloudProviderOptions<K: 'static> {
     kind: &'static str,
     examples: &'static str,
-    /// The beginning of its variables in the environment.
+    /// The prefix of the provider's environment variables.
     prefix: &'static str,
     /// The first group contains the credentials.
     groups: &'static [CloudOptionGroup<K>],
@@ -139,7 +140,7 @@ impl<K: FromStr + Copy + PartialEq> CloudProviderOptions<K> {
         self.groups.first().is_some_and(|credentials| credentials.contains(&key))
     }
 
-    /// Parses the names of options, in upper or lower case.
+    /// Parses option names into config keys, ignoring case.
     fn parse(&self, url: &str, options: Vec<(String, String)>) -> Result<Vec<(K, String)>, OpenStoreError> {
         let parse = |(name, value): (String, String)| match name.to_ascii_lowercase().parse() {
             Ok(key) => Ok((key, value)),
@@ -173,7 +174,7 @@ mod tests {
         }
     }
 
-    /// Returns how many options in the environment count beside the given ones.
+    /// Returns how many environment options remain after merging with the explicit options.
     fn kept<K: FromStr + Copy + PartialEq>(keys: &CloudProviderOptions<K>, environment: &str, given: &str) -> usize {
         let parse = |names: &str| {
             let options = names.split_whitespace().map(|name| (name.to_owned(), "x".to_owned()));

@@ -1,7 +1,8 @@
-//! Writes a large object in parts, and reads it back for its checksum.
+//! Multipart uploads, and read-back checksums to verify them.
 //!
-//! Crash: a cloud keeps the parts of an unfinished upload invisible. A folder has the unfinished file under the object's
-//! name, so that a list finds it and it can be deleted. Therefore the name must be new, and no reader may know it yet.
+//! Crash: a cloud store hides the parts of an unfinished upload. A local directory keeps the unfinished file under the
+//! object's name, so that a listing finds it and it can be deleted. The name must therefore be new, and not yet known
+//! to any reader.
 
 use std::fs::File;
 use std::path::PathBuf;
@@ -15,17 +16,17 @@ use strandline_common::buffer::BufferPool;
 use super::read::blocking;
 use super::{Store, direct};
 
-/// How many bytes are read back with one request. A request may take 30 s.
+/// The size of each read-back request. A request must finish within 30 s.
 const READ_BACK_REQUEST_BYTES: u64 = 16 << 20;
-/// How many bytes of a file are read at once: so few that they stay in the processor's cache.
+/// The chunk size for reading a local file, small enough to stay in the CPU cache.
 const FILE_CHUNK_BYTES: usize = 4 << 20;
 
 impl Store {
-    /// Stores an object with a new name. `pace` is called before each part with its size. All parts but the last must
-    /// have the same size, of at least 5 MiB.
+    /// Uploads an object to `path`, which must be new. `pace` is awaited before each part, with the part's size. All
+    /// parts but the last must have the same size, of at least 5 MiB.
     ///
     /// # Errors
-    /// Those of the store. The parts are removed, but the object may exist.
+    /// Any error from the store. The uploaded parts are removed, but the object may exist.
     pub async fn upload<F: Future<Output = ()>>(
         &self,
         path: &Path,
@@ -49,16 +50,16 @@ impl Store {
         };
         let uploaded = uploaded.await;
         if uploaded.is_err() {
-            // Parts of an unfinished upload are invisible, but are paid for.
+            // The parts of an unfinished upload are invisible, but are still billed.
             let _ = upload.abort().await;
         }
         uploaded.map(drop)
     }
 
-    /// Reads the first `len` bytes of an object, and returns their CRC-32C. Does not keep them in memory.
+    /// Streams the first `len` bytes of an object and returns their CRC-32C.
     ///
     /// # Errors
-    /// Those of the store.
+    /// Any error from the store.
     pub async fn checksum(&self, path: &Path, len: u64, buffers: &BufferPool) -> Result<u32> {
         let mut crc = 0;
         for start in (0..len).step_by(READ_BACK_REQUEST_BYTES as usize) {

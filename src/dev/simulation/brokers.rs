@@ -25,9 +25,9 @@ use strandline_replica::{
 use super::commits::Coordinator;
 use super::{CONTROLLER, MIN_IN_SYNC, NOW, TOPIC, World, Wrong};
 
-/// How many of its turns a follower waits for a response.
+/// How many of its own turns a follower waits for a fetch response before resending.
 const FETCH_TIMEOUT_TURNS: usize = 8;
-/// The path of a broker's log dir. Each broker has a disk of its own.
+/// The path of a broker's data directory. Each broker has its own disk.
 pub(super) const DATA: &str = "/data";
 
 /// A message in flight.
@@ -66,41 +66,41 @@ pub(super) struct Up {
     pub(super) failed: Arc<AtomicBool>,
     isr_requests: tokio::sync::mpsc::UnboundedReceiver<IsrChangeRequest>,
     pub(super) image: MetadataImage,
-    /// How much of the metadata log it has applied.
+    /// The number of metadata log entries that the broker has applied.
     applied: usize,
     pub(super) incarnation: Uuid,
-    /// The epoch of its registration, once it is registered.
+    /// The broker epoch, once the broker is registered.
     pub(super) epoch: Option<i64>,
-    /// The epoch of its previous start if that was stopped cleanly, as its log dir records.
+    /// The broker epoch of the previous run if it shut down cleanly, as recorded in the data directory.
     pub(super) previous_epoch: Option<i64>,
-    /// Whether it waits for a controlled shutdown.
+    /// Whether the broker is waiting for a controlled shutdown.
     pub(super) leaving: bool,
-    /// The position of its next fetch; `None` while a fetch is in flight, or before the first one.
+    /// The position of the next fetch. `None` while a fetch is in flight, and before the first fetch.
     pub(super) position: Option<FetchPosition>,
-    /// How many more of its turns it waits before it sends its fetch again.
+    /// The number of turns left before the broker resends its fetch.
     pub(super) patience: usize,
-    /// The coordinator of the group, while the broker leads and after the first request to it.
+    /// The group coordinator. It is loaded on the first request while the broker is the leader.
     pub(super) coordinator: Option<Coordinator>,
     /// The high watermark that readers saw, by leader epoch.
     pub(super) shown: BTreeMap<i32, Offset>,
 }
 
-/// The broker that has the file system of Windows.
+/// The broker that runs on a simulated Windows file system.
 const ON_WINDOWS: NodeId = 1;
 
 /// A machine. Its disk and its clock outlive its broker.
 pub(super) struct Node {
     pub(super) fs: Arc<MemoryFs>,
     pub(super) clock: Arc<ManualClock>,
-    /// The error of its wall clock.
+    /// The wall clock's skew, in milliseconds.
     pub(super) wrong: i64,
-    /// Whether its disk is full, or soon will be.
+    /// Whether the disk is full, or soon will be.
     pub(super) full: bool,
-    /// The epoch with which its broker was stopped cleanly, until it is started again.
+    /// The broker epoch at the last clean shutdown. Cleared on restart.
     pub(super) stopped: Option<i64>,
-    /// How often its log dir got a new id.
+    /// How many times the data directory has been given a new id.
     pub(super) formatted: u8,
-    /// Whether its disk is slow, with everything that depends on it.
+    /// Whether the disk is slow, which delays everything that depends on it.
     pub(super) slow: bool,
     pub(super) up: Option<Up>,
 }
@@ -144,7 +144,7 @@ impl World {
 
     pub(super) fn start(&mut self, id: NodeId) {
         let node = self.nodes.get_mut(&id).unwrap();
-        // Before a restart, space is freed on the disk.
+        // Free up disk space before the restart.
         node.fs.fail_at(None);
         (node.full, node.stopped) = (false, None);
         let failed = Arc::new(AtomicBool::new(false));
@@ -191,14 +191,14 @@ impl World {
             self.report_damage(id);
             self.report_log_end(id, epoch);
             let may_stop = self.controllers.image.broker(id).is_some_and(|known| known.fenced);
-            // If no broker takes over, it is stopped all the same, sooner or later.
+            // Even if no other broker takes over, the broker eventually stops.
             if beat.want_shut_down && (may_stop || self.chance(5)) {
                 self.stop(id);
             }
             return;
         }
-        // The response may be lost. The broker then sends the request again, and is found registered or is registered
-        // once more.
+        // The registration response may be lost. The broker then resends the request, and either finds that it is
+        // already registered or registers again.
         let known = self.controllers.image.broker(id).filter(|known| known.incarnation_id == incarnation);
         if let Some(epoch) = known.map(|known| known.epoch)
             && self.chance(80)
@@ -245,8 +245,7 @@ impl World {
         }
     }
 
-    /// Applies the next metadata changes. A broker that is far behind applies all but a few of those that it has
-    /// missed.
+    /// Applies the next metadata changes. A broker that is far behind skips ahead, applying all but the last few.
     pub(super) fn receive_metadata(&mut self, id: NodeId) {
         if !self.reaches(CONTROLLER, id) {
             return;
@@ -272,7 +271,8 @@ impl World {
         let up = self.up(id).unwrap();
         let Some(spec) = spec(&up.image, id, min_in_sync, log) else { return };
         let caught_up = up.image.broker(id).is_some_and(|known| Some(known.epoch) == up.epoch);
-        // Its image from before the registration may be outdated, so until then it neither leads nor follows.
+        // An image from before the registration may be stale, so the broker neither leads nor follows until it has
+        // caught up.
         if !caught_up {
             return;
         }
@@ -348,7 +348,7 @@ impl World {
             Ok(fetched) => match fetched.diverging_epoch {
                 Some((epoch, end)) => Answer::Diverging(epoch, end),
                 None => Answer::Records(LeaderFetchData {
-                    // The records are mapped memory of a disk that may be cut, so the message needs a copy.
+                    // The records are memory-mapped from a disk that may lose power, so the message needs its own copy.
                     records: bytes::Bytes::copy_from_slice(&fetched.records),
                     high_watermark: fetched.high_watermark,
                     log_start_offset: fetched.log_start_offset,
@@ -427,7 +427,7 @@ impl World {
         }
     }
 
-    /// Returns whether a slow broker skips its work this time.
+    /// Randomly decides whether a slow broker skips this turn.
     pub(super) fn is_slow(&mut self, id: NodeId) -> bool {
         self.nodes.get(&id).is_some_and(|node| node.slow) && !self.chance(10)
     }
@@ -441,7 +441,7 @@ impl World {
     }
 }
 
-/// Returns whether the first batch of a response begins before the offset of its fetch.
+/// Returns whether the first batch of a fetch response starts before the requested offset.
 fn begins_before(data: &LeaderFetchData, at: &FetchPosition) -> bool {
     batches(&data.records).next().is_some_and(|batch| batch.unwrap().base_offset() < at.offset)
 }

@@ -1,4 +1,4 @@
-//! The invariants that are checked after each step, and those that are checked now and then.
+//! The invariants, some checked after every step and others periodically.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -40,8 +40,8 @@ impl World {
             assert_eq!(log.start + offset(log.values.len()), *end, "{id} lacks offsets before its end");
             let deleted = self.deleted;
             assert!(*start <= deleted, "{id} lacks the records before {start}, and only {deleted} was deleted");
-            // A former leader that does not know of its successor accepts any sequence of a producer that it does not
-            // know.
+            // A deposed leader that has not heard of its successor accepts any sequence number from an unknown
+            // producer.
             let good = if self.truly_leads(*id) { *end } else { log.mark };
             self.check_sequences(log, good);
         }
@@ -76,14 +76,14 @@ impl World {
         }
     }
 
-    /// Returns whether a broker is the leader according to the image, and knows it.
+    /// Returns whether a broker is the leader according to the controller's image, and knows that it is.
     pub(super) fn truly_leads(&self, id: NodeId) -> bool {
         let truth = self.controllers.image.partition(TOPIC, 0).unwrap();
         let knows = |replica: &Partition| replica.is_leader() && replica.leader_epoch() == truth.leader_epoch;
         truth.leader == id && self.partition(id).is_some_and(|partition| knows(&partition))
     }
 
-    /// Returns whether all replicas are in sync with equal logs, and no other broker has any data.
+    /// Returns whether all replicas are in sync with equal logs, and no other broker still has a replica.
     pub(super) fn is_well(&self) -> bool {
         let partition = self.controllers.image.partition(TOPIC, 0).unwrap();
         let all: Vec<_> = partition.replicas.iter().filter_map(|id| self.partition(*id)).collect();
@@ -101,8 +101,8 @@ impl World {
             && !self.messages.iter().any(|message| matches!(message, Message::AlterIsr { .. }))
     }
 
-    /// Checks that the records of each idempotent producer up to `good` are there once and in order. This begins with
-    /// the first record that is still there.
+    /// Checks that each idempotent producer's records below offset `good` appear exactly once and in order, starting
+    /// from the first retained record.
     fn check_sequences(&self, log: &LogSnapshot, good: Offset) {
         let mut next: BTreeMap<ProducerId, i32> = BTreeMap::new();
         for (producer, sequence) in log.records(&(log.start..good)).iter().map(|value| parse_value(value)) {
@@ -117,7 +117,7 @@ impl World {
     }
 }
 
-/// The log of a broker.
+/// A snapshot of one broker's log.
 struct LogSnapshot {
     id: NodeId,
     start: Offset,
@@ -132,14 +132,15 @@ impl LogSnapshot {
         LogSnapshot { id, start, end, mark, values: values(partition, committed) }
     }
 
-    /// Returns the records at these offsets, as far as the log has them.
+    /// Returns the records in `offsets`, clipped to the log's range.
     fn records(&self, offsets: &Range<Offset>) -> &[String] {
         let from = |at: Offset| (at - self.start).clamp(0, offset(self.values.len()));
         &self.values[index_range(&(from(offsets.start)..from(offsets.end.max(offsets.start))))]
     }
 }
 
-/// Returns the values of a log's records, as far as it can be read. `committed` supplies those that it reports as damaged.
+/// Returns the values of all readable records in a log. Ranges that the log reports as damaged are filled in from
+/// `committed`.
 fn values(partition: &Partition, committed: &[String]) -> Vec<String> {
     let reader = partition.log_reader();
     let (mut offset, mut values) = (reader.log_start_offset(), Vec::new());
@@ -184,7 +185,7 @@ fn index_range(offsets: &Range<Offset>) -> Range<usize> {
     place(offsets.start)..place(offsets.end.max(offsets.start))
 }
 
-/// Returns the offset after this many records.
+/// Converts a record count to an offset.
 fn offset(records: usize) -> Offset {
     Offset::try_from(records).unwrap()
 }

@@ -1,10 +1,10 @@
 //! The simulated clients: a producer that sends each record once, and idempotent producers, which retry until they get
 //! a response.
 //!
-//! An idempotent producer has up to five batches in flight to one broker, and keeps their order: batches after a
-//! refused one are sent again after it. It looks for another broker when it is refused, and also after a timeout. Its
-//! batches may therefore be in the log already, or arrive late.
-//! Every leader must know each of them as a duplicate.
+//! An idempotent producer has up to five batches in flight to one broker, and preserves their order: when a batch is
+//! rejected, it and all later batches are resent. After a rejection or a timeout, the producer looks for another
+//! broker. Its batches may therefore already be in the log, or arrive late, and every leader must recognize them as
+//! duplicates.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -17,20 +17,21 @@ use strandline_replica::{Partition, PartitionAppendError, PendingProduceAck};
 
 use super::{NODES, World};
 
-/// How many batches of a producer may be in flight (`max.in.flight.requests.per.connection`). Brokers remember as many.
+/// The maximum number of in-flight batches per producer (`max.in.flight.requests.per.connection`). Brokers remember the
+/// same number for deduplication.
 pub(super) const IN_FLIGHT: usize = 5;
 
 /// The key of the produced records.
 pub(super) const KEY: &[u8] = b"k";
 
-/// A producer. Without an id it sends each record once.
+/// A simulated producer. With a negative id it is not idempotent, and sends each record only once.
 pub(super) struct Producer {
     pub(super) id: ProducerId,
-    /// The number of the next batch, even if it is not sent to the broker.
+    /// The number of the next batch. It advances even if that batch never reaches the broker.
     next: i32,
-    /// The batches that are not acknowledged.
+    /// The unacknowledged batches.
     queue: VecDeque<Sent>,
-    /// The broker that it sends to.
+    /// The broker that the producer is sending to.
     leader: Option<NodeId>,
 }
 
@@ -39,7 +40,7 @@ struct Sent {
     under_way: Option<UnderWay>,
 }
 
-/// A batch that the leader has appended, and that waits for replication.
+/// A batch that the leader has appended, and that is awaiting replication.
 struct UnderWay {
     partition: Arc<Partition>,
     append: PendingProduceAck,
@@ -62,7 +63,7 @@ impl Producer {
         builder.build().unwrap()
     }
 
-    /// Stops waiting for responses, so that all records are sent again.
+    /// Abandons all in-flight batches. An idempotent producer resends them, and the other producer drops them.
     fn give_up(&mut self) {
         if self.id < 0 {
             self.queue.clear();
@@ -71,7 +72,7 @@ impl Producer {
         self.leader = None;
     }
 
-    /// Handles the end of a broker.
+    /// Abandons the in-flight batches if they were sent to `node`, which has stopped.
     pub(super) fn forget(&mut self, node: NodeId) {
         if self.leader == Some(node) {
             self.give_up();
@@ -79,12 +80,13 @@ impl Producer {
     }
 }
 
-/// Returns how many records a batch of a producer has. With several, a log may start inside a batch.
+/// Returns the number of records per batch for a producer. Multi-record batches allow a log to start in the middle of a
+/// batch.
 pub(super) fn batch_len(id: ProducerId) -> i32 {
     if id == 1 { 3 } else { 1 }
 }
 
-/// Returns the values of the records in a batch: their producer and their sequence.
+/// Returns the record values of a batch, each formatted as `producer:sequence`.
 fn values(id: ProducerId, batch: i32) -> impl Iterator<Item = String> {
     (0..batch_len(id)).map(move |index| format!("{id}:{}", batch * batch_len(id) + index))
 }
@@ -143,20 +145,20 @@ impl World {
                 self.acknowledge(appended.first_offset, id, sequence);
             }
             Err(PartitionAppendError::Log(AppendError::Storage(error))) => self.stop_on(node, &error),
-            // The producer is unknown here, so its retry is accepted at any sequence.
+            // The leader has no state for this producer, so it will accept the retry at any sequence number.
             Err(PartitionAppendError::Log(AppendError::RetriableSequenceGap { expected: 0, .. })) => producer.give_up(),
             Err(PartitionAppendError::Log(
                 AppendError::OutOfOrderSequence { expected, .. } | AppendError::RetriableSequenceGap { expected, .. },
             )) => {
                 producer.give_up();
-                // All batches before the first one that the producer waits for were acknowledged, so every leader must
-                // know them, and those after it that it has.
+                // Every batch before the producer's oldest pending batch was acknowledged, so the true leader must
+                // never report a sequence gap for that oldest batch.
                 assert!(
                     place > 0 || !self.truly_leads(node),
                     "leader {node} lacks batch {sequence} of producer {id} or an earlier one: it expects sequence {expected}"
                 );
             }
-            // The broker's clock is wrong by more than an hour.
+            // The broker's clock is off by more than an hour.
             Err(PartitionAppendError::Log(AppendError::InvalidTimestamp { .. })) => producer.give_up(),
             Err(PartitionAppendError::NotLeader(_) | PartitionAppendError::NotEnoughReplicas { .. }) => {
                 producer.give_up()
@@ -165,7 +167,7 @@ impl World {
         }
     }
 
-    /// Delivers an acknowledged batch once more, late. No client waits for the response.
+    /// Redelivers an already acknowledged batch, as a delayed duplicate. No client waits for the response.
     pub(super) fn echo(&mut self) {
         let which = self.one_of(self.producers.len());
         let leads = |id: &NodeId| self.partition(*id).is_some_and(|partition| partition.is_leader());
@@ -179,7 +181,7 @@ impl World {
         let sequence = (first - back).max(0);
         let batch = self.producers[which].batch(sequence, super::NOW);
         let (partition, now) = (self.partition(node).unwrap(), self.wall(node));
-        // The broker must not append it again, whatever it responds. The checks of the logs verify this.
+        // Whatever the broker responds, it must not append the batch again. The log checks verify this.
         if let Err(PartitionAppendError::Log(AppendError::Storage(error))) = partition.append_acks_all(batch, now) {
             self.stop_on(node, &error);
         }
@@ -219,7 +221,7 @@ impl World {
         }
     }
 
-    /// Stops waiting for responses of a broker that is gone.
+    /// Abandons all requests to a broker that has stopped.
     pub(super) fn forget(&mut self, node: NodeId) {
         self.producers.iter_mut().for_each(|producer| producer.forget(node));
         self.committer.forget(node);

@@ -1,8 +1,8 @@
-//! Simulated brokers for clients: each leads one partition, and the last two are also the coordinators of groups and of
-//! transactions. The logs, the coordinators and their loading are the real ones.
+//! A simulated cluster for testing clients. Each broker leads one partition, and the last two host the group and
+//! transaction coordinators. The logs, the coordinators and coordinator loading are the real code.
 //!
-//! A partition has a follower if [`Broker::replicated`] says so. It exists only as an older state of the leader's disk:
-//! that of its last fetch. If it becomes the leader, all later records are lost.
+//! A partition created with [`Broker::replicated`] has a follower. The follower is modeled as the state of the leader's
+//! disk at the follower's last fetch. If it becomes the leader, all later records are lost.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -43,7 +43,7 @@ pub(super) struct Broker {
     epoch: LeaderEpoch,
     config: LogConfig,
     up: Option<(Arc<ReplicaManager>, Arc<Partition>)>,
-    /// If there is a follower, how many operations of the disk it has.
+    /// The number of disk operations that the follower has replicated, or `None` if there is no follower.
     copied: Option<usize>,
 }
 
@@ -57,7 +57,7 @@ impl Broker {
         Broker { id, fs: Arc::new(MemoryFs::new()), epoch: 0, config, up: None, copied: None }
     }
 
-    /// Returns the same broker, whose log has this configuration.
+    /// Sets the broker's log configuration.
     pub(super) fn with_config(self, config: LogConfig) -> Broker {
         Broker { config, ..self }
     }
@@ -71,12 +71,12 @@ impl Broker {
         &self.id
     }
 
-    /// Returns its partitions, if the broker runs.
+    /// Returns the replica manager, if the broker is running.
     pub(super) fn manager(&self) -> Option<Arc<ReplicaManager>> {
         self.up.as_ref().map(|(manager, _)| manager.clone())
     }
 
-    /// Returns its disk.
+    /// Returns the broker's file system.
     pub(super) fn disk(&self) -> Arc<MemoryFs> {
         self.fs.clone()
     }
@@ -86,14 +86,14 @@ impl Broker {
         self.epoch
     }
 
-    /// Returns the partition, if the broker runs.
+    /// Returns the partition, if the broker is running.
     pub(super) fn partition(&self) -> Option<Arc<Partition>> {
         self.up.as_ref().map(|(_, partition)| partition.clone())
     }
 
     pub(super) fn start(&mut self, clock: &Arc<ManualClock>) -> Arc<Partition> {
         self.epoch += 1;
-        // Every eighth start is one on Windows.
+        // Every eighth start uses a simulated Windows file system.
         let fs: SharedFs =
             if self.epoch % 8 == 2 { SimulatedWindowsFs::as_on_windows(self.fs.clone()) } else { self.fs.clone() };
         let dir = LogDir::open(FileCache::new(fs, 64), Path::new("/data"), "test").unwrap();
@@ -117,12 +117,12 @@ impl Broker {
         partition
     }
 
-    /// Kills the broker. Its last writes are on its disk.
+    /// Kills the broker process. All its writes remain on disk.
     pub(super) fn kill(&mut self) {
         self.up = None;
     }
 
-    /// Lets the follower fetch all records, if there is one.
+    /// Brings the follower, if any, up to the leader's log end.
     pub(super) fn replicate(&mut self, now: Duration) {
         let (Some((_, partition)), Some(copied)) = (&self.up, &mut self.copied) else { return };
         let from = PartitionReadParams {
@@ -138,11 +138,11 @@ impl Broker {
         *copied = self.fs.operations();
     }
 
-    /// Makes the follower the leader. Its broker must be started next.
+    /// Promotes the follower to leader. The caller must start the broker next.
     pub(super) fn fail_over(&mut self) {
         self.up = None;
         if let Some(copied) = &mut self.copied {
-            // The last choice keeps all operations up to this one.
+            // Always picking the last choice keeps every operation up to `copied`.
             self.fs = Arc::new(self.fs.crash(*copied, &mut |count| count - 1));
             *copied = self.fs.operations();
         }
@@ -176,7 +176,7 @@ pub(super) fn coordinator<C: Coordinator>(
     (shard, inbox)
 }
 
-/// Does the work of a coordinator that is due.
+/// Runs a coordinator's expired timers.
 fn run_due_timers<C: Coordinator>(running: Option<&Running<C>>, now: i64) {
     let Some((shard, _)) = running else { return };
     while shard.look(Coordinator::next_deadline).unwrap().is_some_and(|deadline| deadline <= now) {
@@ -192,18 +192,18 @@ pub(super) struct Cluster {
     pub(super) image: Arc<MetadataImage>,
     transactions: Option<Running<TxnCoordinatorShard>>,
     groups: Option<Running<GroupCoordinatorShard>>,
-    /// The markers on their way to the partitions.
+    /// Transaction markers in flight to their partitions.
     markers: Vec<TxnMarker>,
-    /// The transactional ids whose end the coordinator writes again.
+    /// Transactional ids for which the coordinator is backing off before it retries writing the transaction's end.
     resting: Vec<String>,
     next_id: ProducerId,
     next_token: u64,
-    /// What happened.
+    /// A trace of the events so far.
     pub(super) story: Vec<String>,
 }
 
 impl Cluster {
-    /// Starts brokers for the partitions of `data`, and two for the coordinators. `level` is `transaction.version`.
+    /// Starts the brokers in `data`, plus two for the coordinators. `level` is `transaction.version`.
     pub(super) fn new(seed: u64, data: Vec<Broker>, level: i16) -> Cluster {
         let mut cluster = Cluster {
             choose: Box::new(choices(seed)),
@@ -224,12 +224,12 @@ impl Cluster {
         cluster
     }
 
-    /// The broker with the group coordinator.
+    /// Returns the index of the broker that hosts the group coordinator.
     pub(super) fn group_coordinator(&self) -> usize {
         self.brokers.len() - 2
     }
 
-    /// The broker with the transaction coordinator.
+    /// Returns the index of the broker that hosts the transaction coordinator.
     pub(super) fn transaction_coordinator(&self) -> usize {
         self.brokers.len() - 1
     }
@@ -270,7 +270,7 @@ impl Cluster {
         self.take_calls();
     }
 
-    /// Kills a broker. Its last writes are on its disk.
+    /// Kills a broker process. All its writes remain on disk.
     pub(super) fn kill(&mut self, broker: usize) {
         self.trace(format!("broker {broker} is killed"));
         self.brokers[broker].kill();
@@ -279,7 +279,7 @@ impl Cluster {
         } else if broker == self.transaction_coordinator() {
             self.transactions = None;
             self.resting.clear();
-            // The requests of the last coordinator may still arrive.
+            // Markers sent by the killed coordinator may still arrive.
             let mut markers = std::mem::take(&mut self.markers);
             markers.retain(|_| self.chance(50));
             self.markers = markers;
@@ -317,7 +317,7 @@ impl Cluster {
     /// Sends a request to the group coordinator.
     ///
     /// # Errors
-    /// NOT_COORDINATOR if it does not run.
+    /// NOT_COORDINATOR if the coordinator is not running.
     pub(super) fn ask_groups(
         &mut self,
         ask: impl FnOnce(&mut GroupCoordinatorShard, PendingRequestId, i64) -> CoordinatorResultOf<GroupCoordinatorShard>,
@@ -330,7 +330,7 @@ impl Cluster {
     /// Sends a request to the transaction coordinator.
     ///
     /// # Errors
-    /// NOT_COORDINATOR if it does not run.
+    /// NOT_COORDINATOR if the coordinator is not running.
     pub(super) fn ask_transactions(
         &mut self,
         ask: impl FnOnce(&mut TxnCoordinatorShard, PendingRequestId, i64) -> CoordinatorResultOf<TxnCoordinatorShard>,
@@ -342,12 +342,12 @@ impl Cluster {
         Ok(reply)
     }
 
-    /// Reads from the group coordinator, if it runs.
+    /// Inspects the group coordinator's state, if it is running.
     pub(super) fn look_at_groups<R>(&self, inspect: impl FnOnce(&GroupCoordinatorShard) -> R) -> Option<R> {
         self.groups.as_ref().map(|(groups, _)| groups.look(inspect).unwrap())
     }
 
-    /// Reads from the transaction coordinator, if it runs.
+    /// Inspects the transaction coordinator's state, if it is running.
     pub(super) fn look_at_transactions<R>(&self, inspect: impl FnOnce(&TxnCoordinatorShard) -> R) -> Option<R> {
         self.transactions.as_ref().map(|(transactions, _)| transactions.look(inspect).unwrap())
     }
@@ -358,7 +358,7 @@ impl Cluster {
         self.next_id
     }
 
-    /// Receives the requests of the transaction coordinator to other brokers.
+    /// Drains the transaction coordinator's outgoing requests.
     fn take_calls(&mut self) {
         while let Some((shard, inbox)) = &mut self.transactions
             && let Ok(call) = inbox.calls.try_recv()
@@ -441,7 +441,7 @@ impl Cluster {
         }
     }
 
-    /// Lets time pass, and the coordinators do what is due.
+    /// Advances the clock, and runs the coordinators' expired timers.
     pub(super) fn pass(&mut self, time: Duration) {
         self.clock.advance(time);
         let now = self.now();
@@ -470,7 +470,7 @@ impl Cluster {
     }
 }
 
-/// Returns the metadata of the cluster: the level of its transactions, and its topics.
+/// Builds the cluster's metadata image: its `transaction.version` level and its topics.
 pub(super) fn image(data: &[Broker], level: i16) -> MetadataImage {
     let mut image = MetadataImage::default();
     if level > 0 {

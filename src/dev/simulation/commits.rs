@@ -1,10 +1,10 @@
-//! A simulated group that commits offsets through any broker that considers itself the coordinator. It uses the real
-//! coordinator with its loading and its records, in the partition under test. Only the loop differs: pending writes are
-//! checked after each step.
+//! A simulated group that commits offsets through any broker that considers itself the coordinator. It runs the real
+//! coordinator, including loading and record encoding, on the partition under test. Only the event loop differs:
+//! pending writes are checked after each step.
 //!
-//! The group commits 0, 1, 2 and so on, and waits for each response before the next commit. It gives up after a
-//! timeout, or when its coordinator is gone. An acknowledged commit must be there when the next leader is asked: either
-//! the last one, or a later one whose response was lost.
+//! The group commits offsets 0, 1, 2 and so on, and waits for each response before the next commit. It gives up after a
+//! timeout, or when its coordinator is gone. Every later leader must return the last acknowledged commit, or a newer
+//! one whose response was lost.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -37,9 +37,9 @@ const COMMITS: i64 = -2;
 pub(super) struct Coordinator {
     groups: GroupCoordinatorShard,
     partition: Arc<Partition>,
-    /// The leader epoch for which it was loaded.
+    /// The leader epoch in which the coordinator was loaded.
     epoch: LeaderEpoch,
-    /// Writes that wait for replication, with their offsets, in order.
+    /// Writes awaiting replication, with their offsets, in order.
     under_way: VecDeque<(CoordinatorWriteId, Offset, Option<PendingProduceAck>)>,
     /// The offset of the last write.
     written: Offset,
@@ -50,20 +50,20 @@ pub(super) struct Coordinator {
 pub(super) struct Committer {
     /// The next offset to commit.
     next: Offset,
-    /// The commit without a response, and its broker.
+    /// The pending commit's offset, and the broker it was sent to.
     waits: Option<(Offset, NodeId)>,
     /// The last acknowledged commit, and the offset of its record.
     pub(super) committed: Option<(Offset, Offset)>,
 }
 
 impl Committer {
-    /// Handles a broker that is gone or no longer the coordinator.
+    /// Abandons the pending commit if it was sent to `node`, which has stopped or is no longer the coordinator.
     pub(super) fn forget(&mut self, node: NodeId) {
         self.waits.take_if(|(_, waits_for)| *waits_for == node);
     }
 }
 
-/// Returns the content of a commit's record in the format of the other records' values.
+/// Formats a commit record like the value of a produced record (`producer:sequence`).
 pub(super) fn commit_value(key: &[u8], value: Option<&[u8]>) -> String {
     let record = GroupRecord::decode(Bytes::copy_from_slice(key), value.map(Bytes::copy_from_slice));
     match record {
@@ -73,7 +73,7 @@ pub(super) fn commit_value(key: &[u8], value: Option<&[u8]>) -> String {
 }
 
 impl World {
-    /// Commits an offset, unless the group still waits for a response.
+    /// Commits the next offset. If a commit is still pending, usually keeps waiting instead.
     pub(super) fn commit_offset(&mut self) {
         if self.committer.waits.is_some() && self.chance(90) {
             return;

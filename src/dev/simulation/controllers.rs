@@ -1,4 +1,4 @@
-//! The simulated controllers: one metadata log that a majority of them has, and an active controller that appends to
+//! The simulated controllers: a single metadata log replicated to a majority, and an active controller that appends to
 //! it.
 //!
 //! ```text
@@ -6,9 +6,10 @@
 //!                  |
 //!                  +--(the active controller crashes)--> committed all the same, but without a response; or lost
 //! ```
-//! One proposal is in flight at a time, and it is based on the image of all those before it. `controller` and Raft
-//! ensure this, and that there is one log, and their own tests cover it. Here both are assumed. A new active controller
-//! builds its image from a snapshot and the log after it, and this must equal every other image.
+//! Only one proposal is in flight at a time, and it is based on the image that includes all earlier proposals. The
+//! `controller` crate and Raft guarantee this, and that there is a single log. Their own tests cover both, so here both
+//! are assumed. A new active controller rebuilds its image from a snapshot and the rest of the log, and the result must
+//! equal the previous image.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -34,18 +35,18 @@ pub(super) struct Controllers {
     crashed: bool,
     /// The time of the controllers.
     pub(super) now: Duration,
-    /// What the brokers have reported to the active controller.
+    /// The log end offsets that brokers have reported to the active controller.
     pub(super) log_ends: ReportedReplicaLogEnds,
     pub(super) damage: CorruptReplicaReports,
     under_way: Option<Decision>,
-    /// The image as records, and how much of the log it includes.
+    /// The latest snapshot: the number of log entries that it covers, and the image as records.
     snapshot: (usize, Vec<MetadataRecord>),
 }
 
 /// A proposal that is not committed yet.
 struct Decision {
     records: Vec<MetadataRecord>,
-    /// The broker that requested a new ISR, and waits for the response.
+    /// The broker that requested an ISR change and is waiting for the response.
     requester: Option<(NodeId, TopicPartition)>,
 }
 
@@ -55,8 +56,8 @@ impl Controllers {
         self.under_way.is_none()
     }
 
-    /// Returns the current image and those that may follow soon: with the proposal in flight, with `more`, and with ISR
-    /// requests that may arrive.
+    /// Returns the current image and the images that may soon follow: after the proposal in flight, after `more`, and
+    /// after the ISR requests in `messages`.
     pub(super) fn images(&self, messages: &VecDeque<Message>, more: &[MetadataRecord]) -> Vec<MetadataImage> {
         let with = |image: &MetadataImage, records: &[MetadataRecord]| {
             let mut image = image.clone();
@@ -87,8 +88,8 @@ impl Controllers {
 }
 
 impl World {
-    /// Lets the active controller make a proposal, if there is one and it is not busy. Returns whether it did. The
-    /// proposal may be committed at once.
+    /// Asks the active controller to propose the result of `plan`. Returns `false` if there is no active controller or
+    /// it is busy. The proposal may be committed immediately.
     pub(super) fn decide(
         &mut self,
         requester: Option<(NodeId, TopicPartition)>,
@@ -158,8 +159,8 @@ impl World {
         }
     }
 
-    /// Crashes the active controller. Its proposal is committed if a majority has it, and otherwise lost. There is no
-    /// response.
+    /// Crashes the active controller. Its pending proposal is either committed, as if it had reached a majority, or
+    /// lost. Either way, the requester times out.
     pub(super) fn crash_controller(&mut self) {
         if self.controllers.crashed {
             return;
@@ -179,7 +180,7 @@ impl World {
         }
     }
 
-    /// Elects another active controller, with everything that was committed.
+    /// Elects a new active controller, which has all committed records.
     pub(super) fn take_over(&mut self) {
         if !self.controllers.crashed {
             return;

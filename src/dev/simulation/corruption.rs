@@ -1,8 +1,8 @@
-//! Disk corruption: a flipped bit, a shortened segment or a missing one, on one replica or on two at once.
+//! Disk corruption: a flipped bit, a truncated segment or a missing segment, on one replica or on two at the same time.
 //!
-//! Committed, synced records are corrupted while three replicas are in sync. Until each damaged log has been set aside, no
-//! other disk fails and no replica moves, because the guarantee covers no further fault. Brokers are still killed and cut
-//! off throughout, and may also lose power while they fetch the new copy.
+//! Committed, synced records are corrupted while three replicas are in sync. Until each damaged log has been set aside,
+//! no other disk fails and no replica moves, because the durability guarantee does not cover an additional fault.
+//! Brokers are still killed and partitioned throughout, and may also lose power while they fetch the new copy.
 
 use std::io::IoSlice;
 use std::path::Path;
@@ -97,7 +97,7 @@ impl World {
         }
     }
 
-    /// Carries out a decision of the controller, which may be outdated.
+    /// Applies the controller's repair decision, which may be stale.
     pub(super) fn repair(&mut self, id: NodeId, partition: &Arc<Partition>, action: ReplicaRepairAction) {
         let config = self.log.clone();
         let Some(up) = self.up(id) else { return };

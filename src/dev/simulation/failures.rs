@@ -1,4 +1,4 @@
-//! The failures of the simulation: killed and stopped brokers, full and lost disks, clock jumps, lost messages.
+//! Fault injection: killed and stopped brokers, full and lost disks, clock jumps and lost messages.
 
 use std::fmt::Display;
 use std::io;
@@ -28,8 +28,8 @@ impl World {
         }
     }
 
-    /// Discards what a broker's disk had not synced after `at` operations. The broker counts as fallen (see
-    /// [`promise`](super::promise)).
+    /// Simulates a power loss after `at` disk operations, discarding unsynced data. The broker is marked as damaged
+    /// (see [`promise`](super::promise)).
     fn lose_power(&mut self, id: NodeId, at: usize) {
         self.seen.lost_power += 1;
         self.damaged.extend(self.controllers.image.broker(id).map(|known| (id, known.epoch)));
@@ -47,7 +47,7 @@ impl World {
         node.fs = Arc::new(node.fs.crash(at, &mut choices(seed)));
     }
 
-    /// Kills a broker and gives it an empty disk. Its log dir mostly gets a new id. The broker counts as fallen.
+    /// Kills a broker and gives it an empty disk, usually with a new directory id. The broker is marked as damaged.
     pub(super) fn lose_disk(&mut self, id: NodeId) {
         self.kill(id, false);
         self.lose_power(id, self.nodes[&id].fs.operations());
@@ -59,8 +59,8 @@ impl World {
         self.trace(|| format!("{id} has lost its disk, new id {is_new}"));
     }
 
-    /// Ends all brokers at once, and the active controller: they are stopped or killed. If the records would survive
-    /// it, one of them may also lose its disk, or what it had not synced.
+    /// Stops or kills all brokers at the same time, and crashes the active controller. If the durability guarantee
+    /// allows it, one broker may also lose its disk or its unsynced data.
     pub(super) fn end_all(&mut self) {
         if !self.damaged.is_empty() {
             return;
@@ -86,7 +86,7 @@ impl World {
 
     /// Asks a broker for a controlled shutdown, or stops it without one.
     pub(super) fn ask_to_stop(&mut self, id: NodeId) {
-        // While a broker without power may still count as in sync, the others must stay as they are.
+        // While a broker that lost power may still be counted as in sync, the other brokers must keep running.
         if !self.keeps_eligible && !self.damaged.is_empty() {
             return;
         }
@@ -132,7 +132,7 @@ impl World {
         }
     }
 
-    /// Stops every broker whose disk failed a write of any kind.
+    /// Stops every broker that has had a failed disk write.
     pub(super) fn stop_on_failures(&mut self) {
         for id in NODES {
             if self.nodes[&id].up.as_ref().is_some_and(|up| up.failed.load(Ordering::Relaxed)) {
@@ -147,7 +147,7 @@ impl World {
         self.kill(id, false);
     }
 
-    /// Fills a disk: one of the next writes fails, and all writes after it.
+    /// Simulates a full disk: one of the next writes fails, and so do all later writes.
     pub(super) fn fill(&mut self, id: NodeId) {
         if !self.may_fall(id, false) {
             return;
@@ -160,7 +160,7 @@ impl World {
         self.trace(|| format!("the disk of {id} is full"));
     }
 
-    /// Advances a broker's clock, so that lagging followers are noticed, or changes its wall clock.
+    /// Either advances a broker's monotonic clock, so that it detects lagging followers, or skews its wall clock.
     pub(super) fn leap(&mut self, id: NodeId) {
         if self.chance(50) {
             let leap = Duration::from_millis(1 + self.one_of(20_000) as u64);
@@ -175,14 +175,14 @@ impl World {
             self.trace(|| format!("the clock of {id} is wrong by {hours} hours"));
             let now = self.wall(id);
             if let Some(partition) = self.partition(id) {
-                // A broker does this periodically. It removes producers that were idle for a day, and no simulated
-                // producer is.
+                // A real broker does this periodically. It expires producers that have been idle for a day, which no
+                // simulated producer has.
                 partition.with_log(|log| log.expire_producers(now));
             }
         }
     }
 
-    /// Loses all messages in flight.
+    /// Drops all messages in flight.
     pub(super) fn lose_messages(&mut self) {
         self.messages.clear();
         for id in NODES {

@@ -1,9 +1,9 @@
-//! The maintenance of a broker's logs: syncing, checkpoints, deletion of records, and deletion of old segments.
+//! Log maintenance on a broker: fsyncs, checkpoints, record deletion and retention.
 //!
-//! Records are deleted as by DeleteRecords: by a broker that considers itself the leader, up to any offset that
-//! readers have seen. Deleting a producer's last records also removes its sequence from later replicas, and Kafka
-//! guarantees nothing about duplicates then. The simulation therefore keeps the last batches of each producer that may
-//! be sent again. A retention of days keeps far more.
+//! Records are deleted as with DeleteRecords: by a broker that considers itself the leader, up to any offset that
+//! readers have seen. Deleting a producer's last records also removes its sequence state from replicas that are created
+//! later, and Kafka then no longer guarantees deduplication. The simulation therefore retains each producer's last
+//! batches, which might still be resent. A real retention period of days would retain far more.
 
 use std::collections::BTreeMap;
 
@@ -13,7 +13,8 @@ use strandline_log::LogConfig;
 use super::clients::{IN_FLIGHT, batch_len, parse_value};
 use super::{NODES, World, Wrong};
 
-/// The possible segment sizes of a seed: a single segment, or segments with many, a few or hardly any records.
+/// The segment sizes that a seed chooses from, ranging from a single segment for the whole log to very few records per
+/// segment.
 const SEGMENTS: [u64; 4] = [1 << 30, 4_000, 800, 200];
 
 impl World {
@@ -54,7 +55,7 @@ impl World {
 
     /// Deletes old records on some broker that considers itself the leader.
     pub(super) fn delete_records(&mut self) {
-        // This records everything that readers have seen before it is deleted.
+        // Record everything that readers have seen before it is deleted.
         self.check_logs();
         let leads = |id: &NodeId| self.partition(*id).is_some_and(|partition| partition.is_leader());
         let leaders: Vec<NodeId> = NODES.into_iter().filter(leads).collect();
@@ -74,7 +75,8 @@ impl World {
         self.trace(|| format!("{id} deletes the records before {start}"));
     }
 
-    /// Returns the offset up to which records may be deleted: no producer may need them, and none is the last commit.
+    /// Returns the offset below which records can safely be deleted. Each producer's recent batches and the last offset
+    /// commit are retained.
     fn deletable_offset(&self) -> Offset {
         let committed = self.committer.committed.map_or(Offset::MAX, |(_, at)| at);
         let producers = self.producers.iter().filter(|producer| producer.id >= 0);

@@ -1,5 +1,6 @@
-//! A simulated cluster under random failures. It has one partition with replicas on some of four brokers, real logs on
-//! in-memory disks, Kafka's election rules, and a network, clocks, disks and machines that fail at random.
+//! Deterministic simulation of a cluster under random faults. It has one partition with replicas on some of four
+//! brokers, real logs on in-memory disks, Kafka's election rules, and a network, clocks, disks and machines that fail
+//! at random.
 //!
 //! ```text
 //!   controllers: one metadata log      --- each broker at its own pace ------------------->  broker: its image
@@ -7,45 +8,46 @@
 //!   clients: batches, some repeated    --- to any broker that considers itself leader ---->  broker
 //!   a group: commits                   --- to any broker that considers itself leader ---->  broker: its coordinator
 //! ```
-//! Everything runs in one thread with one stream of random numbers, so a failing seed fails again in the same way.
-//! Acknowledged records are remembered, and compared with the replicas' logs after each step and at the end:
+//! Everything runs on one thread with one stream of random numbers, so a failing seed fails again in the same way.
+//! Acknowledged records are remembered, and compared with the replicas' logs during the run and at the end:
 //!
-//! | always | |
+//! | invariant | meaning |
 //! |---|---|
-//! | one leader per epoch | whatever brokers believe |
-//! | agreement | replicas are equal below both their high watermarks, and offsets have no gap |
+//! | one leader per epoch | no two brokers ever act as leader in the same epoch |
+//! | agreement | any two replicas are equal below the lower of their high watermarks, and offsets have no gaps |
 //! | sequences | each record of an idempotent producer is in every log once and in order, and the next one is accepted |
 //! | monotonic high watermark | a leader's high watermark never decreases within its epoch |
-//! | no acknowledged record is lost | what was acknowledged with acks=all is at its offset, on each broker that leads or may lead according to the image, unless it was deleted |
-//! | commits | an acknowledged commit of the group, or a later one, is on the leader when it is asked |
-//! | no visible record is lost | the same holds for records below a high watermark, because readers have seen them |
-//! | recovery | when all failures are over, the replicas are on their assigned brokers, in sync and equal |
+//! | no acknowledged record is lost | unless deleted, a record acknowledged with acks=all is at its offset on each broker that leads or may lead according to the image |
+//! | commits | the leader returns the group's last acknowledged commit, or a later one |
+//! | no visible record is lost | records below a high watermark are as durable as acknowledged records, because readers have seen them |
+//! | recovery | once all faults have stopped, the replicas are on their assigned brokers, in sync and equal |
 //!
-//! Half of the seeds use eligible leader replicas (KIP-966): replicas that leave the ISR stay eligible. The other half
-//! do not. [`promise`] describes what each guarantees, and so which failures may happen.
+//! Half of the seeds use eligible leader replicas (KIP-966), so that replicas that leave the ISR stay eligible.
+//! [`promise`] describes the guarantees in each mode, and hence which faults may be injected.
 //!
-//! These events happen meanwhile:
+//! These events occur during a run:
 //!
-//! | | |
+//! | event | details |
 //! |---|---|
-//! | a log has many segments, or one | depending on the seed; it is synced, and old records are deleted ([`housekeeping`]) |
-//! | replicas are reassigned | to other brokers, more or fewer, or back: see [`moves`] |
-//! | a broker is killed | what it wrote is still there when it starts again |
-//! | it loses power | what it had not synced is lost or torn ([`World::may_fall`] decides when this may happen) |
-//! | it is stopped | with or without a controlled shutdown. Power may be lost during the stop, or after it, which loses nothing |
-//! | it loses its disk | and starts with an empty one |
-//! | all brokers end at once | stopped or killed, and one may lose power or its disk |
-//! | its disk is full | from the middle of some write on. The broker stops, and has free space when it starts again |
-//! | its disk corrupts a segment | in runs of their own: see [`corruption`]. No other run may report damage |
-//! | it is slow | it performs a tenth of its work, and is removed from the ISR for it |
-//! | its clock jumps | forward by seconds, or the wall clock by hours and back |
-//! | links are cut | in one direction or both, including those to the controller. Messages are lost, late, and out of order |
-//! | the controller crashes | its proposal is committed or lost, without a response. Another one takes over, from a snapshot and the log |
+//! | log maintenance | logs are synced, and old records are deleted ([`housekeeping`]). The seed determines the segment size |
+//! | replicas are reassigned | to other brokers, to more or fewer brokers, or back: see [`moves`] |
+//! | a broker is killed | all its writes are still on disk when it restarts |
+//! | a broker loses power | unsynced writes are lost or torn ([`World::may_fall`] decides when this may happen) |
+//! | a broker is stopped | with or without a controlled shutdown. Power may be lost during the stop, or afterwards, which loses nothing |
+//! | a broker loses its disk | it restarts with an empty disk |
+//! | all brokers go down together | they are stopped or killed, and one may lose power or its disk |
+//! | a disk fills up | starting in the middle of some write. The broker stops, and has free space when it restarts |
+//! | a disk corrupts a segment | only in dedicated runs: see [`corruption`]. No other run may report damage |
+//! | a broker is slow | it performs a tenth of its work, and is therefore removed from the ISR |
+//! | a clock jumps | the monotonic clock jumps forward by seconds, or the wall clock by hours in either direction |
+//! | links are cut | in one direction or both, including links to the controller. Messages are lost, delayed and reordered |
+//! | the controller crashes | its proposal is committed or lost, without a response. Another controller takes over from a snapshot and the log |
 //!
-//! Transactions, which need several partitions, are in a simulation of their own: [`transactions`]. So are share groups
-//! ([`shares`]), remote segments in an object store ([`tiers`]), and long outages between whole brokers ([`outages`]).
+//! There are separate simulations for transactions, which need several partitions ([`transactions`]), share groups
+//! ([`shares`]), remote segments in an object store ([`tiers`]), and long network outages between complete brokers
+//! ([`outages`]).
 //!
-//! If a rule is broken on purpose ([`Wrong`]), some seed must fail.
+//! If a bug is injected deliberately ([`Wrong`]), some seed must fail.
 //!
 //! `STRANDLINE_SEEDS=100000 cargo test --release --lib -- simulation` runs that many seeds, beginning with
 //! `STRANDLINE_FIRST_SEED` (0). `STRANDLINE_SEED=7` runs only that seed and prints its events.
@@ -91,11 +93,11 @@ const NODES: [NodeId; 4] = [0, 1, 2, 3];
 const REPLICAS: [NodeId; 3] = [0, 1, 2];
 const CONTROLLER: NodeId = -1;
 const STEPS: usize = 5_000;
-/// After how many steps the network and the slow brokers change.
+/// The number of steps between changes to the network conditions and the set of slow brokers.
 const WEATHER: usize = 100;
 /// How much a broker's clock advances between its turns.
 const TURN: Duration = Duration::from_millis(60);
-/// The number of steps without failures after which everything must have recovered.
+/// The number of fault-free steps within which the cluster must have recovered.
 const HEALING: usize = 3_000;
 const MIN_IN_SYNC: i32 = 2;
 
@@ -109,7 +111,7 @@ struct World {
     cut: BTreeSet<(NodeId, NodeId)>,
     messages: VecDeque<Message>,
     acknowledged: BTreeMap<Offset, String>,
-    /// The values that were below some high watermark, from the first record on.
+    /// The values of all records that have been below some high watermark, indexed by offset.
     readable: Vec<String>,
     /// The offset up to which some leader has deleted records.
     deleted: Offset,
@@ -122,21 +124,21 @@ struct World {
     damaged: BTreeMap<NodeId, i64>,
     /// Brokers whose corrupted log has not been set aside yet.
     corrupted: BTreeSet<NodeId>,
-    /// The rule that is broken on purpose.
+    /// The injected bug, if any.
     wrong: Wrong,
     seen: Seen,
     story: Vec<String>,
 }
 
-/// A rule that is broken on purpose. The checks must notice it.
+/// A deliberately injected bug, which the checks must detect.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Wrong {
     Nothing,
-    /// A broker that fell reports a clean stop, and so stays eligible.
+    /// A broker reports a clean shutdown after an unclean one, and so stays eligible.
     HidesItsFall,
     /// Leaders acknowledge records that no follower has, although the controller relies on `min.insync.replicas`.
     AcknowledgesAlone,
-    /// A follower whose log ends before its leader's begins continues at the end of the leader's log.
+    /// A follower whose log ends before the leader's log start resumes at the leader's log end.
     BeginsAtTheEnd,
     /// Brokers write checkpoints for records that they have not synced.
     TrustsWhatIsNotSynced,
@@ -146,13 +148,13 @@ enum Wrong {
     LoadsWhatIsShown,
     /// A restarted broker knows only the last batch of each producer.
     ForgetsBatchesInFlight,
-    /// If no replica is known to have all records, the last leader leads again, even with an empty disk.
+    /// If no replica is known to have all records, the previous leader is re-elected, even with an empty disk.
     ElectsTheLastLeader,
-    /// A follower refuses a batch that begins before its log's end, although its log is empty.
+    /// A follower rejects a batch that starts before its log end offset, even though its log is empty.
     RefusesAnEarlierBatch,
 }
 
-/// Counts of events that could have lost records.
+/// Statistics about a run, which show that the risky events actually occurred.
 #[derive(Debug, Clone, Copy, Default)]
 struct Seen {
     acknowledged: usize,
@@ -162,11 +164,11 @@ struct Seen {
     ended_all: usize,
     stopped: usize,
     deleted: usize,
-    /// How often the partition got other replicas, and how often a reassignment was cancelled.
+    /// How often a replica moved off a broker. `cancelled` counts cancelled reassignments.
     moved: usize,
     cancelled: usize,
-    /// How often an eligible replica outside the ISR became the leader, and how often the longest log did because no
-    /// replica was eligible.
+    /// How often an eligible replica outside the ISR was elected. `longest_led` counts elections of the replica with
+    /// the longest log, when no replica was eligible.
     eligible_led: usize,
     longest_led: usize,
     repaired: usize,
@@ -264,7 +266,8 @@ impl World {
         !self.cut.contains(&(from, to))
     }
 
-    /// Changes which brokers are slow, and sometimes repairs the links. Returns whether the next steps are calm.
+    /// Starts a new phase: picks the slow brokers, and sometimes repairs the links. Returns whether the phase is calm,
+    /// meaning that no new faults are injected.
     fn turn(&mut self) -> bool {
         let calm = self.chance(50);
         if calm && self.chance(70) {
@@ -279,14 +282,14 @@ impl World {
         calm
     }
 
-    /// Runs one event and all checks that follow each step.
+    /// Runs one step: a random event, followed by the per-step checks.
     fn live(&mut self, calm: bool) {
         self.mend();
         let calm = calm || !self.keeps_eligible && !self.damaged.is_empty();
         let id = NODES[self.one_of(NODES.len())];
         self.nodes[&id].clock.advance(TURN);
         self.controllers.now += TURN / 4;
-        // Calm steps use only the first of these events.
+        // Calm steps exclude the faults at the end of this range.
         let dice = if calm { self.one_of(975) } else { self.one_of(1_016) };
         match dice {
             0..=169 => self.produce(),
@@ -357,7 +360,7 @@ impl World {
         }
     }
 
-    /// Ends all failures: every broker runs, and all links work.
+    /// Stops all faults, and runs the cluster until it has fully recovered. Panics if it does not.
     fn heal(&mut self) {
         self.cut.clear();
         self.nodes.values_mut().for_each(|node| node.slow = false);
@@ -396,7 +399,7 @@ impl World {
     }
 }
 
-/// Returns the number in an environment variable.
+/// Reads an integer from an environment variable.
 fn number(name: &str) -> Option<u64> {
     std::env::var(name).ok().map(|text| text.parse().unwrap())
 }

@@ -1,8 +1,8 @@
-//! Reassignments of replicas: an administrator moves the partition to other brokers, to more or fewer, changes that or
-//! cancels it, while everything else continues.
+//! Replica reassignment. Concurrently with all other events, an administrator moves the partition to other brokers,
+//! changes its replication factor, or modifies or cancels a reassignment in progress.
 //!
-//! The planner decides what the controllers do. This module only excludes requests after which Kafka guarantees
-//! nothing: see [`World::may_change`].
+//! The real planner decides what the controllers do. This module only skips requests that would void Kafka's
+//! guarantees: see [`World::may_change`].
 
 use strandline_common::ids::{NodeId, Uuid};
 use strandline_metadata::MetadataRecord;
@@ -12,7 +12,7 @@ use strandline_metadata::records::PartitionChangeRecord;
 
 use super::{NODES, TOPIC, World, Wrong};
 
-/// The possible numbers of replicas, never below `min.insync.replicas`.
+/// The replication factors to choose from, none below `min.insync.replicas`.
 const FACTORS: [usize; 4] = [2, 3, 3, 4];
 
 impl World {
@@ -34,13 +34,14 @@ impl World {
         }
     }
 
-    /// Returns some of the brokers in random order.
+    /// Returns a random subset of the brokers, in random order.
     fn some_nodes(&mut self) -> Vec<NodeId> {
         let (mut left, count) = (NODES.to_vec(), FACTORS[self.one_of(FACTORS.len())]);
         (0..count).map(|_| left.remove(self.one_of(left.len()))).collect()
     }
 
-    /// Returns the records of a controller that does not wait until the new replicas are in sync.
+    /// Returns the records that a buggy controller would write to complete a reassignment before the new replicas are
+    /// in sync.
     fn moved_already(&self, target: &[NodeId]) -> Vec<MetadataRecord> {
         let image = &self.controllers.image;
         let topic = image.topic(TOPIC).unwrap();

@@ -1,34 +1,35 @@
-//! The guarantees for acknowledged records, and so which failures the simulation may cause.
+//! The durability guarantees for acknowledged records, which determine the faults that the simulation may inject.
 //!
-//! A broker *falls* when it ends without closing its logs: because it is killed, its disk is full, or it loses power.
-//! Only a power loss also loses records, those that were not synced. But the controller cannot tell these cases apart.
+//! A broker *crashes* when it stops without closing its logs, because it is killed, its disk is full, or it loses
+//! power. Only a power loss also loses records, namely the unsynced ones, but the controller cannot tell these cases
+//! apart.
 //!
-//! **Without eligible leader replicas**, every member of the ISR has all acknowledged records, and the last member
-//! stays in the ISR whatever happened to its disk. So nothing is lost if one broker loses power while two others are in
-//! sync, and no other broker fails before the first one is known to be out of sync.
+//! **Without eligible leader replicas**, every ISR member has all acknowledged records, and the last member stays in
+//! the ISR whatever happened to its disk. So nothing is lost if one broker loses power while two others are in sync,
+//! and no other broker fails before the first is known to be out of sync.
 //!
-//! **With eligible leader replicas** (KIP-966, `eligible.leader.replicas.version`), the members of the ISR and the
-//! eligible replicas have all acknowledged records. A broker that starts again after a fall is neither. So nothing is
-//! lost:
+//! **With eligible leader replicas** (KIP-966, `eligible.leader.replicas.version`), the ISR members and the eligible
+//! replicas have all acknowledged records. A broker that restarts after a crash is neither. So nothing is lost under
+//! these conditions:
 //!
-//! | in sync | as long as |
+//! | replicas in sync | condition |
 //! |---|---|
-//! | `min.insync.replicas` or more | fewer than `min.insync.replicas` of them have fallen |
-//! | fewer | at least one of them or of the eligible replicas never fell |
-//! | none, and none is eligible | one replica that was in sync has kept its records: the longest log leads (`recovering`). If the last leader has lost power but kept its disk, that replica must be back within the controller's patience |
+//! | `min.insync.replicas` or more | fewer than `min.insync.replicas` of them have crashed |
+//! | fewer | at least one in-sync or eligible replica has not crashed |
+//! | none, and none is eligible | one formerly in-sync replica has kept its records: the longest log is elected (`recovering`). If the last leader lost power but kept its disk, that replica must return before the controller stops waiting |
 //!
-//! The first row holds for this reason: all but `min.insync.replicas` replicas may leave the ISR without becoming
-//! eligible, while the controller still counts fallen brokers as in sync. So any set of `min.insync.replicas` members
-//! must contain one that never fell. Nothing else matters: brokers may be killed, disconnected and slow while another
-//! has no power, and may lose power one after another. A clean stop is not a fall. If no broker lost power, all may be
-//! killed, because their disks have all records. Kafka guarantees no more than that. Here one of them may also lose its
-//! disk then.
+//! The first row holds because all but `min.insync.replicas` replicas may leave the ISR without becoming eligible,
+//! while the controller still counts crashed brokers as in sync. Any set of `min.insync.replicas` members must
+//! therefore contain one that has not crashed. Nothing else matters: brokers may be killed, disconnected or slow while
+//! another has no power, and may lose power one after another. A clean shutdown is not a crash. If no broker lost
+//! power, all of them may be killed, because their disks have all records. Kafka guarantees no more than that, but
+//! Strandline also tolerates one of them losing its disk in that case.
 //!
-//! **A reassignment** that completes leaves all of its replicas in sync, or as many as it began with. They are never fewer
-//! here than `min.insync.replicas`, so the rules above still hold. Cancelling a reassignment removes the new replicas from the
-//! ISR at once. The remaining members may be fewer than `min.insync.replicas`, and all of them may have fallen without
-//! the controller's knowledge, so the simulation does not cancel one then. Without eligible leader replicas, no
-//! reassignment begins while a broker that lost power is not known to be out of sync.
+//! **A reassignment** that completes leaves either all of its replicas in sync, or as many as it started with. In the
+//! simulation that is never fewer than `min.insync.replicas`, so the rules above still hold. Cancelling a reassignment
+//! immediately removes the new replicas from the ISR. The remaining members may be fewer than `min.insync.replicas`,
+//! and may all have crashed without the controller's knowledge, so the simulation does not cancel in that case. Without
+//! eligible leader replicas, no reassignment starts while a broker that lost power is not yet known to be out of sync.
 
 use std::time::Duration;
 
@@ -39,7 +40,7 @@ use strandline_metadata::{MetadataImage, MetadataRecord};
 use super::{MIN_IN_SYNC, NODES, TOPIC, World};
 
 impl World {
-    /// Returns whether a broker may fall, with or without a power loss, without losing acknowledged records.
+    /// Returns whether a broker can crash, with a power loss if `power` is set, without losing acknowledged records.
     pub(super) fn may_fall(&self, id: NodeId, power: bool) -> bool {
         if power && !self.corrupted.is_empty() {
             return false;
@@ -60,7 +61,8 @@ impl World {
         self.keeps_eligible && images.iter().all(|image| image.partition(TOPIC, 0).unwrap().isr.len() >= min)
     }
 
-    /// Returns how long the last leader waits for other replicas: for ever if it may have lost power.
+    /// Returns how long the controller waits for other replicas before electing a leader. It waits forever if the last
+    /// leader may have lost power.
     pub(super) fn patience(&self) -> Duration {
         let last = &self.controllers.image.partition(TOPIC, 0).map(|partition| partition.last_known_eligible.clone());
         let has_fallen = last.iter().flatten().any(|id| self.damaged.contains_key(id));
@@ -76,12 +78,13 @@ impl World {
             && self.controllers.images(&self.messages, records).iter().all(|image| self.holds(image, None))
     }
 
-    /// Returns whether enough replicas have the acknowledged records, according to an image, if one more broker falls.
+    /// Returns whether, according to `image`, enough replicas would still have the acknowledged records if the broker
+    /// `crashing` also crashed.
     fn holds(&self, image: &MetadataImage, crashing: Option<NodeId>) -> bool {
         let PartitionImage { replicas, isr, eligible, leader, .. } = image.partition(TOPIC, 0).unwrap();
         let min = usize::try_from(MIN_IN_SYNC).unwrap();
         let survives = |other: NodeId| Some(other) != crashing && self.survives(other, image);
-        // The leader may have received a fetch of a broker that has fallen since, and add it to the ISR.
+        // The leader may add a broker to the ISR based on a fetch from before that broker crashed.
         let leads = self.nodes.get(leader).is_some_and(|node| node.up.is_some());
         let is_active = |other: &NodeId| image.broker(*other).is_some_and(BrokerImage::is_active);
         let may_join = |other: &NodeId| leads && replicas.contains(other) && is_active(other);
@@ -93,7 +96,8 @@ impl World {
         holders > 0 && (crashed < min || !leads && isr.len() < min)
     }
 
-    /// Returns whether all brokers are running and in sync, and the controller knows it.
+    /// Returns whether all brokers are running, more than `min.insync.replicas` replicas are in sync, and the
+    /// controller's view is current.
     pub(super) fn are_all_in_place(&self) -> bool {
         let image = &self.controllers.image;
         let in_sync = &image.partition(TOPIC, 0).unwrap().isr;
@@ -108,7 +112,7 @@ impl World {
             && NODES.into_iter().all(in_place)
     }
 
-    /// Returns false if a broker has fallen since its registration in an image, or is about to.
+    /// Returns `false` if a broker has crashed since its registration in `image`, or is about to.
     fn survives(&self, id: NodeId, image: &MetadataImage) -> bool {
         let (node, Some(known)) = (&self.nodes[&id], image.broker(id)) else { return false };
         let was_stopped = |epoch: Option<i64>| epoch == Some(known.epoch);

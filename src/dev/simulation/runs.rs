@@ -1,13 +1,13 @@
-//! Runs the simulation: with all rules, and with one that is broken on purpose.
+//! The tests that run the simulation, both unmodified and with each injected bug.
 
 use super::{STEPS, Seen, WEATHER, World, Wrong, number};
 
-/// Runs a seed, and returns what happened in it.
+/// Runs one seed and returns its statistics.
 fn run(seed: u64, wrong: Wrong, verbose: bool) -> Seen {
     run_with(seed, wrong, verbose, |_| {})
 }
 
-/// As [`run`], and regularly injects additional `faults`.
+/// Like [`run`], but also calls `faults` periodically to inject additional faults.
 fn run_with(seed: u64, wrong: Wrong, verbose: bool, faults: fn(&mut World)) -> Seen {
     let mut world = World::new(seed, wrong);
     if verbose {
@@ -91,12 +91,12 @@ fn corrupted_replicas_are_repaired_without_losing_or_changing_a_record() {
     assert!(seen.repaired.min(seen.corrupted_two).min(seen.interrupted_repairs) >= 3, "a fault is too rare: {seen:?}");
 }
 
-/// Checks that some seed from `first` on loses acknowledged records if a rule is broken.
+/// Checks that, with the injected bug, some seed starting at `first` loses acknowledged records.
 fn some_seed_notices(wrong: Wrong, first: u64) {
     some_seed_reports(wrong, first, "lacks");
 }
 
-/// Checks that some seed from `first` on fails with this text if a rule is broken.
+/// Checks that, with the injected bug, some seed starting at `first` fails with a message that contains `text`.
 fn some_seed_reports(wrong: Wrong, first: u64, text: &str) {
     let panic_of = |seed| std::panic::catch_unwind(|| run(seed, wrong, false)).err();
     let lost = (first..first + 500)

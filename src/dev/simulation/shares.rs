@@ -1,20 +1,20 @@
-//! A simulated share group: members lock the records of one partition and report what became of them, while its leader, the
-//! share coordinator and the members fail at every step. The state machines, the coordinator's log and its loading are the real
-//! ones. Only the network is simulated.
+//! A simulated share group. Members lock and acknowledge the records of one partition, while its leader, the share
+//! coordinator and the members may fail at any step. The state machines, the coordinator's log and its loading are the
+//! real code. Only the network is simulated.
 //!
 //! ```text
 //! members ---- fetch, acknowledge ----> leader ---- one write at a time, late or repeated ----> share coordinator
 //!                                         |
 //!                                         +-------- records that are given up ----------------> dead-letter topic
 //! ```
-//! | always | |
+//! | invariant | meaning |
 //! |---|---|
-//! | one member | no record is locked for two members |
-//! | final | a record that was accepted or rejected is never delivered again, once the member got the response |
-//! | fenced | a leader's write that arrives after the next leader has read the state changes nothing |
-//! | complete | when all failures are over, every record is accepted, rejected, or was delivered as often as allowed. What was not accepted is in the dead-letter topic, if there is one |
+//! | exclusive locks | no record is locked by two members |
+//! | final | an accepted or rejected record is never redelivered once the member has received the response |
+//! | fenced | a leader's write has no effect if it arrives after the next leader has read the state |
+//! | complete | once all faults have stopped, every record is accepted, rejected, or has reached the delivery limit. Records that were not accepted are in the dead-letter topic, if there is one |
 //!
-//! `STRANDLINE_SEEDS` and `STRANDLINE_FIRST_SEED` select the seeds, as in the simulation around this one.
+//! `STRANDLINE_SEEDS` and `STRANDLINE_FIRST_SEED` select the seeds, as in the main simulation.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
@@ -45,33 +45,33 @@ use super::cluster::{Broker, Running, coordinator, image, topic_id};
 const TOPIC: &str = "emails";
 const MEMBERS: [&str; 3] = ["a", "b", "c"];
 const LOCK_MS: i64 = 30_000;
-/// How often a record is delivered.
+/// The maximum number of delivery attempts per record.
 const LIMIT: i16 = 5;
-/// The epoch of the group at which the state was created.
+/// The group epoch at which the share state was initialized.
 const STATE_EPOCH: i32 = 1;
-/// The steps between two moments without failures.
+/// The number of steps between two fault-free recovery phases.
 const STEPS: usize = 800;
 
 /// The leader of the partition.
 struct Leader {
     machine: SharePartition,
-    /// The write that is on its way to the share coordinator.
+    /// The write in flight to the share coordinator.
     writing: Option<ShareUpdate>,
     letters: Vec<DeadLetterRange>,
 }
 
-/// An acknowledgement without a response.
+/// An acknowledgement that is awaiting its response.
 struct Request {
     member: usize,
     offsets: RangeInclusive<Offset>,
     decision: AcknowledgeType,
 }
 
-/// What happened to a record.
+/// The delivery history of one record.
 #[derive(Debug, Default)]
 struct Fate {
     deliveries: i16,
-    /// Whether a member has sent this decision. Without a response it may have taken effect.
+    /// Whether a member has sent an accept (or, below, a reject). It may have taken effect even without a response.
     was_accepted: bool,
     was_rejected: bool,
     /// Whether a member knows that its decision took effect.
@@ -90,16 +90,16 @@ struct Simulation {
     rules: SharePartitionConfig,
     leader: Option<Leader>,
     leader_epoch: LeaderEpoch,
-    /// Writes of earlier leaders that are still on their way.
+    /// Writes from earlier leaders that are still in flight.
     late: Vec<ShareUpdate>,
     log: Vec<ShareFetchBatchInfo>,
     log_start: Offset,
     records: BTreeMap<Offset, Fate>,
-    /// The member of each locked record, and when the lock ends.
+    /// The member that holds each locked record, and when the lock expires.
     locked: BTreeMap<Offset, (usize, Timestamp)>,
     requests: BTreeMap<PendingRequestId, Request>,
     is_calm: bool,
-    /// A rule that is broken on purpose: members get their response before the decision is in the log.
+    /// Injected bug: members get their response before the acknowledgement is persisted.
     answers_early: bool,
     story: Vec<String>,
 }
@@ -152,7 +152,7 @@ impl Simulation {
         self.one_of(100) < percent
     }
 
-    /// Returns whether something fails, which happens only while failures are allowed.
+    /// Returns `true` with a probability of `percent`, unless fault injection is off.
     fn fails(&mut self, percent: usize) -> bool {
         !self.is_calm && self.chance(percent)
     }
@@ -170,7 +170,7 @@ impl Simulation {
         }
     }
 
-    /// Sends a request to the share coordinator. Returns `None` if it does not run.
+    /// Sends a request to the share coordinator. Returns `None` if the coordinator is not running.
     fn ask<T: TryFrom<Reply>>(
         &mut self,
         ask: impl FnOnce(&mut ShareCoordinatorShard, TypedPendingRequestId<T>, Timestamp) -> ShareCoordinatorResult,
@@ -226,8 +226,8 @@ impl Simulation {
         self.requests.clear();
     }
 
-    /// Stops the whole cluster: the coordinator ends first, and then the leader releases the records of its members. It
-    /// cannot store that, and ends after the first failed write.
+    /// Shuts down the whole cluster. The coordinator stops first, and then the leader releases its members' records.
+    /// The leader cannot persist the release, so it stops too.
     fn shut_down(&mut self) {
         self.trace("the cluster shuts down".to_owned());
         self.coordinator = None;
@@ -253,13 +253,13 @@ impl Simulation {
         }
     }
 
-    /// Notes that a member knows that its decision took effect.
+    /// Marks records as final, because their member knows that its acknowledgement took effect.
     fn settle_records(&mut self, offsets: RangeInclusive<Offset>) {
         self.records.range_mut(offsets.clone()).for_each(|(_, record)| record.is_final = true);
         self.locked.retain(|offset, _| !offsets.contains(offset));
     }
 
-    /// Delivers the leader's write. Without a response the leader sends it again, and gives up after a while.
+    /// Delivers the leader's pending write. If there is no response, the leader usually retries and sometimes gives up.
     fn write(&mut self) {
         let Some(update) = self.leader.as_ref().and_then(|leader| leader.writing.clone()) else { return };
         let written = self.ask(|shard, token, now| shard.change(token, key(), STATE_EPOCH, update, now));
@@ -285,7 +285,7 @@ impl Simulation {
         }
     }
 
-    /// Writes the next dead letters. The leader may fail before it notes that.
+    /// Writes the next range to the dead-letter topic. The leader may fail before it records the write.
     fn bury(&mut self) {
         let Some(leader) = self.leader.as_mut().filter(|leader| !leader.letters.is_empty()) else { return };
         let letters = leader.letters.remove(0);
@@ -299,7 +299,7 @@ impl Simulation {
         }
     }
 
-    /// Appends a batch. Sometimes there is a gap before it, or it was aborted.
+    /// Appends a batch, which is sometimes aborted or preceded by an offset gap.
     fn produce(&mut self) {
         let gap = if self.chance(10) { self.one_of(5) } else { 0 };
         let first = self.log.last().map_or(0, |batch| batch.last + 1) + gap as Offset;
@@ -333,9 +333,9 @@ impl Simulation {
         }
     }
 
-    /// Ends the connection of a member.
+    /// Disconnects a member, which releases its locks.
     fn disconnect(&mut self, member: usize) {
-        // What it has already decided is not released.
+        // Records with a pending accept or reject are not released.
         let decides = |request: &&Request| {
             request.member == member && matches!(request.decision, AcknowledgeType::Accept | AcknowledgeType::Reject)
         };
@@ -374,7 +374,7 @@ impl Simulation {
         }
     }
 
-    /// Lets a member decide about some of its records.
+    /// Has a member acknowledge some of its locked records with `decision`.
     fn decide(&mut self, member: usize, decision: AcknowledgeType) {
         let under_way: BTreeSet<Offset> = self.requests.values().flat_map(|request| request.offsets.clone()).collect();
         let is_own =
@@ -437,8 +437,8 @@ impl Simulation {
         }
     }
 
-    /// Ends all failures, lets a member process what is left, and checks what became of each record. Returns how many were
-    /// accepted.
+    /// Stops all faults, lets one member process the remaining records, and checks each record's outcome. Returns the
+    /// number of accepted records.
     fn settle(&mut self) -> usize {
         self.is_calm = true;
         self.coordinate();

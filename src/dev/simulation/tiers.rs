@@ -1,20 +1,20 @@
-//! A simulated partition whose remote segments are copied to an object store, while the store and the brokers fail at every
-//! step. The log, the [`RemoteLogManager`] and the format in the store are the real ones.
+//! A simulated partition whose segments are copied to an object store, while the store and the brokers may fail at any
+//! step. The log, the [`RemoteLogManager`] and the storage format are the real code.
 //!
 //! ```text
 //! leader ---- one request at a time ---------> object store: refuses, loses answers, hangs, is away for an hour
 //! earlier leaders ---- some more requests ---^
 //! ```
-//! | always | |
+//! | invariant | meaning |
 //! |---|---|
 //! | no loss | each acknowledged record is on the leader's disk or in the store, unless it was deleted |
-//! | once and in order | a reader that begins at the first offset gets each of them once |
-//! | no leftovers | when all failures are over, the store has only objects that are read |
+//! | once and in order | a reader that starts at the first offset receives each record exactly once |
+//! | no orphans | once all faults have stopped, the store contains only segments that the state references |
 //!
-//! The leader changes at any time, and the next one has what its follower had fetched. A broker may be killed between two
-//! requests, and while the store does not answer.
+//! The leader may change at any time, and the new leader has only the records that it fetched as a follower. A broker
+//! may be killed between two store requests, or while a request hangs.
 //!
-//! `STRANDLINE_SEEDS` and `STRANDLINE_FIRST_SEED` select the seeds, as in the simulation around this one.
+//! `STRANDLINE_SEEDS` and `STRANDLINE_FIRST_SEED` select the seeds, as in the main simulation.
 
 use std::collections::BTreeMap;
 use std::future::ready;
@@ -43,19 +43,19 @@ use super::NOW;
 use super::cluster::{Broker, topic_id};
 
 const TOPIC: &str = "flights";
-/// A segment has about five records, and its upload several parts.
+/// Sized so that a segment holds about five records, and its upload has several parts.
 const SEGMENT: u64 = 1_000;
 const PART: usize = 300;
-/// The steps between two moments without failures.
+/// The number of steps between two fault-free recovery phases.
 const STEPS: usize = 600;
 
-/// How the store is.
+/// The object store's current health.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Weather {
     Fine,
-    /// Some requests fail, or only their answers are lost.
+    /// Some requests fail, hang, or lose their response.
     Rough,
-    /// It refuses everything.
+    /// Every request fails.
     Away,
 }
 
@@ -64,19 +64,19 @@ struct Simulation {
     clock: Arc<ManualClock>,
     broker: Broker,
     manager: RemoteLogManager,
-    /// Brokers that were the leader, and do not know yet that they are not.
+    /// Deposed leaders that do not yet know that they have been replaced.
     former: Vec<(Arc<Partition>, RemoteLogManager)>,
     store: FaultyStore,
     files: RemoteSegmentStore,
     weather: Weather,
-    /// The number in each record of the log.
+    /// The serial number stored in each record, by offset.
     sent: BTreeMap<Offset, u64>,
     acknowledged: BTreeMap<Offset, u64>,
-    /// The records before this offset were deleted by a request.
+    /// The offset below which records were deleted by a DeleteRecords request.
     deleted_to: Offset,
     next: u64,
     copied: usize,
-    /// A rule that is broken on purpose: a segment may go from the disk before the state in the store lists its copy.
+    /// Injected bug: a local segment may be deleted before the state in the store lists its copy.
     forgets_the_state: bool,
     story: Vec<String>,
 }
@@ -85,7 +85,7 @@ fn name() -> RemotePartitionDir {
     RemotePartitionDir { cluster_id: "c".into(), topic: TOPIC.into(), topic_id: topic_id(TOPIC), partition: 0 }
 }
 
-/// Carries out a task, as a broker does.
+/// Executes a tiering task, as a broker would.
 async fn execute_task(
     files: &RemoteSegmentStore,
     partition: &Partition,
@@ -179,7 +179,7 @@ impl Simulation {
         self.story.push(format!("the leader of epoch {} starts with {ends:?}", self.broker.epoch()));
     }
 
-    /// Kills the leader. It starts again, or its follower takes over.
+    /// Kills the leader, and then either restarts it or fails over to its follower.
     fn replace(&mut self) {
         if self.one_of(2) == 0 {
             self.broker.kill();
@@ -209,7 +209,7 @@ impl Simulation {
         self.acknowledged.extend(self.sent.range(..end).map(|(offset, value)| (*offset, *value)));
     }
 
-    /// Chooses what happens to the requests of the next task.
+    /// Chooses the faults for the next task's store requests.
     fn choose_store_faults(&mut self) {
         let faults = [InjectedStoreFault::Refused, InjectedStoreFault::AnswerLost, InjectedStoreFault::Hangs];
         let (fault, at, ends) = (faults[self.one_of(faults.len())], self.one_of(8), self.one_of(2) == 0);
@@ -220,14 +220,14 @@ impl Simulation {
                 Weather::Fine => InjectedStoreFault::Works,
                 Weather::Away => InjectedStoreFault::Refused,
                 Weather::Rough if count - 1 == at => fault,
-                // The connection is gone.
+                // The connection is broken, so all later requests fail too.
                 Weather::Rough if count > at && ends => InjectedStoreFault::Refused,
                 Weather::Rough => InjectedStoreFault::Works,
             }
         });
     }
 
-    /// Carries out the next task of the leader. Returns whether there was one.
+    /// Executes the leader's next tiering task. Returns whether there was one.
     fn work(&mut self) -> bool {
         let (partition, now) = (self.partition(), self.clock.now());
         let local = examined(&partition, RemoteTopicMetadata::default(), self.manager.stored_end(), now).unwrap();
@@ -237,7 +237,7 @@ impl Simulation {
         let done = execute_task(&self.files, &partition, self.manager.epoch(), &task).now_or_never();
         self.story.push(format!("{task:?}: {done:?}"));
         let Some(outcome) = done else {
-            // The broker ends while it waits.
+            // The request hangs, and the broker is killed while it waits.
             self.replace();
             return true;
         };
@@ -254,7 +254,7 @@ impl Simulation {
         true
     }
 
-    /// Lets a broker that was replaced carry out one more task.
+    /// Lets a deposed leader execute one more task.
     fn work_late(&mut self) {
         let Some((partition, mut manager)) = self.former.pop() else { return };
         let local =
@@ -299,12 +299,12 @@ impl Simulation {
         newest.map(|(_, state)| state).unwrap_or_default()
     }
 
-    /// Reads all records like a consumer, and compares them with what was acknowledged. A killed leader may have forgotten a
-    /// deletion, so some of the deleted records may be back.
+    /// Reads all records like a consumer, and compares them with the acknowledged records. A killed leader may have
+    /// lost a deletion, so some deleted records may reappear.
     fn read(&self) {
         let (partition, state) = (self.partition(), self.state());
         let log = RemoteLog { state: &state, reader: &self.files };
-        // A leader that has just started learns later from the store what was deleted.
+        // A leader that has just started only learns the remote log start offset later, from the store.
         let (start, end) = (partition.log_start_offset().max(state.log_start), partition.log_end_offset());
         let (mut at, mut seen) = (start, BTreeMap::new());
         while at < end {
@@ -336,7 +336,7 @@ impl Simulation {
         }
     }
 
-    /// Ends all failures, and checks that the store has what is needed and nothing else.
+    /// Stops all faults, and checks that the store contains exactly the segments that are needed.
     fn settle(&mut self) {
         self.former.clear();
         self.weather = Weather::Fine;

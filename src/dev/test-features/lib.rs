@@ -1,4 +1,4 @@
-//! An empty crate that gives the tests of every crate the same features of all dependencies.
+//! An empty crate that makes every crate's tests enable the same set of dependency features.
 //!
-//! Cargo chooses features by the packages in the command. Without this dev-dependency, `cargo test -p` would compile up
-//! to 70 dependencies again for each crate.
+//! Cargo resolves features based on the packages named in the command. Without this dev-dependency, `cargo test -p`
+//! would recompile up to 70 dependencies for each crate.

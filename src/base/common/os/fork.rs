@@ -18,7 +18,7 @@ use rustix::net::{SocketType, getsockname, sockopt};
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Resource {
     File(RawFd),
-    /// Identified by address, so that a connection is covered from the moment it is accepted.
+    /// Identified by address, so that a connection is covered as soon as it is accepted.
     Listener(SocketAddr),
 }
 
@@ -34,12 +34,12 @@ thread_local! {
 pub struct CloseOnFork(Resource);
 
 impl CloseOnFork {
-    /// Covers an open file and its lock.
+    /// Makes forked children release `file` and its lock.
     pub fn file(file: &File) -> CloseOnFork {
         CloseOnFork::register(Resource::File(file.as_raw_fd()))
     }
 
-    /// Covers the TCP listener at `address` and the connections that it accepts.
+    /// Makes forked children release the TCP listener at `address` and its accepted connections.
     pub fn listener(address: SocketAddr) -> CloseOnFork {
         CloseOnFork::register(Resource::Listener(address))
     }

@@ -1,4 +1,4 @@
-//! Linux and macOS.
+//! The implementation for Linux and macOS.
 
 use std::borrow::Cow;
 use std::fs::File;
@@ -8,12 +8,12 @@ use std::path::Path;
 
 use rustix::io::Errno;
 
-/// The error number of a full disk.
+/// The OS error code for a full disk.
 pub const DISK_FULL: i32 = Errno::NOSPC.raw_os_error();
-/// The error numbers of a disk that fails, the most general one first.
+/// The OS error codes for a failing disk, most general first.
 pub const DISK_FAILED: &[i32] = &[Errno::IO.raw_os_error()];
 
-/// Syncs the names in a folder.
+/// Syncs a directory, which makes changes to its entries durable.
 pub fn sync_dir(dir: &Path) -> io::Result<()> {
     File::open(dir)?.sync_all()
 }
@@ -33,7 +33,7 @@ pub fn path_in_url(rest: &str) -> &str {
     rest
 }
 
-/// Returns the name of this machine.
+/// Returns this machine's host name.
 pub fn host_name() -> String {
     rustix::system::uname().nodename().to_string_lossy().into_owned()
 }

@@ -1,4 +1,4 @@
-//! Windows.
+//! The implementation for Windows.
 
 use std::borrow::Cow;
 use std::fs::{File, OpenOptions};
@@ -9,16 +9,16 @@ use std::path::Path;
 use windows_sys::Win32::Foundation::{ERROR_CRC, ERROR_DISK_FULL, ERROR_FILE_CORRUPT, ERROR_IO_DEVICE};
 use windows_sys::Win32::Storage::FileSystem::{FILE_ADD_SUBDIRECTORY, FILE_FLAG_BACKUP_SEMANTICS};
 
-/// The error number of a full disk.
+/// The OS error code for a full disk.
 pub const DISK_FULL: i32 = ERROR_DISK_FULL as i32;
-/// The error numbers of a disk that fails, the most general one first.
+/// The OS error codes for a failing disk, most general first.
 pub const DISK_FAILED: &[i32] = &[ERROR_IO_DEVICE as i32, ERROR_CRC as i32, ERROR_FILE_CORRUPT as i32];
 
-/// Reads and writes at a position, like the trait of this name for Unix. Here they also move the file's own position.
+/// Positional reads and writes, like the Unix trait of the same name. On Windows they also move the file cursor.
 pub trait FileExt {
-    /// Reads some bytes, and returns their number: 0 at the end of the file.
+    /// Reads at `position`, and returns the number of bytes read (0 at the end of the file).
     fn read_at(&self, buffer: &mut [u8], position: u64) -> io::Result<usize>;
-    /// Fills the buffer. Fails if the file ends before.
+    /// Fills the buffer. Fails if the end of the file is reached first.
     fn read_exact_at(&self, buffer: &mut [u8], position: u64) -> io::Result<()>;
     /// Writes all bytes.
     fn write_all_at(&self, bytes: &[u8], position: u64) -> io::Result<()>;
@@ -52,12 +52,12 @@ impl FileExt for File {
     }
 }
 
-/// Syncs the names in a folder.
+/// Syncs a directory, which makes changes to its entries durable.
 pub fn sync_dir(dir: &Path) -> io::Result<()> {
     let mut options = OpenOptions::new();
-    // Only a handle that may write can be synced.
+    // Syncing requires a handle with write access.
     let opened = match options.custom_flags(FILE_FLAG_BACKUP_SEMANTICS).write(true).open(dir) {
-        // In `C:\`, users may only add folders.
+        // In `C:\`, ordinary users only have permission to add subdirectories.
         Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {
             options.access_mode(FILE_ADD_SUBDIRECTORY).open(dir)
         }
@@ -82,7 +82,7 @@ pub fn file_url(path: &Path) -> String {
     }
 }
 
-/// Returns the path for the part of a URL after `file://`, which has a slash before a drive.
+/// Returns the path for the part of a URL after `file://`, without the slash that precedes a drive letter.
 pub fn path_in_url(rest: &str) -> &str {
     match rest.as_bytes() {
         [b'/', drive, b':', ..] if drive.is_ascii_alphabetic() => &rest[1..],
@@ -95,18 +95,18 @@ pub fn path_in_url(rest: &str) -> &str {
 pub struct CloseOnFork;
 
 impl CloseOnFork {
-    /// Covers an open file and its lock.
+    /// Does nothing. On Unix, makes forked children release a file and its lock.
     pub fn file(_file: &std::fs::File) -> CloseOnFork {
         CloseOnFork
     }
 
-    /// Covers a TCP listener and the connections that it accepts.
+    /// Does nothing. On Unix, makes forked children release a TCP listener and its connections.
     pub fn listener(_address: std::net::SocketAddr) -> CloseOnFork {
         CloseOnFork
     }
 }
 
-/// Returns the name of this machine.
+/// Returns this machine's host name.
 pub fn host_name() -> String {
     std::env::var("COMPUTERNAME").map_or_else(|_| "localhost".to_owned(), |name| name.to_lowercase())
 }

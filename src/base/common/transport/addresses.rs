@@ -17,8 +17,8 @@ pub(super) fn no_address() -> io::Error {
     io::Error::new(io::ErrorKind::InvalidInput, "could not resolve to any address")
 }
 
-/// Starts each connection at another address of the preferred IP family. A retry then avoids a load balancer that accepts
-/// connections but has no working backend.
+/// Rotates the addresses of the preferred IP family, so that successive connections start at different addresses. A
+/// retry then avoids a load balancer that accepts connections but has no working backend.
 pub(super) fn rotated(mut addresses: Vec<SocketAddr>) -> Vec<SocketAddr> {
     static ROTATIONS: AtomicUsize = AtomicUsize::new(0);
 

@@ -112,11 +112,11 @@ impl TcpAcceptor {
         let (socket, mut peer) = self.listener.accept().await?;
         #[cfg(target_os = "linux")]
         if let Err(error) = SockRef::from(&socket).set_tcp_notsent_lowat(MAX_UNSENT_BYTES) {
-            // Some sandboxes lack the option. Their send buffer limit applies instead.
+            // Some sandboxes do not support this option. The send buffer limit applies there instead.
             tracing::debug!(%error, "could not set TCP_NOTSENT_LOWAT");
         }
 
-        // A socket for both families reports IPv4 addresses as IPv4-mapped IPv6 addresses.
+        // A dual-stack socket reports IPv4 peers as IPv4-mapped IPv6 addresses.
         peer.set_ip(peer.ip().to_canonical());
         Ok((TcpConnection::new(socket)?, peer))
     }

@@ -140,8 +140,8 @@ fn set_china_endpoints(settings: &mut CloudClientSettings<Key>, url: &str) {
     settings.set_default(Key::StsEndpoint, Some(&format!("https://sts.{domain}")));
 }
 
-/// Returns a provider for the access key in the options or the environment. The environment is only read again after a
-/// rejection, because a program may change it to open another store.
+/// Returns a provider for the access key in the options or the environment. The environment is only reread after the
+/// store rejects a request, because an application may change it to open another store.
 fn access_key_provider(url: &str, options: &ObjectStoreOptions) -> Result<RefreshingCredentials, String> {
     let (url, options) = (url.to_owned(), options.clone());
     let load = move || {
@@ -159,8 +159,8 @@ fn access_key_provider(url: &str, options: &ObjectStoreOptions) -> Result<Refres
     Ok(provider)
 }
 
-/// Returns a provider for the access key in a profile. The files do not say when a key expires, so each request reads
-/// them again.
+/// Returns a provider for the access key in a profile. The files do not record when a key expires, so they are reread
+/// for every request.
 fn profile_provider(files: AwsConfigPaths, name: String) -> RefreshingCredentials {
     let load = move || {
         let credential = files.read(&name)?.and_then(|profile| profile.access_key());

@@ -13,7 +13,7 @@ use strandline_common::ids::Timestamp;
 
 /// How long before their expiry credentials are reloaded. Short-lived ones are reloaded halfway through.
 const MARGIN_MS: i64 = 5 * 60_000;
-/// The minimum time between a load and the next one that a failure triggers.
+/// The minimum delay before a reload that is triggered by a failure or a rejected request.
 const BACKOFF_MS: i64 = 1_000;
 
 /// Credentials as their source returns them.
@@ -121,7 +121,7 @@ impl RefreshingCredentials {
         self.cache.lock().current(self.clock.now())
     }
 
-    /// Reloads the credentials if that is due, and returns them. Blocks.
+    /// Reloads the credentials if a reload is due, and returns them. May block.
     pub(super) fn refresh(&self) -> Result<Arc<AwsCredential>, String> {
         let mut load = self.load.lock();
         if self.is_due() {

@@ -1,7 +1,7 @@
 //! Chooses the source of S3 credentials. This is a pure function of the settings and the profile.
 //!
-//! `object_store` falls back to instance metadata whenever its settings are incomplete, so a source only counts here if
-//! it has every setting that `object_store` requires for it.
+//! `object_store` falls back to instance metadata whenever its settings are incomplete, so a source is only selected if
+//! every setting that `object_store` requires for it is present.
 
 use object_store::aws::AmazonS3ConfigKey as Key;
 
@@ -26,7 +26,7 @@ pub(super) enum CredentialSource {
     ContainerEndpoint(String),
 }
 
-/// Returns the source that the options and the environment select; `None` if it is up to the profile.
+/// Returns the source that the options and the environment select, or `None` if the profile must be consulted.
 pub(super) fn from_settings(settings: &CloudClientSettings<Key>, machine_identity: bool) -> Option<CredentialSource> {
     let has_pod_identity = settings.has_all(&[Key::ContainerCredentialsFullUri, Key::ContainerAuthorizationTokenFile]);
     if settings.is_true(Key::SkipSignature) {
@@ -42,7 +42,8 @@ pub(super) fn from_settings(settings: &CloudClientSettings<Key>, machine_identit
     }
 }
 
-/// Returns the source in a profile, and adds the profile's settings. `name` is `None` if no profile was requested.
+/// Returns the credential source that a profile selects, and merges the profile into `settings`. `name` is `None` if no
+/// profile was requested.
 ///
 /// # Errors
 /// Why there are no credentials, and how to provide them.

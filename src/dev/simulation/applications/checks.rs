@@ -1,4 +1,4 @@
-//! What is checked while the applications run, and at the end.
+//! The invariants that are checked during and after a run of the simulated applications.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -15,10 +15,10 @@ use super::{INVOICES, ORDERS, PARTITIONS, Simulation};
 /// `group.consumer.session.timeout.ms` and `group.consumer.heartbeat.interval.ms`
 const COORDINATOR_SESSION: Duration = Duration::from_secs(45);
 const COORDINATOR_HEARTBEAT: Duration = Duration::from_secs(5);
-/// How long a program that is not busy takes between two polls, with its transaction.
+/// The longest time between two polls of an application that is not stalled, including its transaction.
 const POLL: Duration = Duration::from_secs(5);
 
-/// Counts of what happened.
+/// Statistics about a simulation run.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct Seen {
     pub(super) acknowledged: usize,
@@ -38,15 +38,15 @@ impl std::ops::AddAssign for Seen {
     }
 }
 
-/// How far a group is.
+/// A group's progress in one partition.
 #[derive(Debug, Default)]
 pub(super) struct Progress {
-    /// The committed offset, and the member that committed it; `None` for a transaction.
+    /// The committed offset. `by` is the member that committed it, or `None` for a transactional commit.
     committed: Offset,
     by: Option<String>,
     /// The offset up to which some member has read.
     read: Offset,
-    /// When a member last read.
+    /// When a member last read the partition.
     read_at: Duration,
 }
 
@@ -54,7 +54,7 @@ pub(super) struct Progress {
 pub(super) type Groups = BTreeMap<(&'static str, TopicPartition), Progress>;
 
 impl Simulation {
-    /// Returns the groups.
+    /// Returns the ids of the consumer groups in this run.
     fn groups(&self) -> &'static [&'static str] {
         if self.release.knows_members { &["audit", "workers"] } else { &["audit"] }
     }
@@ -64,7 +64,7 @@ impl Simulation {
         orders.map(|(topic, partition)| TopicPartition::new(topic, partition))
     }
 
-    /// Checks that no committed offset went back. `member` has just committed, if it is given.
+    /// Checks that no committed offset moved backwards. `member` is the member that just committed, if any.
     pub(super) fn check_offsets(&mut self, member: Option<&str>) {
         for group in self.groups() {
             for name in self.orders() {
@@ -74,7 +74,7 @@ impl Simulation {
                 if offset.max(0) == before {
                     continue;
                 }
-                // A commit that its client has given up may arrive after its next one.
+                // A commit that timed out on the client may arrive after that client's next commit.
                 let is_own = member.is_some_and(|member| !member.is_empty() && progress.by.as_deref() == Some(member));
                 assert!(
                     offset > before || is_own,
@@ -86,8 +86,8 @@ impl Simulation {
         }
     }
 
-    /// Reads the next committed records of a partition, for a member of a group. Returns their values, and the next
-    /// offset; `None` if the leader does not answer.
+    /// Reads the next committed records of a partition on behalf of a group member. Returns their values and the next
+    /// offset, or `None` if the leader is unavailable.
     pub(super) fn read(
         &mut self,
         group: &'static str,
@@ -121,21 +121,21 @@ impl Simulation {
         Some((found.records.into_iter().map(|(_, value)| value).collect(), next))
     }
 
-    /// Returns how long a group may take until all partitions are read again: after failures, or only after its members
-    /// have changed.
+    /// Returns how long a group may take to resume reading all partitions, after failures (`has_failed`) or after only
+    /// a membership change.
     fn recovery_timeout(&self, has_failed: bool) -> Duration {
         let (session, heartbeat) = match self.assignor {
             Some(_) => (SESSION, HEARTBEAT),
             None => (COORDINATOR_SESSION, COORDINATOR_HEARTBEAT),
         };
-        // A member that was killed is removed after its session. The group then waits for one that is busy.
+        // A killed member is removed when its session expires. The rebalance may then wait for a busy member.
         let failures = if has_failed { session + MAX_POLL } else { Duration::ZERO };
-        // A member leaves, and another one comes. The others learn of each change with their next heartbeat, and may have to
-        // give up partitions first.
+        // One member leaves and another joins. The others learn of each change with their next heartbeat, and may have
+        // to revoke partitions first.
         failures + 4 * heartbeat + POLL
     }
 
-    /// Checks that members of each group read all partitions.
+    /// Checks that every partition was recently read by a member of each group.
     fn check_readers(&mut self, when: &str) {
         let now = self.now();
         for group in self.groups() {
@@ -147,17 +147,17 @@ impl Simulation {
         }
     }
 
-    /// Checks that a producer lost its epoch for a reason: one of its transactions was open for too long, or one of its
-    /// requests arrived late. (In Kafka's protocol, a late request to join a transaction begins one, and then
-    /// InitProducerId fences all earlier epochs.)
+    /// Checks that a producer was fenced for a legitimate reason: one of its transactions was open for too long, or one
+    /// of its requests arrived late. (In Kafka's protocol, a late request to add to a transaction starts a new
+    /// transaction, and InitProducerId then fences all earlier epochs.)
     pub(super) fn check_fence(&self, id: usize, error: &ClientError) {
         let may_be_fenced =
             self.producers.get(&id).is_none_or(|producer| producer.may_be_fenced(&self.strays, self.now()));
         assert!(may_be_fenced, "producer {id} cannot go on, and has done nothing wrong: {error}");
     }
 
-    /// Waits until everything has recovered, changes the members of the groups, and compares the logs with what the
-    /// programs know.
+    /// Waits for recovery, changes the group memberships, and then compares the logs with what the applications
+    /// observed.
     pub(super) fn settle(&mut self) {
         self.pass(self.recovery_timeout(true));
         self.check_readers("after the failures");
@@ -261,7 +261,7 @@ impl Simulation {
         self.seen.invoices += invoices.len();
     }
 
-    /// Checks that each transaction is whole, or absent.
+    /// Checks atomicity: either all records of a transaction are visible or none are, consistent with its outcome.
     fn check_transactions(&mut self, visible: BTreeSet<&String>) {
         let mut counts = vec![(0, 0); self.programs.transactions.len()];
         for sent in &self.programs.sent {

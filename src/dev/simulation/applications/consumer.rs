@@ -1,8 +1,8 @@
-//! The client's consumer: the real state machine of a group's member, with a simple version of what surrounds it in the
-//! real client (`client/consumer/`: `group`, `rebalance`, `commit`, `locate`).
+//! The simulated consumer: the real group membership state machine, inside a simplified version of the real client's
+//! driver code (`client/consumer/`: `group`, `rebalance`, `commit`, `locate`).
 //!
-//! A poll returns either changes of the assignment or records. Records are read from the partition's leader directly,
-//! without a Fetch.
+//! A poll returns either assignment changes or records. Records are read directly from the partition's leader, without
+//! a Fetch request.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 use std::time::Duration;
@@ -24,28 +24,28 @@ use super::{Event, NODES, ORDERS, Simulation, Wrong};
 
 /// `request.timeout.ms`
 pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long `close` may take, and commits before partitions are revoked.
+/// The timeout for `close`, and for the commit before partitions are revoked.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(15);
-/// How long a commit waits for the end of a rebalance.
+/// How long a commit waits for a rebalance to finish.
 const COMMIT_REBALANCE_TIMEOUT: Duration = Duration::from_secs(2);
-/// Later versions commit and fetch offsets by topic id.
+/// The last OffsetCommit and OffsetFetch version that uses topic names. Later versions use topic ids.
 const LAST_TOPIC_NAME_VERSION: i16 = 9;
 
 /// Offsets to commit.
 pub(super) type Offsets = HashMap<TopicPartition, CommittedOffset>;
-/// What happens after a commit.
+/// A callback that receives the result of a commit.
 type Then = Box<dyn FnOnce(&mut Simulation, Result<()>)>;
 
 /// The position in an assigned partition.
 #[derive(Debug, Default)]
 struct Position {
     next: Option<Offset>,
-    /// The lookup in progress.
+    /// The id of the committed offset lookup in progress.
     lookup: Option<u64>,
     not_before: Duration,
 }
 
-/// The result of a poll: at least one of the two is empty.
+/// The result of a poll. At least one of the two fields is empty.
 #[derive(Debug, Default)]
 pub(super) struct Polled {
     pub(super) events: Vec<RebalanceEvent>,
@@ -57,21 +57,21 @@ pub(super) struct Consumer {
     pub(super) group: &'static str,
     member: Box<dyn GroupMembership>,
     settings: GroupMemberConfig,
-    /// How often its wake-up was planned; only the last plan counts.
+    /// A generation counter for scheduled wake-ups. Only the latest wake-up takes effect.
     wakes: u64,
     coordinator: Option<usize>,
     positions: BTreeMap<TopicPartition, Position>,
     revoked: Vec<TopicPartition>,
-    /// Returned by the poll after the last commit.
+    /// Rebalance events that are held back until the commit before a revocation has finished.
     events: Vec<RebalanceEvent>,
     /// Whether the commit before a revocation is in progress.
     commits_last: bool,
     /// `auto.commit.interval.ms`
     auto_commit: Option<Duration>,
     next_commit: Duration,
-    /// The commits that wait for the one in progress, if there is one.
+    /// Commits that are queued behind the commit in progress, or `None` if no commit is in progress.
     turn: Option<VecDeque<Event>>,
-    /// Whether it is being closed, and whether it leaves its group already.
+    /// Whether `close` was called. `is_leaving` is set once the consumer has started to leave its group.
     is_closing: bool,
     is_leaving: bool,
 }
@@ -116,7 +116,7 @@ impl Consumer {
         }
     }
 
-    /// Returns the positions, to commit them.
+    /// Returns the known positions as offsets to commit.
     pub(super) fn positions(&self) -> Offsets {
         let known = self.positions.iter().filter_map(|(name, position)| Some((name, position.next?)));
         known.map(|(name, next)| (name.clone(), CommittedOffset::new(next))).collect()
@@ -124,7 +124,7 @@ impl Consumer {
 }
 
 impl Simulation {
-    /// Passes an event to a member, and sends the requests that follow.
+    /// Feeds an event to the membership state machine, and sends the resulting requests.
     fn drive(
         &mut self,
         id: usize,
@@ -152,7 +152,7 @@ impl Simulation {
         }
     }
 
-    /// Finds the coordinator of a consumer's group.
+    /// Finds the consumer's group coordinator, and passes the result to `then`.
     fn with_coordinator(&mut self, id: usize, then: impl FnOnce(&mut Simulation, Result<usize>) + 'static) {
         let Some(consumer) = self.consumers.get(&id) else {
             return then(self, Err(ClientError::Closed("consumer")));
@@ -180,10 +180,10 @@ impl Simulation {
         }
     }
 
-    /// Sends a request of a member.
+    /// Sends a group member's request.
     fn exchange(&mut self, id: usize, OutgoingMemberRequest { ticket, request }: OutgoingMemberRequest) {
         if let GroupMemberRequest::Assign(plan) = request {
-            // Looks up the numbers of partitions.
+            // Simulate the metadata lookup for the partition counts.
             let latency = self.latency();
             return self.at(self.now() + latency, move |simulation| {
                 let counts = BTreeMap::from([(ORDERS.to_owned(), simulation.count(ORDERS))]);
@@ -219,7 +219,7 @@ impl Simulation {
         }
         match request {
             GroupMemberRequest::Join(request) => {
-                // An earlier JoinGroup has no answer, and this one would wait for it.
+                // An earlier JoinGroup is still pending, and this one would queue behind it.
                 if self.is_busy(line(Purpose::Join)) {
                     self.close(line(Purpose::Join));
                 }
@@ -261,7 +261,7 @@ impl Simulation {
         polled
     }
 
-    /// Advances the membership, and applies the changes of the assignment.
+    /// Polls the membership state machine, and applies any assignment changes.
     fn advance(&mut self, id: usize) -> Result<Vec<RebalanceEvent>> {
         let Some(consumer) = self.consumers.get_mut(&id).filter(|consumer| !consumer.commits_last) else {
             return Ok(Vec::new());
@@ -388,7 +388,7 @@ impl Simulation {
         });
     }
 
-    /// Returns the identity for commits.
+    /// Returns the group identity to use in commits.
     pub(super) fn committer(&self, id: usize) -> ConsumerGroupMetadata {
         let consumer = &self.consumers[&id];
         match self.wrong {
@@ -399,12 +399,12 @@ impl Simulation {
         }
     }
 
-    /// Returns why a member cannot commit.
+    /// Returns the error that prevents a member from committing, if the group has removed it.
     fn removal(&self, id: usize) -> Option<ClientError> {
         self.consumers[&id].member.removal().filter(|_| self.wrong != Wrong::ForgetsWhoItWas)
     }
 
-    /// Commits these offsets, or the positions.
+    /// Commits `offsets`, or the current positions if `offsets` is `None`.
     pub(super) fn commit(
         &mut self,
         id: usize,
@@ -458,7 +458,7 @@ impl Simulation {
         });
     }
 
-    /// Decides how a commit continues after an error.
+    /// Retries or fails a commit after an error.
     fn handle_commit_error(&mut self, id: usize, mut commit: Commit, error: ClientError) {
         let Some(consumer) = self.consumers.get(&id) else { return (commit.then)(self, Err(error)) };
         let (retry, waited) = (consumer.settings.retry, self.now() - commit.began);
@@ -522,7 +522,7 @@ impl Simulation {
         });
     }
 
-    /// Commits if auto-commit is enabled, leaves the group, and ends the consumer.
+    /// Commits if auto-commit is enabled, leaves the group, and stops the consumer.
     pub(super) fn close_consumer(&mut self, id: usize) {
         let Some(consumer) = self.consumers.get_mut(&id).filter(|consumer| !consumer.is_closing) else { return };
         consumer.is_closing = true;
@@ -546,24 +546,24 @@ impl Simulation {
         }
     }
 
-    /// Returns whether a consumer waits for the answer to a JoinGroup.
+    /// Returns whether a consumer is waiting for a JoinGroup response.
     fn is_joining(&self, id: usize) -> bool {
         (0..NODES).any(|node| self.is_busy(Line { client: id, node, purpose: Purpose::Join }))
     }
 
-    /// Returns whether a program still uses a consumer.
+    /// Returns whether a consumer is running and has not been closed.
     pub(super) fn is_open(&self, id: usize) -> bool {
         self.consumers.get(&id).is_some_and(|consumer| !consumer.is_closing)
     }
 
-    /// Looks up the positions again.
+    /// Clears the positions, so that the committed offsets are looked up again.
     pub(super) fn forget_positions(&mut self, id: usize) {
         if let Some(consumer) = self.consumers.get_mut(&id) {
             consumer.positions.values_mut().for_each(|position| *position = Position::default());
         }
     }
 
-    /// Ends a consumer that was closed and has left its group.
+    /// Removes a closed consumer once it has left its group.
     fn check_closed(&mut self, id: usize) {
         let is_over = |consumer: &Consumer| consumer.is_leaving && consumer.member.has_left();
         if self.consumers.get(&id).is_some_and(is_over) {
@@ -571,8 +571,8 @@ impl Simulation {
         }
     }
 
-    /// Ends a consumer at once, as if its process was killed. The commits that wait for it fail, so that its program starts
-    /// again.
+    /// Stops a consumer immediately, as if its process were killed. Its queued commits fail, so that its application
+    /// restarts.
     pub(super) fn end_consumer(&mut self, id: usize) {
         let Some(consumer) = self.consumers.remove(&id) else { return };
         self.narrate(|| format!("consumer {id} has ended"));

@@ -1,38 +1,39 @@
-//! Simulated applications: our own client beside the brokers.
+//! Simulates applications that use our own client against the brokers.
 //!
 //! ```text
-//! writer, billing ---- orders ----> reader, reader        the group "audit" commits at intervals, by itself, or at its end
+//! writer, billing ---- orders ----> reader, reader        group "audit": manual commits, auto-commit, or commit on
+//! close
 //!                        |
 //!                        +--------> worker, worker -----> invoices: one for each order, in a transaction with its offset
 //! ```
-//! The client's state machines are the real ones: a group's member, the partitions of a producer, its transactions. So are
-//! the brokers' logs and coordinators ([`cluster`](super::cluster)). Simulated are the time, the [`network`], and the glue
-//! around the state machines ([`consumer`], [`producer`]).
+//! The client's state machines are real: group membership, the producer's partitions, and transactions. So are the
+//! brokers' logs and coordinators ([`cluster`](super::cluster)). Time, the [`network`] and the glue around the state
+//! machines ([`consumer`], [`producer`]) are simulated.
 //!
-//! Each seed selects a release of Kafka ([`releases`]) and a protocol of groups. For a while things go wrong, then
-//! everything works, and only the members of the groups still come and go. Meanwhile:
+//! Each seed selects a Kafka release ([`releases`]) and a group protocol. A run starts with a chaos phase. After that
+//! all faults stop, and only group members still come and go. The chaos phase injects these faults:
 //!
-//! | | |
+//! | target | fault |
 //! |---|---|
-//! | requests and responses | are late, lost, or handled after the client has given up ([`network`]) |
-//! | a broker | stalls, is killed, or refuses a batch. Others take over its partitions, without the records that their followers lack |
-//! | a program | is killed, is closed at any moment, or is busy for longer than `max.poll.interval.ms` |
+//! | requests and responses | are delayed, lost, or handled after the client has timed out ([`network`]) |
+//! | a broker | stalls, is killed, or rejects a batch. Other brokers take over its partitions, and unreplicated records are lost |
+//! | an application | is killed, is closed at any point, or is busy for longer than `max.poll.interval.ms` |
 //!
-//! | always | |
+//! | invariant | meaning |
 //! |---|---|
-//! | once and in order | each record of an idempotent producer is in the log at most once, and after those before it |
-//! | acknowledged | an acknowledged record is in the log |
-//! | whole | a committed transaction has all its records and offsets, an aborted one has none |
+//! | idempotence | each record of an idempotent producer is in the log at most once, and in send order |
+//! | durability | an acknowledged record is in the log |
+//! | atomicity | a committed transaction has all its records and offsets, and an aborted one has none |
 //! | exactly once | in the end each order has one invoice |
-//! | offsets | a group's offset never goes back. (Only a member's own late commit may set it back, as in Kafka) |
-//! | no gap | a member continues at or before the place up to which its group has read |
-//! | readers | without failures, each partition is read again soon: see [`Simulation::check_readers`] |
-//! | no error | a poll returns none, and nothing hangs when all failures are over |
+//! | offsets | a group's offset never moves backwards, except through a member's own late commit, as in Kafka |
+//! | no gap | a member resumes at or before the offset up to which its group has read |
+//! | liveness | without faults, each partition is soon read again: see [`Simulation::check_readers`] |
+//! | no error | a poll never fails, and nothing hangs once all faults have stopped |
 //!
-//! If a rule is broken on purpose ([`Wrong`]), some seed must fail.
+//! If a bug is injected deliberately ([`Wrong`]), some seed must fail.
 //!
-//! `STRANDLINE_SEEDS`, `STRANDLINE_FIRST_SEED` and `STRANDLINE_SEED` select the seeds, as in the
-//! [simulation](super) around this one: `STRANDLINE_SEED=7 cargo test --lib -- simulation::applications --nocapture`.
+//! `STRANDLINE_SEEDS`, `STRANDLINE_FIRST_SEED` and `STRANDLINE_SEED` select the seeds, as in the parent
+//! [simulation](super): `STRANDLINE_SEED=7 cargo test --lib -- simulation::applications --nocapture`.
 
 mod checks;
 mod consumer;
@@ -62,33 +63,33 @@ use self::releases::{RELEASES, Release};
 use super::cluster::{Broker, Cluster, topic_id};
 use super::number;
 
-/// The topic of the writers, which all groups read.
+/// The topic that the writer and billing applications produce to, and that all groups read.
 const ORDERS: &str = "orders";
-/// The topic of the workers.
+/// The topic that the workers produce to.
 const INVOICES: &str = "invoices";
 const PARTITIONS: [(&str, i32); 5] = [(ORDERS, 0), (ORDERS, 1), (ORDERS, 2), (INVOICES, 0), (INVOICES, 1)];
 const NODES: usize = 3;
-/// How long things go wrong.
+/// The length of the chaos phase.
 const CHAOS: Duration = Duration::from_secs(90);
 
-/// An event of the future.
+/// A scheduled event.
 type Event = Box<dyn FnOnce(&mut Simulation)>;
 
-/// A rule that is broken on purpose. The checks must notice it.
+/// A deliberately injected client bug, which the checks must detect.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Wrong {
     Nothing,
-    /// A member that its group has removed commits without its identity.
+    /// A member that was removed from its group commits without its member identity.
     ForgetsWhoItWas,
-    /// A member goes on with partitions that it has lost.
+    /// A member keeps reading partitions that it has lost.
     ReadsLostPartitions,
-    /// A consumer that is closed while it joins does not leave.
+    /// A consumer that is closed while joining does not leave the group.
     LeavesSilently,
-    /// A producer believes that a batch without an answer was not written.
+    /// A producer assumes that a batch without a response was not written.
     TrustsSilence,
     /// A transaction is committed although one of its records has failed.
     ForgetsFailedRecords,
-    /// A producer believes that a request of a transaction without an answer will never arrive.
+    /// A producer assumes that a transaction request without a response will never arrive.
     ForgetsStrays,
 }
 
@@ -96,17 +97,17 @@ enum Wrong {
 #[derive(Debug, Clone, Copy)]
 struct Node {
     is_up: bool,
-    /// It handles no request until then.
+    /// The node handles no requests until this time.
     stalls_until: Duration,
 }
 
-/// Where a partition is.
+/// The placement of a partition.
 #[derive(Debug, Clone, Copy, Default)]
 struct Location {
     node: usize,
-    /// Its coordinator, if it has one, is being loaded until then.
+    /// The partition's coordinator, if it hosts one, is loading until this time.
     loads_until: Duration,
-    /// Whether the follower is about to fetch.
+    /// Whether a follower fetch is already scheduled.
     is_followed: bool,
 }
 
@@ -116,7 +117,7 @@ struct Simulation {
     /// The assignor of classic groups; `None` for consumer groups.
     assignor: Option<&'static str>,
     nodes: [Node; NODES],
-    /// The places of the partitions, in the order of the cluster's brokers.
+    /// The placement of each partition, in the same order as `cluster.brokers`.
     places: Vec<Location>,
     network: Network,
     /// The current metadata.
@@ -126,11 +127,11 @@ struct Simulation {
     next_member: u128,
     next_lookup: u64,
     has_marker_event: bool,
-    /// Whether the client has given up on the request that is handled now.
+    /// Whether the client has already abandoned the request that is being handled.
     is_late: bool,
-    /// When the transaction coordinator last handled such a request, by transactional id.
+    /// By transactional id, when the transaction coordinator last handled an abandoned request.
     strays: BTreeMap<String, Duration>,
-    /// Whether nothing goes wrong.
+    /// Whether fault injection is off.
     is_calm: bool,
     consumers: BTreeMap<usize, Consumer>,
     producers: BTreeMap<usize, Producer>,
@@ -201,7 +202,7 @@ impl Simulation {
         }
     }
 
-    /// Runs all events of this time.
+    /// Advances the simulation by `time`, running all events that become due.
     fn pass(&mut self, time: Duration) {
         let end = self.now() + time;
         loop {
@@ -262,7 +263,7 @@ impl Simulation {
         });
     }
 
-    /// Lets the follower of a partition fetch soon.
+    /// Schedules a fetch by the partition's follower.
     fn replicate_later(&mut self, partition: usize) {
         if !std::mem::replace(&mut self.places[partition].is_followed, true) {
             let latency = self.latency();
@@ -274,7 +275,7 @@ impl Simulation {
         }
     }
 
-    /// Returns the error with which a leader refuses a batch, if it does.
+    /// Occasionally returns an error for the leader to reject a batch with.
     fn refusal(&mut self) -> Option<ErrorCode> {
         if self.is_calm {
             return None;
@@ -287,7 +288,7 @@ impl Simulation {
         }
     }
 
-    /// Lets something go wrong, and then the next thing, until the failures are over.
+    /// Injects a random fault and schedules the next one, until the chaos phase ends.
     fn disturb(&mut self) {
         if self.is_calm {
             return;
@@ -312,7 +313,7 @@ impl Simulation {
         self.after(next, Simulation::disturb);
     }
 
-    /// Kills a broker. It starts again after a while. Meanwhile others may take over its partitions.
+    /// Kills a broker and schedules its restart. Until then, other brokers may take over its partitions.
     fn kill(&mut self, node: usize) {
         if !self.nodes[node].is_up {
             return;
@@ -334,7 +335,8 @@ impl Simulation {
         self.after(ms, move |simulation| simulation.nodes[node].is_up = true);
     }
 
-    /// Finds a leader for a partition that has none: its last one if that runs again, otherwise another one.
+    /// Elects a leader for a leaderless partition. The previous leader is kept if its node is up, unless `moves` forces
+    /// a failover.
     fn elect(&mut self, partition: usize, moves: bool) {
         if self.cluster.brokers[partition].partition().is_some() {
             return;
@@ -357,7 +359,7 @@ impl Simulation {
         self.replicate_later(partition);
     }
 
-    /// Ends all failures.
+    /// Stops injecting faults, and restores all nodes and partitions.
     fn heal(&mut self) {
         self.narrate(|| "all failures are over".into());
         self.is_calm = true;
@@ -368,7 +370,7 @@ impl Simulation {
     }
 }
 
-/// Runs a seed, and returns what happened in it.
+/// Runs one seed and returns its statistics.
 fn run(seed: u64, wrong: Wrong, is_narrated: bool) -> Seen {
     let result = std::panic::catch_unwind(|| {
         let mut simulation = Simulation::new(seed, wrong, is_narrated);
@@ -428,7 +430,7 @@ fn invalid_records_fail_individually_and_preserve_guarantees() {
     }
 }
 
-/// Checks that some seed from `first` on fails if a rule is broken, and passes otherwise.
+/// Checks that some seed, starting at `first`, fails with the injected bug and passes without it.
 fn some_seed_notices(wrong: Wrong, first: u64) {
     let fails = |seed: &u64| std::panic::catch_unwind(|| run(*seed, wrong, false)).is_err();
     let seed = (first..first + 40).find(fails).unwrap_or_else(|| panic!("no seed notices that the client {wrong:?}"));

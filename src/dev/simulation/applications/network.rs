@@ -1,13 +1,13 @@
 //! The simulated network between clients and brokers.
 //!
-//! Each request is encoded in the version that the broker's release has, and so is its response. As in Kafka, a broker
-//! handles the requests of a connection one after the other: while it holds back a response, the later requests wait.
+//! Requests and responses are encoded in the API version that the simulated Kafka release supports. As in Kafka, a
+//! broker handles a connection's requests one at a time: while a response is pending, later requests wait.
 //!
-//! | | |
+//! | fault | effect |
 //! |---|---|
-//! | a request or response is late | and with it all later ones of its connection |
-//! | the client gives up on a request | it closes the connection. What it has sent may still arrive, also after requests of its next connection |
-//! | a connection breaks | with requests or responses under way |
+//! | a request or response is delayed | all later messages on its connection are delayed too |
+//! | a request times out | the client closes the connection. Requests already sent may still arrive, even after requests on its next connection |
+//! | a connection breaks | requests or responses in flight may be lost |
 //! | a broker stalls | it handles nothing for a while |
 //! | a broker is killed | all its connections break |
 
@@ -29,7 +29,7 @@ pub(super) enum Purpose {
     Join,
 }
 
-/// The ends of a connection.
+/// Identifies a connection by client, broker node and purpose.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Line {
     pub(super) client: usize,
@@ -40,22 +40,22 @@ pub(super) struct Line {
 /// A value that may not be available yet.
 pub(super) type Later<T> = Box<dyn FnMut(&mut Simulation) -> Option<T>>;
 
-/// What a client does with the answer to a request.
+/// A client's callback for the response to a request.
 type Callback = Box<dyn FnOnce(&mut Simulation, Result<Bytes>)>;
 
 struct Connection {
     line: Line,
-    /// The requests without an answer, as the client sees it; `None` if it has closed the connection.
+    /// The requests that the client is awaiting responses for, or `None` if the client has closed the connection.
     waiting: Option<VecDeque<(u64, Callback)>>,
-    /// Whether what is under way gets lost.
+    /// Whether messages in flight are lost.
     is_cut: bool,
     /// When the last request arrives at the broker.
     sent_until: Duration,
     /// When the last response arrives at the client.
     answered_until: Duration,
-    /// Requests that the broker is still to handle.
+    /// Requests that the broker has received but not yet handled.
     received: VecDeque<Bytes>,
-    /// The response that it owes.
+    /// The pending response to the request that is being handled.
     response: Option<Later<Bytes>>,
 }
 
@@ -64,7 +64,7 @@ struct Connection {
 pub(super) struct Network {
     connections: BTreeMap<u64, Connection>,
     open: BTreeMap<Line, u64>,
-    /// The connections with a response that is held back.
+    /// The connections that have a pending response.
     held: BTreeSet<u64>,
     next: u64,
 }
@@ -76,7 +76,7 @@ pub(super) fn content(frame: &Frame) -> Bytes {
 }
 
 impl Simulation {
-    /// Returns how long a message takes.
+    /// Returns a random one-way message latency.
     pub(super) fn latency(&mut self) -> Duration {
         let ms = match self.is_calm {
             false if self.cluster.chance(2) => self.cluster.one_of(12_000),
@@ -86,8 +86,8 @@ impl Simulation {
         Duration::from_millis(1 + ms as u64)
     }
 
-    /// Sends a request in the highest version that the brokers have, up to `max_version`. `then` gets the answer, or the reason
-    /// why there is none within `timeout`.
+    /// Sends a request in the highest version that the brokers support, up to `max_version`. `then` receives the
+    /// response, or an error if none arrives within `timeout`.
     pub(super) fn call<R: Request>(
         &mut self,
         line: Line,
@@ -127,13 +127,13 @@ impl Simulation {
         self.at(now + timeout, move |simulation| simulation.give_up(id, number, R::KEY.name(), timeout));
     }
 
-    /// Returns whether requests on a line would wait for an earlier one.
+    /// Returns whether a new request on this connection would queue behind an earlier one.
     pub(super) fn is_busy(&self, line: Line) -> bool {
         let connection = self.network.open.get(&line).and_then(|id| self.network.connections.get(id));
         connection.and_then(|connection| connection.waiting.as_ref()).is_some_and(|waiting| !waiting.is_empty())
     }
 
-    /// Closes a connection of a client, if it is open. Requests without an answer fail.
+    /// Closes a client's connection, if it is open. Its pending requests fail.
     pub(super) fn close(&mut self, line: Line) {
         if let Some(id) = self.network.open.get(&line).copied() {
             let is_cut = self.cluster.chance(50);
@@ -141,7 +141,7 @@ impl Simulation {
         }
     }
 
-    /// Closes all connections of a client that is gone.
+    /// Closes all connections of a client that has stopped.
     pub(super) fn hang_up(&mut self, client: usize) {
         let open = self.network.open.iter().filter(|(line, _)| line.client == client);
         for id in open.map(|(_, id)| *id).collect::<Vec<_>>() {
@@ -167,7 +167,8 @@ impl Simulation {
         }
     }
 
-    /// Ends a connection. All its callers get an error; the one of `late` gets that error.
+    /// Closes a connection and fails all its pending requests. `late` names a request that timed out, and the error for
+    /// that request.
     fn end(&mut self, id: u64, is_cut: bool, mut late: Option<(u64, ClientError)>) {
         let Some(connection) = self.network.connections.get_mut(&id) else { return };
         connection.is_cut |= is_cut;
@@ -185,7 +186,7 @@ impl Simulation {
         }
     }
 
-    /// Handles the end of a client's patience with a request.
+    /// Handles a request timeout: closes the connection if the request is still pending.
     fn give_up(&mut self, id: u64, number: u64, what: &'static str, timeout: Duration) {
         let connection = self.network.connections.get(&id);
         let waiting = connection.and_then(|connection| connection.waiting.as_ref());
@@ -202,7 +203,7 @@ impl Simulation {
         }
     }
 
-    /// Lets the broker handle the next request of a connection.
+    /// Has the broker handle the next request on a connection.
     fn serve(&mut self, id: u64) {
         let Some(connection) = self.network.connections.get_mut(&id) else { return };
         let (node, now) = (connection.line.node, self.cluster.clock.monotonic());
@@ -224,7 +225,7 @@ impl Simulation {
         }
     }
 
-    /// Sends the response that a broker owes, if it is ready.
+    /// Sends a connection's pending response, if it is ready.
     fn respond(&mut self, id: u64) {
         let owed = self.network.connections.get_mut(&id).and_then(|connection| connection.response.take());
         let Some(mut response) = owed else { return };

@@ -1,4 +1,4 @@
-//! The client's producer: its real state machine, with a simple version of the sender that surrounds it in the real client
+//! The simulated producer: the real state machine, inside a simplified version of the real client's sender
 //! (`client/producer/sender.rs`).
 
 use std::collections::BTreeMap;
@@ -24,7 +24,7 @@ use super::network::{Line, Purpose};
 use super::programs::TRANSACTION_TIMEOUT;
 use super::{Simulation, Wrong};
 
-/// What a program does after a call.
+/// A callback that receives the result of an application's call.
 type Then = Box<dyn FnOnce(&mut Simulation, Result<()>)>;
 
 pub(super) struct Producer {
@@ -32,24 +32,24 @@ pub(super) struct Producer {
     machine: ProducerStateMachine,
     view: Arc<MetadataSnapshot>,
     max_in_flight: usize,
-    /// The number of produce requests without an answer, by broker.
+    /// The number of in-flight produce requests, by broker.
     in_flight: BTreeMap<i32, usize>,
-    /// How often its next turn was planned; only the last plan counts.
+    /// A generation counter for scheduled turns. Only the latest scheduled turn takes effect.
     turns: u64,
     is_refreshing: bool,
-    /// The known coordinators: of its transactions, and of the group whose offsets it commits.
+    /// The cached transaction coordinator and group coordinator, in that order.
     coordinators: [Option<usize>; 2],
-    /// The calls of the program that wait for their results.
+    /// Application calls that are waiting for their results.
     calls: Vec<(oneshot::Receiver<Result<()>>, Then)>,
-    /// A commit or an abort that waits for the last records.
+    /// A commit or abort that is waiting for the outstanding records to complete.
     ending: Option<(bool, Then)>,
     transactional_id: String,
     since: Duration,
-    /// Whether an InitProducerId had no answer.
+    /// Whether an InitProducerId request got no response.
     has_lost_epoch: bool,
     /// When the open transaction began.
     began: Option<Duration>,
-    /// How long its longest transaction was open.
+    /// The duration of this producer's longest transaction so far.
     longest: Duration,
 }
 
@@ -58,7 +58,7 @@ impl Producer {
         self.accumulator.transactions.as_ref().expect("the producer has a transactional id")
     }
 
-    /// Returns whether it may have lost its epoch through the failures around it.
+    /// Returns whether the injected faults could legitimately have fenced this producer.
     pub(super) fn may_be_fenced(&self, strays: &BTreeMap<String, Duration>, now: Duration) -> bool {
         let stray = strays.get(&self.transactional_id);
         self.longest_transaction(now) >= TRANSACTION_TIMEOUT
@@ -66,7 +66,7 @@ impl Producer {
             || stray.is_some_and(|at| *at >= self.since)
     }
 
-    /// Returns how long its longest transaction was open.
+    /// Returns the duration of the longest transaction, including the open one.
     fn longest_transaction(&self, now: Duration) -> Duration {
         self.began.map_or(Duration::ZERO, |began| now - began).max(self.longest)
     }
@@ -99,7 +99,7 @@ impl Simulation {
         self.producers.insert(id, producer);
     }
 
-    /// Kills a producer. The calls that wait for it fail, so that its program starts again.
+    /// Kills a producer. Its pending calls fail, so that its application restarts.
     pub(super) fn end_producer(&mut self, id: usize) {
         let Some(producer) = self.producers.remove(&id) else { return };
         self.narrate(|| format!("producer {id} has ended"));
@@ -129,7 +129,7 @@ impl Simulation {
         delivery
     }
 
-    /// Lets a producer do what is due.
+    /// Runs one iteration of the producer's sender loop.
     fn turn(&mut self, id: usize) {
         let now = self.now();
         let Some(producer) = self.producers.get_mut(&id) else { return };
@@ -196,7 +196,7 @@ impl Simulation {
         }
     }
 
-    /// Requests the metadata.
+    /// Schedules a metadata refresh.
     fn refresh(&mut self, id: usize) {
         let Some(producer) = self.producers.get_mut(&id) else { return };
         if !std::mem::replace(&mut producer.is_refreshing, true) {
@@ -221,7 +221,7 @@ impl Simulation {
             let (now, wrong) = (simulation.now(), simulation.wrong);
             let Some(producer) = simulation.producers.get_mut(&id) else { return };
             let answer = answer.map_err(|error| match wrong {
-                // An error after which a batch is certainly not in the log.
+                // Injected bug: substitute an error which guarantees that the batch is not in the log.
                 Wrong::TrustsSilence => ClientError::kafka(ErrorCode::NOT_ENOUGH_REPLICAS, "silence"),
                 _ => error,
             });
@@ -233,7 +233,7 @@ impl Simulation {
         });
     }
 
-    /// Sends a request of a transaction.
+    /// Sends a transaction request to its coordinator.
     fn send_call(&mut self, id: usize, VersionedTxnRequest { mut request, most }: VersionedTxnRequest) {
         let version = self.release.version(request.key(), most);
         request.fit(version);
@@ -246,7 +246,7 @@ impl Simulation {
         let latency = self.latency();
         let (now, current) = (self.now(), self.places[partition].node);
         let Some(node) = known else {
-            // Looks up the coordinator first.
+            // Look up the coordinator first.
             return self.at(now + latency, move |simulation| {
                 let Some(producer) = simulation.producers.get_mut(&id) else { return };
                 if simulation.nodes[current].is_up {
@@ -288,7 +288,7 @@ impl Simulation {
             producer.coordinators[which] = None;
         }
         let answer = answer.map_err(|error| match wrong {
-            // An error after which a request certainly has no effect.
+            // Injected bug: substitute an error which guarantees that the request had no effect.
             Wrong::ForgetsStrays => ClientError::kafka(ErrorCode::CONCURRENT_TRANSACTIONS, "silence"),
             _ => error,
         });
@@ -296,7 +296,7 @@ impl Simulation {
         self.turn(id);
     }
 
-    /// Passes a call of the program to the transaction. `then` gets the result.
+    /// Passes an application call to the transaction manager. `then` receives the result.
     fn transact(
         &mut self,
         id: usize,
@@ -341,7 +341,7 @@ impl Simulation {
         self.transact(id, call, then);
     }
 
-    /// Commits or aborts the transaction, when all its records are done.
+    /// Commits or aborts the transaction, once all its records have completed.
     pub(super) fn end_transaction(
         &mut self,
         id: usize,

@@ -1,13 +1,13 @@
-//! The simulated programs. Each one is a process with its own client; when it ends, another one takes its place.
+//! The simulated applications. Each is a process with its own client, and is replaced by a new instance when it exits.
 //!
-//! | program | what it does |
+//! | application | what it does |
 //! |---|---|
 //! | writer | sends orders with the default producer |
-//! | billing | sends orders in transactions, of which it aborts some |
+//! | billing | sends orders in transactions, and aborts some of them |
 //! | reader | reads orders in the group `audit`, and commits its offsets in one of three ways |
 //! | worker | reads orders in the group `workers`, and writes an invoice for each, in a transaction with its offsets |
 //!
-//! Kafka before 2.5 cannot check in a transaction whether a member still belongs to its group. So there are no workers then.
+//! Kafka before 2.5 cannot verify group membership in a transactional offset commit, so those releases run no workers.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -27,21 +27,21 @@ use super::{INVOICES, ORDERS, Simulation};
 pub(super) const HEARTBEAT: Duration = Duration::from_secs(3);
 /// `session.timeout.ms`
 pub(super) const SESSION: Duration = Duration::from_secs(20);
-/// `max.poll.interval.ms`, at most.
+/// The largest `max.poll.interval.ms` that any consumer uses.
 pub(super) const MAX_POLL: Duration = Duration::from_secs(20);
 /// `transaction.timeout.ms`
 pub(super) const TRANSACTION_TIMEOUT: Duration = Duration::from_secs(20);
-/// How long a program waits for a commit.
+/// How long an application waits for a commit.
 const COMMIT: Duration = Duration::from_secs(10);
 /// Brokers reject a record whose value ends with this.
 pub(super) const INVALID: &str = "!";
 const READERS: usize = 2;
 const WORKERS: usize = 2;
 
-/// A record that a program has sent.
+/// A record that an application has sent.
 pub(super) struct Sent {
     pub(super) value: String,
-    /// The producer's client.
+    /// The id of the producer that sent the record.
     pub(super) client: usize,
     pub(super) topic: &'static str,
     pub(super) partition: i32,
@@ -49,30 +49,30 @@ pub(super) struct Sent {
     pub(super) delivery: RecordDeliveryFuture,
 }
 
-/// What a program knows of the outcome of a transaction.
+/// A transaction's outcome, as far as the application knows.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Outcome {
-    /// No commit was requested, or it was refused: it must be aborted.
+    /// No commit was requested, or the commit was rejected, so the transaction must end up aborted.
     NotCommitted,
-    /// The commit had no answer.
+    /// The commit got no response.
     Unknown,
     /// The commit was confirmed.
     Committed,
 }
 
-/// What all programs have done.
+/// The shared state and history of all applications.
 #[derive(Default)]
 pub(super) struct Programs {
     /// The number of clients so far.
     clients: usize,
     pub(super) sent: Vec<Sent>,
-    /// The transactions in their order.
+    /// The outcome of each transaction, indexed by transaction number.
     pub(super) transactions: Vec<Outcome>,
-    /// The orders that the readers got.
+    /// The orders that the readers received.
     pub(super) read: BTreeSet<String>,
-    /// The workers that are running: their consumers, with their producers.
+    /// The workers that have been started, as (consumer id, producer id).
     workers: Vec<(usize, usize)>,
-    /// Whether no more orders are written.
+    /// Whether the applications have stopped producing orders.
     pub(super) is_closing_time: bool,
     /// Whether some orders are invalid, so that the brokers reject their batches.
     pub(super) sends_invalid: bool,
@@ -93,7 +93,7 @@ impl Simulation {
         }
     }
 
-    /// Kills a program, or closes it.
+    /// Kills or closes a randomly chosen client.
     pub(super) fn kill_program(&mut self) {
         let consumers: Vec<usize> = self.consumers.keys().copied().collect();
         let producers: Vec<usize> = self.producers.keys().copied().collect();
@@ -199,7 +199,7 @@ impl Simulation {
         self.after(ms, move |simulation| simulation.write(id));
     }
 
-    // The program with transactions.
+    // The billing application, which uses transactions.
 
     fn start_billing(&mut self) {
         let id = self.new_producer(Some("billing"));
@@ -225,7 +225,8 @@ impl Simulation {
         });
     }
 
-    /// Decides how a program continues if it cannot begin a transaction: it tries again, or starts again.
+    /// Handles a failure to begin a transaction: retries if the error is retriable, and otherwise restarts the
+    /// application.
     fn handle_begin_error(
         &mut self,
         id: usize,
@@ -257,7 +258,7 @@ impl Simulation {
                 return self.finish(id, number, false, Simulation::bill);
             }
         }
-        // Most transactions are short. Some last too long.
+        // Most transactions are short, but a few exceed the transaction timeout.
         let ms = match self.cluster.one_of(100) {
             0 if !self.is_calm => 25_000,
             1..50 => 0,
@@ -266,7 +267,7 @@ impl Simulation {
         self.after(ms, move |simulation| simulation.bill_more(id, number, steps - 1));
     }
 
-    /// Commits or aborts a transaction, and goes on.
+    /// Commits or aborts a transaction, and then continues with `next`.
     fn finish(&mut self, id: usize, number: usize, commits: bool, next: fn(&mut Simulation, usize)) {
         if commits {
             self.programs.transactions[number] = Outcome::Unknown;
@@ -279,7 +280,7 @@ impl Simulation {
                     let outcome = if commits { Outcome::Committed } else { Outcome::NotCommitted };
                     simulation.programs.transactions[number] = outcome;
                 }
-                // It can only be aborted.
+                // The transaction can only be aborted.
                 Err(_) if commits && simulation.must_abort(id) => {
                     simulation.programs.transactions[number] = Outcome::NotCommitted;
                     return simulation.finish(id, number, false, next);
@@ -337,7 +338,8 @@ impl Simulation {
         }
     }
 
-    /// Returns how long a program works between two polls: sometimes too long.
+    /// Returns a random processing time between two polls, in milliseconds. It occasionally exceeds
+    /// `max.poll.interval.ms`.
     fn work_time(&mut self) -> usize {
         match self.cluster.one_of(200) {
             0 if !self.is_calm => 15_000 + self.cluster.one_of(25_000),
@@ -361,13 +363,15 @@ impl Simulation {
         self.programs.workers.iter().find(|(consumer, _)| *consumer == worker).unwrap().1
     }
 
-    /// Returns whether both clients of a worker run. Otherwise it ends, and another one starts.
+    /// Returns whether both of a worker's clients are running. If not, shuts the worker down and schedules a
+    /// replacement.
     fn is_at_work(&mut self, id: usize) -> bool {
         let producer = self.producer_of(id);
         let is_at_work = self.is_open(id) && self.producers.contains_key(&producer);
         if !is_at_work {
             if self.is_calm {
-                // Nothing is killed any more. A transaction that is not aborted would hold its group up until it expires.
+                // Shut down cleanly once faults have stopped: an open transaction would block the group until it times
+                // out.
                 self.end_transaction(producer, false, move |simulation, _| simulation.end_producer(producer));
             } else {
                 self.end_producer(producer);
@@ -393,7 +397,7 @@ impl Simulation {
         let producer = self.producer_of(id);
         self.begin(producer, move |simulation, begun| match begun {
             Ok(()) => simulation.invoice(id, orders),
-            // The program cannot process the orders, so it starts again.
+            // The worker cannot process the orders, so it restarts.
             Err(error) => {
                 if !error.retriable() {
                     simulation.check_fence(producer, &error);
@@ -419,7 +423,7 @@ impl Simulation {
                 return self.end_work(id, number, false);
             }
         }
-        // Sometimes it is too slow for its group, but not for its transaction.
+        // Sometimes exceed the group's poll interval, but not the transaction timeout.
         let ms = match self.is_calm || !self.cluster.chance(25) {
             true => self.work_time(),
             false => 9_000 + self.cluster.one_of(9_000),
@@ -437,7 +441,7 @@ impl Simulation {
         });
     }
 
-    /// Ends the transaction of a worker. If it was not committed, its orders are read again.
+    /// Commits or aborts a worker's transaction. Unless it commits, its orders are read again.
     fn end_work(&mut self, id: usize, number: usize, commits: bool) {
         let producer = self.producer_of(id);
         if !self.is_at_work(id) {
@@ -455,14 +459,14 @@ impl Simulation {
                     simulation.programs.transactions[number] = Outcome::NotCommitted;
                     return simulation.end_work(id, number, false);
                 }
-                // The outcome is not known. The next worker begins at the committed offsets.
+                // The outcome is unknown. The next worker resumes from the committed offsets.
                 Err(_) => simulation.end_producer(producer),
             }
             simulation.after(10, move |simulation| simulation.work(id));
         });
     }
 
-    /// Changes the members of a group while nothing goes wrong.
+    /// Changes group membership while no faults are being injected.
     pub(super) fn change_members(&mut self) {
         for _ in 0..=self.cluster.one_of(2) {
             let consumers: Vec<usize> = self.consumers.keys().copied().collect();
@@ -473,7 +477,7 @@ impl Simulation {
                 simulation.close_consumer(id);
             });
         }
-        // A consumer that is closed right after its start.
+        // Also start a consumer that is closed almost immediately.
         let id = self.new_consumer("audit", None);
         let polls = self.cluster.one_of(5);
         self.poll_then_close(id, polls);

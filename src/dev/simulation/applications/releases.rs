@@ -1,24 +1,24 @@
-//! The releases of Apache Kafka that the simulated brokers stand for.
+//! The Apache Kafka releases that the simulated brokers emulate.
 
 use strandline_protocol::ApiKey;
 
-/// A release: what a client learns from it, and how it handles transactions.
+/// A Kafka release: its API versions, and how it handles transactions.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Release {
     pub(super) name: &'static str,
-    /// The highest version of each API, if it is not that of the current release.
+    /// The highest supported version of each API for which it differs from the current release.
     highest: &'static [(ApiKey, i16)],
     /// `transaction.version`
     pub(super) level: i16,
     /// Whether leaders ask the coordinator whether a partition is in a transaction.
     pub(super) verifies: bool,
-    /// Whether transactions can have the identity of a group's member.
+    /// Whether transactional offset commits can carry a group member's identity.
     pub(super) knows_members: bool,
     /// Whether there are consumer groups (KIP-848).
     pub(super) has_consumer_groups: bool,
 }
 
-/// All releases. The last one is the current one before its transactions were upgraded.
+/// All emulated releases. The last is the current release before `transaction.version` has been upgraded.
 pub(super) const RELEASES: [Release; 5] = [
     Release {
         name: "2.0",
@@ -92,7 +92,7 @@ pub(super) const RELEASES: [Release; 5] = [
 ];
 
 impl Release {
-    /// Returns the version in which a client sends a request that it can send up to version `max_version`.
+    /// Returns the negotiated version of an API, for a client that supports up to `max_version`.
     pub(super) fn version(&self, key: ApiKey, max_version: i16) -> i16 {
         let known = self.highest.iter().find(|(api, _)| *api == key);
         known.map_or(key.spec().served.max, |(_, highest)| *highest).min(max_version)

@@ -1,5 +1,5 @@
-//! What the simulated brokers do with each request. The coordinators and the logs are the real ones, and so is the
-//! translation of the requests to groups. The other requests are translated here, without permissions and quotas.
+//! Request handling in the simulated brokers. The coordinators, the logs and the translation of group requests are the
+//! real code. Other requests are translated here, without authorization or quotas.
 
 use bytes::Bytes;
 use strandline_broker::coordinators::txn_verification::TxnVerificationMode;
@@ -60,7 +60,7 @@ use super::network::{Later, content};
 use super::programs::INVALID;
 use crate::cluster::topic_id;
 
-/// Returns a value that is available.
+/// Wraps a value that is available immediately.
 fn ready<T: 'static>(value: T) -> Later<T> {
     let mut value = Some(value);
     Box::new(move |_| value.take())
@@ -84,7 +84,7 @@ fn reply<A: 'static, T: TryFrom<A>>(
     })
 }
 
-/// Returns the error as a client knows it that does not know PRODUCER_FENCED.
+/// Downgrades PRODUCER_FENCED to INVALID_PRODUCER_EPOCH for request versions before `since`.
 fn downgrade_fenced_error(version: i16, since: i16, code: ErrorCode) -> ErrorCode {
     let is_old = version < since && code == ErrorCode::PRODUCER_FENCED;
     if is_old { ErrorCode::INVALID_PRODUCER_EPOCH } else { code }
@@ -159,7 +159,7 @@ impl Simulation {
         })
     }
 
-    /// Returns whether a broker leads a partition, and is ready to serve it.
+    /// Checks that `node` leads a coordinator's partition and has finished loading it.
     ///
     /// # Errors
     /// NOT_COORDINATOR, COORDINATOR_LOAD_IN_PROGRESS.
@@ -180,7 +180,8 @@ impl Simulation {
         reply(is_here.and_then(|()| self.cluster.ask_groups(ask)))
     }
 
-    /// Notes a request of a transaction if it is late: it may fence its own producer.
+    /// Records the current transaction request if its client has already abandoned it, because it may fence its own
+    /// producer.
     fn note_stray(&mut self, transactional_id: &str) {
         if self.is_late {
             self.strays.insert(transactional_id.to_owned(), self.now());
@@ -649,7 +650,7 @@ impl Simulation {
         })
     }
 
-    /// Appends a batch. Returns its offset, and what to wait for until the follower has it.
+    /// Appends a batch. Returns its base offset, and the pending acknowledgement if it still has to be replicated.
     fn append(
         &mut self,
         node: usize,
@@ -660,8 +661,8 @@ impl Simulation {
         if !self.leads(node, at) {
             return Err(ErrorCode::NOT_LEADER_OR_FOLLOWER);
         }
-        // Brokers before 3.6 accept a late batch after the end of its transaction, and then it hangs for ever. No client can
-        // prevent that, so these batches are lost here.
+        // Brokers before 3.6 accept a late batch after its transaction has ended, which leaves a hanging transaction.
+        // No client can prevent that, so the simulation drops such batches.
         if self.is_late && transactional_id.is_some() && !self.release.verifies {
             return Err(ErrorCode::NOT_LEADER_OR_FOLLOWER);
         }

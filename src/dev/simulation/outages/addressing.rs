@@ -8,13 +8,13 @@ use std::net::{Ipv4Addr, SocketAddrV4};
 
 use strandline_common::ids::NodeId;
 
-/// What is wrong with the lookups of one name.
+/// A fault in the DNS lookups of one name.
 #[derive(Debug, Clone, Copy)]
 pub(super) enum DnsFault {
     /// Each lookup takes this many milliseconds.
     Slow(usize),
     Failing,
-    /// The name points to this node.
+    /// The name wrongly resolves to this node.
     Stale(NodeId),
 }
 
@@ -23,7 +23,7 @@ pub(super) struct Addressing {
     pub(super) dns_faults: HashMap<NodeId, DnsFault>,
     /// How often each node's name was looked up.
     pub(super) lookups: HashMap<NodeId, usize>,
-    /// The senders and destination ports whose packets are dropped.
+    /// The (source node, destination port) pairs whose packets are dropped.
     pub(super) firewall: BTreeSet<(NodeId, u16)>,
     moves: HashMap<NodeId, u8>,
 }

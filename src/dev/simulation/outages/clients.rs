@@ -1,4 +1,4 @@
-//! A client that sends plain requests, several at once, and checks that its connection never shows an older state.
+//! A client that pipelines raw protocol requests, and checks that reads on its connection are monotonic.
 
 use std::sync::Arc;
 
@@ -16,9 +16,10 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use super::wires::{Wires, client_port};
 use crate::{NOW, TOPIC};
 
-/// The node of all clients. Its links are never cut.
+/// The node that all clients run on. Its links are never cut.
 const CLIENTS: NodeId = 99;
-/// The version of each request. In it, only a leader serves a fetch, and topics have names.
+/// The API version of every request. In this version, only the leader serves fetches, and topics are identified by
+/// name.
 const VERSION: i16 = 7;
 
 /// A request that reads the end offset of a partition.
@@ -57,7 +58,7 @@ impl Client {
         assert_eq!(self.receive::<CreateTopicsRequest>().await.topics[0].error_code, ErrorCode::NONE);
     }
 
-    /// Writes one record, and returns the code of the response.
+    /// Writes one record, and returns the response's error code.
     pub(super) async fn produce(&mut self, index: i32, acks: i16) -> ErrorCode {
         let mut builder = BatchBuilder::new(BatchOptions::default());
         builder.append(NOW, None, Some(b"v"), std::iter::empty());
@@ -71,20 +72,20 @@ impl Client {
         self.receive::<ProduceRequest>().await.responses[0].partition_responses[0].error_code
     }
 
-    /// Returns the leader that this broker names for a partition.
+    /// Returns the partition's leader according to this broker's metadata.
     pub(super) async fn leader(&mut self, partition: i32) -> NodeId {
         self.send(&MetadataRequest { topics: None, ..Default::default() }).await;
         self.receive::<MetadataRequest>().await.topics[0].partitions[partition as usize].leader_id
     }
 
-    /// Fetches from an offset, and returns the code of the response.
+    /// Fetches from an offset, and returns the response's error code.
     pub(super) async fn fetch(&mut self, partition: i32, offset: Offset) -> ErrorCode {
         self.request(Reading::Fetch(0), partition, offset).await;
         self.receive::<FetchRequest>().await.responses[0].partitions[0].error_code
     }
 
-    /// Sends random requests for the end offset of a partition, several at once, and checks that it never goes back.
-    /// Returns how often it has grown.
+    /// Pipelines random requests for a partition's end offset, and checks that the offset never decreases. Returns how
+    /// often it increased.
     pub(super) async fn watch_end_offset(&mut self, partition: i32, rounds: usize) -> usize {
         let (mut newest, mut grown) = (0, 0);
         for _ in 0..rounds {

@@ -1,19 +1,19 @@
-//! Three whole brokers with their default settings, on a network that fails for longer than each of their timeouts.
+//! Three complete brokers with default settings, on a network whose outages outlast each of their timeouts.
 //!
-//! The other simulations call state machines, and imitate what connects them. Here everything is real but the disks, the
-//! network ([`wires`]) and the time, which passes only while all tasks wait. So this one finds faults in fetch sessions, in
-//! wake-ups, and in the order of a connection's requests.
+//! The other simulations call state machines directly, and imitate the code that connects them. Here everything is real
+//! except the disks, the network ([`wires`]) and time, which advances only while all tasks are idle. This simulation
+//! therefore finds bugs in fetch sessions, wake-ups, and the ordering of a connection's requests.
 //!
-//! | check | |
+//! | check | meaning |
 //! |---|---|
-//! | current metadata | within 5 s after an outage each broker has all metadata that was committed by its end, and knows that |
-//! | it heals | within a minute after an outage each ISR is full, without any new traffic. Then each partition takes a write |
-//! | no older state | no response shows an older end offset than the one before it on its connection ([`clients`]) |
-//! | one acting leader | a replaced leader rejects writes and refers its clients, but the loss of the controllers stops nobody ([`replaced_leaders`]) |
-//! | Kafka's network is enough | DNS faults, firewalls and changed addresses only delay a node ([`pod_networks`]) |
+//! | current metadata | within 5 s after an outage, each broker has all metadata committed by then, and reports its metadata as fresh |
+//! | recovery | within a minute after an outage, each ISR is full without any new traffic. Each partition then accepts a write |
+//! | monotonic reads | no response has a lower end offset than the previous response on its connection ([`clients`]) |
+//! | one acting leader | a replaced leader rejects writes and redirects its clients, but leaders keep serving without a controller ([`replaced_leaders`]) |
+//! | no extra network requirements | DNS faults, firewalls and changed addresses only delay a node ([`pod_networks`]) |
 //!
-//! Brokers open their logs on other threads and draw their own random numbers, so a seed repeats the faults but not each
-//! event. `STRANDLINE_OUTAGES` is the number of seeds.
+//! Brokers open their logs on other threads and draw their own random numbers, so a seed reproduces the faults but not
+//! every event. `STRANDLINE_OUTAGES` is the number of seeds.
 
 mod addressing;
 mod clients;
@@ -36,14 +36,14 @@ use self::wires::{Link, Wires, client_port, controller_port, pass};
 use crate::{MIN_IN_SYNC, REPLICAS, TOPIC};
 
 const PARTITIONS: i32 = 6;
-/// How long outages last, in milliseconds. A session ends after 9 s, and a request after 30 s. A follower may lag for 30 s,
-/// and its leader checks that every 15 s.
+/// Outage lengths, in milliseconds. For comparison, a broker session expires after 9 s and a request after 30 s. A
+/// follower may lag for 30 s, which its leader checks every 15 s.
 const OUTAGES: [usize; 6] = [1_000, 12_000, 33_000, 50_000, 50_000, 80_000];
 /// How long a cluster may take to heal, in seconds.
 const HEALING: usize = 60;
 /// How long a broker may take to get the current metadata, in milliseconds.
 const CATCHING_UP: usize = 5_000;
-/// How long a leader may take to repeat an ISR request that failed, in milliseconds.
+/// How long a leader may take to retry a failed ISR request, in milliseconds.
 const NEXT_CHECK: usize = 16_000;
 
 fn simulate(scenario: impl Future<Output = Cluster>) {
@@ -118,7 +118,7 @@ impl Cluster {
         panic!("it does not heal after {after}: the leaders and ISRs are {isrs:?}");
     }
 
-    /// Checks that each broker soon has the metadata that any has now.
+    /// Checks that every broker soon catches up to the newest metadata that any broker has now.
     async fn check_catches_up(&self, after: &str) {
         let applied = |running: &RunningBroker| running.broker().controller().last_applied();
         let newest = self.brokers.iter().map(applied).max().unwrap();
@@ -137,7 +137,7 @@ impl Cluster {
         }
     }
 
-    /// Reads the end offset of a partition while records are written to it. Returns how often it has grown.
+    /// Reads a partition's end offset while records are being written to it. Returns how often the offset increased.
     async fn read_while_written(&self, leaders: &[NodeId]) -> usize {
         let (mut reader, mut writer) =
             (Client::connect(&self.wires, leaders[0]).await, Client::connect(&self.wires, leaders[0]).await);
@@ -150,7 +150,7 @@ impl Cluster {
         tokio::join!(reader.watch_end_offset(0, 10), writing).0
     }
 
-    /// Returns the links of an outage: all of them, those of one broker, or some.
+    /// Chooses the links to cut in an outage: all links, the links of one broker, or a random subset.
     fn links(&self) -> BTreeSet<Link> {
         let all = REPLICAS.into_iter().flat_map(|from| REPLICAS.map(|to| (from, to))).filter(|(from, to)| from != to);
         let (kind, one) = (self.wires.one_of(4), REPLICAS[self.wires.one_of(REPLICAS.len())]);
@@ -176,7 +176,7 @@ async fn run(seed: u64) -> usize {
         pass(length).await;
         cluster.wires.cut(BTreeSet::new());
         cluster.check_catches_up(&outage).await;
-        // An ISR request from the time of the outage may still succeed.
+        // An ISR request sent during the outage may still succeed.
         pass(NEXT_CHECK).await;
         leaders = cluster.until_healed(&outage).await;
         cluster.write(&leaders, -1).await;

@@ -30,7 +30,8 @@ impl Cluster {
         self.write(&self.until_healed(after).await, -1).await;
     }
 
-    /// Lets a session pass, and checks that no broker was fenced, which would have changed its partitions.
+    /// Waits longer than a session timeout, and checks that no broker was fenced, which would have changed the
+    /// partition metadata.
     async fn check_nobody_is_fenced(&self) {
         let before = self.views();
         pass(PAST_SESSION).await;

@@ -1,4 +1,5 @@
-//! A leader that may have been replaced sends its clients elsewhere, and one that cannot have been keeps serving.
+//! A leader that may have been replaced redirects its clients, while a leader that cannot have been replaced keeps
+//! serving.
 
 use std::collections::BTreeSet;
 
@@ -16,7 +17,7 @@ fn links_of(node: NodeId) -> BTreeSet<Link> {
     REPLICAS.into_iter().filter(|other| *other != node).flat_map(|other| [(node, other), (other, node)]).collect()
 }
 
-/// Checks a replaced leader whose partition has one committed record.
+/// Checks how a replaced leader redirects its clients. The partition must have exactly one committed record.
 async fn check_refers_clients(cluster: &Cluster, old: NodeId, partition: i32) {
     let mut producer = Client::connect(&cluster.wires, old).await;
     assert_eq!(producer.produce(partition, 1).await, NOT_LEADER);

@@ -1,7 +1,7 @@
-//! A network in memory that behaves like TCP: a cut link holds the bytes of its connections, and delivers them late.
+//! An in-memory network that behaves like TCP: bytes sent over a cut link are held back and delivered late.
 //!
-//! A lost packet is sent again after a pause that doubles each time. So each direction of each connection resumes at a time
-//! of its own, up to as long after an outage as that has lasted, and the answers that waited arrive in any order.
+//! A lost packet is retransmitted with exponential backoff. Each direction of each connection therefore resumes at a
+//! different time, delayed by up to the length of the outage, and the held responses arrive in any order.
 
 use std::collections::{BTreeSet, HashMap};
 use std::io;
@@ -20,8 +20,8 @@ use super::addressing::{Addressing, node_at};
 
 /// How many bytes a connection buffers in each direction.
 const BUFFER: usize = 1 << 16;
-/// Linux's pauses before a packet is sent again, in milliseconds: the first one for data, the first one for a new
-/// connection, and the longest one.
+/// Linux's retransmission timeouts, in milliseconds: the initial timeout for data, the initial timeout for a new
+/// connection, and the maximum.
 const RETRANSMIT: usize = 200;
 const RECONNECT: usize = 1_000;
 const LONGEST_PAUSE: usize = 120_000;
@@ -33,22 +33,22 @@ type Endpoints = (Ipv4Addr, SocketAddrV4);
 /// An incoming connection and its client.
 type Incoming = (BoxStream, SocketAddr);
 
-/// Returns the port of a node for clients. The last two digits of each port are the id of its node.
+/// Returns a node's client port. The last two digits of every port are the node id.
 pub(super) fn client_port(node: NodeId) -> u16 {
     9000 + u16::try_from(node).unwrap()
 }
 
-/// Returns the port of a node for controllers.
+/// Returns a node's controller port.
 pub(super) fn controller_port(node: NodeId) -> u16 {
     client_port(node) + 100
 }
 
-/// Waits for a number of milliseconds of the simulation's time.
+/// Sleeps for `millis` milliseconds of simulated time.
 pub(super) async fn pass(millis: usize) {
     SystemClock::shared().sleep(Duration::from_millis(millis as u64)).await;
 }
 
-/// All links.
+/// The simulated network.
 pub(super) struct Wires {
     listeners: Mutex<HashMap<u16, mpsc::UnboundedSender<Incoming>>>,
     addressing: Mutex<Addressing>,
@@ -95,7 +95,7 @@ impl Wires {
         Arc::new(Interface { wires: self.clone(), node })
     }
 
-    /// Waits until a packet has passed a link. `pause` is the time until it is sent again for the first time.
+    /// Waits until a packet has crossed a link. `pause` is the initial retransmission timeout, in milliseconds.
     async fn cross(&self, link: Link, (client, server): Endpoints, mut pause: usize) {
         pass(self.one_of(4)).await;
         while self.cut.lock().unwrap().contains(&link) || self.addressing().drops(client, server) {
@@ -104,7 +104,7 @@ impl Wires {
         }
     }
 
-    /// Carries one direction of a connection, and its end.
+    /// Forwards the bytes of one direction of a connection, and finally its shutdown.
     async fn carry(
         self: Arc<Self>,
         link: Link,

@@ -1,4 +1,5 @@
-//! Copies of the simulated cluster, taken at any moment: each has whole transactions, and every confirmed one.
+//! Checks snapshots of the simulated cluster, taken at arbitrary points. Each must contain only complete transactions,
+//! including every confirmed one.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -19,7 +20,7 @@ use crate::cluster::image;
 const COPY: &str = "/copy";
 
 impl Simulation {
-    /// Copies the cluster as of this moment, if all brokers run, and checks the copy.
+    /// Takes a snapshot of the cluster and checks it, if all brokers are running.
     pub(super) fn check_copy(&self) {
         let managers: Option<Vec<_>> = self.cluster.brokers.iter().map(|broker| broker.manager()).collect();
         let Some(managers) = managers else { return };
@@ -64,7 +65,7 @@ fn copy_partition_files(from: &dyn FileSystem, to: &dyn FileSystem, dir: &Path) 
     }
 }
 
-/// Returns the number of the transaction of each record that a reader of committed records gets.
+/// Returns the transaction number of each record that a `read_committed` consumer would see.
 fn transactions(fs: &SharedFs, partition: &TopicPartition, now: i64) -> Vec<usize> {
     let options = LogOptions {
         partition: partition.clone(),

@@ -1,25 +1,27 @@
-//! Simulated transactions: programs write to two partitions and commit offsets of their groups, while brokers and programs
-//! are killed at every step. The logs, the coordinators and their loading are the real ones. Only the network is simulated.
+//! Simulated transactions. Applications write to two partitions and commit their groups' offsets, while brokers and
+//! applications may be killed at any step. The logs, the coordinators and coordinator loading are the real code. Only
+//! the network is simulated.
 //!
 //! ```text
 //! programs ---- InitProducerId, EndTxn ----------> transaction coordinator --- markers, late or repeated ---+
 //!    |                                               ^                                                      v
 //!    +--------- batches, offsets, some late ------> partitions 0 and 1, group coordinator: each on its own broker
 //! ```
-//! A reader may get the first records of a committed transaction before the others, as in Kafka: the open transaction of
-//! another producer may begin between them. Replication is left out: the [simulation](super) around this one tests it.
+//! As in Kafka, a reader may receive the first records of a committed transaction before the rest, because another
+//! producer's open transaction may start between them. Replication is not covered here: the parent [simulation](super)
+//! tests it.
 //!
-//! | always | |
+//! | invariant | meaning |
 //! |---|---|
-//! | committed | a reader of committed records gets no record of a transaction that was never committed, and none twice |
-//! | in time | when the time-out has passed, no transaction is open, and no offset is unstable |
-//! | whole | then all records of a transaction are visible, in all partitions and with its offset, or none |
-//! | confirmed | a transaction whose commit was confirmed is visible |
-//! | undamaged | no coordinator loads from a replica of `__transaction_state` with a corrupt byte |
-//! | copied | a copy of the cluster as of any moment has whole transactions, every confirmed one, and none that is open |
+//! | isolation | a `read_committed` reader never receives a record of an uncommitted transaction, and never receives a record twice |
+//! | timeout | once the transaction timeout has passed, no transaction is open, and no offset is unstable |
+//! | atomicity | after the timeout, either all of a transaction's records and its offset are visible, or none are |
+//! | durability | a transaction whose commit was confirmed is visible |
+//! | corruption | no coordinator loads from a replica of `__transaction_state` that has a corrupt byte |
+//! | snapshots | a cluster snapshot contains only complete transactions, including every confirmed one, and no open ones |
 //!
-//! `STRANDLINE_SEEDS` and `STRANDLINE_FIRST_SEED` select the seeds, as in the simulation around this one. A failing seed
-//! prints its events.
+//! `STRANDLINE_SEEDS` and `STRANDLINE_FIRST_SEED` select the seeds, as in the main simulation. A failing seed prints
+//! its events.
 
 mod copies;
 mod programs;
@@ -34,28 +36,28 @@ use strandline_replica::PartitionReadParams;
 use self::programs::{Late, Outcome, Program, Written};
 use super::cluster::{Broker, Cluster};
 
-/// The transactional ids. Each program also has a group of this name.
+/// The transactional ids. Each application also uses its id as its group id.
 const PROGRAMS: [&str; 2] = ["billing", "shipping"];
-/// The brokers with the programs' records.
+/// The indexes of the brokers that host the data partitions.
 const DATA: [usize; 2] = [0, 1];
-/// The topic with the programs' records. They also commit offsets of its first partition.
+/// The data topic. The applications also commit offsets for its first partition.
 const TOPIC: &str = "t";
 /// How long a transaction may be open.
 const TIMEOUT: Duration = Duration::from_secs(60);
-/// The steps between two copies of the cluster.
+/// The number of steps between two cluster snapshots.
 const STEPS_PER_SNAPSHOT: usize = 30;
-/// The steps between two moments without failures.
+/// The number of steps between two fault-free recovery phases.
 const STEPS: usize = 150;
 
 struct Simulation {
     cluster: Cluster,
     programs: Vec<Program>,
     late: Vec<Late>,
-    /// All transactions by their number.
+    /// All transactions, indexed by number.
     written: Vec<Written>,
-    /// For each partition, the next offset of its reader, and the records of each transaction that it got.
+    /// For each partition, the reader's next offset, and how many records it has received from each transaction.
     readers: [(Offset, BTreeMap<usize, i32>); 2],
-    /// A rule that is broken on purpose: first batches are not reported to the coordinator.
+    /// Injected bug: partitions are not added to the transaction at the coordinator.
     skips_coordinator: bool,
 }
 
@@ -75,7 +77,7 @@ impl Simulation {
     /// Kills a broker.
     fn kill(&mut self, broker: usize) {
         self.cluster.kill(broker);
-        // The guards of late batches were in its memory.
+        // Drop this broker's delayed batches, because their verification guards existed only in its memory.
         self.late.retain(|late| late.broker != broker);
     }
 
@@ -94,7 +96,7 @@ impl Simulation {
         }
     }
 
-    /// Reads what a consumer of committed records gets next in each partition.
+    /// Reads the new records in each partition as a `read_committed` consumer, and checks them.
     fn read(&mut self) {
         for (index, broker) in DATA.into_iter().enumerate() {
             let Some(partition) = self.cluster.brokers[broker].partition() else { continue };
@@ -126,8 +128,8 @@ impl Simulation {
         }
     }
 
-    /// Ends all failures, waits until open transactions have timed out, and checks that nothing is left half done.
-    /// Returns the number of committed transactions.
+    /// Stops all faults, waits for open transactions to time out, and checks that every transaction is atomic. Returns
+    /// the number of committed transactions.
     fn settle(&mut self) -> usize {
         self.cluster.start_all();
         self.cluster.deliver_all();
@@ -148,7 +150,7 @@ impl Simulation {
             }
             let offset = i64::try_from(number).unwrap();
             let is_group_there = self.cluster.stable_offset(PROGRAMS[written.program], TOPIC, 0) == Some(offset);
-            // If the response was lost and there are no records, only the group shows the outcome.
+            // If the response was lost and the transaction has no records, only the group's offset reveals the outcome.
             let is_unknown = written.outcome == Outcome::Unknown && written.records == [0; 2];
             if written.has_offset
                 && (is_visible || written.outcome == Outcome::Committed || is_unknown && is_group_there)

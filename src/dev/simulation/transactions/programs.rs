@@ -1,5 +1,5 @@
-//! The simulated programs. Each one has a transactional id and a group, and writes one transaction after another. A
-//! program ends at random, also in the middle of a transaction, and starts again.
+//! The simulated applications. Each has a transactional id and a group, and runs one transaction after another. An
+//! application exits at random, even in the middle of a transaction, and then restarts.
 
 use bytes::Bytes;
 use strandline_common::ids::Uuid;
@@ -17,10 +17,10 @@ use strandline_record::{BatchBuilder, BatchOptions, BatchProducerFields};
 
 use super::{DATA, PROGRAMS, Simulation, TIMEOUT, TOPIC};
 
-/// What a program knows of the outcome of a transaction.
+/// A transaction's outcome, as far as the application knows.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Outcome {
-    /// No commit was requested, so it must be aborted.
+    /// No commit was requested, so the transaction must end up aborted.
     NotCommitted,
     /// The response to the commit was lost.
     Unknown,
@@ -28,18 +28,18 @@ pub(super) enum Outcome {
     Committed,
 }
 
-/// A transaction, as its program wrote it.
+/// What an application wrote in one transaction.
 #[derive(Debug, Clone)]
 pub(super) struct Written {
     pub(super) program: usize,
     /// The number of acknowledged records by partition.
     pub(super) records: [i32; 2],
-    /// Whether it commits the offset of its program's group, which is the number of the transaction.
+    /// Whether the transaction commits an offset for the application's group. That offset is the transaction number.
     pub(super) has_offset: bool,
     pub(super) outcome: Outcome,
 }
 
-/// A running program.
+/// The state of a running application.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct Program {
     producer: Option<ProducerIdAndEpoch>,
@@ -47,9 +47,9 @@ pub(super) struct Program {
     open: Option<usize>,
     /// Whether a step has failed, so that the transaction must be aborted.
     has_failed: bool,
-    /// The partition of a batch without a response. It must be sent again before the commit.
+    /// The partition of a batch that got no response. The batch must be resent before the commit.
     unanswered: Option<usize>,
-    /// Whether an EndTxn without a response commits.
+    /// Set while an EndTxn is unresolved: `true` for a commit, and `false` for an abort.
     ending: Option<bool>,
 }
 
@@ -60,7 +60,7 @@ pub(super) struct Late {
     guard: TxnVerificationGuard,
 }
 
-/// Errors that pass: the client repeats the request.
+/// Transient errors, after which the client retries the request.
 const RETRIABLE_ERRORS: [ErrorCode; 6] = [
     ErrorCode::CONCURRENT_TRANSACTIONS,
     ErrorCode::NOT_COORDINATOR,
@@ -71,7 +71,7 @@ const RETRIABLE_ERRORS: [ErrorCode; 6] = [
 ];
 
 impl Simulation {
-    /// Lets a program take its next step.
+    /// Runs an application's next step.
     pub(super) fn work(&mut self, program: usize) {
         if self.cluster.chance(2) {
             self.programs[program] = Program::default();
@@ -108,7 +108,8 @@ impl Simulation {
         }
     }
 
-    /// Sends a request to the transaction coordinator. Returns an error if it does not run, or if the response is lost.
+    /// Sends a request to the transaction coordinator. Fails if the coordinator is not running, or if the response is
+    /// lost.
     fn ask<T: TryFrom<Reply>>(
         &mut self,
         ask: impl FnOnce(&mut TxnCoordinatorShard, PendingRequestId, i64) -> CoordinatorResultOf<TxnCoordinatorShard>,
@@ -197,7 +198,8 @@ impl Simulation {
         appended.map(drop).map_err(|error| error.code())
     }
 
-    /// Delivers a batch whose program has given up on it. The transaction may have ended, and the next one may be open.
+    /// Delivers a batch that its application has already abandoned. The transaction may have ended, and the next one
+    /// may be open.
     pub(super) fn deliver_late(&mut self) {
         if !self.late.is_empty() {
             let at = self.cluster.one_of(self.late.len());
@@ -251,7 +253,7 @@ impl Simulation {
                 self.programs[program] = Program { producer: next, ..Program::default() };
             }
             Err(code) if RETRIABLE_ERRORS.contains(&code) => {}
-            // The coordinator has aborted the transaction, or another program has the id.
+            // The coordinator has aborted the transaction, or another instance has taken over the transactional id.
             Err(_) => self.programs[program] = Program::default(),
         }
     }
