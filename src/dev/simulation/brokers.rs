@@ -23,7 +23,7 @@ use strandline_replica::{
 };
 
 use super::commits::Coordinator;
-use super::{CONTROLLER, MIN_IN_SYNC, NOW, TOPIC, World, Wrong};
+use super::{CONTROLLER, InjectedBug, MIN_IN_SYNC, NOW, TOPIC, World};
 
 /// How many of its own turns a follower waits for a fetch response before resending.
 const FETCH_TIMEOUT_TURNS: usize = 8;
@@ -60,7 +60,7 @@ pub(super) enum Answer {
 }
 
 /// A running broker.
-pub(super) struct Up {
+pub(super) struct BrokerProcess {
     pub(super) manager: ReplicaManager,
     /// Whether a write to its disk has failed.
     pub(super) failed: Arc<AtomicBool>,
@@ -102,7 +102,7 @@ pub(super) struct Node {
     pub(super) formatted: u8,
     /// Whether the disk is slow, which delays everything that depends on it.
     pub(super) slow: bool,
-    pub(super) up: Option<Up>,
+    pub(super) up: Option<BrokerProcess>,
 }
 
 impl Node {
@@ -121,7 +121,7 @@ impl Node {
 }
 
 impl World {
-    pub(super) fn up(&mut self, id: NodeId) -> Option<&mut Up> {
+    pub(super) fn up(&mut self, id: NodeId) -> Option<&mut BrokerProcess> {
         self.nodes.get_mut(&id)?.up.as_mut()
     }
 
@@ -156,7 +156,7 @@ impl World {
         let previous_epoch = dir.previous_broker_epoch();
         let manager = ReplicaManager::new(dir, node.clock.clone()).unwrap();
         let isr_requests = manager.isr_requests().unwrap();
-        node.up = Some(Up {
+        node.up = Some(BrokerProcess {
             manager,
             failed,
             isr_requests,
@@ -209,7 +209,7 @@ impl World {
             self.trace(|| format!("{id} has epoch {epoch}"));
             return;
         }
-        let hides = self.wrong == Wrong::ElectsTheLastLeader;
+        let hides = self.wrong == InjectedBug::ElectsTheLastLeader;
         let mut log_dir = Uuid([u8::try_from(id).unwrap() + 1; 16]);
         log_dir.0[0] = if hides { 0 } else { self.nodes[&id].formatted };
         let has_lost_logs = !hides && self.up(id).unwrap().manager.has_lost_logs();
@@ -219,7 +219,7 @@ impl World {
             ..NewBrokerRegistration::new(id, ("localhost", 9092), log_dir)
         };
         registration.previous_epoch = previous_epoch.unwrap_or(-1);
-        if self.wrong == Wrong::HidesItsFall {
+        if self.wrong == InjectedBug::HidesItsFall {
             registration.previous_epoch = self.controllers.image.broker(id).map_or(-1, |known| known.epoch);
         }
         self.decide(None, |image| Ok(plan::register_broker(image, &registration, false).unwrap()));
@@ -236,7 +236,7 @@ impl World {
         self.controllers.log_ends.report(&self.controllers.image, (id, epoch), &ends, now);
         let (image, patience) = (&self.controllers.image, self.patience());
         let records = match self.wrong {
-            Wrong::ElectsTheLastLeader => plan::elect_last_leader(image, id),
+            InjectedBug::ElectsTheLastLeader => plan::elect_last_leader(image, id),
             _ => self.controllers.log_ends.elect(image, id, patience, now),
         };
         if !records.is_empty() {
@@ -266,8 +266,8 @@ impl World {
 
     fn apply_metadata(&mut self, id: NodeId) {
         let now = self.monotonic(id);
-        let min_in_sync = if self.wrong == Wrong::AcknowledgesAlone { 1 } else { MIN_IN_SYNC };
-        let (log, forgets) = (self.log.clone(), self.wrong == Wrong::ForgetsBatchesInFlight);
+        let min_in_sync = if self.wrong == InjectedBug::AcknowledgesAlone { 1 } else { MIN_IN_SYNC };
+        let (log, forgets) = (self.log.clone(), self.wrong == InjectedBug::ForgetsBatchesInFlight);
         let up = self.up(id).unwrap();
         let Some(spec) = spec(&up.image, id, min_in_sync, log) else { return };
         let caught_up = up.image.broker(id).is_some_and(|known| Some(known.epoch) == up.epoch);
@@ -366,7 +366,7 @@ impl World {
         let Some(partition) = self.partition(id) else { return };
         let now = self.wall(id);
         let done = match answer {
-            Answer::Records(data) if self.wrong == Wrong::RefusesAnEarlierBatch && begins_before(&data, &at) => {
+            Answer::Records(data) if self.wrong == InjectedBug::RefusesAnEarlierBatch && begins_before(&data, &at) => {
                 Err(FollowerAppendError::Overtaken)
             }
             Answer::Records(data) => partition.append_fetched(&at, data, now),
@@ -374,7 +374,7 @@ impl World {
                 self.trace(|| format!("{id} at {at:?} learns that epoch {epoch} ends at {end}"));
                 partition.truncate_diverging(&at, (epoch, end), now)
             }
-            Answer::OutOfRange(log) if self.wrong == Wrong::BeginsAtTheEnd => {
+            Answer::OutOfRange(log) if self.wrong == InjectedBug::BeginsAtTheEnd => {
                 partition.handle_offset_out_of_range(&at, log.end..log.end, now)
             }
             Answer::OutOfRange(log) => partition.handle_offset_out_of_range(&at, log, now),

@@ -30,7 +30,7 @@ impl World {
     pub(super) fn check_logs(&mut self) {
         self.check_commits();
         let logs: Vec<LogSnapshot> =
-            NODES.iter().filter_map(|id| Some(LogSnapshot::of(*id, &*self.partition(*id)?, &self.readable))).collect();
+            NODES.iter().filter_map(|id| Some(LogSnapshot::new(*id, &*self.partition(*id)?, &self.readable))).collect();
         for id in NODES.into_iter().filter(|id| !self.corrupted.contains(id)) {
             let damage = self.partition(id).and_then(|partition| partition.log_reader().damage().pop());
             assert!(damage.is_none(), "{id} reports that it lacks records, although its disk is sound: {damage:?}");
@@ -127,7 +127,7 @@ struct LogSnapshot {
 }
 
 impl LogSnapshot {
-    fn of(id: NodeId, partition: &Partition, committed: &[String]) -> LogSnapshot {
+    fn new(id: NodeId, partition: &Partition, committed: &[String]) -> LogSnapshot {
         let (start, end, mark) = (partition.log_start_offset(), partition.log_end_offset(), partition.high_watermark());
         LogSnapshot { id, start, end, mark, values: values(partition, committed) }
     }

@@ -37,11 +37,11 @@ pub(super) struct Producer {
 
 struct Sent {
     sequence: i32,
-    under_way: Option<UnderWay>,
+    under_way: Option<InFlightBatch>,
 }
 
 /// A batch that the leader has appended, and that is awaiting replication.
-struct UnderWay {
+struct InFlightBatch {
     partition: Arc<Partition>,
     append: PendingProduceAck,
     offset: Offset,
@@ -138,7 +138,7 @@ impl World {
         match answer {
             Ok((appended, Some(append))) => {
                 let offset = appended.first_offset;
-                producer.queue[place].under_way = Some(UnderWay { partition, append, offset });
+                producer.queue[place].under_way = Some(InFlightBatch { partition, append, offset });
             }
             Ok((appended, None)) => {
                 producer.queue.remove(place);

@@ -199,7 +199,7 @@ pub(super) struct Cluster {
     next_id: ProducerId,
     next_token: u64,
     /// A trace of the events so far.
-    pub(super) story: Vec<String>,
+    pub(super) event_log: Vec<String>,
 }
 
 impl Cluster {
@@ -216,7 +216,7 @@ impl Cluster {
             resting: Vec::new(),
             next_id: 100,
             next_token: 0,
-            story: Vec::new(),
+            event_log: Vec::new(),
         };
         let internal = ["__consumer_offsets", "__transaction_state"];
         cluster.brokers.extend(internal.map(|topic| Broker::new(topic, 0)));
@@ -243,7 +243,7 @@ impl Cluster {
     }
 
     pub(super) fn trace(&mut self, event: String) {
-        self.story.push(event);
+        self.event_log.push(event);
     }
 
     pub(super) fn now(&self) -> i64 {

@@ -26,7 +26,7 @@ use strandline_log::AppendError;
 use strandline_protocol::ErrorCode;
 use strandline_replica::{Partition, PartitionAppendError, PendingProduceAck};
 
-use super::{NODES, World, Wrong};
+use super::{InjectedBug, NODES, World};
 
 const GROUP: &str = "pilots";
 
@@ -104,7 +104,7 @@ impl World {
             let mut groups =
                 GroupCoordinatorShard::new(GroupCoordinatorConfig::new(&ConfigValues::broker(none).unwrap().0));
             let loaded = match wrong {
-                Wrong::LoadsWhatIsShown => replay(&partition, partition.high_watermark(), &mut groups),
+                InjectedBug::LoadsWhatIsShown => replay(&partition, partition.high_watermark(), &mut groups),
                 _ => load(&partition, epoch, &mut groups),
             };
             if loaded.is_err() && !partition.log_reader().damage().is_empty() {

@@ -11,7 +11,7 @@ use strandline_common::ids::{NodeId, Offset, ProducerId, Timestamp};
 use strandline_log::LogConfig;
 
 use super::clients::{IN_FLIGHT, batch_len, parse_value};
-use super::{NODES, World, Wrong};
+use super::{InjectedBug, NODES, World};
 
 /// The segment sizes that a seed chooses from, ranging from a single segment for the whole log to very few records per
 /// segment.
@@ -31,7 +31,7 @@ impl World {
         let Some(partition) = self.partition(id) else { return };
         let manager = &self.up(id).unwrap().manager;
         let (what, done) = match which {
-            0 if wrong == Wrong::TrustsWhatIsNotSynced => {
+            0 if wrong == InjectedBug::TrustsWhatIsNotSynced => {
                 let trusted = partition.with_log(|log| log.flush_job().map(|job| log.flushed(job.skip(), now)));
                 ("synced", trusted.unwrap_or(Ok(())))
             }

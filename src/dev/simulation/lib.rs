@@ -47,7 +47,7 @@
 //! ([`shares`]), remote segments in an object store ([`tiers`]), and long network outages between complete brokers
 //! ([`outages`]).
 //!
-//! If a bug is injected deliberately ([`Wrong`]), some seed must fail.
+//! If a bug is injected deliberately ([`InjectedBug`]), some seed must fail.
 //!
 //! `STRANDLINE_SEEDS=100000 cargo test --release --lib -- simulation` runs that many seeds, beginning with
 //! `STRANDLINE_FIRST_SEED` (0). `STRANDLINE_SEED=7` runs only that seed and prints its events.
@@ -125,15 +125,15 @@ struct World {
     /// Brokers whose corrupted log has not been set aside yet.
     corrupted: BTreeSet<NodeId>,
     /// The injected bug, if any.
-    wrong: Wrong,
-    seen: Seen,
-    story: Vec<String>,
+    wrong: InjectedBug,
+    seen: RunStats,
+    event_log: Vec<String>,
 }
 
 /// A deliberately injected bug, which the checks must detect.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Wrong {
-    Nothing,
+enum InjectedBug {
+    None,
     /// A broker reports a clean shutdown after an unclean one, and so stays eligible.
     HidesItsFall,
     /// Leaders acknowledge records that no follower has, although the controller relies on `min.insync.replicas`.
@@ -156,7 +156,7 @@ enum Wrong {
 
 /// Statistics about a run, which show that the risky events actually occurred.
 #[derive(Debug, Clone, Copy, Default)]
-struct Seen {
+struct RunStats {
     acknowledged: usize,
     committed: usize,
     lost_power: usize,
@@ -176,8 +176,8 @@ struct Seen {
     interrupted_repairs: usize,
 }
 
-impl std::ops::AddAssign for Seen {
-    fn add_assign(&mut self, more: Seen) {
+impl std::ops::AddAssign for RunStats {
+    fn add_assign(&mut self, more: RunStats) {
         self.acknowledged += more.acknowledged;
         self.committed += more.committed;
         self.lost_power += more.lost_power;
@@ -196,7 +196,7 @@ impl std::ops::AddAssign for Seen {
 }
 
 impl World {
-    fn new(seed: u64, wrong: Wrong) -> World {
+    fn new(seed: u64, wrong: InjectedBug) -> World {
         let mut choose = choices(seed);
         let keeps_eligible = choose(2) == 1;
         let log = World::log_config(&mut choose);
@@ -217,8 +217,8 @@ impl World {
             damaged: BTreeMap::new(),
             corrupted: BTreeSet::new(),
             wrong,
-            seen: Seen::default(),
-            story: Vec::new(),
+            seen: RunStats::default(),
+            event_log: Vec::new(),
         };
         if keeps_eligible {
             world.commit(plan::bootstrap(MIN_IN_SYNC));
@@ -249,8 +249,8 @@ impl World {
     }
 
     fn trace(&mut self, what: impl FnOnce() -> String) {
-        if self.story.capacity() > 0 {
-            self.story.push(what());
+        if self.event_log.capacity() > 0 {
+            self.event_log.push(what());
         }
     }
 
@@ -283,8 +283,8 @@ impl World {
     }
 
     /// Runs one step: a random event, followed by the per-step checks.
-    fn live(&mut self, calm: bool) {
-        self.mend();
+    fn run_step(&mut self, calm: bool) {
+        self.clear_recovered_brokers();
         let calm = calm || !self.keeps_eligible && !self.damaged.is_empty();
         let id = NODES[self.one_of(NODES.len())];
         self.nodes[&id].clock.advance(TURN);

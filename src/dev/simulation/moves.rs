@@ -10,7 +10,7 @@ use strandline_metadata::image::BrokerImage;
 use strandline_metadata::plan::{self, ReassignmentTarget};
 use strandline_metadata::records::PartitionChangeRecord;
 
-use super::{NODES, TOPIC, World, Wrong};
+use super::{InjectedBug, NODES, TOPIC, World};
 
 /// The replication factors to choose from, none below `min.insync.replicas`.
 const FACTORS: [usize; 4] = [2, 3, 3, 4];
@@ -22,7 +22,7 @@ impl World {
         let target = if is_moving && self.chance(40) { None } else { Some(self.some_nodes()) };
         let reassignment = ReassignmentTarget { topic: TOPIC.into(), partition: 0, target, may_change_factor: true };
         let records = match &reassignment.target {
-            Some(target) if self.wrong == Wrong::MovesTooSoon => self.moved_already(target),
+            Some(target) if self.wrong == InjectedBug::MovesTooSoon => self.moved_already(target),
             _ => plan::reassign(&self.controllers.image, &reassignment).unwrap_or_default(),
         };
         if records.is_empty() || !self.may_change(&records) {

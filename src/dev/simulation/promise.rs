@@ -124,7 +124,7 @@ impl World {
     }
 
     /// Removes brokers from `damaged` once no earlier ISR request can make them count as in sync or eligible again.
-    pub(super) fn mend(&mut self) {
+    pub(super) fn clear_recovered_brokers(&mut self) {
         if self.damaged.is_empty() {
             return;
         }

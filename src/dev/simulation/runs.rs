@@ -1,17 +1,17 @@
 //! The tests that run the simulation, both unmodified and with each injected bug.
 
-use super::{STEPS, Seen, WEATHER, World, Wrong, number};
+use super::{InjectedBug, RunStats, STEPS, WEATHER, World, number};
 
 /// Runs one seed and returns its statistics.
-fn run(seed: u64, wrong: Wrong, verbose: bool) -> Seen {
+fn run(seed: u64, wrong: InjectedBug, verbose: bool) -> RunStats {
     run_with(seed, wrong, verbose, |_| {})
 }
 
 /// Like [`run`], but also calls `faults` periodically to inject additional faults.
-fn run_with(seed: u64, wrong: Wrong, verbose: bool, faults: fn(&mut World)) -> Seen {
+fn run_with(seed: u64, wrong: InjectedBug, verbose: bool, faults: fn(&mut World)) -> RunStats {
     let mut world = World::new(seed, wrong);
     if verbose {
-        world.story.reserve(STEPS);
+        world.event_log.reserve(STEPS);
     }
     let result = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| {
         let mut calm = true;
@@ -19,7 +19,7 @@ fn run_with(seed: u64, wrong: Wrong, verbose: bool, faults: fn(&mut World)) -> S
             if step % WEATHER == 0 {
                 calm = world.turn();
             }
-            world.live(calm);
+            world.run_step(calm);
             if step % 20 == 0 {
                 world.check_logs();
                 faults(&mut world);
@@ -27,15 +27,15 @@ fn run_with(seed: u64, wrong: Wrong, verbose: bool, faults: fn(&mut World)) -> S
         }
         world.heal();
         world.check_logs();
-        Seen { acknowledged: world.acknowledged.len(), ..world.seen }
+        RunStats { acknowledged: world.acknowledged.len(), ..world.seen }
     }));
     if verbose {
-        world.story.iter().for_each(|line| println!("{line}"));
+        world.event_log.iter().for_each(|line| println!("{line}"));
     }
     match result {
         Ok(seen) => seen,
         Err(panic) => {
-            if wrong == Wrong::Nothing {
+            if wrong == InjectedBug::None {
                 println!("seed {seed} fails: STRANDLINE_SEED={seed} shows its events");
             }
             std::panic::resume_unwind(panic);
@@ -46,19 +46,20 @@ fn run_with(seed: u64, wrong: Wrong, verbose: bool, faults: fn(&mut World)) -> S
 #[test]
 fn simulation_preserves_invariants_under_random_faults() {
     if let Some(seed) = number("STRANDLINE_SEED") {
-        println!("seed {seed}: {:?}", run(seed, Wrong::Nothing, true));
+        println!("seed {seed}: {:?}", run(seed, InjectedBug::None, true));
         return;
     }
     let first = strandline_common::soak::first_seed();
     let seeds = strandline_common::soak::seeds("STRANDLINE_SEEDS", 200);
-    let mut seen = Seen::default();
-    (first..first + seeds).for_each(|seed| seen += run(seed, Wrong::Nothing, false));
+    let mut seen = RunStats::default();
+    (first..first + seeds).for_each(|seed| seen += run(seed, InjectedBug::None, false));
     println!("{seeds} seeds from {first} on: {seen:?}");
     // If no records are acknowledged, none can be lost, and the test would prove nothing.
     let fewest = usize::try_from(seeds).unwrap() * 30;
     assert!(seen.acknowledged >= fewest, "fewer than {fewest} records were acknowledged in {seeds} seeds: {seen:?}");
     if seeds >= 60 {
-        let Seen { committed, lost_power, stopped, deleted, moved, cancelled, eligible_led, longest_led, .. } = seen;
+        let RunStats { committed, lost_power, stopped, deleted, moved, cancelled, eligible_led, longest_led, .. } =
+            seen;
         let each = [committed, lost_power, stopped, deleted, moved, cancelled, eligible_led, longest_led];
         assert!(
             each.into_iter().chain([seen.lost_disks, seen.ended_all]).all(|times| times >= 10),
@@ -73,31 +74,31 @@ fn corrupted_replicas_are_repaired_without_losing_or_changing_a_record() {
         // Three replicas are rarely in sync amid the other faults.
         if world.chance(5) {
             world.heal();
-            world.mend();
+            world.clear_recovered_brokers();
         }
         world.corrupt();
         world.interrupt_repair();
     };
     if let Some(seed) = number("STRANDLINE_SEED") {
-        println!("seed {seed}: {:?}", run_with(seed, Wrong::Nothing, true, faults));
+        println!("seed {seed}: {:?}", run_with(seed, InjectedBug::None, true, faults));
         return;
     }
 
-    let mut seen = Seen::default();
+    let mut seen = RunStats::default();
     for seed in strandline_common::soak::seed_range("STRANDLINE_SEEDS", 20) {
-        seen += run_with(seed, Wrong::Nothing, false, faults);
+        seen += run_with(seed, InjectedBug::None, false, faults);
     }
     println!("{seen:?}");
     assert!(seen.repaired.min(seen.corrupted_two).min(seen.interrupted_repairs) >= 3, "a fault is too rare: {seen:?}");
 }
 
 /// Checks that, with the injected bug, some seed starting at `first` loses acknowledged records.
-fn some_seed_notices(wrong: Wrong, first: u64) {
+fn some_seed_notices(wrong: InjectedBug, first: u64) {
     some_seed_reports(wrong, first, "lacks");
 }
 
 /// Checks that, with the injected bug, some seed starting at `first` fails with a message that contains `text`.
-fn some_seed_reports(wrong: Wrong, first: u64, text: &str) {
+fn some_seed_reports(wrong: InjectedBug, first: u64, text: &str) {
     let panic_of = |seed| std::panic::catch_unwind(|| run(seed, wrong, false)).err();
     let lost = (first..first + 500)
         .find_map(|seed| panic_of(seed).inspect(|_| println!("{wrong:?} is noticed by seed {seed}")));
@@ -108,45 +109,45 @@ fn some_seed_reports(wrong: Wrong, first: u64, text: &str) {
 
 #[test]
 fn an_unreported_unclean_stop_loses_acknowledged_records() {
-    some_seed_notices(Wrong::HidesItsFall, 83);
+    some_seed_notices(InjectedBug::HidesItsFall, 83);
 }
 
 #[test]
 fn records_acknowledged_by_the_leader_alone_are_lost() {
-    some_seed_notices(Wrong::AcknowledgesAlone, 0);
+    some_seed_notices(InjectedBug::AcknowledgesAlone, 0);
 }
 
 #[test]
 fn follower_resuming_at_leader_log_end_loses_acknowledged_records() {
-    some_seed_notices(Wrong::BeginsAtTheEnd, 15);
+    some_seed_notices(InjectedBug::BeginsAtTheEnd, 15);
 }
 
 #[test]
 fn records_wrongly_counted_as_synced_are_lost() {
-    some_seed_notices(Wrong::TrustsWhatIsNotSynced, 18);
+    some_seed_notices(InjectedBug::TrustsWhatIsNotSynced, 18);
 }
 
 #[test]
 fn replica_counted_in_sync_too_early_loses_acknowledged_records() {
-    some_seed_notices(Wrong::MovesTooSoon, 0);
+    some_seed_notices(InjectedBug::MovesTooSoon, 0);
 }
 
 #[test]
 fn loading_only_up_to_the_high_watermark_misses_commits() {
-    some_seed_notices(Wrong::LoadsWhatIsShown, 27);
+    some_seed_notices(InjectedBug::LoadsWhatIsShown, 27);
 }
 
 #[test]
 fn broker_forgetting_in_flight_batches_rejects_retries() {
-    some_seed_reports(Wrong::ForgetsBatchesInFlight, 1, "lacks batch");
+    some_seed_reports(InjectedBug::ForgetsBatchesInFlight, 1, "lacks batch");
 }
 
 #[test]
 fn electing_last_leader_with_empty_disk_loses_acknowledged_records() {
-    some_seed_notices(Wrong::ElectsTheLastLeader, 54);
+    some_seed_notices(InjectedBug::ElectsTheLastLeader, 54);
 }
 
 #[test]
 fn follower_rejecting_batch_spanning_log_start_never_catches_up() {
-    some_seed_reports(Wrong::RefusesAnEarlierBatch, 16, "does not heal");
+    some_seed_reports(InjectedBug::RefusesAnEarlierBatch, 16, "does not heal");
 }

@@ -69,7 +69,7 @@ struct Request {
 
 /// The delivery history of one record.
 #[derive(Debug, Default)]
-struct Fate {
+struct RecordHistory {
     deliveries: i16,
     /// Whether a member has sent an accept (or, below, a reject). It may have taken effect even without a response.
     was_accepted: bool,
@@ -94,14 +94,14 @@ struct Simulation {
     late: Vec<ShareUpdate>,
     log: Vec<ShareFetchBatchInfo>,
     log_start: Offset,
-    records: BTreeMap<Offset, Fate>,
+    records: BTreeMap<Offset, RecordHistory>,
     /// The member that holds each locked record, and when the lock expires.
     locked: BTreeMap<Offset, (usize, Timestamp)>,
     requests: BTreeMap<PendingRequestId, Request>,
     is_calm: bool,
     /// Injected bug: members get their response before the acknowledgement is persisted.
     answers_early: bool,
-    story: Vec<String>,
+    event_log: Vec<String>,
 }
 
 fn key() -> SharePartitionKey {
@@ -136,7 +136,7 @@ impl Simulation {
             requests: BTreeMap::new(),
             is_calm: false,
             answers_early,
-            story: Vec::new(),
+            event_log: Vec::new(),
         };
         simulation.coordinate();
         let created = simulation.ask(|shard, token, now| shard.initialize(token, key(), (STATE_EPOCH, 0), now));
@@ -158,7 +158,7 @@ impl Simulation {
     }
 
     fn trace(&mut self, event: String) {
-        self.story.push(event);
+        self.event_log.push(event);
     }
 
     /// Starts the share coordinator.
@@ -307,7 +307,7 @@ impl Simulation {
         let is_skipped = self.chance(10);
         self.log.push(ShareFetchBatchInfo { first, last, is_skipped, size: 100 });
         if !is_skipped {
-            self.records.extend((first..=last).map(|offset| (offset, Fate::default())));
+            self.records.extend((first..=last).map(|offset| (offset, RecordHistory::default())));
         }
     }
 
@@ -409,7 +409,7 @@ impl Simulation {
         self.follow(step);
     }
 
-    fn live(&mut self) {
+    fn run_step(&mut self) {
         let member = self.one_of(MEMBERS.len());
         match self.one_of(200) {
             0..2 => {
@@ -485,14 +485,14 @@ fn run(seed: u64, answers_early: bool) -> usize {
     let result = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| {
         let mut accepted = 0;
         for _ in 0..3 {
-            (0..STEPS).for_each(|_| simulation.live());
+            (0..STEPS).for_each(|_| simulation.run_step());
             accepted = simulation.settle();
         }
         accepted
     }));
     result.unwrap_or_else(|panic| {
         if !answers_early {
-            println!("{}\nseed {seed} fails: STRANDLINE_FIRST_SEED={seed}", simulation.story.join("\n"));
+            println!("{}\nseed {seed} fails: STRANDLINE_FIRST_SEED={seed}", simulation.event_log.join("\n"));
         }
         std::panic::resume_unwind(panic)
     })

@@ -51,7 +51,7 @@ const STEPS: usize = 600;
 
 /// The object store's current health.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Weather {
+enum StoreHealth {
     Fine,
     /// Some requests fail, hang, or lose their response.
     Rough,
@@ -68,7 +68,7 @@ struct Simulation {
     former: Vec<(Arc<Partition>, RemoteLogManager)>,
     store: FaultyStore,
     files: RemoteSegmentStore,
-    weather: Weather,
+    store_health: StoreHealth,
     /// The serial number stored in each record, by offset.
     sent: BTreeMap<Offset, u64>,
     acknowledged: BTreeMap<Offset, u64>,
@@ -78,7 +78,7 @@ struct Simulation {
     copied: usize,
     /// Injected bug: a local segment may be deleted before the state in the store lists its copy.
     forgets_the_state: bool,
-    story: Vec<String>,
+    event_log: Vec<String>,
 }
 
 fn name() -> RemotePartitionDir {
@@ -148,14 +148,14 @@ impl Simulation {
             former: Vec::new(),
             store,
             files: RemoteSegmentStore::new(objects).in_parts_of(PART),
-            weather: Weather::Fine,
+            store_health: StoreHealth::Fine,
             sent: BTreeMap::new(),
             acknowledged: BTreeMap::new(),
             deleted_to: 0,
             next: 0,
             copied: 0,
             forgets_the_state,
-            story: Vec::new(),
+            event_log: Vec::new(),
         };
         simulation.start();
         simulation
@@ -176,7 +176,7 @@ impl Simulation {
         let end = partition.log_end_offset();
         self.sent.retain(|offset, _| *offset < end);
         let ends = (partition.local_log_start_offset(), partition.log_end_offset());
-        self.story.push(format!("the leader of epoch {} starts with {ends:?}", self.broker.epoch()));
+        self.event_log.push(format!("the leader of epoch {} starts with {ends:?}", self.broker.epoch()));
     }
 
     /// Kills the leader, and then either restarts it or fails over to its follower.
@@ -213,16 +213,16 @@ impl Simulation {
     fn choose_store_faults(&mut self) {
         let faults = [InjectedStoreFault::Refused, InjectedStoreFault::AnswerLost, InjectedStoreFault::Hangs];
         let (fault, at, ends) = (faults[self.one_of(faults.len())], self.one_of(8), self.one_of(2) == 0);
-        let (weather, mut count) = (self.weather, 0);
+        let (store_health, mut count) = (self.store_health, 0);
         self.store.set(move |_, _| {
             count += 1;
-            match weather {
-                Weather::Fine => InjectedStoreFault::Works,
-                Weather::Away => InjectedStoreFault::Refused,
-                Weather::Rough if count - 1 == at => fault,
+            match store_health {
+                StoreHealth::Fine => InjectedStoreFault::Works,
+                StoreHealth::Away => InjectedStoreFault::Refused,
+                StoreHealth::Rough if count - 1 == at => fault,
                 // The connection is broken, so all later requests fail too.
-                Weather::Rough if count > at && ends => InjectedStoreFault::Refused,
-                Weather::Rough => InjectedStoreFault::Works,
+                StoreHealth::Rough if count > at && ends => InjectedStoreFault::Refused,
+                StoreHealth::Rough => InjectedStoreFault::Works,
             }
         });
     }
@@ -231,11 +231,11 @@ impl Simulation {
     fn work(&mut self) -> bool {
         let (partition, now) = (self.partition(), self.clock.now());
         let local = examined(&partition, RemoteTopicMetadata::default(), self.manager.stored_end(), now).unwrap();
-        assert_eq!(self.manager.lacking(&local), None, "{:#?}", self.story);
+        assert_eq!(self.manager.lacking(&local), None, "{:#?}", self.event_log);
         let Some(task) = self.manager.next(&local, now) else { return false };
         self.choose_store_faults();
         let done = execute_task(&self.files, &partition, self.manager.epoch(), &task).now_or_never();
-        self.story.push(format!("{task:?}: {done:?}"));
+        self.event_log.push(format!("{task:?}: {done:?}"));
         let Some(outcome) = done else {
             // The request hangs, and the broker is killed while it waits.
             self.replace();
@@ -249,7 +249,7 @@ impl Simulation {
             }
         }
         self.manager.done(&task, outcome);
-        assert!(task != TieringTask::Load || self.manager.check(&local), "{:#?}", self.story);
+        assert!(task != TieringTask::Load || self.manager.check(&local), "{:#?}", self.event_log);
         apply_to_log(&partition, &self.manager);
         true
     }
@@ -262,14 +262,14 @@ impl Simulation {
         let Some(task) = manager.next(&local, self.clock.now()) else { return };
         self.choose_store_faults();
         let done = execute_task(&self.files, &partition, manager.epoch(), &task).now_or_never();
-        self.story.push(format!("late, in epoch {}: {task:?}: {done:?}", manager.epoch()));
+        self.event_log.push(format!("late, in epoch {}: {task:?}: {done:?}", manager.epoch()));
         if let Some(outcome) = done {
             manager.done(&task, outcome);
             self.former.push((partition, manager));
         }
     }
 
-    fn live(&mut self) {
+    fn run_step(&mut self) {
         match self.one_of(200) {
             0..60 => self.produce(),
             60..100 => self.replicate(),
@@ -282,12 +282,13 @@ impl Simulation {
                 let to = start + self.one_of(usize::try_from(end - start).unwrap_or(0) / 8 + 1) as Offset;
                 self.partition().delete_records(to).unwrap();
                 self.deleted_to = self.deleted_to.max(to);
-                self.story.push(format!("the records before {to} are deleted"));
+                self.event_log.push(format!("the records before {to} are deleted"));
             }
             _ => {
-                self.weather = [Weather::Fine, Weather::Rough, Weather::Rough, Weather::Away][self.one_of(4)];
-                self.clock.advance(Duration::from_secs(if self.weather == Weather::Away { 3600 } else { 30 }));
-                self.story.push(format!("the store is {:?}", self.weather));
+                self.store_health =
+                    [StoreHealth::Fine, StoreHealth::Rough, StoreHealth::Rough, StoreHealth::Away][self.one_of(4)];
+                self.clock.advance(Duration::from_secs(if self.store_health == StoreHealth::Away { 3600 } else { 30 }));
+                self.event_log.push(format!("the store is {:?}", self.store_health));
             }
         }
     }
@@ -339,7 +340,7 @@ impl Simulation {
     /// Stops all faults, and checks that the store contains exactly the segments that are needed.
     fn settle(&mut self) {
         self.former.clear();
-        self.weather = Weather::Fine;
+        self.store_health = StoreHealth::Fine;
         // An earlier leader may have left objects after the last sweep. The next leader finds them.
         self.broker.kill();
         self.start();
@@ -369,7 +370,7 @@ fn run(seed: u64, forgets_the_state: bool) -> usize {
     let result = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| {
         for _ in 0..3 {
             for step in 0..STEPS {
-                simulation.live();
+                simulation.run_step();
                 if step % 20 == 0 {
                     simulation.read();
                 }
@@ -380,7 +381,7 @@ fn run(seed: u64, forgets_the_state: bool) -> usize {
     }));
     result.unwrap_or_else(|panic| {
         if !forgets_the_state {
-            println!("{}\nseed {seed} fails: STRANDLINE_FIRST_SEED={seed}", simulation.story.join("\n"));
+            println!("{}\nseed {seed} fails: STRANDLINE_FIRST_SEED={seed}", simulation.event_log.join("\n"));
         }
         std::panic::resume_unwind(panic)
     })

@@ -20,7 +20,7 @@ const POLL: Duration = Duration::from_secs(5);
 
 /// Statistics about a simulation run.
 #[derive(Debug, Clone, Copy, Default)]
-pub(super) struct Seen {
+pub(super) struct RunStats {
     pub(super) acknowledged: usize,
     pub(super) failed: usize,
     pub(super) committed: usize,
@@ -28,8 +28,8 @@ pub(super) struct Seen {
     pub(super) invoices: usize,
 }
 
-impl std::ops::AddAssign for Seen {
-    fn add_assign(&mut self, more: Seen) {
+impl std::ops::AddAssign for RunStats {
+    fn add_assign(&mut self, more: RunStats) {
         self.acknowledged += more.acknowledged;
         self.failed += more.failed;
         self.committed += more.committed;

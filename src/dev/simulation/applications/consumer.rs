@@ -19,8 +19,8 @@ use strandline_common::ids::{Offset, TopicPartition};
 use strandline_network::offsets::{self, CommittedOffset, ConsumerGroupMetadata};
 use strandline_protocol::{ApiKey, ErrorCode};
 
-use super::network::{Line, Purpose};
-use super::{Event, NODES, ORDERS, Simulation, Wrong};
+use super::network::{ConnectionKey, Purpose};
+use super::{Event, InjectedBug, NODES, ORDERS, Simulation};
 
 /// `request.timeout.ms`
 pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
@@ -208,7 +208,7 @@ impl Simulation {
         let longest = consumer.settings.max_poll_interval.max(REQUEST_TIMEOUT) + Duration::from_secs(5);
         let beat = REQUEST_TIMEOUT.min(consumer.settings.session_timeout);
         self.narrate(|| format!("member {id} sends {request:?}"));
-        let line = |purpose| Line { client: id, node, purpose };
+        let line = |purpose| ConnectionKey { client: id, node, purpose };
         let leave_version = self.release.version(ApiKey::LeaveGroup, i16::MAX);
         macro_rules! ask {
             ($purpose:ident, $request:expr, $timeout:expr, $answer:path) => {
@@ -287,7 +287,7 @@ impl Simulation {
                     consumer.positions.extend(new);
                 }
                 RebalanceEvent::Revoked(names) => consumer.revoked.clone_from(names),
-                RebalanceEvent::Lost(_) if wrong == Wrong::ReadsLostPartitions => {}
+                RebalanceEvent::Lost(_) if wrong == InjectedBug::ReadsLostPartitions => {}
                 RebalanceEvent::Lost(names) => consumer.positions.retain(|name, _| !names.contains(name)),
             }
         }
@@ -362,7 +362,7 @@ impl Simulation {
             let version = simulation.release.version(ApiKey::OffsetFetch, LAST_TOPIC_NAME_VERSION);
             let Some(consumer) = simulation.consumers.get(&id) else { return };
             let request = offsets::committed_request(consumer.group, Some(&names), true, version);
-            let line = Line { client: id, node, purpose: Purpose::Group };
+            let line = ConnectionKey { client: id, node, purpose: Purpose::Group };
             simulation.call(line, (&request, version), REQUEST_TIMEOUT, move |simulation, response| {
                 answered(simulation, response.and_then(|response| offsets::read_committed("group", response)));
             });
@@ -392,7 +392,7 @@ impl Simulation {
     pub(super) fn committer(&self, id: usize) -> ConsumerGroupMetadata {
         let consumer = &self.consumers[&id];
         match self.wrong {
-            Wrong::ForgetsWhoItWas if consumer.member.removal().is_some() => {
+            InjectedBug::ForgetsWhoItWas if consumer.member.removal().is_some() => {
                 ConsumerGroupMetadata::anyone(consumer.group)
             }
             _ => consumer.member.committer(),
@@ -401,7 +401,7 @@ impl Simulation {
 
     /// Returns the error that prevents a member from committing, if the group has removed it.
     fn removal(&self, id: usize) -> Option<ClientError> {
-        self.consumers[&id].member.removal().filter(|_| self.wrong != Wrong::ForgetsWhoItWas)
+        self.consumers[&id].member.removal().filter(|_| self.wrong != InjectedBug::ForgetsWhoItWas)
     }
 
     /// Commits `offsets`, or the current positions if `offsets` is `None`.
@@ -511,7 +511,7 @@ impl Simulation {
             };
             let version = simulation.release.version(ApiKey::OffsetCommit, LAST_TOPIC_NAME_VERSION);
             let request = offsets::commit_request(&committer, &offsets, version);
-            let line = Line { client: id, node, purpose: Purpose::Group };
+            let line = ConnectionKey { client: id, node, purpose: Purpose::Group };
             simulation.call(line, (&request, version), REQUEST_TIMEOUT, move |simulation, response| {
                 let committed = response.and_then(|response| offsets::check_committed("group", &response));
                 if committed.as_ref().is_err_and(ClientError::retriable) {
@@ -533,7 +533,7 @@ impl Simulation {
             };
             consumer.is_leaving = true;
             consumer.positions.clear();
-            if simulation.wrong == Wrong::LeavesSilently && simulation.is_joining(id) {
+            if simulation.wrong == InjectedBug::LeavesSilently && simulation.is_joining(id) {
                 return simulation.end_consumer(id);
             }
             simulation.drive(id, |member, now| member.leave("the consumer was closed", now));
@@ -548,7 +548,7 @@ impl Simulation {
 
     /// Returns whether a consumer is waiting for a JoinGroup response.
     fn is_joining(&self, id: usize) -> bool {
-        (0..NODES).any(|node| self.is_busy(Line { client: id, node, purpose: Purpose::Join }))
+        (0..NODES).any(|node| self.is_busy(ConnectionKey { client: id, node, purpose: Purpose::Join }))
     }
 
     /// Returns whether a consumer is running and has not been closed.

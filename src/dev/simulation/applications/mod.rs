@@ -1,8 +1,7 @@
 //! Simulates applications that use our own client against the brokers.
 //!
 //! ```text
-//! writer, billing ---- orders ----> reader, reader        group "audit": manual commits, auto-commit, or commit on
-//! close
+//! writer, billing ---- orders ----> reader, reader        group "audit": commits manually, automatically or on close
 //!                        |
 //!                        +--------> worker, worker -----> invoices: one for each order, in a transaction with its offset
 //! ```
@@ -30,7 +29,7 @@
 //! | liveness | without faults, each partition is soon read again: see [`Simulation::check_readers`] |
 //! | no error | a poll never fails, and nothing hangs once all faults have stopped |
 //!
-//! If a bug is injected deliberately ([`Wrong`]), some seed must fail.
+//! If a bug is injected deliberately ([`InjectedBug`]), some seed must fail.
 //!
 //! `STRANDLINE_SEEDS`, `STRANDLINE_FIRST_SEED` and `STRANDLINE_SEED` select the seeds, as in the parent
 //! [simulation](super): `STRANDLINE_SEED=7 cargo test --lib -- simulation::applications --nocapture`.
@@ -54,7 +53,7 @@ use strandline_network::metadata::{
 };
 use strandline_protocol::{ApiKey, ErrorCode};
 
-use self::checks::{Groups, Seen};
+use self::checks::{Groups, RunStats};
 use self::consumer::Consumer;
 use self::network::Network;
 use self::producer::Producer;
@@ -77,8 +76,8 @@ type Event = Box<dyn FnOnce(&mut Simulation)>;
 
 /// A deliberately injected client bug, which the checks must detect.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Wrong {
-    Nothing,
+enum InjectedBug {
+    None,
     /// A member that was removed from its group commits without its member identity.
     ForgetsWhoItWas,
     /// A member keeps reading partitions that it has lost.
@@ -137,13 +136,13 @@ struct Simulation {
     producers: BTreeMap<usize, Producer>,
     programs: Programs,
     progress: Groups,
-    seen: Seen,
-    wrong: Wrong,
+    seen: RunStats,
+    wrong: InjectedBug,
     is_narrated: bool,
 }
 
 impl Simulation {
-    fn new(seed: u64, wrong: Wrong, is_narrated: bool) -> Simulation {
+    fn new(seed: u64, wrong: InjectedBug, is_narrated: bool) -> Simulation {
         let release = RELEASES[(seed % RELEASES.len() as u64) as usize];
         let data = PARTITIONS.map(|(topic, partition)| Broker::replicated(topic, partition));
         let mut cluster = Cluster::new(seed, data.into(), release.level);
@@ -172,7 +171,7 @@ impl Simulation {
             producers: BTreeMap::new(),
             programs: Programs::default(),
             progress: Groups::new(),
-            seen: Seen::default(),
+            seen: RunStats::default(),
             wrong,
             is_narrated,
             cluster,
@@ -371,7 +370,7 @@ impl Simulation {
 }
 
 /// Runs one seed and returns its statistics.
-fn run(seed: u64, wrong: Wrong, is_narrated: bool) -> Seen {
+fn run(seed: u64, wrong: InjectedBug, is_narrated: bool) -> RunStats {
     let result = std::panic::catch_unwind(|| {
         let mut simulation = Simulation::new(seed, wrong, is_narrated);
         simulation.start_programs();
@@ -383,7 +382,7 @@ fn run(seed: u64, wrong: Wrong, is_narrated: bool) -> Seen {
         simulation.seen
     });
     result.unwrap_or_else(|panic| {
-        if wrong == Wrong::Nothing {
+        if wrong == InjectedBug::None {
             println!("seed {seed} fails: STRANDLINE_SEED={seed} shows its events");
         }
         std::panic::resume_unwind(panic)
@@ -393,13 +392,13 @@ fn run(seed: u64, wrong: Wrong, is_narrated: bool) -> Seen {
 #[test]
 fn client_guarantees_hold_under_random_faults() {
     if let Some(seed) = number("STRANDLINE_SEED") {
-        println!("seed {seed}: {:?}", run(seed, Wrong::Nothing, true));
+        println!("seed {seed}: {:?}", run(seed, InjectedBug::None, true));
         return;
     }
     let first = strandline_common::soak::first_seed();
     let seeds = strandline_common::soak::seeds("STRANDLINE_SEEDS", 6);
-    let mut seen = Seen::default();
-    (first..first + seeds).for_each(|seed| seen += run(seed, Wrong::Nothing, false));
+    let mut seen = RunStats::default();
+    (first..first + seeds).for_each(|seed| seen += run(seed, InjectedBug::None, false));
     println!("{seeds} seeds from {first} on: {seen:?}");
 }
 
@@ -407,7 +406,7 @@ fn client_guarantees_hold_under_random_faults() {
 fn invalid_records_fail_individually_and_preserve_guarantees() {
     for seed in strandline_common::soak::seed_range("STRANDLINE_SEEDS", 4) {
         println!("seed {seed}");
-        let mut simulation = Simulation::new(seed, Wrong::Nothing, false);
+        let mut simulation = Simulation::new(seed, InjectedBug::None, false);
         simulation.programs.sends_invalid = true;
         simulation.start_programs();
         simulation.pass(Duration::from_secs(15));
@@ -431,41 +430,41 @@ fn invalid_records_fail_individually_and_preserve_guarantees() {
 }
 
 /// Checks that some seed, starting at `first`, fails with the injected bug and passes without it.
-fn some_seed_notices(wrong: Wrong, first: u64) {
+fn some_seed_notices(wrong: InjectedBug, first: u64) {
     let fails = |seed: &u64| std::panic::catch_unwind(|| run(*seed, wrong, false)).is_err();
     let seed = (first..first + 40).find(fails).unwrap_or_else(|| panic!("no seed notices that the client {wrong:?}"));
     println!("{wrong:?} is noticed by seed {seed}");
 
     // If the unmodified code fails too, this seed has found a real bug.
-    run(seed, Wrong::Nothing, false);
+    run(seed, InjectedBug::None, false);
 }
 
 #[test]
 fn detects_removed_member_committing_without_identity() {
-    some_seed_notices(Wrong::ForgetsWhoItWas, 3);
+    some_seed_notices(InjectedBug::ForgetsWhoItWas, 3);
 }
 
 #[test]
 fn detects_member_reading_lost_partitions() {
-    some_seed_notices(Wrong::ReadsLostPartitions, 3);
+    some_seed_notices(InjectedBug::ReadsLostPartitions, 3);
 }
 
 #[test]
 fn detects_joining_member_closing_without_leaving() {
-    some_seed_notices(Wrong::LeavesSilently, 0);
+    some_seed_notices(InjectedBug::LeavesSilently, 0);
 }
 
 #[test]
 fn detects_batch_renumbered_after_missing_response() {
-    some_seed_notices(Wrong::TrustsSilence, 25);
+    some_seed_notices(InjectedBug::TrustsSilence, 25);
 }
 
 #[test]
 fn detects_transaction_committed_despite_failed_record() {
-    some_seed_notices(Wrong::ForgetsFailedRecords, 2);
+    some_seed_notices(InjectedBug::ForgetsFailedRecords, 2);
 }
 
 #[test]
 fn detects_late_request_outliving_its_transaction() {
-    some_seed_notices(Wrong::ForgetsStrays, 66);
+    some_seed_notices(InjectedBug::ForgetsStrays, 66);
 }

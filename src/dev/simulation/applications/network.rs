@@ -31,7 +31,7 @@ pub(super) enum Purpose {
 
 /// Identifies a connection by client, broker node and purpose.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Line {
+pub(super) struct ConnectionKey {
     pub(super) client: usize,
     pub(super) node: usize,
     pub(super) purpose: Purpose,
@@ -44,7 +44,7 @@ pub(super) type Later<T> = Box<dyn FnMut(&mut Simulation) -> Option<T>>;
 type Callback = Box<dyn FnOnce(&mut Simulation, Result<Bytes>)>;
 
 struct Connection {
-    line: Line,
+    line: ConnectionKey,
     /// The requests that the client is awaiting responses for, or `None` if the client has closed the connection.
     waiting: Option<VecDeque<(u64, Callback)>>,
     /// Whether messages in flight are lost.
@@ -63,7 +63,7 @@ struct Connection {
 #[derive(Default)]
 pub(super) struct Network {
     connections: BTreeMap<u64, Connection>,
-    open: BTreeMap<Line, u64>,
+    open: BTreeMap<ConnectionKey, u64>,
     /// The connections that have a pending response.
     held: BTreeSet<u64>,
     next: u64,
@@ -90,7 +90,7 @@ impl Simulation {
     /// response, or an error if none arrives within `timeout`.
     pub(super) fn call<R: Request>(
         &mut self,
-        line: Line,
+        line: ConnectionKey,
         (request, max_version): (&R, i16),
         timeout: Duration,
         then: impl FnOnce(&mut Simulation, Result<R::Response>) + 'static,
@@ -128,13 +128,13 @@ impl Simulation {
     }
 
     /// Returns whether a new request on this connection would queue behind an earlier one.
-    pub(super) fn is_busy(&self, line: Line) -> bool {
+    pub(super) fn is_busy(&self, line: ConnectionKey) -> bool {
         let connection = self.network.open.get(&line).and_then(|id| self.network.connections.get(id));
         connection.and_then(|connection| connection.waiting.as_ref()).is_some_and(|waiting| !waiting.is_empty())
     }
 
     /// Closes a client's connection, if it is open. Its pending requests fail.
-    pub(super) fn close(&mut self, line: Line) {
+    pub(super) fn close(&mut self, line: ConnectionKey) {
         if let Some(id) = self.network.open.get(&line).copied() {
             let is_cut = self.cluster.chance(50);
             self.end(id, is_cut, None);

@@ -20,9 +20,9 @@ use strandline_protocol::ErrorCode;
 use tokio::sync::oneshot;
 
 use super::consumer::{Offsets, REQUEST_TIMEOUT};
-use super::network::{Line, Purpose};
+use super::network::{ConnectionKey, Purpose};
 use super::programs::TRANSACTION_TIMEOUT;
-use super::{Simulation, Wrong};
+use super::{InjectedBug, Simulation};
 
 /// A callback that receives the result of an application's call.
 type Then = Box<dyn FnOnce(&mut Simulation, Result<()>)>;
@@ -78,7 +78,7 @@ impl Simulation {
         let max_in_flight = config.max_in_flight;
         let transactional_id = config.transactional.as_ref().map(|(id, _)| id.clone()).unwrap_or_default();
         let mut machine = ProducerStateMachine::new(accumulator.clone(), config, id as u64);
-        machine.forgets_failures = self.wrong == Wrong::ForgetsFailedRecords;
+        machine.forgets_failures = self.wrong == InjectedBug::ForgetsFailedRecords;
         let producer = Producer {
             accumulator,
             machine,
@@ -173,7 +173,7 @@ impl Simulation {
         outgoing.into_iter().for_each(|request| self.send_batches(id, request));
         if let Some(request) = identity {
             let node = self.cluster.one_of(self.nodes.len());
-            let line = Line { client: id, node, purpose: Purpose::Main };
+            let line = ConnectionKey { client: id, node, purpose: Purpose::Main };
             self.call(line, (&request, i16::MAX), REQUEST_TIMEOUT, move |simulation, answer| {
                 let now = simulation.now();
                 if let Some(producer) = simulation.producers.get_mut(&id) {
@@ -216,13 +216,13 @@ impl Simulation {
         id: usize,
         OutgoingProduceRequest { node, request, most, sent }: OutgoingProduceRequest,
     ) {
-        let line = Line { client: id, node: node as usize, purpose: Purpose::Main };
+        let line = ConnectionKey { client: id, node: node as usize, purpose: Purpose::Main };
         self.call(line, (&request, most), REQUEST_TIMEOUT, move |simulation, answer| {
             let (now, wrong) = (simulation.now(), simulation.wrong);
             let Some(producer) = simulation.producers.get_mut(&id) else { return };
             let answer = answer.map_err(|error| match wrong {
                 // Injected bug: substitute an error which guarantees that the batch is not in the log.
-                Wrong::TrustsSilence => ClientError::kafka(ErrorCode::NOT_ENOUGH_REPLICAS, "silence"),
+                InjectedBug::TrustsSilence => ClientError::kafka(ErrorCode::NOT_ENOUGH_REPLICAS, "silence"),
                 _ => error,
             });
             if let Some(count) = producer.in_flight.get_mut(&node) {
@@ -259,7 +259,7 @@ impl Simulation {
             });
         };
         self.narrate(|| format!("producer {id} sends {request:?}"));
-        let line = Line { client: id, node, purpose: if which == 1 { Purpose::Group } else { Purpose::Main } };
+        let line = ConnectionKey { client: id, node, purpose: if which == 1 { Purpose::Group } else { Purpose::Main } };
         macro_rules! ask {
             ($request:expr, $response:path) => {
                 self.call(line, (&$request, version), REQUEST_TIMEOUT, move |simulation, answer| {
@@ -289,7 +289,7 @@ impl Simulation {
         }
         let answer = answer.map_err(|error| match wrong {
             // Injected bug: substitute an error which guarantees that the request had no effect.
-            Wrong::ForgetsStrays => ClientError::kafka(ErrorCode::CONCURRENT_TRANSACTIONS, "silence"),
+            InjectedBug::ForgetsStrays => ClientError::kafka(ErrorCode::CONCURRENT_TRANSACTIONS, "silence"),
             _ => error,
         });
         producer.machine.transaction_answered(now, answer);

@@ -96,46 +96,30 @@ impl Simulation {
         let (header, body) = decode_request_header(frame).unwrap();
         let version = header.api_version;
         match header.api_key {
-            ApiKey::Produce => {
-                self.serve_as(version, body, |simulation, request| simulation.produce(node, version, request))
-            }
-            ApiKey::JoinGroup => {
-                self.serve_as(version, body, |simulation, request| simulation.join(node, version, request))
-            }
-            ApiKey::SyncGroup => {
-                self.serve_as(version, body, |simulation, request| simulation.sync(node, version, request))
-            }
-            ApiKey::Heartbeat => self.serve_as(version, body, |simulation, request| simulation.beat(node, request)),
-            ApiKey::LeaveGroup => {
-                self.serve_as(version, body, |simulation, request| simulation.leave(node, version, request))
-            }
+            ApiKey::Produce => self.serve_as(version, body, |sim, request| sim.produce(node, version, request)),
+            ApiKey::JoinGroup => self.serve_as(version, body, |sim, request| sim.join(node, version, request)),
+            ApiKey::SyncGroup => self.serve_as(version, body, |sim, request| sim.sync(node, version, request)),
+            ApiKey::Heartbeat => self.serve_as(version, body, |sim, request| sim.beat(node, request)),
+            ApiKey::LeaveGroup => self.serve_as(version, body, |sim, request| sim.leave(node, version, request)),
             ApiKey::ConsumerGroupHeartbeat => {
-                self.serve_as(version, body, |simulation, request| simulation.consumer_beat(node, version, request))
+                self.serve_as(version, body, |sim, request| sim.consumer_beat(node, version, request))
             }
             ApiKey::OffsetCommit => {
-                self.serve_as(version, body, |simulation, request| simulation.store_offsets(node, version, request))
+                self.serve_as(version, body, |sim, request| sim.store_offsets(node, version, request))
             }
-            ApiKey::OffsetFetch => {
-                self.serve_as(version, body, |simulation, request| simulation.committed(node, version, request))
-            }
-            ApiKey::ApiVersions => {
-                self.serve_as(version, body, |simulation, _: ApiVersionsRequest| simulation.features())
-            }
-            ApiKey::InitProducerId => {
-                self.serve_as(version, body, |simulation, request| simulation.init(node, version, request))
-            }
+            ApiKey::OffsetFetch => self.serve_as(version, body, |sim, request| sim.committed(node, version, request)),
+            ApiKey::ApiVersions => self.serve_as(version, body, |sim, _: ApiVersionsRequest| sim.features()),
+            ApiKey::InitProducerId => self.serve_as(version, body, |sim, request| sim.init(node, version, request)),
             ApiKey::AddPartitionsToTxn => {
-                self.serve_as(version, body, |simulation, request| simulation.add_partitions(node, version, request))
+                self.serve_as(version, body, |sim, request| sim.add_partitions(node, version, request))
             }
             ApiKey::AddOffsetsToTxn => {
-                self.serve_as(version, body, |simulation, request| simulation.add_offsets(node, version, request))
+                self.serve_as(version, body, |sim, request| sim.add_offsets(node, version, request))
             }
-            ApiKey::TxnOffsetCommit => self.serve_as(version, body, |simulation, request| {
-                simulation.commit_in_transaction(node, version, request)
-            }),
-            ApiKey::EndTxn => {
-                self.serve_as(version, body, |simulation, request| simulation.decide(node, version, request))
+            ApiKey::TxnOffsetCommit => {
+                self.serve_as(version, body, |sim, request| sim.commit_in_transaction(node, version, request))
             }
+            ApiKey::EndTxn => self.serve_as(version, body, |sim, request| sim.decide(node, version, request)),
             other => panic!("no simulated client sends {other}"),
         }
     }

@@ -81,7 +81,7 @@ impl Simulation {
         self.late.retain(|late| late.broker != broker);
     }
 
-    fn live(&mut self) {
+    fn run_step(&mut self) {
         let broker = self.cluster.one_of(self.cluster.brokers.len());
         match self.cluster.one_of(100) {
             0..3 => self.kill(broker),
@@ -172,7 +172,7 @@ fn run(seed: u64, skips_coordinator: bool) -> usize {
         let mut committed = 0;
         for _ in 0..4 {
             for step in 0..STEPS {
-                simulation.live();
+                simulation.run_step();
                 simulation.read();
                 if step % STEPS_PER_SNAPSHOT == 0 {
                     simulation.check_copy();
@@ -185,7 +185,7 @@ fn run(seed: u64, skips_coordinator: bool) -> usize {
     }));
     result.unwrap_or_else(|panic| {
         if !skips_coordinator {
-            println!("{}\nseed {seed} fails: STRANDLINE_FIRST_SEED={seed}", simulation.cluster.story.join("\n"));
+            println!("{}\nseed {seed} fails: STRANDLINE_FIRST_SEED={seed}", simulation.cluster.event_log.join("\n"));
         }
         std::panic::resume_unwind(panic)
     })
