@@ -93,6 +93,7 @@ nav:
   - Reference:
       - reference/command-line.md
       - reference/configuration.md
+      - reference/environment-variables.md
       - reference/data-types.md
       - reference/limits.md
       - reference/metrics.md
@@ -109,6 +110,9 @@ nav:
           - reference/exports.md
           - reference/postgresql-connectors.md
           - reference/schemas.md
+          - reference/schema-inference.md
+          - reference/schema-decoding.md
+          - reference/schema-registry.md
           - reference/iceberg.md
           - reference/pytest-plugin.md
           - reference/fault-injection.md
@@ -116,6 +120,9 @@ nav:
           - reference/snapshots.md
           - reference/mirror.md
           - reference/clusters.md
+          - reference/cluster-sizing.md
+          - reference/health.md
+          - reference/replica-placement.md
           - reference/failure-recovery.md
           - reference/security.md
           - reference/object-stores.md
