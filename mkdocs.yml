@@ -102,11 +102,13 @@ nav:
       - reference/glossary.md
       - By feature:
           - reference/clients.md
+          - reference/embedded-clusters.md
           - reference/external-clusters.md
           - reference/queues.md
           - reference/jobs.md
           - reference/views.md
           - reference/pipelines.md
+          - reference/pipeline-limits.md
           - reference/exports.md
           - reference/postgresql-connectors.md
           - reference/schemas.md
