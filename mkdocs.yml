@@ -190,7 +190,10 @@ nav:
   - Design and development:
       - development/architecture.md
       - development/benchmarks.md
+      - development/failover-benchmarks.md
+      - development/storage-benchmarks.md
       - development/python-benchmarks.md
+      - development/running-benchmarks.md
       - development/capacities.md
       - development/releases.md
       - development/development.md

@@ -9,7 +9,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from pathlib import Path
 
 ROOT = Path(__file__).resolve().parents[2]
-PAGES = [ROOT / "docs" / "development" / name for name in ("benchmarks.md", "python-benchmarks.md")]
+PAGES = sorted((ROOT / "docs" / "development").glob("*benchmarks.md"))
 #: The number of times each figure is measured.
 RUNS = 3
 

@@ -20,7 +20,8 @@ OVERLOADED = "†"
 def latency_table(title: str, sweeps: dict[str, Sweep]) -> str:
     """Return a table with a row for each client and rate."""
     heads = [title, "Records/s", *(f"{SYSTEMS[system]} p99 (ms)" for system in sweeps)]
-    heads += ["p50 (ms)", "Broker cores", "JIT cores", "CPU steal"]
+    legend = "; ".join(system.capitalize() for system in sweeps)
+    heads += [f"p50 in ms ({legend})", f"Broker cores ({legend})", "JIT cores", f"CPU steal ({legend})"]
     rows = []
     for client, rate in next(iter(sweeps.values())):
         results = [sweep[client, rate] for sweep in sweeps.values()]
