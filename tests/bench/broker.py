@@ -18,25 +18,12 @@ import startup
 import steady_state
 import sweep
 from clusters import SYSTEMS, Cluster, running
-from report import (
-    ROOT,
-    RUNS,
-    Runs,
-    cell,
-    collected,
-    machine,
-    publish,
-    published_rows,
-    shown,
-    table,
-    times,
-    with_section,
-)
+from readme import CPU_TITLES, update_readme
+from report import RUNS, Runs, cell, collected, publish, shown, table, times
 from sweep_report import latency_table, write_chart
 from workloads import REPLICATED_WORKLOADS, WORKLOADS
 
 TABLES = ["single", "replicated", "latency", "startup"]
-CPU_TITLES = {"single": "One broker", "replicated": "Three replicas"}
 #: The first workload on a cluster starts from a cold JVM, so its warm-up may take this many times as long.
 COLD_START_FACTOR = 3
 
@@ -68,25 +55,6 @@ def cpu_table(title: str, results: dict[str, Comparison]) -> str:
         warm_ups = [f"{runs['warm-up'][0]:.0f}{'+' if runs['timed out'][0] else ''}" for runs in measured]
         rows.append([WORKLOADS[name].label, *costs, "; ".join(rates), "; ".join(warm_ups)])
     return table(heads, rows)
-
-
-def update_readme() -> None:
-    """Copy the startup figures, and the best, median and worst CPU rows, from the benchmarks page into README."""
-    rows = [row for row in published_rows("startup") if row[0] in (startup.STARTUP, startup.MEMORY)]
-    ranked = []
-    for mark, title in CPU_TITLES.items():
-        for label, kafka, ours, factor, *_ in published_rows(mark):
-            ranked.append((float(factor), f"{label}, {title.lower()}", kafka, ours))
-    ranked.sort()
-    if ranked:
-        for rank, index in (("best", -1), ("median", (len(ranked) - 1) // 2), ("worst", 0)):
-            _, label, kafka, ours = ranked[index]
-            rows.append([f"CPU per record (µs), our **{rank}** of {len(ranked)} workloads: {label}", kafka, ours])
-
-    medians = [[label, kafka.split()[0], ours.split()[0]] for label, kafka, ours in rows]
-    summary = f"{table(['', *SYSTEMS.values()], medians)}\n\n{machine()}"
-    readme = ROOT / "README.md"
-    readme.write_text(with_section(readme.read_text(), "summary", summary))
 
 
 class Benchmark:

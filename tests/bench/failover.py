@@ -15,6 +15,7 @@ from pathlib import Path
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
 
+from readme import update_readme
 from report import publish, table
 
 from support.apart import unshare_command
@@ -65,6 +66,8 @@ def main() -> None:
             output = subprocess.check_output([*unshare_command(), sys.executable, __file__, "--one", broker, fault])
             rows.append(row(broker, fault, json.loads(output)))
     publish("failover", table(["Leader fault", "Broker", *COLUMNS], rows), write=options.write)
+    if options.write:
+        update_readme()
 
 
 if __name__ == "__main__":

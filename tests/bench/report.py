@@ -82,10 +82,15 @@ def page_with(mark: str) -> Path:
     return page
 
 
+def published_section(mark: str) -> list[str]:
+    """Return the lines between a section's markers. The last line describes the machine."""
+    section = page_with(mark).read_text().partition(f"<!-- bench-{mark}:begin -->")[2].partition("<!--")[0]
+    return section.strip().splitlines()
+
+
 def published_rows(mark: str) -> list[list[str]]:
     """Return the cells of a published table, without its header."""
-    section = page_with(mark).read_text().partition(f"<!-- bench-{mark}:begin -->")[2].partition("<!--")[0]
-    lines = [line for line in section.splitlines() if line.startswith("|")]
+    lines = [line for line in published_section(mark) if line.startswith("|")]
     return [[text.strip() for text in line[1:-1].split("|")] for line in lines[2:]]
 
 

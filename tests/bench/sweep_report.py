@@ -1,4 +1,4 @@
-"""Formats the results of `sweep.py` as a table, and draws README's chart from the published tables."""
+"""Formats the results of `sweep.py` as a table, and draws the latency chart from the published tables."""
 
 from statistics import median
 

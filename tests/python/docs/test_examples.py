@@ -21,6 +21,7 @@ from pathlib import Path
 
 import pytest
 
+from support import ROOT
 from support.brokers import free_port, read_line, strandline_binary, tail
 from support.manual import FENCE, PAGES, blocks, guides, name_of
 from support.postgres import for_examples
@@ -61,6 +62,11 @@ def commands(page: Path) -> list[tuple[str, str]]:
         return []
     text = page.read_text().partition(SECTION_ELSEWHERE)[0]
     session = "".join(body for language, _, body in FENCE.findall(text) if language == "console")
+    return parse_session(session)
+
+
+def parse_session(session: str) -> list[tuple[str, str]]:
+    """Return the (command, expected output) pairs in the text of `console` blocks."""
     return re.findall(r"^\$ (.*)\n((?:(?!\$ ).*\n)*)", session.replace("\\\n", ""), re.MULTILINE)
 
 
@@ -181,3 +187,14 @@ def test_page_examples_print_documented_output(
         printed = terminals.run(command)
         matches = doctest.OutputChecker().check_output(with_ports(output), printed, doctest.ELLIPSIS)
         assert matches, f"{command} prints:\n{printed}"
+
+
+@pytest.mark.peer
+def test_readme_server_example_works_with_kcat(terminals: Terminals, needs: Callable[[str], None]) -> None:
+    needs("kcat")
+    [session] = [block.text for block in blocks(ROOT / "README.md") if "$ strandline serve" in block.text]
+    (serve, _), *client_commands = parse_session(session)
+    assert terminals.run(serve) == terminals.ports.replace("strandline is ready at 127.0.0.1:9092\n")
+    assert client_commands
+    for command, output in client_commands:
+        assert terminals.run(command) == output, command

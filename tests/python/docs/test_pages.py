@@ -2,6 +2,8 @@
 
 import ast
 import re
+import subprocess
+import sys
 
 import pytest
 
@@ -70,3 +72,36 @@ def test_readme_install_extra_covers_its_example() -> None:
     [extra] = re.findall(r"pip install '\.\[(\w+)\]'", (ROOT / "README.md").read_text())
     [packages] = re.findall(rf"^{extra} = (.*)", (ROOT / "pyproject.toml").read_text(), re.MULTILINE)
     assert {"pandas", "pyarrow"} <= set(re.findall(r'"(\w+)', packages))
+
+
+def test_ci_runs_each_make_target_in_readme() -> None:
+    def targets(commands: list[str]) -> set[str]:
+        return set(" ".join(commands).split())
+
+    in_readme = targets(re.findall(r"(?:\$ |`)make ([\w -]+)", (ROOT / "README.md").read_text()))
+    in_ci = targets(re.findall(r"\bmake ([\w -]+)'", (ROOT / ".ci/run").read_text()))
+    assert {"demo", "test"} <= in_readme <= in_ci
+
+
+def test_readme_table_matches_the_benchmark_pages() -> None:
+    summary = subprocess.check_output([sys.executable, ROOT / "tests/bench/readme.py"], text=True)
+    assert f"<!-- bench-summary:begin -->\n{summary}<!-- bench-summary:end -->" in (ROOT / "README.md").read_text()
+
+
+@pytest.mark.parametrize(
+    ("claim", "row"),
+    [
+        (r"starts in (\S+) ms", r"Time from startup to first response \(ms\) \|[^|]+"),
+        (r"idles in (\S+) MiB", r"Idle resident memory \(MiB\) \|[^|]+"),
+        (r"crashed leader in (\S+) s", r"Killed \| Strandline "),
+        (r"into Arrow (\S+) times", r"Read a topic into Arrow \|[^|]+\|[^|]+"),
+        (r"hung disk: (\S+) s", r"Hung disk \| Strandline "),
+        (r"against Kafka's (\S+) s", r"Hung disk \| Kafka "),
+    ],
+    ids=["startup", "memory", "failover", "arrow", "hung-disk", "hung-disk-kafka"],
+)
+def test_figure_in_readme_prose_matches_the_benchmark_pages(claim: str, row: str) -> None:
+    """`make bench` updates README's table, but not its prose."""
+    [claimed] = re.findall(claim, " ".join((ROOT / "README.md").read_text().split()))
+    benchmarks = "".join(page.read_text() for page in DOCS.glob("development/*benchmarks.md"))
+    assert re.findall(rf"\| {row}\| (\S+)", benchmarks) == [claimed]
