@@ -41,6 +41,10 @@ pub trait Transport: Send + Sync + fmt::Debug + 'static {
     fn resolve<'a>(&'a self, host: &'a str) -> IoFuture<'a, Vec<String>> {
         Box::pin(std::future::ready(Ok(vec![host.to_owned()])))
     }
+    /// Returns the likely reason why a peer accepts connections but does not respond, if this transport knows one.
+    fn explain_silence(&self) -> Option<String> {
+        None
+    }
 }
 
 /// A transport that several modules share.

@@ -35,6 +35,10 @@ impl Transport for SourceTransport {
         TcpTransport.bind(host, port)
     }
 
+    fn explain_silence(&self) -> Option<String> {
+        self.lease.as_ref().filter(|_| self.process == std::process::id())?.explain_silence()
+    }
+
     fn connect<'a>(&'a self, host: &'a str, port: u16) -> IoFuture<'a, BoxStream> {
         // A forked child may look up the schema of an inherited message, but must not use its parent's locks.
         if self.process != std::process::id() {

@@ -449,7 +449,11 @@ impl NetworkClient {
             let options = self.config.connections();
             let opened = Connection::dial_watched(&self.connector, host, *port, options, &on_progress).await;
             let stage = *progress.borrow();
-            opened.map_err(|error| if stage <= ConnectStage::Handshaking { error.with(&origin) } else { error })
+            opened.map_err(|error| match (&error, self.connector.transport.explain_silence()) {
+                (ClientError::Timeout { .. }, Some(cause)) => error.with(&format!(" ({cause})")),
+                _ if stage <= ConnectStage::Handshaking => error.with(&origin),
+                _ => error,
+            })
         };
         let mut opening = std::pin::pin!(opening);
         loop {
@@ -462,7 +466,7 @@ impl NetworkClient {
                 () = clock.sleep(stage_timeout) => break,
             }
         }
-        let late = stage.borrow().silence();
+        let late = self.connector.transport.explain_silence().unwrap_or_else(|| stage.borrow().silence().to_owned());
         self.troubles.failed_since(
             address,
             started_at,
