@@ -31,7 +31,7 @@ impl Admin {
             })
             .await?;
         let mut results = response.results.into_iter();
-        let each = acls.iter().map(|acl| {
+        let acl_results = acls.iter().map(|acl| {
             let context = || format!("create the ACL for {}", acl.principal);
             let result = match results.next() {
                 Some(result) => {
@@ -41,7 +41,7 @@ impl Admin {
             };
             (acl.clone(), result)
         });
-        Ok(each.collect())
+        Ok(acl_results.collect())
     }
 
     /// Returns the entries that a filter selects.
@@ -64,7 +64,7 @@ impl Admin {
         let acls = response.resources.iter().flat_map(|resource| {
             let resource_codes = (resource.resource_type, &resource.resource_name, resource.pattern_type);
             resource.acls.iter().filter_map(move |acl| {
-                read(resource_codes, (&acl.principal, &acl.host), (acl.operation, acl.permission_type))
+                parse_acl(resource_codes, (&acl.principal, &acl.host), (acl.operation, acl.permission_type))
             })
         });
         Ok(acls.collect())
@@ -95,14 +95,14 @@ impl Admin {
         for acl in result.matching_acls {
             outcome(ApiKey::DeleteAcls, acl.error_code, acl.error_message.as_ref(), context, ())?;
             let resource = (acl.resource_type, &acl.resource_name, acl.pattern_type);
-            deleted.extend(read(resource, (&acl.principal, &acl.host), (acl.operation, acl.permission_type)));
+            deleted.extend(parse_acl(resource, (&acl.principal, &acl.host), (acl.operation, acl.permission_type)));
         }
         Ok(deleted)
     }
 }
 
 /// Returns an entry from its numbers and texts; `None` if a later version of Kafka defined one of them.
-fn read(
+fn parse_acl(
     (kind, name, pattern): (i8, &Str, i8),
     (principal, host): (&Str, &Str),
     (operation, permission): (i8, i8),

@@ -19,11 +19,11 @@ impl Admin {
         within: Duration,
     ) -> HashMap<TopicPartition, ListedOffset> {
         let mut found = HashMap::with_capacity(wanted.len());
-        let looking = list_offsets_each(&self.network, wanted, read_committed, |results| {
+        let lookup = list_offsets_each(&self.network, wanted, read_committed, |results| {
             found.extend(results.into_iter().filter_map(|(partition, result)| Some((partition, result.ok()?))));
         });
         tokio::select! {
-            () = looking => {}
+            () = lookup => {}
             () = self.network.connector().clock.sleep(within) => {}
         }
         found

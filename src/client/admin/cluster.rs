@@ -12,7 +12,7 @@ use super::{Admin, PerItemResults, outcome};
 use crate::{Result, offsets};
 
 /// The first version of DescribeCluster that can return fenced brokers.
-const WITH_FENCED: i16 = 2;
+const FENCED_BROKERS_MIN_VERSION: i16 = 2;
 
 /// A cluster.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -118,7 +118,7 @@ impl Admin {
     }
 
     pub(super) async fn lists_fenced_brokers(&self) -> Result<bool> {
-        Ok(self.version_of(ApiKey::DescribeCluster).await? >= WITH_FENCED)
+        Ok(self.version_of(ApiKey::DescribeCluster).await? >= FENCED_BROKERS_MIN_VERSION)
     }
 
     /// Returns the log directories of these brokers, or of all. If a directory has failed, the result of its broker is

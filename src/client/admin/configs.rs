@@ -136,16 +136,16 @@ impl Admin {
         documentation: bool,
     ) -> BoxFuture<'a, Result<PerItemResults<ConfigResource, Vec<ConfigEntry>>>> {
         Box::pin(async move {
-            let mut each = Vec::new();
+            let mut described = Vec::new();
             // A broker knows only its own configs, so there is one request for each resource.
             for chunk in resources.chunks(MAX_CONCURRENT_REQUESTS) {
                 let results =
                     join_all(chunk.iter().map(|resource| self.request_configs(resource, documentation))).await;
                 for (resource, result) in chunk.iter().zip(results) {
-                    each.push((resource.clone(), result?));
+                    described.push((resource.clone(), result?));
                 }
             }
-            Ok(each)
+            Ok(described)
         })
     }
 
@@ -214,7 +214,7 @@ impl Admin {
         validate_only: bool,
     ) -> BoxFuture<'a, Result<PerItemResults<ConfigResource, ()>>> {
         Box::pin(async move {
-            let mut each = Vec::new();
+            let mut results = Vec::new();
             for (resource, alterations) in changes {
                 let request = IncrementalAlterConfigsRequest {
                     resources: vec![AlterConfigsResource {
@@ -239,9 +239,9 @@ impl Admin {
                         (),
                     )
                 });
-                each.push((resource.clone(), result));
+                results.push((resource.clone(), result));
             }
-            Ok(each)
+            Ok(results)
         })
     }
 }

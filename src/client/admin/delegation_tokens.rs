@@ -140,7 +140,11 @@ fn read(token: DescribedDelegationToken) -> DelegationToken {
         hmac: delegation::password(&token.hmac),
         owner: principal(&token.principal_type, &token.principal_name),
         requester: requester(&token.token_requester_principal_type, &token.token_requester_principal_name),
-        renewers: token.renewers.iter().map(|one| principal(&one.principal_type, &one.principal_name)).collect(),
+        renewers: token
+            .renewers
+            .iter()
+            .map(|renewer| principal(&renewer.principal_type, &renewer.principal_name))
+            .collect(),
         issued: token.issue_timestamp,
         expires: token.expiry_timestamp,
         max: token.max_timestamp,

@@ -109,12 +109,12 @@ impl Admin {
     /// # Errors
     /// The errors of the request; the result has the error of each group.
     pub async fn describe_groups(&self, ids: &[String]) -> Result<PerItemResults<String, GroupDescription>> {
-        let mut each = Vec::new();
+        let mut described = Vec::new();
         for chunk in ids.chunks(MAX_CONCURRENT_REQUESTS) {
             let results = join_all(chunk.iter().map(|id| self.describe_group(id))).await;
-            each.extend(chunk.iter().cloned().zip(results));
+            described.extend(chunk.iter().cloned().zip(results));
         }
-        Ok(each)
+        Ok(described)
     }
 
     async fn describe_group(&self, id: &str) -> Result<GroupDescription> {
@@ -171,7 +171,7 @@ impl Admin {
     /// # Errors
     /// The errors of the request; the result has the error of each group.
     pub async fn delete_groups(&self, ids: &[String]) -> Result<PerItemResults<String, ()>> {
-        let mut each = Vec::new();
+        let mut results = Vec::new();
         for id in ids {
             let request = DeleteGroupsRequest { groups_names: vec![id.into()] };
             let result = offsets::retrying(&self.network, self.timeout, || async {
@@ -180,9 +180,9 @@ impl Admin {
                 let answer = response.results.into_iter().next().ok_or_else(|| unanswered(context()))?;
                 group_error(ApiKey::DeleteGroups, &self.network, id, answer.error_code, context)
             });
-            each.push((id.clone(), result.await));
+            results.push((id.clone(), result.await));
         }
-        Ok(each)
+        Ok(results)
     }
 
     /// Returns the committed offsets of a group, for these partitions or for all.
@@ -248,26 +248,27 @@ impl Admin {
             Ok(response)
         })
         .await?;
-        let answers: HashMap<TopicPartition, ErrorCode> = response
+        let error_codes: HashMap<TopicPartition, ErrorCode> = response
             .topics
             .iter()
             .flat_map(|topic| {
                 let name = topic.name.to_string();
-                let one = move |p: &strandline_protocol::messages::offset_delete::OffsetDeleteResponsePartition| {
-                    (TopicPartition::new(name.clone(), p.partition_index), p.error_code)
-                };
-                topic.partitions.iter().map(one)
+                let to_entry =
+                    move |p: &strandline_protocol::messages::offset_delete::OffsetDeleteResponsePartition| {
+                        (TopicPartition::new(name.clone(), p.partition_index), p.error_code)
+                    };
+                topic.partitions.iter().map(to_entry)
             })
             .collect();
-        let each = partitions.iter().map(|partition| {
+        let results = partitions.iter().map(|partition| {
             let context = || format!("delete the offset of group {group} in {partition}");
-            let result = match answers.get(partition) {
+            let result = match error_codes.get(partition) {
                 Some(code) => outcome(ApiKey::OffsetDelete, *code, None, context, ()),
                 None => Err(unanswered(context())),
             };
             (partition.clone(), result)
         });
-        Ok(each.collect())
+        Ok(results.collect())
     }
 
     pub(super) async fn ask_coordinator<R: Request>(&self, group: &str, request: &R) -> Result<R::Response> {

@@ -18,9 +18,9 @@ use strandline_protocol::messages::describe_cluster::{DescribeClusterRequest, De
 use super::{Admin, outcome};
 
 /// How long a broker may take to answer.
-const WITHIN: Duration = Duration::from_secs(3);
+const HEALTH_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long the first broker may take before all others are asked.
-const BEFORE_OTHERS: Duration = Duration::from_millis(500);
+const HEDGE_DELAY: Duration = Duration::from_millis(500);
 /// The cause of a problem that the client finds itself: a broker does not report its health.
 pub const NO_ANSWER: &str = "no-answer";
 
@@ -101,7 +101,7 @@ impl ClusterHealth {
 
     /// Returns the active controller, according to a broker whose metadata is current.
     pub fn controller(&self) -> Option<NodeId> {
-        self.all_facts()
+        self.health_reports()
             .filter(|diagnostics| diagnostics.is_current)
             .map(|diagnostics| diagnostics.controller_id)
             .find(|id| *id >= 0)
@@ -113,7 +113,7 @@ impl ClusterHealth {
             Ok(diagnostics) => diagnostics.as_ref().is_none_or(|diagnostics| diagnostics.is_current),
             Err(_) => false,
         });
-        let youngest = self.all_facts().map(|diagnostics| diagnostics.metadata_age_ms.unsigned_abs()).min();
+        let youngest = self.health_reports().map(|diagnostics| diagnostics.metadata_age_ms.unsigned_abs()).min();
         youngest.filter(|_| !has_current).map(Duration::from_millis)
     }
 
@@ -129,7 +129,7 @@ impl ClusterHealth {
         Some(Admin::with_network(NetworkClient::new(admin.network.connector().clone(), config), admin.timeout))
     }
 
-    fn all_facts(&self) -> impl Iterator<Item = &NodeHealth> {
+    fn health_reports(&self) -> impl Iterator<Item = &NodeHealth> {
         self.brokers.iter().filter_map(BrokerHealth::diagnostics)
     }
 }
@@ -180,7 +180,7 @@ impl Admin {
     /// Asks all known brokers after a while, because the preferred one may hang with its connection open. Before the first
     /// metadata, those are the bootstrap servers.
     async fn health_of_fastest(&self) -> Option<DescribeClusterResponse> {
-        self.network.connector().clock.sleep(BEFORE_OTHERS).await;
+        self.network.connector().clock.sleep(HEDGE_DELAY).await;
         let request =
             &DescribeClusterRequest { include_fenced_brokers: true, include_health: true, ..Default::default() };
         let (connector, config) = (self.network.connector(), self.network.config());
@@ -216,7 +216,7 @@ impl Admin {
         };
         tokio::select! {
             answer = asking => answer,
-            () = connector.clock.sleep(WITHIN) => Err(ClientError::timeout("the request for its health", WITHIN)),
+            () = connector.clock.sleep(HEALTH_TIMEOUT) => Err(ClientError::timeout("the request for its health", HEALTH_TIMEOUT)),
         }
     }
 }

@@ -171,18 +171,18 @@ impl Admin {
         offsets::retrying(&self.network, self.timeout, || self.route(request)).await
     }
 
-    /// Like [`Admin::ask`], and retries while `judge` finds a retriable error in the response.
+    /// Like [`Admin::ask`], and retries while `error_code` finds a retriable error in the response.
     async fn ask_until<R: Request>(
         &self,
         request: &R,
-        judge: impl Fn(&R::Response) -> Option<ErrorCode>,
+        error_code: impl Fn(&R::Response) -> Option<ErrorCode>,
     ) -> Result<R::Response> {
-        let judge = &judge;
+        let error_code = &error_code;
         let last = parking_lot::Mutex::new(None);
         let (network, kept) = (&self.network, &last);
         let result = offsets::retrying(network, self.timeout, || async move {
             let response = self.route(request).await?;
-            match judge(&response).filter(|code| code.retriable()) {
+            match error_code(&response).filter(|code| code.retriable()) {
                 Some(code) => {
                     *kept.lock() = Some(response);
                     Err(ClientError::kafka(code, R::KEY.name()))
@@ -261,7 +261,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_zookeeper_cluster_receives_changes_at_its_controller() {
+    async fn zookeeper_cluster_gets_admin_changes_sent_to_its_controller() {
         let broker = FakeBroker::new(1);
         let controller = FakeBroker::new(1);
         broker.join("controller", &controller);
@@ -291,7 +291,7 @@ mod tests {
     }
 
     #[test]
-    fn a_denial_names_one_permission() {
+    fn authorization_error_names_only_one_permission() {
         for (message, names_create) in
             [("Authorization failed.", true), ("it requires the READ permission on u", false)]
         {
@@ -302,7 +302,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_response_without_log_dirs_is_a_denial() {
+    async fn empty_log_dirs_response_is_an_authorization_error() {
         let broker = FakeBroker::new(1);
         broker.on(|_: DescribeLogDirsRequest, _| ScriptedResponse::Reply(DescribeLogDirsResponse::default()));
         let admin = Admin::new(connector(&broker).0, &values(ConfigScope::Admin, &[])).unwrap();

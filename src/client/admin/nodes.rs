@@ -18,9 +18,9 @@ const CORDONED: &str = "cordoned.log.dirs";
 /// A topic name that only an ACL for all topics covers.
 const ANY_TOPIC: &str = "0.any-other-topic";
 /// How often to check the brokers or the voters again.
-const ASK_AGAIN: Duration = Duration::from_millis(250);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// A voter counts as lost if the leader has had no contact with it for this long. It is also how long to wait for it.
-const SILENCE: Duration = Duration::from_secs(5);
+const VOTER_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Why a vote stays while other voters are down.
 const NO_MAJORITY: &str = "too few of the other voters are running: start them first";
@@ -59,8 +59,8 @@ impl Admin {
             }
             // An empty list also overrides the broker's properties.
             let change = ConfigChange::Set(CORDONED.to_owned(), if is_cordoned { "*" } else { "" }.to_owned());
-            let each = self.alter_configs(&[(ConfigResource::Broker(Some(id)), vec![change])], false).await?;
-            each.into_iter().try_for_each(|(_, result)| result)
+            let results = self.alter_configs(&[(ConfigResource::Broker(Some(id)), vec![change])], false).await?;
+            results.into_iter().try_for_each(|(_, result)| result)
         })
         .await
     }
@@ -79,7 +79,7 @@ impl Admin {
     /// Returns what happens to the votes of these nodes if they leave, in the order of the changes.
     pub(super) async fn plan_votes(&self, leaving: &[NodeId]) -> Result<Vec<(QuorumReplica, VoterChange)>> {
         let clock = &self.network.connector().clock;
-        let deadline = clock.monotonic() + SILENCE;
+        let deadline = clock.monotonic() + VOTER_TIMEOUT;
         loop {
             let quorum = match self.describe_quorum().await {
                 // The cluster has no quorum of this kind.
@@ -87,13 +87,14 @@ impl Admin {
                 quorum => quorum?,
             };
             let brokers = self.describe_brokers().await?;
-            let fenced: Vec<NodeId> = brokers.iter().filter(|one| one.is_fenced).map(|one| one.broker.id).collect();
+            let fenced: Vec<NodeId> =
+                brokers.iter().filter(|described| described.is_fenced).map(|described| described.broker.id).collect();
             let plan = plan_votes(&quorum, leaving, &fenced);
             // A new leader has not had contact with the voters yet.
             if plan.iter().all(|(_, vote)| *vote != VoterChange::Kept(NO_MAJORITY)) || clock.monotonic() > deadline {
                 return Ok(plan);
             }
-            clock.sleep(ASK_AGAIN).await;
+            clock.sleep(POLL_INTERVAL).await;
         }
     }
 
@@ -126,8 +127,11 @@ impl Admin {
     pub async fn unregister(&self, id: NodeId) -> Result<()> {
         let refuse = |why: String| Err(ClientError::invalid(format!("node {id} cannot be unregistered: {why}")));
         let topics = self.list_topics(true).await?;
-        let replicas =
-            topics.iter().flat_map(|topic| &topic.partitions).filter(|one| one.replicas.contains(&id)).count();
+        let replicas = topics
+            .iter()
+            .flat_map(|topic| &topic.partitions)
+            .filter(|partition| partition.replicas.contains(&id))
+            .count();
         if replicas > 0 {
             return refuse(format!("it has {replicas} replicas, so drain it first"));
         }
@@ -171,9 +175,9 @@ impl Admin {
         if names.is_empty() {
             return Ok(None);
         }
-        let each = self.describe_topics(&Vec::from_iter(names)).await?;
+        let described = self.describe_topics(&Vec::from_iter(names)).await?;
         let is_forbidden = |error: &ClientError| error.code() == Some(ErrorCode::TOPIC_AUTHORIZATION_FAILED);
-        Ok(each.into_iter().find(|(_, result)| result.as_ref().is_err_and(is_forbidden)).map(|(name, _)| name))
+        Ok(described.into_iter().find(|(_, result)| result.as_ref().is_err_and(is_forbidden)).map(|(name, _)| name))
     }
 
     /// Removes the registrations of a node without a check (UnregisterBroker, UnregisterController). Returns whether it had
@@ -223,7 +227,7 @@ impl Admin {
 
     async fn until_brokers_differ(&self, before: BTreeSet<NodeId>) -> Result<()> {
         loop {
-            self.network.connector().clock.sleep(ASK_AGAIN).await;
+            self.network.connector().clock.sleep(POLL_INTERVAL).await;
             if self.running_brokers().await? != before {
                 return Ok(());
             }
@@ -235,18 +239,18 @@ impl Admin {
 /// go first, because that helps the majority.
 fn plan_votes(quorum: &QuorumDescription, leaving: &[NodeId], fenced: &[NodeId]) -> Vec<(QuorumReplica, VoterChange)> {
     let newest = quorum.voters.iter().filter_map(|voter| voter.last_fetch).max().unwrap_or(0);
-    let is_recent = |fetch: i64| newest - fetch < SILENCE.as_millis() as i64;
-    let runs = |voter: &QuorumReplica| {
+    let is_recent = |fetch: i64| newest - fetch < VOTER_TIMEOUT.as_millis() as i64;
+    let is_running = |voter: &QuorumReplica| {
         voter.id == quorum.leader || voter.last_fetch.is_some_and(is_recent) && !fenced.contains(&voter.id)
     };
-    let mut going: Vec<_> = quorum.voters.iter().filter(|voter| leaving.contains(&voter.id)).collect();
-    going.sort_by_key(|voter| (runs(voter), leaving.iter().position(|id| *id == voter.id)));
+    let mut leaving_voters: Vec<_> = quorum.voters.iter().filter(|voter| leaving.contains(&voter.id)).collect();
+    leaving_voters.sort_by_key(|voter| (is_running(voter), leaving.iter().position(|id| *id == voter.id)));
     let mut voters: Vec<_> = quorum.voters.iter().collect();
     let decide = |voter: &QuorumReplica| {
         let others: Vec<_> = voters.iter().copied().filter(|other| other.id != voter.id).collect();
         let vote = if others.is_empty() {
             VoterChange::Kept("it is the only voter: add another one first")
-        } else if others.iter().filter(|other| runs(other)).count() * 2 <= others.len() {
+        } else if others.iter().filter(|other| is_running(other)).count() * 2 <= others.len() {
             VoterChange::Kept(NO_MAJORITY)
         } else {
             voters = others;
@@ -254,7 +258,7 @@ fn plan_votes(quorum: &QuorumDescription, leaving: &[NodeId], fenced: &[NodeId])
         };
         (voter.clone(), vote)
     };
-    going.into_iter().map(decide).collect()
+    leaving_voters.into_iter().map(decide).collect()
 }
 
 #[cfg(test)]
@@ -264,7 +268,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_vote_goes_only_if_most_remaining_voters_run() {
+    fn voter_is_removed_only_if_a_majority_of_the_rest_is_running() {
         let plan = |last_of_3, leaving: &[NodeId], fenced: &[NodeId]| -> Vec<(NodeId, VoterChange)> {
             let voter =
                 |id, last_fetch| QuorumReplica { id, directory_id: Uuid::ZERO, log_end_offset: None, last_fetch };

@@ -64,14 +64,14 @@ impl Admin {
     pub async fn describe_quorum(&self) -> Result<QuorumDescription> {
         let partitions = vec![PartitionData { partition_index: 0 }];
         let request = DescribeQuorumRequest { topics: vec![TopicData { topic_name: TOPIC.into(), partitions }] };
-        let found = |response: &strandline_protocol::messages::describe_quorum::DescribeQuorumResponse| {
+        let partition_error = |response: &strandline_protocol::messages::describe_quorum::DescribeQuorumResponse| {
             let partition = response.topics.first().and_then(|topic| topic.partitions.first());
             partition.map(|partition| partition.error_code)
         };
         let response = self
             .ask_until(&request, |response| {
-                let of_all = Some(response.error_code).filter(|code| *code != ErrorCode::NONE);
-                of_all.or_else(|| found(response))
+                let top_level = Some(response.error_code).filter(|code| *code != ErrorCode::NONE);
+                top_level.or_else(|| partition_error(response))
             })
             .await?;
         let context = || "describe the metadata quorum".to_owned();
@@ -137,8 +137,8 @@ impl Admin {
             || "look for the active controller".to_owned(),
             (),
         )?;
-        let leads = response.brokers.iter().find(|one| one.broker_id == response.controller_id);
-        Ok(leads.and_then(|one| Some((one.host.to_string(), u16::try_from(one.port).ok()?))))
+        let active = response.brokers.iter().find(|controller| controller.broker_id == response.controller_id);
+        Ok(active.and_then(|controller| Some((controller.host.to_string(), u16::try_from(controller.port).ok()?))))
     }
 }
 

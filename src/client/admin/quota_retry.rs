@@ -19,23 +19,23 @@ impl Admin {
     ) -> Result<PerItemResults<String, T>> {
         let clock = &self.network.connector().clock;
         let deadline = clock.monotonic() + self.timeout;
-        let mut each = ask(self, items.to_vec()).await?;
+        let mut results = ask(self, items.to_vec()).await?;
         loop {
-            let refused = each.iter().map(|(_, result)| {
+            let throttled = results.iter().map(|(_, result)| {
                 let error = result.as_ref().err();
                 error.is_some_and(|error| error.code() == Some(ErrorCode::THROTTLING_QUOTA_EXCEEDED))
             });
-            let refused: Vec<usize> =
-                refused.enumerate().filter_map(|(n, is_refused)| is_refused.then_some(n)).collect();
-            if refused.is_empty() || clock.monotonic() >= deadline {
-                return Ok(each);
+            let throttled: Vec<usize> =
+                throttled.enumerate().filter_map(|(n, is_refused)| is_refused.then_some(n)).collect();
+            if throttled.is_empty() || clock.monotonic() >= deadline {
+                return Ok(results);
             }
             clock.sleep(self.network.config().retry.first).await;
-            let again = refused.iter().map(|&n| items[n].clone()).collect();
+            let again = throttled.iter().map(|&n| items[n].clone()).collect();
             // If this request fails, the refusals are what is known.
-            let Ok(answers) = ask(self, again).await else { return Ok(each) };
-            for (n, answer) in refused.into_iter().zip(answers) {
-                each[n] = answer;
+            let Ok(answers) = ask(self, again).await else { return Ok(results) };
+            for (n, answer) in throttled.into_iter().zip(answers) {
+                results[n] = answer;
             }
         }
     }

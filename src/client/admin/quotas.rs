@@ -64,7 +64,7 @@ impl Admin {
             || "describe quotas".to_owned(),
             (),
         )?;
-        let each = response.entries.unwrap_or_default().into_iter().map(|entry| {
+        let quotas = response.entries.unwrap_or_default().into_iter().map(|entry| {
             let name = |kind: &str| {
                 let part = entry.entity.iter().find(|part| *part.entity_type == *kind)?;
                 Some(part.entity_name.as_ref().map_or_else(|| DEFAULT.to_owned(), ToString::to_string))
@@ -72,7 +72,7 @@ impl Admin {
             let entity = QuotaEntity { user: name("user"), client_id: name("client-id"), ip: name("ip") };
             (entity, entry.values.iter().map(|value| (value.key.to_string(), value.value)).collect())
         });
-        Ok(each.collect())
+        Ok(quotas.collect())
     }
 
     /// Changes the quotas of an entity: each limit gets a value, or is removed with `None`. Other limits stay.

@@ -75,11 +75,11 @@ impl Admin {
             || "reassign partitions".to_owned(),
             (),
         )?;
-        let each = targets.iter().map(|(partition, _)| {
+        let results = targets.iter().map(|(partition, _)| {
             let context = || format!("reassign {partition}");
             let topic = response.responses.iter().find(|answer| *answer.name == *partition.topic);
-            let answer =
-                topic.and_then(|topic| topic.partitions.iter().find(|one| one.partition_index == partition.partition));
+            let answer = topic
+                .and_then(|topic| topic.partitions.iter().find(|entry| entry.partition_index == partition.partition));
             let result = answer.ok_or_else(|| unanswered(context())).and_then(|answer| {
                 outcome(
                     ApiKey::AlterPartitionReassignments,
@@ -91,7 +91,7 @@ impl Admin {
             });
             (partition.clone(), result)
         });
-        Ok(each.collect())
+        Ok(results.collect())
     }
 
     /// Returns the partitions that are being moved, by name: among these, or all.

@@ -35,9 +35,9 @@ const FIRST_ROUND_BYTES: usize = 2 << 20;
 /// How many ranges one call reads. It returns the kept results of others.
 const MAX_RANGES: usize = 500;
 /// The number of ranges whose results are kept.
-const MAX_KNOWN: usize = 50_000;
+const MAX_CACHED_RANGES: usize = 50_000;
 /// The largest size to which a batch may decompress, in bytes. Only a batch with gaps that the range cuts is decompressed.
-const DECOMPRESSED: usize = 64 << 20;
+const MAX_DECOMPRESSED_BYTES: usize = 64 << 20;
 
 /// Offsets of one partition: from the first, up to but not including the second.
 pub type OffsetRange = (TopicPartition, Offset, Offset);
@@ -66,7 +66,7 @@ impl RecordCounter {
             _ if first >= start => count,
             all if all == count => batch.next_offset() - start,
             _ => {
-                let body = batch.body(DECOMPRESSED)?;
+                let body = batch.body(MAX_DECOMPRESSED_BYTES)?;
                 body.iter().flatten().filter(|record| record.offset >= start).count() as i64
             }
         };
@@ -175,7 +175,7 @@ impl RecordCountCache {
 
     fn set(&self, key: &RecordCountCacheKey, known: CachedRecordCounts) {
         let mut all = self.0.lock();
-        if all.len() >= MAX_KNOWN {
+        if all.len() >= MAX_CACHED_RANGES {
             all.clear();
         }
         all.insert(key.clone(), known);

@@ -18,9 +18,9 @@ use strandline_protocol::messages::list_offsets::{ListOffsetsPartition, ListOffs
 use super::Admin;
 
 /// The replica id whose requests any replica answers.
-const DEBUGGING: NodeId = -2;
+const DEBUGGING_REPLICA_ID: NodeId = -2;
 /// How long a broker may take to answer.
-const PATIENCE: Duration = Duration::from_secs(2);
+const BROKER_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The offsets of a partition, as far as its brokers have returned them.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -44,8 +44,8 @@ impl Admin {
             all.push(ReplicaOffsets { earliest, latest, log_ends: BTreeMap::new() });
         }
         for ((index, node), end) in log_ends {
-            if let Some(reach) = usize::try_from(index).ok().and_then(|index| all.get_mut(index)) {
-                reach.log_ends.insert(node, end);
+            if let Some(offsets) = usize::try_from(index).ok().and_then(|index| all.get_mut(index)) {
+                offsets.log_ends.insert(node, end);
             }
         }
         all
@@ -59,7 +59,7 @@ impl Admin {
             let wanted = HashMap::from([(name, which)]);
             let found = tokio::select! {
                 found = self.list_offsets(&wanted) => found.unwrap_or_default(),
-                () = self.network.connector().clock.sleep(PATIENCE) => HashMap::new(),
+                () = self.network.connector().clock.sleep(BROKER_TIMEOUT) => HashMap::new(),
             };
             found.into_values().next().map(|listed| (index, listed.offset))
         });
@@ -77,7 +77,7 @@ impl Admin {
         let asking = held.into_iter().map(|(node, partitions)| async move {
             let answer = tokio::select! {
                 answer = self.log_ends_at(node, &topic.name, partitions) => answer.unwrap_or_default(),
-                () = clock.sleep(PATIENCE) => Vec::new(),
+                () = clock.sleep(BROKER_TIMEOUT) => Vec::new(),
             };
             answer.into_iter().map(move |(partition, end)| ((partition, node), end))
         });
@@ -91,7 +91,7 @@ impl Admin {
             timestamp: LATEST,
         });
         let topics = vec![ListOffsetsTopic { name: topic.into(), partitions: partitions.collect() }];
-        let request = ListOffsetsRequest { replica_id: DEBUGGING, topics, ..Default::default() };
+        let request = ListOffsetsRequest { replica_id: DEBUGGING_REPLICA_ID, topics, ..Default::default() };
         let response = self.ask_broker(node, &request).await?;
         let answers = response.topics.into_iter().flat_map(|topic| topic.partitions);
         let good = answers.filter(|answer| answer.error_code == ErrorCode::NONE);

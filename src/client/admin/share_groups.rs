@@ -23,7 +23,7 @@ use super::{Admin, outcome, unanswered};
 /// The protocol type of share groups.
 pub const SHARE: &str = "share";
 /// How long the leader of a partition may take to count its jobs.
-const COUNTING: Duration = Duration::from_secs(2);
+const COUNT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The jobs of a share group in one partition.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -83,7 +83,7 @@ impl Admin {
         let mut jobs = self.stored_jobs(id).await?;
         tokio::select! {
             () = self.count_jobs(id, &mut jobs) => {}
-            () = self.network.connector().clock.sleep(COUNTING) => {}
+            () = self.network.connector().clock.sleep(COUNT_TIMEOUT) => {}
         }
         Ok(jobs)
     }

@@ -56,8 +56,8 @@ impl Admin {
         let brokers: BTreeSet<NodeId> =
             movements.values().flat_map(|movement| movement.sources.union(&movement.destinations)).copied().collect();
         let rates = [LEADER_RATE, FOLLOWER_RATE].map(|key| ConfigChange::Set(key.to_owned(), rate.to_string()));
-        let there = brokers.into_iter().filter(|id| view.brokers.contains_key(id));
-        changes.extend(there.map(|id| (ConfigResource::Broker(Some(id)), rates.to_vec())));
+        let running = brokers.into_iter().filter(|id| view.brokers.contains_key(id));
+        changes.extend(running.map(|id| (ConfigResource::Broker(Some(id)), rates.to_vec())));
         self.alter_configs(&changes, false).await
     }
 
@@ -103,10 +103,10 @@ fn movements(
     holders: impl Fn(&TopicPartition) -> Vec<NodeId>,
 ) -> BTreeMap<TopicPartition, ReassignmentBrokerSets> {
     let mut movements: BTreeMap<TopicPartition, ReassignmentBrokerSets> = BTreeMap::new();
-    for one in moving {
-        let destinations: BTreeSet<NodeId> = one.adding.iter().copied().collect();
-        let sources = one.replicas.iter().copied().filter(|node| !destinations.contains(node)).collect();
-        movements.insert(one.partition.clone(), ReassignmentBrokerSets { sources, destinations });
+    for reassignment in moving {
+        let destinations: BTreeSet<NodeId> = reassignment.adding.iter().copied().collect();
+        let sources = reassignment.replicas.iter().copied().filter(|node| !destinations.contains(node)).collect();
+        movements.insert(reassignment.partition.clone(), ReassignmentBrokerSets { sources, destinations });
     }
     for (partition, target) in targets {
         let movement = movements.entry(partition.clone()).or_insert_with(|| ReassignmentBrokerSets {

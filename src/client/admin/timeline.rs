@@ -50,13 +50,13 @@ impl Admin {
         let looked_up = futures_util::future::try_join_all(inner.iter().map(|edge| ask(*edge))).await?;
         let counts = (0..edges.len() - 1).map(|span| -> i64 {
             let at = |name: &TopicPartition, edge: usize| -> Offset {
-                let of = |found: &ListedOffsets| found.get(name).map_or(-1, |listed| listed.offset);
-                let (start, end) = (of(&starts).max(0), of(&ends).max(0));
+                let offset_in = |found: &ListedOffsets| found.get(name).map_or(-1, |listed| listed.offset);
+                let (start, end) = (offset_in(&starts).max(0), offset_in(&ends).max(0));
                 match edge {
                     0 => start,
                     edge if edge + 1 == edges.len() => end,
                     // No record is that new: all are older.
-                    edge => match of(&looked_up[edge - 1]) {
+                    edge => match offset_in(&looked_up[edge - 1]) {
                         -1 => end,
                         offset => offset.clamp(start, end.max(start)),
                     },
@@ -83,7 +83,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn spans_are_equal_and_include_the_first_and_newest_record() {
+    fn intervals_are_equal_and_cover_the_first_and_newest_record() {
         assert_eq!(edges(100, 199, 4), [100, 125, 150, 175, 200]);
         assert_eq!(edges(5, 5, 24), [5, 6]);
         assert_eq!(edges(5, 6, 24), [5, 6, 7]);

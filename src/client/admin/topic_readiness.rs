@@ -12,11 +12,11 @@ use super::Admin;
 use crate::{Result, offsets};
 
 /// How long a broker that hangs or lags may delay the caller.
-const PATIENCE: Duration = Duration::from_secs(10);
+const READINESS_TIMEOUT: Duration = Duration::from_secs(10);
 /// How often a broker is asked.
-const ASK_AGAIN: Duration = Duration::from_millis(10);
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// How many partitions of a topic are tried. A leader takes over all its partitions of a topic in one step.
-const MAX_TRIED: usize = 100;
+const MAX_PROBED_PARTITIONS: usize = 100;
 
 impl Admin {
     /// Waits until each broker lists these topics with their leaders, and the leaders serve them. The topics exist in any
@@ -25,7 +25,7 @@ impl Admin {
         Box::pin(async move {
             let problem = tokio::select! {
                 tried = self.try_topics(names) => tried.err().map(|error| error.to_string()),
-                () = self.network.connector().clock.sleep(PATIENCE) => Some(format!("no response within {PATIENCE:?}")),
+                () = self.network.connector().clock.sleep(READINESS_TIMEOUT) => Some(format!("no response within {READINESS_TIMEOUT:?}")),
             };
             if let Some(problem) = problem {
                 tracing::warn!("topics {names:?} were created, but not every broker serves them yet: {problem}");
@@ -47,10 +47,11 @@ impl Admin {
         let mut wanted = HashMap::new();
         for topic in listed.await?.into_iter().next().into_iter().flatten() {
             let name = topic.name.as_deref().unwrap_or_default();
-            let tried = topic.partitions.iter().rev().take(MAX_TRIED);
-            wanted.extend(tried.map(|one| (TopicPartition::new(name, one.partition_index), offsets::LATEST)));
+            let tried = topic.partitions.iter().rev().take(MAX_PROBED_PARTITIONS);
+            wanted
+                .extend(tried.map(|partition| (TopicPartition::new(name, partition.partition_index), offsets::LATEST)));
         }
-        offsets::list_offsets(&self.network, &wanted, false, PATIENCE).await.map(drop)
+        offsets::list_offsets(&self.network, &wanted, false, READINESS_TIMEOUT).await.map(drop)
     }
 
     /// Waits until a broker lists the topics with all their leaders, and returns them.
@@ -63,11 +64,12 @@ impl Admin {
             code => code == ErrorCode::TOPIC_AUTHORIZATION_FAILED,
         };
         loop {
-            let response = offsets::retrying(&self.network, PATIENCE, || self.network.call(id, &request)).await?;
+            let response =
+                offsets::retrying(&self.network, READINESS_TIMEOUT, || self.network.call(id, &request)).await?;
             if response.topics.iter().all(is_ready) {
                 return Ok(response.topics);
             }
-            self.network.connector().clock.sleep(ASK_AGAIN).await;
+            self.network.connector().clock.sleep(POLL_INTERVAL).await;
         }
     }
 }

@@ -94,11 +94,13 @@ impl Admin {
                 .collect(),
         });
         let request = CreateTopicsRequest { topics: creatable.collect(), timeout_ms: self.timeout_ms(), validate_only };
-        let not_yet = |code: &ErrorCode| *code == ErrorCode::NOT_CONTROLLER;
+        let is_not_controller = |code: &ErrorCode| *code == ErrorCode::NOT_CONTROLLER;
         let response = self
-            .ask_until(&request, |response| response.topics.iter().map(|topic| topic.error_code).find(not_yet))
+            .ask_until(&request, |response| {
+                response.topics.iter().map(|topic| topic.error_code).find(is_not_controller)
+            })
             .await?;
-        let each = topics.iter().map(|topic| {
+        let results = topics.iter().map(|topic| {
             let context = || format!("create topic {}", topic.name);
             let answer = response.topics.iter().find(|answer| *answer.name == *topic.name);
             let result = answer.ok_or_else(|| unanswered(context())).and_then(|answer| {
@@ -111,7 +113,7 @@ impl Admin {
             });
             (topic.name.clone(), result)
         });
-        Ok(each.collect())
+        Ok(results.collect())
     }
 
     /// Returns whether a topic whose creation failed with `error` exists. Brokers check permissions before existence.
@@ -143,7 +145,7 @@ impl Admin {
             timeout_ms: self.timeout_ms(),
         };
         let response = self.ask(&request).await?;
-        let each = names.iter().map(|name| {
+        let results = names.iter().map(|name| {
             let context = || format!("delete topic {name}");
             let answer = response.responses.iter().find(|answer| answer.name.as_deref() == Some(name));
             let result = answer.ok_or_else(|| unanswered(context())).and_then(|answer| {
@@ -151,7 +153,7 @@ impl Admin {
             });
             (name.clone(), result)
         });
-        Ok(each.collect())
+        Ok(results.collect())
     }
 
     /// Returns all topics, by name; Kafka's internal topics only with `internal`.
@@ -181,7 +183,7 @@ impl Admin {
             self.network.refresh(MetadataRequestScope::Topics(&topics), false)
         })
         .await?;
-        let each = names.iter().map(|name| {
+        let results = names.iter().map(|name| {
             let error = view.errors.get(name.as_str()).copied();
             let result = match (view.topics.get(name.as_str()), error) {
                 (Some(topic), None) => Ok(topic.clone()),
@@ -192,7 +194,7 @@ impl Admin {
             };
             (name.clone(), result)
         });
-        Ok(each.collect())
+        Ok(results.collect())
     }
 
     /// Increases the number of partitions of topics to these totals. With `validate_only` the broker only checks the
@@ -224,7 +226,7 @@ impl Admin {
         let request =
             CreatePartitionsRequest { topics: topics.collect(), timeout_ms: self.timeout_ms(), validate_only };
         let response = self.ask(&request).await?;
-        let each = totals.iter().map(|(name, count)| {
+        let results = totals.iter().map(|(name, count)| {
             let context = || format!("grow topic {name} to {count} partitions");
             let answer = response.results.iter().find(|answer| *answer.name == **name);
             let result = answer.ok_or_else(|| unanswered(context())).and_then(|answer| {
@@ -232,7 +234,7 @@ impl Admin {
             });
             (name.clone(), result)
         });
-        Ok(each.collect())
+        Ok(results.collect())
     }
 
     /// Deletes the records before an offset in each partition (-1: all records), and returns the new start offset of
@@ -247,14 +249,14 @@ impl Admin {
         let done = parking_lot::Mutex::new(HashMap::new());
         let last = offsets::retrying(&self.network, self.timeout, || self.delete_records_once(before, &done)).await;
         let mut done = done.into_inner();
-        let each = before.iter().map(|(partition, _)| {
+        let results = before.iter().map(|(partition, _)| {
             let missing = || match &last {
                 Err(error) => Err(error.clone()),
                 Ok(()) => Err(unanswered(format!("delete records of {partition}"))),
             };
             (partition.clone(), done.remove(partition).unwrap_or_else(missing))
         });
-        Ok(each.collect())
+        Ok(results.collect())
     }
 
     async fn delete_records_once(
@@ -266,7 +268,7 @@ impl Admin {
         topics.sort();
         topics.dedup();
         let view = self.network.refresh(MetadataRequestScope::Topics(&topics), false).await?;
-        let mut again = None;
+        let mut retriable_error = None;
         let mut requests: HashMap<NodeId, BTreeMap<&str, Vec<DeleteRecordsPartition>>> = HashMap::new();
         for (partition, offset) in before {
             if done.lock().contains_key(partition) {
@@ -293,7 +295,7 @@ impl Admin {
                     let partition = TopicPartition::new(topic.name.to_string(), answer.partition_index);
                     let context = || format!("delete records of {partition}");
                     match outcome(ApiKey::DeleteRecords, answer.error_code, None, context, answer.low_watermark) {
-                        Err(error) if error.retriable() => again = Some(error),
+                        Err(error) if error.retriable() => retriable_error = Some(error),
                         result => {
                             done.lock().insert(partition, result);
                         }
@@ -301,6 +303,6 @@ impl Admin {
                 }
             }
         }
-        again.map_or(Ok(()), Err)
+        retriable_error.map_or(Ok(()), Err)
     }
 }

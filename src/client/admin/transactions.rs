@@ -99,10 +99,10 @@ impl Admin {
             }
             outcome(ApiKey::ListTransactions, response.error_code, None, context, response.transaction_states)
         });
-        let found = listed.await?.into_iter().map(|one| TransactionListing {
-            id: one.transactional_id.to_string(),
-            state: one.transaction_state.to_string(),
-            producer_id: one.producer_id,
+        let found = listed.await?.into_iter().map(|entry| TransactionListing {
+            id: entry.transactional_id.to_string(),
+            state: entry.transaction_state.to_string(),
+            producer_id: entry.producer_id,
         });
         let mut found: Vec<_> = found.collect();
         found.sort();
@@ -118,11 +118,11 @@ impl Admin {
         &self,
         ids: &[String],
     ) -> Result<PerItemResults<String, TransactionDescription>> {
-        let mut each = Vec::new();
+        let mut results = Vec::new();
         for id in ids {
-            each.push((id.clone(), self.describe_transaction(id).await));
+            results.push((id.clone(), self.describe_transaction(id).await));
         }
-        Ok(each)
+        Ok(results)
     }
 
     async fn describe_transaction(&self, id: &str) -> Result<TransactionDescription> {
@@ -184,22 +184,23 @@ impl Admin {
         if suspects.is_empty() {
             return Ok(suspects);
         }
-        let producers: BTreeSet<ProducerId> = suspects.iter().map(|one| one.producer_id).collect();
+        let producers: BTreeSet<ProducerId> = suspects.iter().map(|suspect| suspect.producer_id).collect();
         let listed = self.list_transactions(&[], &Vec::from_iter(producers)).await?;
         let mut known: HashMap<ProducerId, BTreeSet<TopicPartition>> = HashMap::new();
-        for listing in listed.iter().filter(|one| one.state == OPEN || ENDING.contains(&one.state.as_str())) {
+        for listing in listed.iter().filter(|entry| entry.state == OPEN || ENDING.contains(&entry.state.as_str())) {
             // An id that is gone has no transaction.
             if let Ok(found) = self.describe_transaction(&listing.id).await {
                 known.entry(found.producer_id).or_default().extend(found.partitions);
             }
         }
-        suspects.retain(|one| known.get(&one.producer_id).is_none_or(|known| !known.contains(&one.partition)));
+        suspects
+            .retain(|suspect| known.get(&suspect.producer_id).is_none_or(|known| !known.contains(&suspect.partition)));
         // A transaction that ended meanwhile is no longer open in the partition.
         let still = if suspects.is_empty() { Vec::new() } else { self.open_transactions(topics).await? };
         let is_same = |a: &HangingTransaction, b: &HangingTransaction| {
             (&a.partition, a.producer_id, a.first_offset) == (&b.partition, b.producer_id, b.first_offset)
         };
-        suspects.retain(|one| still.iter().any(|other| is_same(one, other)));
+        suspects.retain(|suspect| still.iter().any(|other| is_same(suspect, other)));
         Ok(suspects)
     }
 

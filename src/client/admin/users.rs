@@ -42,7 +42,7 @@ impl Admin {
             || "describe users".to_owned(),
             (),
         )?;
-        let each = response.results.into_iter().map(|found| {
+        let results = response.results.into_iter().map(|found| {
             let known = |code: i8| MECHANISMS.iter().find(|(.., known)| *known == code).map(|(name, ..)| *name);
             let infos = found.credential_infos.iter();
             let mechanisms = infos.filter_map(|info| Some((known(info.mechanism)?, info.iterations))).collect();
@@ -56,7 +56,7 @@ impl Admin {
             );
             (found.user.to_string(), result)
         });
-        Ok(each.collect())
+        Ok(results.collect())
     }
 
     /// Sets the password of a user for these mechanisms, or for both. Creates the user if there is none with this name.
@@ -110,15 +110,15 @@ impl Admin {
         if users.is_empty() {
             return Ok(Vec::new());
         }
-        let mut each = Vec::new();
+        let mut results = Vec::new();
         for (user, described) in self.describe_users(users).await? {
             let result = match described {
                 Ok(mechanisms) => self.delete_credentials(&user, &mechanisms).await,
                 Err(error) => Err(error),
             };
-            each.push((user, result));
+            results.push((user, result));
         }
-        Ok(each)
+        Ok(results)
     }
 
     async fn delete_credentials(&self, user: &str, mechanisms: &UserScramMechanisms) -> Result<()> {

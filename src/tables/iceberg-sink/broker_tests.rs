@@ -20,7 +20,7 @@ use strandline_store::faulty::{FaultyStore, InjectedStoreFault};
 use tokio::sync::mpsc;
 
 /// Returns the result of work that must not wait for the store.
-async fn soon<T>(work: impl Future<Output = T>) -> T {
+async fn within_timeout<T>(work: impl Future<Output = T>) -> T {
     let clock = SystemClock::shared();
     tokio::select! {
         result = work => result,
@@ -62,7 +62,7 @@ async fn with_a_table(clock: &Arc<ManualClock>, store: &FaultyStore) -> Arc<Brok
 }
 
 #[tokio::test]
-async fn a_broker_ends_while_the_store_holds_up_a_table() {
+async fn broker_shuts_down_while_a_table_upload_hangs() {
     for (file, is_killed) in [(".parquet", true), (".parquet", false), (".avro", false), (".metadata.json", false)] {
         let (clock, store) = (ManualClock::new(1_700_000_000_000), FaultyStore::over(Arc::new(InMemory::new())));
         let broker = with_a_table(&clock, &store).await;
@@ -72,10 +72,10 @@ async fn a_broker_ends_while_the_store_holds_up_a_table() {
             false => InjectedStoreFault::Works,
         });
         clock.advance(Duration::from_secs(61));
-        soon(requests.recv()).await;
+        within_timeout(requests.recv()).await;
         match is_killed {
-            true => soon(broker.kill()).await,
-            false => soon(broker.stop(false)).await.unwrap(),
+            true => within_timeout(broker.kill()).await,
+            false => within_timeout(broker.stop(false)).await.unwrap(),
         }
     }
 }

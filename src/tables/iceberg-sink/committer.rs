@@ -39,30 +39,41 @@ pub(super) struct TopicTables {
 }
 
 /// Opens the table of a topic, and creates it if it does not exist.
-pub(super) async fn open_table(folder: Folder, mode: &str, by: Partitioning, now: Timestamp) -> Result<Table> {
+pub(super) async fn open_table(
+    folder: Folder,
+    mode: &str,
+    partitioning: Partitioning,
+    now: Timestamp,
+) -> Result<Table> {
     let fields = if mode == KEY_VALUE { &[("value", DataType::Binary)][..] } else { &[] };
-    Table::open(folder, |location| new_table(location, fields, by, now)).await
+    Table::open(folder, |location| new_table(location, fields, partitioning, now)).await
 }
 
 /// Returns the metadata of a new table of a topic at `location`. Fields of values get their columns with the first records;
 /// `fields` has those that are known already.
-fn new_table(location: String, fields: &[(&str, DataType)], by: Partitioning, now: Timestamp) -> TableMetadata {
+fn new_table(
+    location: String,
+    fields: &[(&str, DataType)],
+    partitioning: Partitioning,
+    now: Timestamp,
+) -> TableMetadata {
     let header =
         [Field::plain(8, "key", true, PrimitiveType::String), Field::plain(9, "value", false, PrimitiveType::Binary)];
     let header = Field { id: 7, name: "element".to_owned(), required: true, kind: Type::Struct(header.into()) };
     let headers = Field { id: 6, name: "headers".to_owned(), required: true, kind: Type::List(Box::new(header)) };
-    let own = vec![
+    let record_columns = vec![
         Field::plain(1, "partition", true, PrimitiveType::Int),
         Field::plain(2, "offset", true, PrimitiveType::Long),
         Field::plain(3, "timestamp", false, PrimitiveType::Timestamptz),
         Field::plain(4, "key", false, PrimitiveType::Binary),
         headers,
     ];
-    let mut columns = Columns { schema: Schema { id: 0, fields: own }, ids: 9, fields: FieldColumns::default() };
+    let mut columns =
+        Columns { schema: Schema { id: 0, fields: record_columns }, ids: 9, fields: FieldColumns::default() };
     for (name, kind) in fields {
         columns.column(name, kind);
     }
-    let mut table = TableMetadata::new(rand::random(), location, columns.schema, columns.ids, by, now);
+    let mut table = TableMetadata::new(rand::random(), location, columns.schema, columns.ids, partitioning, now);
     columns.fields.store(&mut table.properties);
     table
 }
@@ -138,7 +149,7 @@ impl TopicTables {
             Files::new(table.folder().clone(), name, columns(&table.metadata), table.metadata.partitioning())
         };
         let bad = self.bad.as_ref().map(|(folder, table)| match table {
-            Some(table) => (files(table), self.reached_aside(&table.metadata, &waiting)),
+            Some(table) => (files(table), self.dead_letter_offsets(&table.metadata, &waiting)),
             None => {
                 let metadata = new_bad_table(folder.url().to_owned(), now);
                 let files = Files::new(folder.clone(), commit_name(2), columns(&metadata), metadata.partitioning());
@@ -191,8 +202,8 @@ impl TopicTables {
             from = ?lost,
             "the log lost records that the table has: the table keeps them, and gets the new records with the same offsets too"
         );
-        let second = self.bad.as_mut().and_then(|(_, table)| table.as_mut());
-        for table in second.into_iter().chain([&mut self.table]) {
+        let dead_letters = self.bad.as_mut().and_then(|(_, table)| table.as_mut());
+        for table in dead_letters.into_iter().chain([&mut self.table]) {
             let files = Files::new(table.folder().clone(), String::new(), columns(&table.metadata), Partitioning::None);
             let known = table.metadata.offsets();
             let offsets = lost.iter().filter_map(|(index, from)| Some((*index, *known.get(index)?.min(from))));
@@ -204,8 +215,9 @@ impl TopicTables {
     /// Sends the tables to the other catalog, unless it has them already.
     pub(super) async fn send_to_external(&mut self, tables: &IcebergTables, topic: &str) {
         let sent = &mut self.sent;
-        let second = self.bad.as_ref().and_then(|(_, table)| Some((format!("{topic}{BAD_TABLE}"), table.as_ref()?)));
-        for (name, table) in [(topic.to_owned(), &self.table)].into_iter().chain(second) {
+        let dead_letters =
+            self.bad.as_ref().and_then(|(_, table)| Some((format!("{topic}{BAD_TABLE}"), table.as_ref()?)));
+        for (name, table) in [(topic.to_owned(), &self.table)].into_iter().chain(dead_letters) {
             let version = table.next_version();
             if sent.get(&name) != Some(&version) && tables.send_to_external(&name, &table.metadata).await {
                 sent.insert(name, version);
@@ -214,12 +226,13 @@ impl TopicTables {
     }
 
     /// Returns the next offset of each partition in the table of records that cannot be read.
-    fn reached_aside(&self, aside: &TableMetadata, partitions: &[Readable]) -> BTreeMap<i32, Offset> {
-        let (mut next, epochs, own) = (aside.offsets(), aside.epochs(), self.table.metadata.epochs());
+    fn dead_letter_offsets(&self, dead_letters: &TableMetadata, partitions: &[Readable]) -> BTreeMap<i32, Offset> {
+        let (mut next, epochs, main_epochs) =
+            (dead_letters.offsets(), dead_letters.epochs(), self.table.metadata.epochs());
         for Readable { range, lost_from, .. } in partitions {
             // After an attempt that failed, the table has some of the new records already.
             if let (Some(from), Some(next)) = (lost_from, next.get_mut(&range.partition))
-                && epochs.get(&range.partition) <= own.get(&range.partition)
+                && epochs.get(&range.partition) <= main_epochs.get(&range.partition)
             {
                 *next = (*next).min(*from);
             }

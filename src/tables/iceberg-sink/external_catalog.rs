@@ -34,9 +34,9 @@ use super::IcebergTables;
 /// The options, besides those of TLS.
 const OPTIONS: [&str; 7] = ["warehouse", "namespace", "token", "credential", "scope", "oauth2-server-uri", "replaces"];
 /// How long a request may take.
-const PATIENCE: Duration = Duration::from_secs(30);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 /// The largest response.
-const LARGEST: usize = 64 << 20;
+const MAX_RESPONSE_BYTES: usize = 64 << 20;
 
 /// Another catalog.
 pub(crate) struct ExternalCatalog {
@@ -90,35 +90,35 @@ impl ExternalCatalog {
     /// A sentence about the catalog.
     pub(super) async fn send(&self, name: &str, own: &TableMetadata) -> Result<(), String> {
         let is_allowed = |letter: char| letter.is_ascii_alphanumeric() || letter == '_';
-        let plain: String =
+        let normalized: String =
             name.chars().map(|letter| if is_allowed(letter) { letter.to_ascii_lowercase() } else { '_' }).collect();
         let token = self.token().await?;
         let prefix = self.prefix.get_or_try_init(|| self.prepare(token.as_deref())).await?;
         let token = token.as_deref();
         let tables = format!("{prefix}/namespaces/{}/tables", percent::encode(self.namespace()));
-        let (mut there, replaced) = (plain, self.option("replaces").map(tables_folder));
-        let mut copy = self.copy(&tables, &there, own, token).await?;
+        let (mut catalog_name, replaced) = (normalized, self.option("replaces").map(tables_folder));
+        let mut copy = self.copy(&tables, &catalog_name, own, token).await?;
         if rest::origin(own, &copy, replaced.as_deref()) == TableOwner::OtherTopic {
-            there = format!("{there}_{:08x}", crc32c::crc32c(name.as_bytes()));
-            copy = self.copy(&tables, &there, own, token).await?;
+            catalog_name = format!("{catalog_name}_{:08x}", crc32c::crc32c(name.as_bytes()));
+            copy = self.copy(&tables, &catalog_name, own, token).await?;
         }
-        let path = format!("{tables}/{there}");
+        let path = format!("{tables}/{catalog_name}");
         match rest::origin(own, &copy, replaced.as_deref()) {
             TableOwner::EarlierTopic => {
                 // Its files stay.
-                self.understood(self.ask("DELETE", &format!("{path}?purgeRequested=false"), None, token).await?)?;
-                copy = self.copy(&tables, &there, own, token).await?;
+                self.require_success(self.ask("DELETE", &format!("{path}?purgeRequested=false"), None, token).await?)?;
+                copy = self.copy(&tables, &catalog_name, own, token).await?;
             }
             TableOwner::OtherCluster(id) => {
                 return Err(format!(
-                    "table {there} there belongs to cluster {id}: if this cluster takes its place, add replaces={id} to {}",
+                    "table {catalog_name} there belongs to cluster {id}: if this cluster takes its place, add replaces={id} to {}",
                     key::ICEBERG_REST_CATALOG_OPTIONS.name()
                 ));
             }
             TableOwner::Other | TableOwner::OtherTopic => {}
         }
         if let Some(request) = rest::update(own, &copy)? {
-            self.understood(self.ask("POST", &path, Some(&request), token).await?)?;
+            self.require_success(self.ask("POST", &path, Some(&request), token).await?)?;
         }
         Ok(())
     }
@@ -135,18 +135,18 @@ impl ExternalCatalog {
         let copy = match self.ask("GET", &path, None, token).await? {
             (404, _) => {
                 let staged = self.ask("POST", tables, Some(&rest::stage(name, own)), token).await;
-                let staged = staged.and_then(|answer| self.understood(answer));
+                let staged = staged.and_then(|answer| self.require_success(answer));
                 // A catalog that cannot stage a table may accept the commit alone.
                 let uuid = staged.as_ref().ok().and_then(|staged| staged["metadata"]["table-uuid"].as_str());
                 let request = rest::create(own, uuid.unwrap_or(&own.table_uuid));
-                self.understood(self.ask("POST", &path, Some(&request), token).await?).map_err(
-                    |error| match &staged {
+                self.require_success(self.ask("POST", &path, Some(&request), token).await?).map_err(|error| {
+                    match &staged {
                         Ok(_) => error,
                         Err(earlier) => format!("{error}. The table could not be staged before: {earlier}"),
-                    },
-                )?
+                    }
+                })?
             }
-            answer => self.understood(answer)?,
+            answer => self.require_success(answer)?,
         };
         TableMetadata::parse(copy["metadata"].to_string().as_bytes()).map_err(|error| error.to_string())
     }
@@ -155,7 +155,7 @@ impl ExternalCatalog {
     async fn prepare(&self, token: Option<&str>) -> Result<String, String> {
         let warehouse = self.option("warehouse").map(|name| format!("?warehouse={}", percent::encode(name)));
         let path = format!("/v1/config{}", warehouse.unwrap_or_default());
-        let config = self.understood(self.ask("GET", &path, None, token).await?)?;
+        let config = self.require_success(self.ask("GET", &path, None, token).await?)?;
         let named = ["overrides", "defaults"].iter().find_map(|part| config[part]["prefix"].as_str());
         let prefix = named.map_or("/v1".to_owned(), |prefix| format!("/v1/{prefix}"));
         let path = format!("{prefix}/namespaces/{}", percent::encode(self.namespace()));
@@ -168,7 +168,7 @@ impl ExternalCatalog {
             (409, _) => {}
             // The user may have permissions only for its tables.
             (403, _) if found == 403 => {}
-            answer => drop(self.understood(answer)?),
+            answer => drop(self.require_success(answer)?),
         }
         Ok(prefix)
     }
@@ -188,7 +188,7 @@ impl ExternalCatalog {
             None => self.at("/v1/oauth/tokens"),
         };
         let body = Some(("application/x-www-form-urlencoded", form.as_bytes()));
-        let answer = self.understood(self.exchange(&url, "POST", body, None).await?)?;
+        let answer = self.require_success(self.exchange(&url, "POST", body, None).await?)?;
         let token = answer["access_token"].as_str().map(str::to_owned);
         token.map(Some).ok_or_else(|| format!("{}:{} did not return a token", url.host, url.port))
     }
@@ -218,18 +218,18 @@ impl ExternalCatalog {
     ) -> Result<(u16, Value), String> {
         let headers: Vec<_> = token.map(|token| ("authorization", format!("Bearer {token}"))).into_iter().collect();
         let tls = self.tls.as_ref().filter(|_| url.is_secure);
-        let content = HttpRequestSpec { method, body, largest: LARGEST };
+        let content = HttpRequestSpec { method, body, largest: MAX_RESPONSE_BYTES };
         let (response, _) = tokio::select! {
             response = self.connections.exchange(None, tls, url, &headers, content) => response?,
-            () = self.connector.clock.sleep(PATIENCE) => {
-                return Err(format!("{}:{}: no response within {PATIENCE:?}", url.host, url.port));
+            () = self.connector.clock.sleep(REQUEST_TIMEOUT) => {
+                return Err(format!("{}:{}: no response within {REQUEST_TIMEOUT:?}", url.host, url.port));
             }
         };
         Ok((response.status, serde_json::from_slice(&response.body).unwrap_or_default()))
     }
 
     /// Returns the content of a successful answer.
-    fn understood(&self, (status, body): (u16, Value)) -> Result<Value, String> {
+    fn require_success(&self, (status, body): (u16, Value)) -> Result<Value, String> {
         if (200..300).contains(&status) {
             return Ok(body);
         }

@@ -28,7 +28,7 @@ use super::values::{Bad, Writing};
 /// The size from which on a data file is full.
 pub(super) const FULL: usize = 64 << 20;
 /// The size of the data files from which on a commit takes no more records.
-const COMMIT: i64 = 512 << 20;
+const MAX_COMMIT_BYTES: i64 = 512 << 20;
 
 /// What the columns of a table show of the records' values.
 #[derive(Debug, Clone)]
@@ -75,8 +75,8 @@ pub(super) struct Files {
 
 impl Files {
     /// Creates none yet; the names of the files will begin with `name`.
-    pub(super) fn new(folder: Folder, name: String, columns: Columns, by: Partitioning) -> Files {
-        Files { columns, files: Vec::new(), folder, name, by, writer: None }
+    pub(super) fn new(folder: Folder, name: String, columns: Columns, partitioning: Partitioning) -> Files {
+        Files { columns, files: Vec::new(), folder, name, by: partitioning, writer: None }
     }
 
     /// Returns the id of the column of a record's own part.
@@ -149,9 +149,9 @@ impl Filling {
             if is_full {
                 break;
             }
-            let (next, last) = self.fill_from(&partition)?;
+            let (next, is_complete) = self.fill_from(&partition)?;
             offsets.insert(partition.range.partition, next);
-            is_full = !last;
+            is_full = !is_complete;
         }
         self.table.finish(&self.uploads)?;
         let mut bad = self.bad.map(|(files, _)| files);
@@ -180,8 +180,8 @@ impl Filling {
                 return Err(TableError::Stopping);
             }
             let bad = Writing { files: &mut self.table, uploads: &self.uploads, batch: &batch }.write(&self.values)?;
-            self.set_aside(&batch, bad)?;
-            if let Some(last) = last_offset(&batch).filter(|_| self.table.bytes() >= COMMIT) {
+            self.write_dead_letters(&batch, bad)?;
+            if let Some(last) = last_offset(&batch).filter(|_| self.table.bytes() >= MAX_COMMIT_BYTES) {
                 return Ok((last + 1, false));
             }
         }
@@ -189,7 +189,7 @@ impl Filling {
     }
 
     /// Writes rows to the table of records that cannot be read.
-    fn set_aside(&mut self, batch: &RecordBatch, mut bad: Bad) -> Result<()> {
+    fn write_dead_letters(&mut self, batch: &RecordBatch, mut bad: Bad) -> Result<()> {
         let Some((files, next)) = &mut self.bad else { return Ok(()) };
         let (Some(partitions), Some(offsets)) = (batch.column_by_name("partition"), batch.column_by_name("offset"))
         else {

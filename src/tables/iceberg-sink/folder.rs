@@ -21,9 +21,9 @@ use strandline_iceberg::metadata::TableMetadata;
 use strandline_store::{Store, TABLES, tables_folder};
 
 /// The size from which on an object is uploaded in parts, because a request may take 30 s in all.
-const PART: usize = 8 << 20;
+const PART_BYTES: usize = 8 << 20;
 /// How many parts are uploaded at a time.
-const PARTS: usize = 4;
+const MAX_CONCURRENT_PARTS: usize = 4;
 /// The object with the number of the newest metadata.
 const HINT: &str = "metadata/version-hint.text";
 
@@ -133,19 +133,20 @@ impl Folder {
     /// Stores an object.
     pub(super) async fn put(&self, name: &str, bytes: Vec<u8>) -> Result<()> {
         let (path, bytes) = (self.path(name), Bytes::from(bytes));
-        if bytes.len() <= PART {
+        if bytes.len() <= PART_BYTES {
             self.store.objects().put(&path, bytes.into()).await?;
             return Ok(());
         }
-        let mut upload = WriteMultipart::new_with_chunk_size(self.store.objects().put_multipart(&path).await?, PART);
+        let mut upload =
+            WriteMultipart::new_with_chunk_size(self.store.objects().put_multipart(&path).await?, PART_BYTES);
         let mut rest = bytes;
         while !rest.is_empty() {
-            if let Err(error) = upload.wait_for_capacity(PARTS).await {
+            if let Err(error) = upload.wait_for_capacity(MAX_CONCURRENT_PARTS).await {
                 // Parts of an unfinished upload are invisible, but are paid for.
                 let _ = upload.abort().await;
                 return Err(error.into());
             }
-            upload.put(rest.split_to(rest.len().min(PART)));
+            upload.put(rest.split_to(rest.len().min(PART_BYTES)));
         }
         upload.finish().await?;
         Ok(())
@@ -232,7 +233,7 @@ mod tests {
     use crate::committer::open_table;
 
     #[tokio::test]
-    async fn a_table_keeps_the_form_of_its_paths() {
+    async fn existing_table_keeps_its_url_scheme() {
         let given =
             Store::over(std::sync::Arc::new(object_store::memory::InMemory::new()), Path::default(), "az://lake");
         let mut readable = given.clone();

@@ -18,11 +18,11 @@ use super::folder::Folder;
 use super::{IcebergTables, folder_name};
 
 /// How often the offsets of tables that other brokers commit are read.
-const READ: Duration = Duration::from_secs(30);
+const POLL_INTERVAL: Duration = Duration::from_secs(30);
 /// How long a partition waits for a table that makes no progress, besides `iceberg.target.lag.ms`, in milliseconds.
-const PATIENCE: Timestamp = 24 * 3_600_000;
+const MAX_HOLD_MS: Timestamp = 24 * 3_600_000;
 /// How long it waits after it has found the table overdue. The clock may have jumped, so that the table had no turn yet.
-const GRACE: Timestamp = 60_000;
+const GRACE_MS: Timestamp = 60_000;
 
 /// How far the tables have read.
 #[derive(Debug, Default)]
@@ -54,7 +54,7 @@ impl Wait {
         if now < self.until || self.stage == Stage::Over {
             return false;
         }
-        self.until = now.saturating_add(GRACE);
+        self.until = now.saturating_add(GRACE_MS);
         self.stage = if self.stage == Stage::Patience { Stage::Grace } else { Stage::Over };
         self.stage == Stage::Over
     }
@@ -84,7 +84,7 @@ impl IcebergTables {
             progress.waits.remove(&(id, name.partition));
             return next.max(start);
         }
-        let until = now.saturating_add(PATIENCE).saturating_add(values.get(key::ICEBERG_TARGET_LAG_MS));
+        let until = now.saturating_add(MAX_HOLD_MS).saturating_add(values.get(key::ICEBERG_TARGET_LAG_MS));
         let new = Wait { next, until, stage: Stage::Patience };
         if self.store.is_none() && !progress.waits.contains_key(&(id, name.partition)) {
             tracing::warn!(
@@ -111,16 +111,18 @@ impl IcebergTables {
     pub(super) async fn follow_offsets(self: Arc<IcebergTables>, mut turn: ClockWorkGuard) {
         let Some(store) = &self.store else { return };
         loop {
-            let next = self.node.clock.turn(READ);
+            let next = self.node.clock.turn(POLL_INTERVAL);
             drop(turn);
             turn = tokio::select! {
                 turn = next => turn,
                 () = self.node.shutdown.begun() => return,
             };
-            let is_here = |topic: &&TopicImage| topic.partitions.iter().any(|it| it.replicas.contains(&self.node.id));
+            let has_local_replica = |topic: &&TopicImage| {
+                topic.partitions.iter().any(|partition| partition.replicas.contains(&self.node.id))
+            };
             let topics: HashMap<Uuid, String> = self.broker.read(|image| {
                 let tables = image.topics().filter(|topic| self.values(image, &topic.name).is_some());
-                tables.filter(is_here).map(|topic| (topic.id, topic.name.clone())).collect()
+                tables.filter(has_local_replica).map(|topic| (topic.id, topic.name.clone())).collect()
             });
             self.progress.lock().offsets.retain(|id, _| topics.contains_key(id));
             self.progress.lock().waits.retain(|(id, _), _| topics.contains_key(id));

@@ -72,7 +72,7 @@ pub const PROVIDER: IcebergSinkServiceFactory =
     IcebergSinkServiceFactory { check: check_options, create: IcebergTables::create };
 
 /// How often the broker looks for topics that have become tables, or that it leads now.
-const LOOK: Duration = Duration::from_secs(1);
+const DISCOVERY_INTERVAL: Duration = Duration::from_secs(1);
 /// The delay after a failure.
 const RETRY: Duration = Duration::from_secs(5);
 /// What follows the name of a topic's folder and table for the records that cannot be read. No topic has a `~`.
@@ -211,13 +211,13 @@ impl IcebergTables {
         for led in self.led() {
             if let Entry::Vacant(entry) = self.running.lock().entry(led.id) {
                 entry.insert((led.name.clone(), self.node.clock.now()));
-                self.node.shutdown.spawn(self.clone().keep(led.name, led.id, self.node.clock.busy()));
+                self.node.shutdown.spawn(self.clone().run_committer(led.name, led.id, self.node.clock.busy()));
             }
         }
     }
 
     /// Commits a table until another broker leads its topic, or it is no table any more.
-    async fn keep(self: Arc<IcebergTables>, name: String, id: Uuid, mut turn: ClockWorkGuard) {
+    async fn run_committer(self: Arc<IcebergTables>, name: String, id: Uuid, mut turn: ClockWorkGuard) {
         let mut table = None;
         loop {
             let led = self.broker.read(|image| self.led_in(image, image.topic_by_id(id)?));
@@ -333,7 +333,7 @@ impl IcebergSinkService for IcebergTables {
             }
             while !tables.draining.has_begun() {
                 tables.start_committers();
-                let next = tables.node.clock.turn(LOOK);
+                let next = tables.node.clock.turn(DISCOVERY_INTERVAL);
                 drop(turn);
                 turn = tokio::select! {
                     turn = next => turn,

@@ -206,7 +206,7 @@ impl Object {
                 guess = slot + 1;
                 if std::mem::replace(&mut self.slots[slot].stamp, stamp) == stamp {
                     out.truncate(start);
-                    return self.write_members(last_ones(&members), depth, is_last, state, out);
+                    return self.write_members(dedup_members(&members), depth, is_last, state, out);
                 }
             }
             if *value == b"null" {
@@ -236,10 +236,10 @@ impl Object {
     }
 
     fn grow(&mut self, json: &[u8], depth: usize, state: &mut State) {
-        let members = last_ones(&raw::members(json).unwrap_or_default());
-        let most = FREE_NAMES[depth.min(1)].max(4 * members.len());
+        let members = dedup_members(&raw::members(json).unwrap_or_default());
+        let max_fields = FREE_NAMES[depth.min(1)].max(4 * members.len());
         for (name, value) in members.iter().filter(|(_, value)| *value != b"null") {
-            let has_room = self.slots.len() < most && state.count < MAX_COLUMNS;
+            let has_room = self.slots.len() < max_fields && state.count < MAX_COLUMNS;
             let slot = self.by_name.get(&**name).copied().or_else(|| has_room.then(|| self.slot(name)));
             if let (Some(slot), Some(class)) = (slot, Class::of(value, 0)) {
                 self.slots[slot].grow(value, class, depth, state);
@@ -270,12 +270,12 @@ impl Object {
     }
 
     fn store(&self, fields: &mut Vec<Field>, known: &mut FieldColumns, is_top: bool, ids: &mut FieldIdAllocator) {
-        let mut places: HashMap<i32, usize> = fields.iter().map(|field| field.id).zip(0..).collect();
+        let mut positions: HashMap<i32, usize> = fields.iter().map(|field| field.id).zip(0..).collect();
         for slot in &self.slots {
             // Whether a column has the name of the field itself.
             let mut is_named = false;
             for Column { id, class, object, .. } in &slot.columns {
-                if !places.contains_key(id) {
+                if !positions.contains_key(id) {
                     let kind = class.column(ids);
                     let mut name = match (*class == JSON, is_named) {
                         (true, _) => format!("{}_json", slot.name),
@@ -283,9 +283,9 @@ impl Object {
                         _ => slot.name.clone(),
                     };
                     // The first lists with items take over the name of the empty ones.
-                    let is_empty = |it: &&Column| known.notes.roles.get(&it.id) == Some(&ColumnRole::Empty);
+                    let is_empty = |column: &&Column| known.notes.roles.get(&column.id) == Some(&ColumnRole::Empty);
                     let empty = slot.columns.iter().filter(|_| class.lists > 0).find(is_empty);
-                    if let Some(old) = empty.and_then(|old| places.get(&old.id)).map(|at| &mut fields[*at]) {
+                    if let Some(old) = empty.and_then(|old| positions.get(&old.id)).map(|at| &mut fields[*at]) {
                         name = old.name.clone();
                         old.name.push_str("_empty");
                         known.notes.roles.insert(old.id, ColumnRole::Replaced);
@@ -295,7 +295,7 @@ impl Object {
                         true => known.top.entry(slot.name.clone()).or_default().push(*id),
                         false => known.notes.sources.extend((name != slot.name).then(|| (*id, slot.name.clone()))),
                     }
-                    places.insert(*id, fields.len());
+                    positions.insert(*id, fields.len());
                     fields.push(Field { id: *id, name, required: false, kind });
                 }
                 is_named |= *class != JSON;
@@ -304,12 +304,12 @@ impl Object {
                     Leaf::Unknown => known.notes.roles.insert(*id, ColumnRole::Empty),
                     _ => known.notes.roles.remove(id),
                 };
-                if let Some(inner) = fields[places[id]].kind.fields_mut().filter(|_| class.leaf == Leaf::Object) {
+                if let Some(inner) = fields[positions[id]].kind.fields_mut().filter(|_| class.leaf == Leaf::Object) {
                     object.store(inner, known, false, ids);
                 }
             }
         }
-        if let Some(id) = self.others.filter(|id| !places.contains_key(id)) {
+        if let Some(id) = self.others.filter(|id| !positions.contains_key(id)) {
             fields.push(Field { id, name: OTHERS.to_owned(), required: false, kind: JSON.column(ids) });
             known.notes.roles.insert(id, ColumnRole::Others);
         }
@@ -434,7 +434,7 @@ impl Column {
         match (self.class.leaf, lists) {
             (Leaf::Object, 0) => self.object.grow(value, depth + 1, state),
             (Leaf::Object, _) => {
-                raw::items(value).into_iter().flatten().for_each(|it| self.grow(it, lists - 1, depth + 1, state))
+                raw::items(value).into_iter().flatten().for_each(|item| self.grow(item, lists - 1, depth + 1, state))
             }
             _ => {}
         }
@@ -442,7 +442,7 @@ impl Column {
 }
 
 /// Returns the last field of each name: as for most parsers, only that one counts.
-fn last_ones<'a>(members: &[Member<'a>]) -> Vec<Member<'a>> {
+fn dedup_members<'a>(members: &[Member<'a>]) -> Vec<Member<'a>> {
     let mut names = HashSet::new();
     let mut last: Vec<Member<'a>> = members.iter().rev().filter(|(name, _)| names.insert(name)).cloned().collect();
     last.reverse();

@@ -16,8 +16,8 @@ use super::fill::{Columns, Files};
 use super::folder::{Folder, Result, TableError, commit_prefix, metadata_name};
 
 /// How many snapshots can be read, and how many more there are before some expire.
-const SNAPSHOTS: usize = 100;
-const MORE: usize = 20;
+const RETAINED_SNAPSHOTS: usize = 100;
+const EXPIRY_SLACK: usize = 20;
 
 /// The table; see the module.
 #[derive(Debug)]
@@ -217,8 +217,8 @@ impl Table {
     /// Makes `next` the table's metadata. If another broker has committed, the data files in `uploaded` are deleted.
     async fn finish(&mut self, mut next: TableMetadata, manifests: Vec<Manifest>, uploaded: Vec<String>) -> Result<()> {
         let version = self.next_version();
-        let expired = match next.snapshots.len() > SNAPSHOTS + MORE {
-            true => next.expire_snapshots(SNAPSHOTS),
+        let expired = match next.snapshots.len() > RETAINED_SNAPSHOTS + EXPIRY_SLACK {
+            true => next.expire_snapshots(RETAINED_SNAPSHOTS),
             false => Vec::new(),
         };
         if let Err(error) = self.folder.commit(version, &next).await {

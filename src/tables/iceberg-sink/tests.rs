@@ -51,7 +51,7 @@ impl fmt::Display for Mortal {
     }
 }
 
-fn dead() -> object_store::Error {
+fn killed_error() -> object_store::Error {
     object_store::Error::Generic { store: "test", source: "the broker was killed".into() }
 }
 
@@ -64,14 +64,14 @@ impl ObjectStore for Mortal {
             1.. => self.inner.put_opts(location, payload, options).await,
             0 if self.answer_is_lost => {
                 self.inner.put_opts(location, payload, options).await?;
-                Err(dead())
+                Err(killed_error())
             }
-            _ => Err(dead()),
+            _ => Err(killed_error()),
         }
     }
 
     async fn put_multipart_opts(&self, _: &Path, _: PutMultipartOptions) -> Answer<Box<dyn MultipartUpload>> {
-        Err(dead())
+        Err(killed_error())
     }
 
     async fn get_opts(&self, location: &Path, options: GetOptions) -> Answer<GetResult> {
@@ -166,8 +166,8 @@ impl Topic {
         let mut files = Vec::new();
         for manifest in read_list(&folder.get(&snapshot.manifest_list).await.unwrap()).unwrap() {
             let entries = read_manifest(&folder.get(&manifest.path).await.unwrap()).unwrap();
-            let there = entries.into_iter().filter(|entry| entry.status != Status::Deleted);
-            files.extend(there.map(|entry| entry.file.path));
+            let live = entries.into_iter().filter(|entry| entry.status != Status::Deleted);
+            files.extend(live.map(|entry| entry.file.path));
         }
         files
     }
@@ -207,7 +207,7 @@ async fn check(topic: &Topic, count: i64, when: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_committer_that_is_killed_at_any_step_loses_and_repeats_nothing() {
+async fn committer_crash_at_any_step_loses_and_duplicates_no_rows() {
     for answer_is_lost in [false, true] {
         for writes in 0.. {
             let mut topic = Topic::new();
@@ -239,7 +239,7 @@ async fn a_committer_that_is_killed_at_any_step_loses_and_repeats_nothing() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn of_two_committers_only_one_adds_a_record() {
+async fn only_one_of_two_racing_committers_adds_each_record() {
     let mut topic = Topic::new();
     let mut old = topic.open(i64::MAX, false).await.unwrap();
     let mut new = topic.open(i64::MAX, false).await.unwrap();
@@ -256,7 +256,7 @@ async fn of_two_committers_only_one_adds_a_record() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn after_an_unclean_election_the_table_gets_the_new_records() {
+async fn table_gets_replacement_records_after_an_unclean_election() {
     let mut topic = Topic::new();
     let mut tables = topic.open(i64::MAX, false).await.unwrap();
     VALUES.iter().for_each(|value| topic.send(&[value]));
@@ -273,7 +273,7 @@ async fn after_an_unclean_election_the_table_gets_the_new_records() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn many_small_commits_leave_few_files_and_old_snapshots_go() {
+async fn small_files_are_merged_and_old_snapshots_expire() {
     let mut topic = Topic::new();
     let mut tables = topic.open(i64::MAX, false).await.unwrap();
     for _ in 0..150 {

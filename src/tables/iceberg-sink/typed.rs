@@ -159,10 +159,10 @@ fn widen(
 }
 
 /// Returns whether Iceberg lets a column change between two types: its data files stay as they are.
-fn may_promote(one: &DataType, other: &DataType) -> bool {
-    match (one, other) {
-        (DataType::Decimal128(_, one), DataType::Decimal128(_, other)) => one == other,
-        _ => one == other || one.is_integer() && other.is_integer() || one.is_floating() && other.is_floating(),
+fn may_promote(left: &DataType, right: &DataType) -> bool {
+    match (left, right) {
+        (DataType::Decimal128(_, left), DataType::Decimal128(_, right)) => left == right,
+        _ => left == right || left.is_integer() && right.is_integer() || left.is_floating() && right.is_floating(),
     }
 }
 
@@ -232,7 +232,7 @@ mod tests {
     }
 
     #[test]
-    fn names_are_free_and_without_dots() {
+    fn column_names_are_made_unique_and_free_of_dots() {
         let mut table = table();
         for (name, expected) in [
             ("offset", "value_offset long"),
@@ -249,7 +249,7 @@ mod tests {
     }
 
     #[test]
-    fn records_get_new_fields_in_place() {
+    fn struct_columns_gain_new_fields_in_place() {
         let mut table = table();
         let first = record(&[("x", DataType::Int32), ("later", DataType::Null)]);
         assert_eq!(column(&mut table, "at", first), "at struct");

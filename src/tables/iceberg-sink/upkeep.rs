@@ -18,7 +18,7 @@ use super::folder::{Result, TableError, name_of};
 use super::table::{Table, commit_name};
 
 /// The size from which on a manifest is left as it is.
-const CLOSED: i64 = 1 << 20;
+const CLOSED_MANIFEST_BYTES: i64 = 1 << 20;
 
 impl Table {
     /// Takes the table over from an earlier committer: its next commit fails, and what it has written for that is deleted.
@@ -75,7 +75,7 @@ impl Table {
     /// The errors of [`Table::commit`].
     pub(super) async fn tidy(&mut self, shutdown: &Shutdown, now: Timestamp) -> Result<()> {
         let (open, closed): (Vec<_>, Vec<_>) =
-            self.manifests().into_iter().partition(|manifest| manifest.length < CLOSED);
+            self.manifests().into_iter().partition(|manifest| manifest.length < CLOSED_MANIFEST_BYTES);
         if open.len() < ENOUGH {
             return Ok(());
         }
@@ -104,8 +104,8 @@ impl Table {
         for file in files {
             contents.push(self.folder().get(&file.path).await?);
         }
-        let (schema, by) = (self.metadata.schema(), self.metadata.partitioning());
-        let merging = shutdown.blocking(move || merge(contents, schema, by, FULL));
+        let (schema, partitioning) = (self.metadata.schema(), self.metadata.partitioning());
+        let merging = shutdown.blocking(move || merge(contents, schema, partitioning, FULL));
         let mut merged = Vec::new();
         for (index, written) in (number..).zip(merging.await.ok_or(TableError::Stopping)??) {
             let name = format!("data/{name}-{index}.parquet");

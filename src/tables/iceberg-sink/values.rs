@@ -20,7 +20,7 @@ use super::folder::Result;
 use super::router::{Router, Stuck};
 
 /// How many cells are decoded at once.
-const CELLS: usize = 1 << 23;
+const CELLS_PER_CHUNK: usize = 1 << 23;
 
 /// Rows that cannot be read, each with the reason.
 pub(super) type Bad = Vec<(u32, String)>;
@@ -114,18 +114,19 @@ impl Writing<'_> {
                 }
                 Err(_) => bad.push((*row, why_no_json(json))),
             }
-            if piece.is_empty() || cells < CELLS && index + 1 < objects.len() {
+            if piece.is_empty() || cells < CELLS_PER_CHUNK && index + 1 < objects.len() {
                 continue;
             }
             let (mut columns, refused) =
-                json::decode(schema.clone(), piece.iter().map(|it| it.1)).map_err(ScanError::from)?;
+                json::decode(schema.clone(), piece.iter().map(|entry| entry.1)).map_err(ScanError::from)?;
             if !refused.is_empty() {
                 let mut is_good = vec![true; piece.len()];
                 for (at, reason) in refused {
                     is_good[at] = false;
                     bad.push((piece[at].0, reason));
                 }
-                piece = piece.into_iter().zip(&is_good).filter(|(_, is_good)| **is_good).map(|(it, _)| it).collect();
+                piece =
+                    piece.into_iter().zip(&is_good).filter(|(_, is_good)| **is_good).map(|(entry, _)| entry).collect();
                 let is_good = BooleanArray::from(is_good);
                 let kept: std::result::Result<_, _> = columns.iter().map(|column| filter(column, &is_good)).collect();
                 columns = kept.map_err(ScanError::from)?;
@@ -142,10 +143,13 @@ impl Writing<'_> {
         if rows.is_empty() {
             return Ok(());
         }
-        let some = (rows.len() < self.batch.num_rows() || !rows.is_sorted()).then(|| UInt32Array::from(rows.to_vec()));
-        for own in ScanColumn::ALL.into_iter().filter(|own| *own != ScanColumn::Value) {
-            if let (Some(id), Some(all)) = (self.files.own(own.name()), self.batch.column_by_name(own.name())) {
-                let column = some.as_ref().map_or_else(|| Ok(all.clone()), |rows| take(all, rows, None));
+        let selection =
+            (rows.len() < self.batch.num_rows() || !rows.is_sorted()).then(|| UInt32Array::from(rows.to_vec()));
+        for scan_column in ScanColumn::ALL.into_iter().filter(|scan_column| *scan_column != ScanColumn::Value) {
+            if let (Some(id), Some(all)) =
+                (self.files.own(scan_column.name()), self.batch.column_by_name(scan_column.name()))
+            {
+                let column = selection.as_ref().map_or_else(|| Ok(all.clone()), |rows| take(all, rows, None));
                 columns.push((id, column.map_err(ScanError::from)?));
             }
         }
@@ -186,9 +190,12 @@ fn with_nanos(all: &StructArray) -> std::result::Result<StructArray, ArrowError>
         };
         let nanos = cast(column, &DataType::Int64)?;
         let nanos = nanos.as_primitive::<Int64Type>();
-        named.push((field.name().clone(), cast(&nanos.unary::<_, Int64Type>(|it| it.div_euclid(1000)), &coarser)?));
-        if nanos.iter().flatten().any(|it| it % 1000 != 0) {
-            let rest = nanos.unary::<_, Int32Type>(|it| it.rem_euclid(1000) as i32);
+        named.push((
+            field.name().clone(),
+            cast(&nanos.unary::<_, Int64Type>(|value| value.div_euclid(1000)), &coarser)?,
+        ));
+        if nanos.iter().flatten().any(|value| value % 1000 != 0) {
+            let rest = nanos.unary::<_, Int32Type>(|value| value.rem_euclid(1000) as i32);
             named.push((format!("{}.nanos", field.name()), Arc::new(rest)));
         }
     }

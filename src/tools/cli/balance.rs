@@ -13,7 +13,7 @@ use super::output::{Output, counted};
 use super::table::Table;
 
 /// The shortest time between two lines of progress.
-const BETWEEN_LINES: Duration = Duration::from_secs(1);
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 
 #[derive(Debug, Args)]
 #[command(after_help = "Example: strandline cluster balance --throttle 50000000 -b 10.0.0.1:9092")]
@@ -50,10 +50,16 @@ impl Balance {
     }
 
     fn write(&self, report: &BalanceReport, output: &mut Output, as_json: bool) -> Result<(), Failure> {
-        let bytes = report.moves.iter().fold(0, |sum: u64, one| sum.saturating_add(one.bytes));
-        let moves = report.moves.iter().map(|one| {
-            let (topic, partition) = (&one.partition.topic, one.partition.partition);
-            [json!(topic), json!(partition), json!(one.before), json!(one.after), json!(one.bytes)]
+        let bytes = report.moves.iter().fold(0, |sum: u64, partition_move| sum.saturating_add(partition_move.bytes));
+        let moves = report.moves.iter().map(|partition_move| {
+            let (topic, partition) = (&partition_move.partition.topic, partition_move.partition.partition);
+            [
+                json!(topic),
+                json!(partition),
+                json!(partition_move.before),
+                json!(partition_move.after),
+                json!(partition_move.bytes),
+            ]
         });
         let move_columns = ["topic", "partition", "before", "after", "bytes"];
         if as_json {
@@ -80,7 +86,7 @@ impl Balance {
         }
         let mut table = Table::new(&["broker", "bytes", "replicas", "leaders"]);
         for (id, before, after) in &report.brokers {
-            let change = |of: fn(&BrokerLoad) -> u64| match (of(before), of(after)) {
+            let change = |metric: fn(&BrokerLoad) -> u64| match (metric(before), metric(after)) {
                 (before, after) if before == after => json!(before.to_string()),
                 (before, after) => json!(format!("{before} -> {after}")),
             };
@@ -133,6 +139,6 @@ async fn with_progress(
         }
         let progress: ReassignmentProgress = changes.borrow_and_update().clone();
         eprintln!("strandline: {progress}");
-        pause = BETWEEN_LINES;
+        pause = PROGRESS_INTERVAL;
     }
 }

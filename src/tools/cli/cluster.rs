@@ -26,7 +26,7 @@ use super::table::Table;
 use super::voters::{AddVoter, RemoveVoter};
 
 /// How often `status --wait` asks the cluster.
-const ASK_AGAIN: Duration = Duration::from_millis(500);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 #[derive(Debug, Args)]
 #[command(after_help = "Example: strandline cluster status -b 127.0.0.1:9092")]
@@ -175,7 +175,7 @@ impl Partition {
     }
 
     /// Returns whether it refuses writes with `acks=all`, because these brokers have full disks.
-    fn lacks_room(&self, full: &[NodeId]) -> bool {
+    fn is_blocked_by_full_disks(&self, full: &[NodeId]) -> bool {
         let with_room = self.view.isr.iter().filter(|id| !full.contains(id)).count();
         let needed = self.min_isr.unwrap_or(1).min(self.view.isr.len());
         !is_internal(&self.id.topic) && (with_room < needed || self.view.leader.is_some_and(|id| full.contains(&id)))
@@ -190,7 +190,7 @@ impl Partition {
             (self.is_at_min_isr(), "at min ISR"),
             (self.is_moving, "moving"),
         ];
-        troubles.into_iter().filter(|(is_so, _)| *is_so).map(|(_, word)| word).collect()
+        troubles.into_iter().filter(|(applies, _)| *applies).map(|(_, label)| label).collect()
     }
 }
 
@@ -208,7 +208,7 @@ impl Status {
         let moving = optional(admin.list_reassignments(None).await, &mut omissions)?;
         let has_reassignments = moving.is_some();
         let moving: HashMap<&TopicPartition, &Reassignment> =
-            moving.iter().flatten().map(|one| (&one.partition, one)).collect();
+            moving.iter().flatten().map(|reassignment| (&reassignment.partition, reassignment)).collect();
         let (mins, denial) = min_isrs(admin, topics.iter().map(|topic| &**topic)).await?;
         let has_all_min_isrs = denial.is_none();
         omissions.extend(denial);
@@ -247,12 +247,12 @@ impl Status {
         loop {
             let status = Status::of(admin, admin.health().await?).await?;
             let outdated =
-                status.health.brokers.iter().filter(|one| one.diagnostics().is_some_and(|facts| !facts.is_current));
-            let outdated: Vec<NodeId> = outdated.map(|one| one.id).collect();
+                status.health.brokers.iter().filter(|entry| entry.diagnostics().is_some_and(|facts| !facts.is_current));
+            let outdated: Vec<NodeId> = outdated.map(|entry| entry.id).collect();
             let full = status.full_brokers();
             let is_unready = |id: &NodeId| outdated.contains(id) || full.contains(id);
-            let fenced = status.brokers.iter().filter(|one| one.is_fenced || is_unready(&one.broker.id));
-            let mut awaited: Vec<String> = fenced.map(|one| format!("broker {}", one.broker.id)).collect();
+            let fenced = status.brokers.iter().filter(|entry| entry.is_fenced || is_unready(&entry.broker.id));
+            let mut awaited: Vec<String> = fenced.map(|entry| format!("broker {}", entry.broker.id)).collect();
             let lagging = status.count(|partition| partition.is_under_replicated || partition.view.leader.is_none());
             awaited.extend((lagging > 0).then(|| counted(lagging as u64, "partition", "partitions")));
             if awaited.is_empty() {
@@ -262,7 +262,7 @@ impl Status {
                 printed = awaited.join(", ");
                 eprintln!("strandline: waiting for {printed}");
             }
-            admin.network().connector().clock.sleep(ASK_AGAIN).await;
+            admin.network().connector().clock.sleep(POLL_INTERVAL).await;
         }
     }
 
@@ -275,8 +275,8 @@ impl Status {
     fn check_room(&self) -> Result<(), Failure> {
         let full = self.full_brokers();
         let has_no_room =
-            !full.is_empty() && self.brokers.iter().all(|one| one.is_fenced || full.contains(&one.broker.id));
-        let refusing = match self.count(|partition| partition.lacks_room(&full)) {
+            !full.is_empty() && self.brokers.iter().all(|entry| entry.is_fenced || full.contains(&entry.broker.id));
+        let refusing = match self.count(|partition| partition.is_blocked_by_full_disks(&full)) {
             _ if has_no_room => "all brokers".to_owned(),
             0 => return Ok(()),
             count => counted(count as u64, "partition", "partitions"),
@@ -284,8 +284,8 @@ impl Status {
         Err(format!("writes to {refusing} are refused, because disks are full").into())
     }
 
-    fn count(&self, is_so: impl Fn(&Partition) -> bool) -> usize {
-        self.partitions.iter().filter(|partition| is_so(partition)).count()
+    fn count(&self, predicate: impl Fn(&Partition) -> bool) -> usize {
+        self.partitions.iter().filter(|partition| predicate(partition)).count()
     }
 
     /// Returns the number of partitions with each problem, with its label. The number is `None` if it could not be checked.
@@ -377,14 +377,21 @@ impl Status {
 
     /// Returns the rows of controllers and observers, with their lag behind the leader.
     fn quorum_rows(quorum: &QuorumDescription) -> Vec<Vec<Value>> {
-        let end = quorum.voters.iter().find(|one| one.id == quorum.leader).and_then(|leader| leader.log_end_offset);
-        let row = |one: &QuorumReplica, part: &str| {
-            let part = if one.id == quorum.leader { "leader" } else { part };
-            let lag = end.zip(one.log_end_offset).map(|(end, at)| (end - at).max(0));
-            vec![json!(one.id), json!(part), json!(one.directory_id.to_string()), json!(one.log_end_offset), json!(lag)]
+        let end =
+            quorum.voters.iter().find(|replica| replica.id == quorum.leader).and_then(|leader| leader.log_end_offset);
+        let row = |replica: &QuorumReplica, role: &str| {
+            let role = if replica.id == quorum.leader { "leader" } else { role };
+            let lag = end.zip(replica.log_end_offset).map(|(end, at)| (end - at).max(0));
+            vec![
+                json!(replica.id),
+                json!(role),
+                json!(replica.directory_id.to_string()),
+                json!(replica.log_end_offset),
+                json!(lag),
+            ]
         };
-        let voters = quorum.voters.iter().map(|one| row(one, "voter"));
-        voters.chain(quorum.observers.iter().map(|one| row(one, "observer"))).collect()
+        let voters = quorum.voters.iter().map(|replica| row(replica, "voter"));
+        voters.chain(quorum.observers.iter().map(|replica| row(replica, "observer"))).collect()
     }
 
     /// Returns a row for each partition with a problem. Of an internal topic, those with the same problems share one row.

@@ -103,7 +103,7 @@ impl Connect {
         let client =
             |settings| Arc::new(RegistryClient::new(settings, connector.transport.clone(), connector.clock.clone()));
         let (registry, runtime) = (self.registry(url)?.map(client), connector.runtime.clone());
-        Ok(Arc::new(move |form| Ok(registry.clone().map(|it| ValueSchemas::new(it, runtime.clone(), form)))))
+        Ok(Arc::new(move |form| Ok(registry.clone().map(|client| ValueSchemas::new(client, runtime.clone(), form)))))
     }
 
     /// Returns the configs for a client in Python; a later one replaces an earlier one.
@@ -112,9 +112,9 @@ impl Connect {
         file.notices.iter().for_each(|notice| eprintln!("strandline: {notice}"));
         let own = [("bootstrap.servers", "127.0.0.1:9092"), ("client.id", "strandline")];
         let mut pairs: Vec<_> = own.map(|(key, value)| (key.to_owned(), value.to_owned())).into();
-        let of_file =
+        let file_pairs =
             file.pairs.into_iter().filter(|(key, _)| find(ConfigScope::Admin, key).is_some() || is_for_registry(key));
-        pairs.extend(of_file.map(|(key, value)| (key.to_owned(), value)).chain(file.registry));
+        pairs.extend(file_pairs.map(|(key, value)| (key.to_owned(), value)).chain(file.registry));
         pairs.extend(self.bootstrap_server.clone().map(|servers| ("bootstrap.servers".to_owned(), servers)));
         for config in &self.client_configs {
             pairs.push(pair("-X", config.reveal()).map(|(key, value)| (key.to_owned(), value))?);

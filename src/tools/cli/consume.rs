@@ -24,11 +24,11 @@ use super::output::Output;
 use super::record_format::{Format, Message};
 
 /// The largest number of records per poll: enough that they are written in large pieces.
-const MOST: usize = 20_000;
+const MAX_POLL_RECORDS: usize = 20_000;
 /// How long a poll waits if there are no records.
 const POLL: Duration = Duration::from_millis(500);
 /// How long leaving a group may take.
-const CLOSE: Duration = Duration::from_secs(5);
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
 
 #[derive(Debug, Args)]
 #[command(after_help = "Example: strandline consume flights -e -f '%p %o %k=%v\\n'\n         \
@@ -182,7 +182,7 @@ impl Consume {
             let (stopped, clock) = (connect::stop_signal()?, connector.clock.clone());
             connector.spawn(async move {
                 stopped.await;
-                clock.sleep(2 * CLOSE).await;
+                clock.sleep(2 * CLOSE_TIMEOUT).await;
                 eprintln!("strandline: stopped without a final commit because stdout is not accepting output");
                 std::process::exit(1);
             });
@@ -201,7 +201,7 @@ impl Consume {
                 expects_no_commits: self.group.is_some() && start.is_some_and(|start| start != Start::Stored),
             };
             let done = self.read(reading, start.unwrap_or(Start::Beginning)).await;
-            consumer.close(CLOSE).await;
+            consumer.close(CLOSE_TIMEOUT).await;
             done
         })
     }
@@ -288,8 +288,8 @@ impl Reading<'_> {
         if self.left == 0 || (self.bounded && self.joined && self.ends.is_empty()) {
             return Ok(false);
         }
-        let most = usize::try_from(self.left).unwrap_or(MOST).min(MOST);
-        let polled = self.consumer.poll(Some(most), POLL).await?;
+        let max_records = usize::try_from(self.left).unwrap_or(MAX_POLL_RECORDS).min(MAX_POLL_RECORDS);
+        let polled = self.consumer.poll(Some(max_records), POLL).await?;
         for event in polled.events {
             match event {
                 RebalanceEvent::Assigned(partitions) => {
@@ -425,7 +425,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn offsets_have_the_syntax_of_kcat() {
+    fn offset_option_accepts_kcat_syntax() {
         for (text, meant) in [
             ("beginning", Where::From(Start::Beginning)),
             ("latest", Where::From(Start::End)),

@@ -123,11 +123,11 @@ impl DumpLog {
             max_bytes: self.max_bytes,
         };
         let mut output = Output::stdout();
-        let mut all_right = true;
+        let mut all_ok = true;
         for path in self.files.iter().chain(&self.listed) {
             let Some(kind) = Kind::of(path) else {
                 eprintln!("strandline: {}: its name is not one of a file that this command can read", path.display());
-                all_right &= depth.verify;
+                all_ok &= depth.verify;
                 continue;
             };
             let mut findings = Findings::default();
@@ -162,9 +162,9 @@ impl DumpLog {
             for sentence in findings.wrong.iter().chain(&findings.notes) {
                 eprintln!("strandline: {}: {sentence}", path.display());
             }
-            all_right &= findings.wrong.is_empty();
+            all_ok &= findings.wrong.is_empty();
         }
-        if all_right { Ok(()) } else { Err(Failure::Reported) }
+        if all_ok { Ok(()) } else { Err(Failure::Reported) }
     }
 }
 
@@ -179,7 +179,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_kind_of_a_file_follows_from_its_name() {
+    fn file_kind_is_detected_from_the_file_name() {
         let kind = |name: &str| Kind::of(Path::new(name));
         assert_eq!(kind("a/00000000000000000000.log"), Some(Kind::Segment));
         assert_eq!(kind("a/00000000000000000000.log.deleted"), Some(Kind::Segment));
@@ -191,7 +191,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_name_has_the_base_offset() {
+    fn base_offset_is_parsed_from_the_file_name() {
         assert_eq!(offset_in_name(Path::new("a/00000000000000000042.log")), Some(42));
         assert_eq!(offset_in_name(Path::new("00000000000000000042-0000000007.checkpoint")), Some(42));
         assert_eq!(offset_in_name(Path::new("42.log")), None);

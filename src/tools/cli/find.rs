@@ -124,7 +124,10 @@ impl Find {
         let mut names = self.topics.clone();
         if names.is_empty() {
             names.extend(
-                dir.partitions()?.into_iter().map(|it| it.topic.to_string()).filter(|it| !it.starts_with("__")),
+                dir.partitions()?
+                    .into_iter()
+                    .map(|entry| entry.topic.to_string())
+                    .filter(|entry| !entry.starts_with("__")),
             );
         }
         names.sort_unstable();

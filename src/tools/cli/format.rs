@@ -108,8 +108,8 @@ impl Format {
             if self.cluster_id.is_none() {
                 println!("The cluster id is {cluster_id}: format its other nodes with --cluster-id {cluster_id}.");
             }
-            let us = voters.iter().flatten().find(|voter| voter.id == node_id);
-            let kind = match (&voters, us) {
+            let own_voter = voters.iter().flatten().find(|voter| voter.id == node_id);
+            let kind = match (&voters, own_voter) {
                 (None, _) => "metadata directory",
                 (Some(_), None) => "dynamic metadata directory",
                 (Some(_), Some(_)) => "dynamic metadata voter directory",
@@ -119,7 +119,7 @@ impl Format {
             if let Some(voters) = &voters {
                 controller::format_dir(fs.as_ref(), root, voters, &users, SystemClock::shared().now())?;
             }
-            let directory_id = us.map_or_else(Uuid::random, |voter| voter.directory_id);
+            let directory_id = own_voter.map_or_else(Uuid::random, |voter| voter.directory_id);
             MetaProperties { cluster_id: cluster_id.clone(), node_id, directory_id }.write(fs.as_ref(), root)?;
         }
         Ok(())
@@ -159,7 +159,7 @@ impl Format {
         let controls = listener::has_role(values, "controller");
         if self.standalone {
             return if controls {
-                Ok(Some(vec![itself(values)?]))
+                Ok(Some(vec![local_voter(values)?]))
             } else {
                 Err(Failure::Sentence("You can only use --standalone on a controller.".to_owned()))
             };
@@ -179,7 +179,7 @@ impl Format {
 }
 
 /// Returns this node as a voter, with a new log directory id.
-fn itself(values: &ConfigValues) -> Result<QuorumNode, Failure> {
+fn local_voter(values: &ConfigValues) -> Result<QuorumNode, Failure> {
     let listeners = listener::bound(values, listener::ListenerRole::Controller)?;
     let first = listeners.first().ok_or(
         "No controller listeners found: listeners must include a listener named in controller.listener.names"
@@ -233,18 +233,18 @@ pub(super) fn scram_user(text: &str) -> Result<MetadataRecord, Failure> {
 fn initial_controllers(text: &str) -> Result<Vec<QuorumNode>, Failure> {
     let mut ids = BTreeSet::new();
     let mut voters = Vec::new();
-    for one in text.split(',').map(str::trim).filter(|one| !one.is_empty()) {
-        let must = || {
+    for entry in text.split(',').map(str::trim).filter(|entry| !entry.is_empty()) {
+        let invalid = || {
             let example = "0@example.com:8082:JEXY6aqzQY-32P5TStzaFg";
             Failure::Sentence(format!(
-                "--initial-controllers {one}: it must be id@host:port:directory, as in {example}"
+                "--initial-controllers {entry}: it must be id@host:port:directory, as in {example}"
             ))
         };
-        let (id, rest) = one.split_once('@').ok_or_else(must)?;
-        let (place, directory) = rest.rsplit_once(':').ok_or_else(must)?;
-        let (host, port) = listener::place(place).ok_or_else(must)?;
-        let id: NodeId = id.parse().ok().filter(|id| *id >= 0).ok_or_else(must)?;
-        let directory_id: Uuid = directory.parse().map_err(|_| must())?;
+        let (id, rest) = entry.split_once('@').ok_or_else(invalid)?;
+        let (place, directory) = rest.rsplit_once(':').ok_or_else(invalid)?;
+        let (host, port) = listener::place(place).ok_or_else(invalid)?;
+        let id: NodeId = id.parse().ok().filter(|id| *id >= 0).ok_or_else(invalid)?;
+        let directory_id: Uuid = directory.parse().map_err(|_| invalid())?;
         if !ids.insert(id) {
             return Err(Failure::Sentence(format!("Node id {id} was specified more than once.")));
         }

@@ -26,7 +26,7 @@ use super::table::Table;
 use super::topics::each;
 
 /// How long a leader may be silent while the records after the committed offsets are counted.
-const COUNTING: Duration = Duration::from_secs(5);
+const COUNT_TIMEOUT: Duration = Duration::from_secs(5);
 
 #[derive(Debug, Args)]
 #[command(after_help = "Example: strandline groups describe readers\n         \
@@ -194,7 +194,7 @@ impl Groups {
             Some((name.clone(), committed.offset, *ends.get(name)?))
         };
         let ranges: Vec<OffsetRange> = committed.iter().filter_map(range).collect();
-        let counts = admin.count_records_without_deadline(&ranges, COUNTING).await;
+        let counts = admin.count_records_without_deadline(&ranges, COUNT_TIMEOUT).await;
         let lags: HashMap<_, i64> = ranges.iter().map(|(name, ..)| name).zip(counts).collect();
         let mut table = Table::new(&[
             "group",
@@ -292,7 +292,7 @@ impl Groups {
 
     async fn reset(&self, admin: &Admin, reset: &Reset, output: &mut Output) -> Result<(), Failure> {
         let target = reset.target()?;
-        let partitions = wanted(admin, &reset.topics).await?;
+        let partitions = selected_partitions(admin, &reset.topics).await?;
         // A group that does not exist is created by its first offsets.
         let found = admin.describe_groups(std::slice::from_ref(&reset.group)).await?.into_iter().next();
         let found = found.and_then(|(_, group)| group.ok());
@@ -356,7 +356,7 @@ async fn described(admin: &Admin, id: &str) -> Result<GroupDescription, Failure>
 }
 
 /// Returns the partitions that `--topic` selects.
-async fn wanted(admin: &Admin, topics: &[String]) -> Result<Vec<TopicPartition>, Failure> {
+async fn selected_partitions(admin: &Admin, topics: &[String]) -> Result<Vec<TopicPartition>, Failure> {
     let parsed: Vec<_> = topics.iter().map(|text| topic_and_partitions(text)).collect::<Result<_, _>>()?;
     let names: Vec<Arc<str>> = parsed.iter().map(|(name, _)| Arc::from(*name)).collect();
     let view = admin.network().refresh(MetadataRequestScope::Topics(&names), false).await?;
@@ -400,7 +400,7 @@ mod tests {
     }
 
     #[test]
-    fn a_reset_target_is_an_end_an_offset_or_a_time() {
+    fn reset_target_accepts_earliest_an_offset_or_a_datetime() {
         let reset = |to: Option<&str>, to_datetime: Option<&str>| Reset {
             group: String::new(),
             topics: Vec::new(),

@@ -17,15 +17,16 @@ pub(super) const COLUMNS: [&str; 7] =
 /// Returns the facts of each broker. Those of a broker that does not answer are null.
 pub(super) fn rows(health: &ClusterHealth) -> Vec<Vec<Value>> {
     let row = |broker: &BrokerHealth| {
-        let facts = broker.diagnostics();
-        let days = facts.and_then(|facts| facts.certificates.iter().map(|one| one.left_ms.div_euclid(DAY)).min());
+        let report = broker.diagnostics();
+        let days = report
+            .and_then(|report| report.certificates.iter().map(|certificate| certificate.left_ms.div_euclid(DAY)).min());
         vec![
             json!(broker.id),
-            json!(facts.map(|facts| facts.contact_age_ms)),
-            json!(facts.map(|facts| facts.metadata_age_ms)),
-            json!(facts.map(|facts| facts.metadata_lag)),
-            json!(facts.map(|facts| facts.usable_bytes).filter(|bytes| *bytes >= 0)),
-            json!(facts.map(|facts| facts.stray_folders)),
+            json!(report.map(|report| report.contact_age_ms)),
+            json!(report.map(|report| report.metadata_age_ms)),
+            json!(report.map(|report| report.metadata_lag)),
+            json!(report.map(|report| report.usable_bytes).filter(|bytes| *bytes >= 0)),
+            json!(report.map(|report| report.stray_folders)),
             json!(days),
         ]
     };
@@ -34,7 +35,7 @@ pub(super) fn rows(health: &ClusterHealth) -> Vec<Vec<Value>> {
 
 /// Returns the problems as JSON objects.
 pub(super) fn problems(health: &ClusterHealth) -> Vec<Value> {
-    let object = |one: HealthProblem| json!({"node": one.node, "cause": one.cause, "severity": severity(&one), "text": one.text});
+    let object = |problem: HealthProblem| json!({"node": problem.node, "cause": problem.cause, "severity": severity(&problem), "text": problem.text});
     health.problems().into_iter().map(object).collect()
 }
 

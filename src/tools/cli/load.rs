@@ -38,7 +38,7 @@ use super::schema_file::SchemaFile;
 use super::timestamps::{warn_if_expired, with_timestamps};
 
 /// How long closing the producer may take.
-const CLOSE: Duration = Duration::from_secs(5);
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
 
 #[derive(Debug, Args)]
 #[command(after_help = "Each row is sent as a JSON object. Numbers keep full precision. Dates and ambiguous numbers \
@@ -167,8 +167,8 @@ impl Load {
                     drops_key: self.no_keep_key,
                     text: self.text.clone(),
                     skip_footer: self.skip_footer,
-                    fields: declared.as_ref().and_then(|it| it.fields()).unwrap_or_default(),
-                    declared: declared.as_ref().map(|it| it.text_and_number_fields()).unwrap_or_default(),
+                    fields: declared.as_ref().and_then(|schema| schema.fields()).unwrap_or_default(),
+                    declared: declared.as_ref().map(|schema| schema.text_and_number_fields()).unwrap_or_default(),
                 };
                 let source = ProgressReader { source: self.decode(&mut file)?, file: handle, status };
                 let csv = Csv::look(Box::new(source), &options).map_err(fail)?;
@@ -217,15 +217,16 @@ impl Load {
 
     /// Returns the format of the file, whose name before it was packed may be `inner_name`.
     fn format(&self, inner_name: Option<&str>) -> Result<Format, Failure> {
-        let ending =
-            |path: &Path| path.extension().and_then(|ending| ending.to_str()).unwrap_or_default().to_ascii_lowercase();
+        let extension = |path: &Path| {
+            path.extension().and_then(|extension| extension.to_str()).unwrap_or_default().to_ascii_lowercase()
+        };
         let mut name = self.file.as_path();
         let unpacked = name.with_extension("");
-        if ["gz", "gzip", "zst", "zstd", "zip"].contains(&&*ending(name)) {
-            name = if ending(&unpacked).is_empty() { inner_name.map_or(name, Path::new) } else { &unpacked };
+        if ["gz", "gzip", "zst", "zstd", "zip"].contains(&&*extension(name)) {
+            name = if extension(&unpacked).is_empty() { inner_name.map_or(name, Path::new) } else { &unpacked };
         }
         self.format.map_or_else(
-            || match &*ending(name) {
+            || match &*extension(name) {
                 "csv" | "tsv" | "tab" | "txt" => Ok(Format::Csv),
                 "jsonl" | "ndjson" | "json" => Ok(Format::Jsonl),
                 "arrow" | "arrows" | "feather" => Ok(Format::Arrow),
@@ -363,7 +364,7 @@ impl Load {
             sender.warnings().iter().for_each(|warning| eprintln!("strandline: {}: {warning}", self.file.display()));
             let report = sender.into_report();
             report.mark_observed();
-            runtime.block_on(producer.close(CLOSE));
+            runtime.block_on(producer.close(CLOSE_TIMEOUT));
             let sent: u64 = report.written.values().map(|written| written.count).sum();
             let mut output = Output::stdout();
             writeln!(output, "{} sent to {}", counted(sent, "record", "records"), self.topic)?;

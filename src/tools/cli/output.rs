@@ -55,8 +55,8 @@ pub(super) fn printable(text: &str) -> String {
 }
 
 /// Returns a number with its noun: `1 entry`, `2 entries`.
-pub(super) fn counted(count: u64, one: &str, more: &str) -> String {
-    format!("{count} {}", if count == 1 { one } else { more })
+pub(super) fn counted(count: u64, singular: &str, plural: &str) -> String {
+    format!("{count} {}", if count == 1 { singular } else { plural })
 }
 
 fn unread(error: io::Error) -> Failure {

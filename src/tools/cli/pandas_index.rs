@@ -12,7 +12,7 @@ pub(super) fn with_index(batches: Box<dyn RecordBatchReader>, rows: usize) -> Bo
     let Some((name, mut next, step)) = named_range(&stored, rows) else { return batches };
     let index = Arc::new(Field::new(name, DataType::Int64, false));
     let schema = Arc::new(Schema::new([&stored.fields()[..], &[index]].concat()));
-    let of_batches = schema.clone();
+    let batch_schema = schema.clone();
     let batches = batches.map(move |batch| {
         let (_, mut columns, count) = batch?.into_parts();
         let labels = (0..count).map(|_| {
@@ -21,7 +21,7 @@ pub(super) fn with_index(batches: Box<dyn RecordBatchReader>, rows: usize) -> Bo
             label
         });
         columns.push(Arc::new(Int64Array::from_iter_values(labels)) as ArrayRef);
-        RecordBatch::try_new(of_batches.clone(), columns)
+        RecordBatch::try_new(batch_schema.clone(), columns)
     });
     Box::new(RecordBatchIterator::new(batches, schema))
 }

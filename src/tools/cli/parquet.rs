@@ -158,7 +158,8 @@ fn converted_batch(batch: &RecordBatch, schema: &SchemaRef) -> Result<RecordBatc
 }
 
 fn converted(column: &ArrayRef, kind: &DataType) -> Result<ArrayRef, ArrowError> {
-    let cells = || column.as_fixed_size_binary().iter().map(|cell| cell.and_then(|it| it.as_chunks().0.first_chunk()));
+    let cells =
+        || column.as_fixed_size_binary().iter().map(|cell| cell.and_then(|bytes| bytes.as_chunks().0.first_chunk()));
     Ok(match (column.data_type(), kind) {
         (own, _) if own == kind => column.clone(),
         (DataType::Struct(_), DataType::Utf8) => {

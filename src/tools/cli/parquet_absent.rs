@@ -7,17 +7,18 @@ use arrow_schema::SchemaRef;
 
 use super::Failure;
 
-const LACKS: &str = "this build has no Parquet support: rebuild with the iceberg feature, or use --format arrow";
+const UNSUPPORTED_MESSAGE: &str =
+    "this build has no Parquet support: rebuild with the iceberg feature, or use --format arrow";
 
 pub(super) fn read(_: File) -> Result<Box<dyn RecordBatchReader>, String> {
-    Err(LACKS.to_owned())
+    Err(UNSUPPORTED_MESSAGE.to_owned())
 }
 
 pub(super) enum Writer {}
 
 impl Writer {
     pub(super) fn new(_: &SchemaRef) -> Result<Writer, Failure> {
-        Err(LACKS.into())
+        Err(UNSUPPORTED_MESSAGE.into())
     }
 
     pub(super) fn write(&mut self, _: &RecordBatch) -> Result<Vec<u8>, Failure> {

@@ -30,11 +30,11 @@ use super::escape::unescape;
 use super::schema_file::SchemaFile;
 
 /// The number of bytes to read at once.
-const BLOCK: usize = 256 << 10;
+const BLOCK_BYTES: usize = 256 << 10;
 /// The number of blocks that may wait to be sent.
-const BLOCKS: usize = 4;
+const MAX_QUEUED_BLOCKS: usize = 4;
 /// How long sending may take after the input has ended or Ctrl-C was pressed twice.
-const CLOSE: Duration = Duration::from_secs(5);
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
 
 #[derive(Debug, Args)]
 #[command(after_help = "Example: printf 'UA:one\\nDL:two\\n' | strandline produce flights -K : -z zstd\n         \
@@ -116,7 +116,7 @@ impl Produce {
         connect::run(async |connector: ConnectionFactory| {
             self.schema.register(declared.as_deref(), &topic, (&self.connect, &connector)).await?;
             let producer = Producer::new(connector, &values)?;
-            let mut sending = Sending {
+            let mut sending = RecordSender {
                 producer: &producer,
                 template: ProducerRecord {
                     topic: &topic,
@@ -130,12 +130,12 @@ impl Produce {
                 key_delimiter: key_delimiter.as_deref(),
                 null: self.null,
                 declared: declared.as_deref(),
-                doubted: BTreeSet::new(),
+                warned_fields: BTreeSet::new(),
                 waiting: VecDeque::new(),
                 written: 0,
             };
             let done = sending.all(&self.files).await;
-            producer.close(CLOSE).await;
+            producer.close(CLOSE_TIMEOUT).await;
             done
         })
     }
@@ -162,7 +162,7 @@ fn read(files: Vec<PathBuf>, text: bool, blocks: &mpsc::Sender<Result<Input, Fai
             file = without_mark(file).map_err(fail)?;
         }
         loop {
-            let mut block = vec![0; BLOCK];
+            let mut block = vec![0; BLOCK_BYTES];
             let len = match file.read(&mut block) {
                 Ok(len) => len,
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => continue,
@@ -182,7 +182,7 @@ fn read(files: Vec<PathBuf>, text: bool, blocks: &mpsc::Sender<Result<Input, Fai
 }
 
 /// The records that are being sent.
-struct Sending<'a> {
+struct RecordSender<'a> {
     producer: &'a Producer,
     /// The fields that all records share.
     template: ProducerRecord<'a>,
@@ -195,15 +195,15 @@ struct Sending<'a> {
     /// The schema of the values, which are then read as JSON.
     declared: Option<&'a DeclaredSchema>,
     /// The fields that a warning has named.
-    doubted: BTreeSet<String>,
+    warned_fields: BTreeSet<String>,
     /// Records whose result is not known yet, in the order of the input.
     waiting: VecDeque<RecordDeliveryFuture>,
     written: u64,
 }
 
-impl Sending<'_> {
+impl RecordSender<'_> {
     async fn all(&mut self, files: &[PathBuf]) -> Result<(), Failure> {
-        let (sender, mut blocks) = mpsc::channel(BLOCKS);
+        let (sender, mut blocks) = mpsc::channel(MAX_QUEUED_BLOCKS);
         let (files, text) = (files.to_vec(), self.lines.is_some());
         std::thread::Builder::new().name("strandline-read".to_owned()).spawn(move || {
             if let Err(failure) = read(files, text, &sender) {
@@ -264,7 +264,7 @@ impl Sending<'_> {
                 "record {at} is longer than max.request.size, which is {limit} bytes"
             )));
         }
-        self.look()
+        self.check_deliveries()
     }
 
     async fn record(&mut self, bytes: &[u8]) -> Result<(), Failure> {
@@ -297,7 +297,7 @@ impl Sending<'_> {
                 return self.refuse(problem).await;
             }
             for (field, warning) in warnings {
-                if self.doubted.insert(field) {
+                if self.warned_fields.insert(field) {
                     eprintln!("strandline: {warning}");
                 }
             }
@@ -323,7 +323,7 @@ impl Sending<'_> {
     }
 
     /// Checks the results of the oldest records.
-    fn look(&mut self) -> Result<(), Failure> {
+    fn check_deliveries(&mut self) -> Result<(), Failure> {
         while let Some(result) = self.waiting.front().and_then(RecordDeliveryFuture::result) {
             if let Err(error) = result {
                 let at = self.written + 1;
@@ -338,7 +338,7 @@ impl Sending<'_> {
     /// Waits until the results of all records are known.
     async fn settle(&mut self) -> Result<(), Failure> {
         self.producer.flush().await;
-        self.look()
+        self.check_deliveries()
     }
 }
 
@@ -389,7 +389,7 @@ mod tests {
     }
 
     #[test]
-    fn json_objects_that_are_separated_by_cr_alone_are_refused() {
+    fn json_objects_separated_by_bare_cr_are_rejected() {
         assert!(Lines::default().record(b"{}\r{\"a\":1}\r").unwrap_err().contains("CR line endings"));
         assert_eq!(Lines::default().record(b"text\r{more}"), Ok(Some(&b"text\r{more}"[..])));
     }

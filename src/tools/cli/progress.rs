@@ -8,7 +8,7 @@ use std::time::Duration;
 use strandline_common::clock::{SharedClock, SystemClock};
 
 /// The time before the line first appears.
-const QUIET: Duration = Duration::from_secs(1);
+const INITIAL_DELAY: Duration = Duration::from_secs(1);
 /// The time between two updates.
 pub(super) const UPDATE_INTERVAL: Duration = Duration::from_millis(250);
 
@@ -23,7 +23,7 @@ pub(super) struct StatusLine {
 impl StatusLine {
     pub(super) fn start() -> StatusLine {
         let clock = SystemClock::shared();
-        let due = Cell::new(clock.monotonic() + QUIET);
+        let due = Cell::new(clock.monotonic() + INITIAL_DELAY);
         StatusLine { is_terminal: io::stderr().is_terminal(), clock, due, width: Cell::new(0) }
     }
 

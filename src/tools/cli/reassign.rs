@@ -19,7 +19,7 @@ use super::table::Table;
 use super::topics::{each, known};
 
 /// How often to check whether a move is done.
-const ASK_AGAIN: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 #[derive(Debug, Args)]
 #[command(after_help = "Example: strandline topics reassign flights --partition 0 --replicas 1,2,3 --wait\n         \
@@ -89,7 +89,7 @@ impl Reassign {
         }
         let mut moving = admin.list_reassignments(selected.as_deref()).await?;
         while self.wait && !moving.is_empty() {
-            clock.sleep(ASK_AGAIN).await;
+            clock.sleep(POLL_INTERVAL).await;
             moving = admin.list_reassignments(selected.as_deref()).await?;
         }
         table_of(&moving).write_rows(output, json)?;
@@ -129,10 +129,11 @@ impl Reassign {
 
 fn table_of(moving: &[Reassignment]) -> Table {
     let mut table = Table::new(&["topic", "partition", "replicas", "adding", "removing", "target"]);
-    for one in moving {
-        let (topic, partition) = (&one.partition.topic, one.partition.partition);
-        let (replicas, adding, removing) = (json!(one.replicas), json!(one.adding), json!(one.removing));
-        table.row([json!(topic), json!(partition), replicas, adding, removing, json!(one.target())]);
+    for reassignment in moving {
+        let (topic, partition) = (&reassignment.partition.topic, reassignment.partition.partition);
+        let (replicas, adding, removing) =
+            (json!(reassignment.replicas), json!(reassignment.adding), json!(reassignment.removing));
+        table.row([json!(topic), json!(partition), replicas, adding, removing, json!(reassignment.target())]);
     }
     table
 }

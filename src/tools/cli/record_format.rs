@@ -199,7 +199,7 @@ mod tests {
     }
 
     #[test]
-    fn each_letter_prints_its_part() {
+    fn each_placeholder_prints_its_field() {
         let format = Format::parse(r"%t[%p]@%o %T %k(%K)=%v/%s(%S) %h 100%%é\n", false).unwrap();
         assert_eq!(put(&format, Some(b"k"), Some(b"va")), "t[3]@42 1000 k(1)=va/va(2) a=1,a=NULL 100%é\n");
     }
@@ -212,7 +212,7 @@ mod tests {
     }
 
     #[test]
-    fn json_lines_have_the_keys_of_kcat() {
+    fn json_output_uses_kcat_field_names() {
         let line = put(&Format::Json, None, Some("a\"\u{e9}\n".as_bytes()));
         assert!(line.ends_with("}\n") && line.starts_with("{\"topic\":\"t\",\"partition\":3,\"offset\":42,"), "{line}");
         let value: serde_json::Value = serde_json::from_str(&line).unwrap();
@@ -222,7 +222,7 @@ mod tests {
     }
 
     #[test]
-    fn an_unknown_letter_is_refused() {
+    fn unknown_placeholder_is_rejected() {
         assert!(Format::parse("%q", false).unwrap_err().contains("%q"));
         assert!(Format::parse("100%", false).is_err() && Format::parse(r"\q", false).is_err());
     }

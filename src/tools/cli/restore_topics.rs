@@ -42,8 +42,10 @@ impl StoreArgs {
     /// Returns the options by the names of Python's `open_log`.
     pub(super) fn pairs(&self) -> Result<Vec<(String, String)>, Failure> {
         let id = self.cluster_id.clone().map(|id| ("cluster_id".to_owned(), id));
-        let given =
-            self.options.iter().map(|it| pair("--store-option", it).map(|(name, value)| (name.to_owned(), value)));
+        let given = self
+            .options
+            .iter()
+            .map(|option| pair("--store-option", option).map(|(name, value)| (name.to_owned(), value)));
         given.chain(id.map(Ok)).collect()
     }
 

@@ -26,9 +26,9 @@ use strandline_json::write::Style;
 use strandline_load::render;
 
 /// The largest number of characters in a table's cell.
-const CELL: usize = 60;
+const MAX_CELL_CHARS: usize = 60;
 /// The columns of a record. A table with only these shows their names in capitals, as the tables of other commands do.
-const RECORD: [&str; 6] = ["partition", "offset", "timestamp", "key", "value", "headers"];
+const RECORD_COLUMNS: [&str; 6] = ["partition", "offset", "timestamp", "key", "value", "headers"];
 
 /// Writes rows; see the module.
 pub(super) struct RowWriter {
@@ -45,11 +45,11 @@ pub(super) struct RowWriter {
 
 impl RowWriter {
     /// Creates a writer for rows of this schema.
-    pub(super) fn new(format: Format, schema: &SchemaRef, most: Option<u64>) -> RowWriter {
+    pub(super) fn new(format: Format, schema: &SchemaRef, max_rows: Option<u64>) -> RowWriter {
         let names: Vec<&str> = schema.fields().iter().map(|field| field.name().as_str()).collect();
-        let is_record = names.iter().all(|name| RECORD.contains(name));
+        let is_record = names.iter().all(|name| RECORD_COLUMNS.contains(name));
         let table = if is_record { Table::new(&names) } else { Table::verbatim(&names) };
-        RowWriter { format, schema: schema.clone(), table, most, rows: 0, stream: None, parquet: None }
+        RowWriter { format, schema: schema.clone(), table, most: max_rows, rows: 0, stream: None, parquet: None }
     }
 
     /// Writes the rows of a `RecordBatch`.
@@ -174,7 +174,7 @@ fn clipped(value: Value) -> Value {
         Value::Array(_) | Value::Object(_) => value.to_string(),
         _ => return value,
     };
-    let shown = match text.char_indices().nth(CELL) {
+    let shown = match text.char_indices().nth(MAX_CELL_CHARS) {
         Some((end, _)) => escape_controls(&text[..end], &[]) + "…",
         None => escape_controls(&text, &[]),
     };
@@ -236,19 +236,19 @@ mod tests {
     }
 
     #[test]
-    fn a_cell_has_all_digits_of_its_number() {
-        let doubles: Vec<f64> = (1..1000).map(|it| 1.7f64.powi(it - 500)).collect();
-        let expected: Vec<String> = doubles.iter().map(|it| Value::from(*it).to_string()).collect();
+    fn cells_keep_full_numeric_precision() {
+        let doubles: Vec<f64> = (1..1000).map(|exponent| 1.7f64.powi(exponent - 500)).collect();
+        let expected: Vec<String> = doubles.iter().map(|value| Value::from(*value).to_string()).collect();
         assert_eq!(cells_of(Arc::new(Float64Array::from(doubles))), expected);
         let texts = ["1.5", "-12345678901234567890.25"];
         let decimals = cast(&StringArray::from(texts.to_vec()), &DataType::Decimal128(38, 2)).unwrap();
         assert_eq!(cells_of(decimals.clone()), texts);
         let inner = StructArray::try_from(vec![("a", decimals)]).unwrap();
-        assert_eq!(cells_of(Arc::new(inner)), texts.map(|it| format!("{{\"a\":{it}}}")));
+        assert_eq!(cells_of(Arc::new(inner)), texts.map(|text| format!("{{\"a\":{text}}}")));
     }
 
     #[test]
-    fn an_object_without_fields_is_a_cell() {
+    fn empty_struct_is_rendered_as_an_empty_object() {
         assert_eq!(cells_of(Arc::new(StructArray::new_empty_fields(1, None))), ["{}"]);
     }
 
@@ -270,7 +270,7 @@ mod tests {
                 0  2013-01-01T05:15:00.250Z  a "long",\nvalue �   2.5  [{"key":"a","value":"é"}]
         "#);
         let Value::String(shown) = clipped(Value::String("x".repeat(200))) else { panic!("a text stays one") };
-        assert_eq!(shown.chars().count(), CELL + 1);
+        assert_eq!(shown.chars().count(), MAX_CELL_CHARS + 1);
     }
 
     #[test]

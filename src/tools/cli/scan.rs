@@ -217,14 +217,14 @@ impl ScanTopic {
     }
 
     /// Returns the schemas of keys and values, if they have any.
-    fn schemas(&self, of: impl Fn(ColumnForm) -> Result<Arc<ValueSchemas>, Failure>) -> Result<Schemas, Failure> {
+    fn schemas(&self, lookup: impl Fn(ColumnForm) -> Result<Arc<ValueSchemas>, Failure>) -> Result<Schemas, Failure> {
         let [key, value] = self.formats();
         let value = match value {
-            "schema" => Some(of(ColumnForm::Value)?),
-            "debezium" => Some(of(ColumnForm::Debezium)?),
+            "schema" => Some(lookup(ColumnForm::Value)?),
+            "debezium" => Some(lookup(ColumnForm::Debezium)?),
             _ => None,
         };
-        Ok(Schemas { key: (key == "schema").then(|| of(ColumnForm::Key)).transpose()?, value })
+        Ok(Schemas { key: (key == "schema").then(|| lookup(ColumnForm::Key)).transpose()?, value })
     }
 
     /// Returns the schemas in a registry.
@@ -308,8 +308,8 @@ impl ScanTopic {
             );
         }
         // One additional row is read, to find out whether there are more.
-        let most = (self.format == Format::Table && self.limit.is_none()).then_some(TABLE_ROWS);
-        let scan = most.map_or(scan.clone(), |most| scan.with_limit(most + 1));
+        let max_rows = (self.format == Format::Table && self.limit.is_none()).then_some(TABLE_ROWS);
+        let scan = max_rows.map_or(scan.clone(), |max_rows| scan.with_limit(max_rows + 1));
         // Rows that were written cannot be changed, so the columns are inferred from all records.
         let [key, value] = self.formats();
         let json = match (value, &schemas.value) {
@@ -334,7 +334,7 @@ impl ScanTopic {
                 catalog,
                 None,
             ) {
-                Ok(for_people) => scan_schema = for_people,
+                Ok(readable_schema) => scan_schema = readable_schema,
                 Err(error @ (ScanError::Registry(_) | ScanError::Invalid(_))) => {
                     eprintln!("strandline: showing raw bytes because decoding failed: {error}");
                 }
@@ -344,19 +344,19 @@ impl ScanTopic {
         }
         let scan = scan.with_shape(scan_schema.choose(columns.as_deref())?)?;
         let mut reader = scan.reader();
-        print(self.format, &scan.schema(), most, std::iter::from_fn(|| reader.next_batch().transpose()))
+        print(self.format, &scan.schema(), max_rows, std::iter::from_fn(|| reader.next_batch().transpose()))
     }
 }
 
-/// Writes rows to stdout; a table has at most `most` of them.
+/// Writes rows to stdout; a table has at most `max_rows` of them.
 pub(super) fn print<E: std::fmt::Display>(
     format: Format,
     schema: &SchemaRef,
-    most: Option<u64>,
+    max_rows: Option<u64>,
     mut batches: impl Iterator<Item = Result<RecordBatch, E>>,
 ) -> Result<(), Failure> {
     let mut output = Output::stdout();
-    let mut rows = RowWriter::new(format, schema, most);
+    let mut rows = RowWriter::new(format, schema, max_rows);
     let done = loop {
         match batches.next() {
             Some(Ok(batch)) => rows.write(&mut output, &batch)?,
@@ -437,7 +437,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn positions_have_the_syntax_of_python() {
+    fn positions_use_the_same_syntax_as_the_python_api() {
         let now = 1_700_000_000_000;
         for (text, meant) in [
             ("earliest", ScanBound::Earliest),

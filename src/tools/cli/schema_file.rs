@@ -43,7 +43,7 @@ impl SchemaFile {
         topic: &str,
         (connect, connector): (&Connect, &ConnectionFactory),
     ) -> Result<(), Failure> {
-        let Some(declared) = declared.filter(|it| it.needs_id()) else { return Ok(()) };
+        let Some(declared) = declared.filter(|schema| schema.needs_id()) else { return Ok(()) };
         let settings = connect.registry(self.schema_registry.as_deref())?;
         let settings = settings.ok_or("--schema needs a schema registry: pass --schema-registry URL")?;
         let registry = RegistryClient::new(settings, connector.transport.clone(), connector.clock.clone());

@@ -16,7 +16,7 @@ use super::{Failure, os, wrapped};
 /// The default address: only this machine can connect, because there is no authentication yet.
 const LISTEN: &str = "127.0.0.1:9092";
 /// How long the process waits for its threads after the broker has stopped.
-const LAST_WORK: Duration = Duration::from_secs(2);
+const RUNTIME_SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(2);
 
 #[derive(Debug, Args)]
 pub(super) struct Serve {
@@ -75,7 +75,7 @@ impl Serve {
         let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().thread_name("strandline").build()?;
         let served = self.serve(&runtime);
         // A thread that waits for a hung disk must not keep the process alive.
-        runtime.shutdown_timeout(LAST_WORK);
+        runtime.shutdown_timeout(RUNTIME_SHUTDOWN_TIMEOUT);
         served
     }
 

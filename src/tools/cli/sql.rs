@@ -118,8 +118,8 @@ impl Sql {
             }
         };
         // One additional row is read, to find out whether there are more.
-        let most = (self.format == Format::Table && self.limit.is_none()).then_some(TABLE_ROWS);
-        let limit = self.limit.or(most.map(|most| most + 1));
+        let max_rows = (self.format == Format::Table && self.limit.is_none()).then_some(TABLE_ROWS);
+        let limit = self.limit.or(max_rows.map(|max_rows| max_rows + 1));
         let query = Query { text: self.query, keywords, data_dir: self.data_dir, options, limit };
         for rows in engine(query)? {
             let rows = rows?;
@@ -128,7 +128,7 @@ impl Sql {
                 output.bytes(CLEAR_SCREEN)?;
                 output.flush()?;
             }
-            scan::print(self.format, &rows.schema(), most, rows)?;
+            scan::print(self.format, &rows.schema(), max_rows, rows)?;
         }
         Ok(())
     }
@@ -136,8 +136,8 @@ impl Sql {
     /// Returns the options for reading, by their names in Python.
     fn keywords(&self) -> Result<Value, Failure> {
         let now = SystemClock::shared().now();
-        let start = Some(scan::position("--start", &self.start, now)?).filter(|it| *it != ScanBound::Earliest);
-        let end = Some(scan::position("--end", &self.end, now)?).filter(|it| *it != ScanBound::Latest);
+        let start = Some(scan::position("--start", &self.start, now)?).filter(|bound| *bound != ScanBound::Earliest);
+        let end = Some(scan::position("--end", &self.end, now)?).filter(|bound| *bound != ScanBound::Latest);
         let params: Map<_, _> = self.param.iter().map(|(name, text)| (name.clone(), text.as_str().into())).collect();
         // A watched query counts a duration back from each of its runs.
         let is_moving = self.watch && ScanBound::ago(&self.start, now).is_some();

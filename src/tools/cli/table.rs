@@ -169,7 +169,7 @@ mod tests {
     }
 
     #[test]
-    fn a_row_is_an_object_in_the_order_of_the_columns() {
+    fn json_rows_are_objects_with_keys_in_column_order() {
         insta::assert_snapshot!(written(true), @r#"
         {"topic":"flights","high_watermark":336776,"replicas":[1,2],"configs":{"a":1,"b":"x"}}
         {"topic":"é","high_watermark":null,"replicas":[],"configs":null}

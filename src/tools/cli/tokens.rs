@@ -150,7 +150,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_duration_has_a_unit() {
+    fn duration_requires_a_unit() {
         assert_eq!(duration("12h"), Ok(Duration::from_secs(12 * 3600)));
         assert!(duration("12").unwrap_err().contains("like 90s"));
     }

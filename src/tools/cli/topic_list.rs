@@ -18,7 +18,7 @@ use super::table::Table;
 use super::topics::replication;
 
 /// How long offsets and counts may take. After that, offsets that were not counted yet count as records.
-const PATIENCE: Duration = Duration::from_secs(10);
+const LOOKUP_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Returns the table. What cannot be read is null, and stderr has the reason. With `is_json`, sizes are numbers of bytes.
 pub(super) async fn long(
@@ -29,15 +29,17 @@ pub(super) async fn long(
 ) -> Result<Table, Failure> {
     let topics = admin.list_topics(internal).await?;
     let partitions =
-        |name: &str, count: usize| (0..count as i32).map(|it| TopicPartition::new(name, it)).collect::<Vec<_>>();
+        |name: &str, count: usize| (0..count as i32).map(|index| TopicPartition::new(name, index)).collect::<Vec<_>>();
     let all: Vec<_> = topics.iter().flat_map(|topic| partitions(&topic.name, topic.partitions.len())).collect();
     let [earliest, latest] =
-        [EARLIEST, LATEST].map(|which| all.iter().map(|it| (it.clone(), which)).collect::<Vec<_>>());
-    let (starts, ends) =
-        tokio::join!(admin.offsets_soon(&earliest, true, PATIENCE), admin.offsets_soon(&latest, true, PATIENCE));
+        [EARLIEST, LATEST].map(|which| all.iter().map(|partition| (partition.clone(), which)).collect::<Vec<_>>());
+    let (starts, ends) = tokio::join!(
+        admin.offsets_soon(&earliest, true, LOOKUP_TIMEOUT),
+        admin.offsets_soon(&latest, true, LOOKUP_TIMEOUT)
+    );
     let range = |name: &TopicPartition| Some((name.clone(), starts.get(name)?.offset, ends.get(name)?.offset));
     let ranges: Vec<_> = all.iter().filter_map(range).collect();
-    let counts = admin.count_records(&ranges, PATIENCE).await;
+    let counts = admin.count_records(&ranges, LOOKUP_TIMEOUT).await;
     let counts: HashMap<_, _> = ranges.into_iter().map(|(name, ..)| name).zip(counts).collect();
     let sizes = sizes(admin).await;
     let columns =
@@ -45,7 +47,9 @@ pub(super) async fn long(
     let mut table = Table::new(&columns);
     for topic in &topics {
         let own = partitions(&topic.name, topic.partitions.len());
-        let sum = |numbers: &HashMap<TopicPartition, i64>| own.iter().map(|it| numbers.get(it)).sum::<Option<i64>>();
+        let sum = |numbers: &HashMap<TopicPartition, i64>| {
+            own.iter().map(|partition| numbers.get(partition)).sum::<Option<i64>>()
+        };
         let size = if is_json { json!(sum(&sizes)) } else { json!(sum(&sizes).map(bytes)) };
         let [key, value] = match sum(&counts) {
             Some(1..) => formats(admin, &topic.name, catalog).await,
@@ -79,7 +83,8 @@ async fn formats(admin: &Admin, topic: &str, catalog: &SchemaLookup) -> [Option<
         let name = |form| scan.format(form, &catalog, Some(INFERRED_FROM)).map(|format| Some(format.name()));
         Ok::<_, ScanError>([name(ColumnForm::Key)?, name(ColumnForm::Value)?])
     });
-    let found = reading.await.map_err(|error| error.to_string()).and_then(|it| it.map_err(|error| error.to_string()));
+    let found =
+        reading.await.map_err(|error| error.to_string()).and_then(|result| result.map_err(|error| error.to_string()));
     found
         .inspect_err(|error| eprintln!("strandline: could not detect the formats of topic {topic}: {error}"))
         .unwrap_or_default()

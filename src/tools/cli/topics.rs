@@ -315,17 +315,17 @@ pub(super) async fn known(admin: &Admin, names: &[String]) -> Result<Vec<Arc<Cac
 
 /// Passes successful results to `done`, and prints the errors to stderr.
 pub(super) fn each<K, T>(results: PerItemResults<K, T>, mut done: impl FnMut(K, T)) -> Result<(), Failure> {
-    let mut all_well = true;
+    let mut all_ok = true;
     for (key, result) in results {
         match result {
             Ok(value) => done(key, value),
             Err(error) => {
-                all_well = false;
+                all_ok = false;
                 eprintln!("strandline: {error}");
             }
         }
     }
-    if all_well { Ok(()) } else { Err(Failure::Reported) }
+    if all_ok { Ok(()) } else { Err(Failure::Reported) }
 }
 
 pub(super) fn replication(topic: &CachedTopicMetadata) -> usize {

@@ -64,8 +64,8 @@ impl Transactions {
         match &self.action {
             Action::List { states } => {
                 let mut table = Table::new(&["transactional_id", "state", "producer_id"]);
-                for one in admin.list_transactions(states, &[]).await? {
-                    table.row([json!(one.id), json!(one.state), json!(one.producer_id)]);
+                for listing in admin.list_transactions(states, &[]).await? {
+                    table.row([json!(listing.id), json!(listing.state), json!(listing.producer_id)]);
                 }
                 table.write(output, self.json)
             }
@@ -90,15 +90,15 @@ impl Transactions {
             "started_ms",
             "partitions",
         ]);
-        let done = each(admin.describe_transactions(ids).await?, |_, one| {
-            let partitions: Vec<String> = one.partitions.iter().map(ToString::to_string).collect();
+        let done = each(admin.describe_transactions(ids).await?, |_, transaction| {
+            let partitions: Vec<String> = transaction.partitions.iter().map(ToString::to_string).collect();
             table.row([
-                json!(one.id),
-                json!(one.state),
-                json!(one.producer_id),
-                json!(one.producer_epoch),
-                json!(one.timeout.as_millis() as u64),
-                json!(one.started),
+                json!(transaction.id),
+                json!(transaction.state),
+                json!(transaction.producer_id),
+                json!(transaction.producer_epoch),
+                json!(transaction.timeout.as_millis() as u64),
+                json!(transaction.started),
                 if self.json { json!(partitions) } else { json!(partitions.join(",")) },
             ]);
         });
@@ -123,21 +123,21 @@ impl Transactions {
             "last_timestamp",
         ]);
         let found = admin.hanging_transactions(topics).await?;
-        for one in &found {
+        for transaction in &found {
             table.row([
-                json!(one.partition.topic),
-                json!(one.partition.partition),
-                json!(one.producer_id),
-                json!(one.producer_epoch),
-                json!(one.coordinator_epoch),
-                json!(one.first_offset),
-                json!(one.last_timestamp),
+                json!(transaction.partition.topic),
+                json!(transaction.partition.partition),
+                json!(transaction.producer_id),
+                json!(transaction.producer_epoch),
+                json!(transaction.coordinator_epoch),
+                json!(transaction.first_offset),
+                json!(transaction.last_timestamp),
             ]);
         }
         table.write(output, self.json)?;
         if abort {
-            for one in &found {
-                admin.abort_hanging_transaction(one).await?;
+            for transaction in &found {
+                admin.abort_hanging_transaction(transaction).await?;
             }
         } else if !found.is_empty() && !self.json {
             writeln!(output, "Nothing was changed: pass --abort to abort them.")?;

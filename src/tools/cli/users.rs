@@ -98,14 +98,14 @@ impl Users {
 }
 
 /// Waits for Ctrl-C, and ends the process with a terminal that shows what is typed.
-fn end_on_interrupt(shown: &os::InputMode) -> std::io::Result<()> {
+fn end_on_interrupt(original_mode: &os::InputMode) -> std::io::Result<()> {
     let runtime = Builder::new_current_thread().enable_io().build()?;
     runtime.block_on(async {
         let mut interrupt = os::interrupts()?;
         interrupt.recv().await;
         std::io::Result::Ok(())
     })?;
-    shown.set()?;
+    original_mode.set()?;
     std::process::exit(130)
 }
 
@@ -113,18 +113,18 @@ fn end_on_interrupt(shown: &os::InputMode) -> std::io::Result<()> {
 fn read_password(user: &str) -> Result<Secret, Failure> {
     let stdin = std::io::stdin();
     let hidden = stdin.is_terminal().then(os::InputMode::current).transpose()?;
-    if let Some(shown) = &hidden {
+    if let Some(original_mode) = &hidden {
         eprint!("Password of {user}: ");
         std::io::stderr().flush()?;
-        let quiet = shown.without_echo();
-        let shown = shown.clone();
-        std::thread::spawn(move || end_on_interrupt(&shown));
+        let quiet = original_mode.without_echo();
+        let original_mode = original_mode.clone();
+        std::thread::spawn(move || end_on_interrupt(&original_mode));
         quiet.set()?;
     }
     let mut line = String::new();
     let read = stdin.lock().read_line(&mut line);
-    if let Some(shown) = &hidden {
-        shown.set()?;
+    if let Some(original_mode) = &hidden {
+        original_mode.set()?;
         eprintln!();
     }
     read?;

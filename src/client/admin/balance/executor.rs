@@ -16,13 +16,13 @@ use crate::configs::ConfigResource;
 use crate::{Admin, PerItemResults, outcome};
 
 /// How many partitions are copied at once. Until its move ends, a partition uses the disks of its old and new brokers.
-const AT_ONCE: usize = 100;
+const MAX_CONCURRENT_MOVES: usize = 100;
 /// How many partitions one request changes at most.
-const IN_A_REQUEST: usize = 1_000;
+const MAX_PARTITIONS_PER_REQUEST: usize = 1_000;
 /// How often to check whether moves are complete.
-const ASK_AGAIN: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// How long a broker's metadata may be behind the controller's.
-const LAG: Duration = Duration::from_secs(30);
+const METADATA_LAG_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Executes the plans of one call.
 #[derive(Debug)]
@@ -46,104 +46,114 @@ impl<'a> ReassignmentExecutor<'a> {
         may_change_factor: bool,
     ) -> Result<bool> {
         self.progress.partitions += moves.len();
-        self.progress.bytes = moves.iter().fold(self.progress.bytes, |sum, one| sum.saturating_add(one.bytes));
+        self.progress.bytes =
+            moves.iter().fold(self.progress.bytes, |sum, partition_move| sum.saturating_add(partition_move.bytes));
         if !survey.misdirected.is_empty() {
             let cancelled: Vec<_> = survey.misdirected.iter().map(|partition| (partition.clone(), None)).collect();
             let has_ended = [ErrorCode::NO_REASSIGNMENT_IN_PROGRESS, ErrorCode::UNKNOWN_TOPIC_OR_PARTITION];
-            refused(self.admin.alter_reassignments(&cancelled).await?, &has_ended)?;
+            skipped_items(self.admin.alter_reassignments(&cancelled).await?, &has_ended)?;
         }
         let (earlier, new) = moves.split_at(survey.moving.len());
         if !earlier.is_empty() {
             self.throttle(&[]).await?;
-            self.until_at_most(0, &mut earlier.iter().collect()).await?;
+            self.wait_for_moves(0, &mut earlier.iter().collect()).await?;
         }
         let (mut waiting, mut started, mut all) = (new.iter().peekable(), Vec::new(), Vec::new());
         while waiting.peek().is_some() {
             let (mut batch, mut copied) = (Vec::new(), started.len());
-            while let Some(next) = waiting.next_if(|_| copied < AT_ONCE && batch.len() < IN_A_REQUEST) {
+            while let Some(next) =
+                waiting.next_if(|_| copied < MAX_CONCURRENT_MOVES && batch.len() < MAX_PARTITIONS_PER_REQUEST)
+            {
                 copied += usize::from(next.after.iter().any(|id| !next.before.contains(id)));
                 batch.push(next);
             }
             self.admin.list_topics(true).await?;
             let view = self.admin.network.view();
-            batch.retain(|one| survey.is_same(&one.partition, &view));
+            batch.retain(|partition_move| survey.is_same(&partition_move.partition, &view));
             let skipped = self.start(&batch, may_change_factor).await?;
-            batch.retain(|one| !skipped.contains(&one.partition));
+            batch.retain(|partition_move| !skipped.contains(&partition_move.partition));
             started.extend_from_slice(&batch);
             all.extend(batch);
-            self.until_at_most(AT_ONCE / 2, &mut started).await?;
+            self.wait_for_moves(MAX_CONCURRENT_MOVES / 2, &mut started).await?;
         }
-        self.until_at_most(0, &mut started).await?;
+        self.wait_for_moves(0, &mut started).await?;
         self.confirm(survey, &all).await?;
         Ok(all.len() == new.len())
     }
 
     /// Starts moves, and returns the partitions that were skipped.
     async fn start(&self, moves: &[&PartitionMove], may_change_factor: bool) -> Result<Vec<TopicPartition>> {
-        let targets: Vec<_> = moves.iter().map(|one| (one.partition.clone(), one.after.clone())).collect();
+        let targets: Vec<_> = moves
+            .iter()
+            .map(|partition_move| (partition_move.partition.clone(), partition_move.after.clone()))
+            .collect();
         self.throttle(&targets).await?;
         let targets: Vec<_> = targets.into_iter().map(|(partition, after)| (partition, Some(after))).collect();
         let outdated = [ErrorCode::UNKNOWN_TOPIC_OR_PARTITION, ErrorCode::INVALID_REPLICATION_FACTOR];
-        let each = self.admin.alter_reassignments_with(&targets, may_change_factor).await?;
-        refused(each, if may_change_factor { &[] } else { &outdated })
+        let results = self.admin.alter_reassignments_with(&targets, may_change_factor).await?;
+        skipped_items(results, if may_change_factor { &[] } else { &outdated })
     }
 
     async fn throttle(&self, targets: &[(TopicPartition, Vec<NodeId>)]) -> Result<()> {
         let (admin, Some(rate)) = (self.admin, self.options.throttle) else { return Ok(()) };
-        let each = admin.with_running_brokers(|| admin.throttle_moves(targets, rate)).await?;
-        refused(each, &[ErrorCode::UNKNOWN_TOPIC_OR_PARTITION]).map(drop)
+        let results = admin.with_running_brokers(|| admin.throttle_moves(targets, rate)).await?;
+        skipped_items(results, &[ErrorCode::UNKNOWN_TOPIC_OR_PARTITION]).map(drop)
     }
 
-    /// Waits until at most `most` of the started moves are in progress, and keeps only these.
-    async fn until_at_most(&mut self, most: usize, started: &mut Vec<&PartitionMove>) -> Result<()> {
+    /// Waits until at most `max_in_progress` of the started moves are in progress, and keeps only these.
+    async fn wait_for_moves(&mut self, max_in_progress: usize, started: &mut Vec<&PartitionMove>) -> Result<()> {
         loop {
             let moving = self.admin.list_reassignments(None).await?;
-            started.retain(|one| {
-                let is_moving = moving.binary_search_by(|known| known.partition.cmp(&one.partition)).is_ok();
+            started.retain(|partition_move| {
+                let is_moving = moving.binary_search_by(|known| known.partition.cmp(&partition_move.partition)).is_ok();
                 if !is_moving {
                     self.progress.partitions_done += 1;
-                    self.progress.bytes_done = self.progress.bytes_done.saturating_add(one.bytes);
+                    self.progress.bytes_done = self.progress.bytes_done.saturating_add(partition_move.bytes);
                 }
                 is_moving
             });
             let running = self.admin.running_brokers().await?;
             // A move needs its new replicas, and those that stay too if it leaves fewer.
-            let is_needed =
-                |one: &PartitionMove, id: &NodeId| one.after.len() < one.before.len() || !one.before.contains(id);
-            let needed = started.iter().flat_map(|one| one.after.iter().filter(move |id| is_needed(one, id)));
+            let is_needed = |partition_move: &PartitionMove, id: &NodeId| {
+                partition_move.after.len() < partition_move.before.len() || !partition_move.before.contains(id)
+            };
+            let needed = started
+                .iter()
+                .flat_map(|partition_move| partition_move.after.iter().filter(move |id| is_needed(partition_move, id)));
             let mut needed: BTreeSet<NodeId> = needed.copied().collect();
             // A move also needs a source to copy from.
-            let without_source = started.iter().filter(|one| !one.before.iter().any(|id| running.contains(id)));
-            needed.extend(without_source.flat_map(|one| &one.before));
+            let without_source =
+                started.iter().filter(|partition_move| !partition_move.before.iter().any(|id| running.contains(id)));
+            needed.extend(without_source.flat_map(|partition_move| &partition_move.before));
             self.progress.waiting_for = needed.difference(&running).copied().collect();
             self.options
                 .progress
                 .send_if_modified(|known| std::mem::replace(known, self.progress.clone()) != self.progress);
-            if started.len() <= most {
+            if started.len() <= max_in_progress {
                 return Ok(());
             }
-            self.admin.network.connector().clock.sleep(ASK_AGAIN).await;
+            self.admin.network.connector().clock.sleep(POLL_INTERVAL).await;
         }
     }
 
     /// Waits until the metadata has the targets of these moves. A move that another client has cancelled never gets there.
     async fn confirm(&self, survey: &BalancerClusterModel, moves: &[&PartitionMove]) -> Result<()> {
         let clock = &self.admin.network.connector().clock;
-        let deadline = clock.monotonic() + LAG;
+        let deadline = clock.monotonic() + METADATA_LAG_TIMEOUT;
         loop {
             self.admin.list_topics(true).await?;
             let view = self.admin.network.view();
-            let other = moves.iter().filter(|one| survey.is_same(&one.partition, &view)).find_map(|one| {
-                let replicas = &view.partition(&one.partition.topic, one.partition.partition)?.replicas;
-                (*replicas != one.after).then(|| {
-                    let (name, after) = (&one.partition, &one.after);
+            let mismatch = moves.iter().filter(|partition_move| survey.is_same(&partition_move.partition, &view)).find_map(|partition_move| {
+                let replicas = &view.partition(&partition_move.partition.topic, partition_move.partition.partition)?.replicas;
+                (*replicas != partition_move.after).then(|| {
+                    let (name, after) = (&partition_move.partition, &partition_move.after);
                     format!("{name} has the replicas {replicas:?}, not {after:?}: another client has changed or cancelled its move")
                 })
             });
-            match other {
+            match mismatch {
                 None => return Ok(()),
                 Some(sentence) if clock.monotonic() > deadline => return Err(ClientError::invalid(sentence)),
-                Some(_) => clock.sleep(ASK_AGAIN).await,
+                Some(_) => clock.sleep(POLL_INTERVAL).await,
             }
         }
     }
@@ -151,7 +161,7 @@ impl<'a> ReassignmentExecutor<'a> {
     /// Makes the preferred replicas leaders if they are in sync: of the partitions that have moved, or of all.
     pub(super) async fn elect_preferred(&self, among: Option<&[PartitionMove]>) -> Result<()> {
         let among: Option<BTreeSet<&TopicPartition>> =
-            among.map(|moves| moves.iter().map(|one| &one.partition).collect());
+            among.map(|moves| moves.iter().map(|partition_move| &partition_move.partition).collect());
         let mut due = Vec::new();
         for topic in self.admin.list_topics(true).await? {
             for (index, view) in (0..).zip(&topic.partitions) {
@@ -161,8 +171,8 @@ impl<'a> ReassignmentExecutor<'a> {
             }
         }
         due.retain(|partition| among.as_ref().is_none_or(|among| among.contains(partition)));
-        for some in due.chunks(IN_A_REQUEST) {
-            self.elect(some).await?;
+        for chunk in due.chunks(MAX_PARTITIONS_PER_REQUEST) {
+            self.elect(chunk).await?;
         }
         Ok(())
     }
@@ -188,9 +198,9 @@ impl<'a> ReassignmentExecutor<'a> {
             ErrorCode::UNKNOWN_TOPIC_OR_PARTITION,
         ];
         for topic in response.replica_election_results {
-            for one in topic.partition_result.iter().filter(|one| !outdated.contains(&one.error_code)) {
-                let context = || format!("elect the preferred leader of {}-{}", topic.topic, one.partition_id);
-                outcome(ApiKey::ElectLeaders, one.error_code, one.error_message.as_ref(), context, ())?;
+            for result in topic.partition_result.iter().filter(|result| !outdated.contains(&result.error_code)) {
+                let context = || format!("elect the preferred leader of {}-{}", topic.topic, result.partition_id);
+                outcome(ApiKey::ElectLeaders, result.error_code, result.error_message.as_ref(), context, ())?;
             }
         }
         Ok(())
@@ -203,7 +213,7 @@ impl<'a> ReassignmentExecutor<'a> {
         if self.options.throttle.is_none() {
             let note = "an existing replication throttle remains in place: a run that sets a throttle removes it on \
                  completion";
-            return Ok(admin.with_running_brokers(|| has_rate(admin)).await?.then(|| note.to_owned()));
+            return Ok(admin.with_running_brokers(|| has_throttle_rate(admin)).await?.then(|| note.to_owned()));
         }
         if !admin.list_reassignments(None).await?.is_empty() {
             return Ok(Some("other partitions are being moved, so the throttle remains in place".to_owned()));
@@ -215,13 +225,13 @@ impl<'a> ReassignmentExecutor<'a> {
                 is_throttled => topics.extend(is_throttled?.then(|| topic.name.to_string())),
             }
         }
-        let each = admin.with_running_brokers(|| admin.lift_throttles(&topics)).await?;
-        refused(each, &[ErrorCode::UNKNOWN_TOPIC_OR_PARTITION]).map(|_| None)
+        let results = admin.with_running_brokers(|| admin.lift_throttles(&topics)).await?;
+        skipped_items(results, &[ErrorCode::UNKNOWN_TOPIC_OR_PARTITION]).map(|_| None)
     }
 }
 
 /// Returns whether a running broker limits the rate of moves.
-async fn has_rate(admin: &Admin) -> Result<bool> {
+async fn has_throttle_rate(admin: &Admin) -> Result<bool> {
     let brokers: Vec<ConfigResource> =
         admin.running_brokers().await?.into_iter().map(|id| ConfigResource::Broker(Some(id))).collect();
     let described = admin.describe_configs(&brokers, false).await?;
@@ -231,9 +241,9 @@ async fn has_rate(admin: &Admin) -> Result<bool> {
 }
 
 /// Returns the items that were refused with one of these codes, or the first other error.
-fn refused<K>(each: PerItemResults<K, ()>, harmless: &[ErrorCode]) -> Result<Vec<K>> {
+fn skipped_items<K>(results: PerItemResults<K, ()>, harmless: &[ErrorCode]) -> Result<Vec<K>> {
     let mut items = Vec::new();
-    for (item, result) in each {
+    for (item, result) in results {
         match result {
             Err(error) if error.code().is_some_and(|code| harmless.contains(&code)) => items.push(item),
             other => other?,

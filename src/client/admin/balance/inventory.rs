@@ -59,9 +59,10 @@ impl BalancerClusterModel {
             for (index, view) in (0..).zip(&topic.partitions) {
                 let name = TopicPartition::new(&*topic.name, index);
                 let (mut replicas, bytes) = (view.replicas.clone(), sizes.remove(&name).unwrap_or(0));
-                if let Ok(at) = moving.binary_search_by(|one| one.partition.cmp(&name)) {
-                    let (one, target) = (&moving[at], moving[at].target());
-                    replicas = one.replicas.iter().copied().filter(|id| !one.adding.contains(id)).collect();
+                if let Ok(position) = moving.binary_search_by(|reassignment| reassignment.partition.cmp(&name)) {
+                    let (reassignment, target) = (&moving[position], moving[position].target());
+                    replicas =
+                        reassignment.replicas.iter().copied().filter(|id| !reassignment.adding.contains(id)).collect();
                     if target.iter().any(|id| leaving.contains(id)) {
                         survey.misdirected.push(name.clone());
                     } else {
@@ -169,8 +170,10 @@ impl BalancerClusterModel {
         })?;
         let sources = |index: &usize| {
             let name = &self.names[*index];
-            match self.moving.binary_search_by(|one| one.partition.cmp(name)) {
-                Ok(at) => Some(&self.moving[at].before).filter(|before| before.iter().any(|id| leaving.contains(id))),
+            match self.moving.binary_search_by(|partition_move| partition_move.partition.cmp(name)) {
+                Ok(position) => {
+                    Some(&self.moving[position].before).filter(|before| before.iter().any(|id| leaving.contains(id)))
+                }
                 Err(_) => None,
             }
             .or_else(|| {
@@ -211,9 +214,10 @@ impl BalancerClusterModel {
         for (index, (name, BalancerPartition { replicas, bytes })) in
             self.names.iter().zip(&self.partitions).enumerate()
         {
-            let moving = self.moving.binary_search_by(|one| one.partition.cmp(name));
-            add(0, moving.map_or(replicas, |at| &self.moving[at].before), *bytes);
-            let target = planned.binary_search_by_key(&index, |(moved, _)| *moved).ok().map(|at| &planned[at].1);
+            let moving = self.moving.binary_search_by(|partition_move| partition_move.partition.cmp(name));
+            add(0, moving.map_or(replicas, |move_index| &self.moving[move_index].before), *bytes);
+            let target =
+                planned.binary_search_by_key(&index, |(moved, _)| *moved).ok().map(|move_index| &planned[move_index].1);
             add(1, target.unwrap_or(replicas), *bytes);
             moves.extend(
                 target.map(|target| PartitionMove::new(name.clone(), replicas.clone(), target.clone(), *bytes)),

@@ -28,7 +28,7 @@ use executor::ReassignmentExecutor;
 use inventory::BalancerClusterModel;
 
 /// How often a drain plans at most. It plans again if partitions have changed meanwhile.
-const ROUNDS: usize = 10;
+const MAX_DRAIN_ROUNDS: usize = 10;
 
 /// The options of a balance, a drain or a reassignment.
 #[derive(Debug, Clone, Default)]
@@ -164,11 +164,12 @@ impl Admin {
                 // A topic may have been created before the cordon took effect.
                 survey = BalancerClusterModel::of(self, leaving).await?;
                 moves = survey.drained()?.moves;
-                let is_from_leaving = |one: &PartitionMove| one.before.iter().any(|id| leaving.contains(id));
+                let is_from_leaving =
+                    |partition_move: &PartitionMove| partition_move.before.iter().any(|id| leaving.contains(id));
                 if survey.misdirected.is_empty() && !moves.iter().any(is_from_leaving) {
                     break;
                 }
-                if round == ROUNDS {
+                if round == MAX_DRAIN_ROUNDS {
                     let sentence =
                         format!("brokers {leaving:?} keep getting new replicas: stop creating topics, and drain again");
                     return Err(ClientError::invalid(sentence));

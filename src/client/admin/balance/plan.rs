@@ -175,8 +175,8 @@ impl PlannedReplicaPlacement {
             // The sizes come from brokers. With this limit their sums cannot overflow.
             sizes: {
                 let replicas: usize = partitions.iter().map(|partition| partition.replicas.len()).sum();
-                let most = i64::MAX as u64 / 4 / (replicas as u64 + 1);
-                partitions.iter().map(|partition| partition.bytes.min(most) as i64).collect()
+                let max_size = i64::MAX as u64 / 4 / (replicas as u64 + 1);
+                partitions.iter().map(|partition| partition.bytes.min(max_size) as i64).collect()
             },
             is_movable: Vec::new(),
             held: Vec::new(),
@@ -270,13 +270,13 @@ impl PlannedReplicaPlacement {
     /// the one with the fewest replicas among those with room, then the one with the fewest bytes.
     fn successor(&self, partition: usize, band: &MeanBrokerLoad) -> Option<usize> {
         let (replicas, size) = (self.replicas(partition), self.sizes[partition]);
-        let (least, most) = (band.mean() - band.slack(), band.mean() + band.slack());
+        let (min_bytes, max_bytes) = (band.mean() - band.slack(), band.mean() + band.slack());
         let rank = |to: &usize| {
             let staying = replicas.iter().filter(|other| self.roles[**other] != ReplicaPlacementEligibility::Leaving);
             let in_rack = staying.filter(|other| self.racks[**other] == self.racks[*to]).count();
             match self.bytes[*to] {
-                bytes if size > 0 && bytes < least => (in_rack, 0, bytes),
-                bytes if size == 0 || bytes + size <= most => (in_rack, 1, self.counts[*to]),
+                bytes if size > 0 && bytes < min_bytes => (in_rack, 0, bytes),
+                bytes if size == 0 || bytes + size <= max_bytes => (in_rack, 1, self.counts[*to]),
                 bytes => (in_rack, 2, bytes),
             }
         };

@@ -72,31 +72,32 @@ impl PlannedReplicaPlacement {
         pairs
     }
 
-    /// Returns the replicas with `least` to `most` bytes that can move between two brokers, the smallest first.
-    fn candidates(&mut self, from: usize, to: usize, least: i64, most: i64) -> Vec<BalancerReplica> {
+    /// Returns the replicas with `min_size` to `max_size` bytes that can move between two brokers, the smallest first.
+    fn candidates(&mut self, from: usize, to: usize, min_size: i64, max_size: i64) -> Vec<BalancerReplica> {
         if self.is_blocked(from, to) {
             return Vec::new();
         }
-        let fitting = self.held[from].range((least, 0, 0)..).take_while(|(size, ..)| *size <= most);
+        let fitting = self.held[from].range((min_size, 0, 0)..).take_while(|(size, ..)| *size <= max_size);
         fitting.filter(|(_, _, partition)| self.may_shift(*partition, from, to)).copied().collect()
     }
 
-    fn give_bytes(&mut self, from: usize, to: usize, band: &MeanBrokerLoad, reach: ReplicaTransferLimit) -> bool {
+    fn give_bytes(&mut self, from: usize, to: usize, band: &MeanBrokerLoad, limit: ReplicaTransferLimit) -> bool {
         // The bytes to give, and the largest replica that is worth its move.
         let wanted = |layout: &PlannedReplicaPlacement| {
             let (high, low) = (layout.bytes[from], layout.bytes[to]);
-            let (amount, most) = (reach.amount(band, high, low), high - low - band.slack().max(1));
-            let most = if reach == ReplicaTransferLimit::ToMean { most.min(amount + band.slack()) } else { most };
-            (amount > 0 && band.calls_for(high, low, AIM)).then_some((amount, most))
+            let (amount, max_size) = (limit.amount(band, high, low), high - low - band.slack().max(1));
+            let max_size =
+                if limit == ReplicaTransferLimit::ToMean { max_size.min(amount + band.slack()) } else { max_size };
+            (amount > 0 && band.calls_for(high, low, AIM)).then_some((amount, max_size))
         };
-        let Some((_, most)) = wanted(self) else { return false };
-        let mut candidates = BTreeSet::from_iter(self.candidates(from, to, 1, most));
+        let Some((_, max_size)) = wanted(self) else { return false };
+        let mut candidates = BTreeSet::from_iter(self.candidates(from, to, 1, max_size));
         let (counts, mut has_moved) = (self.band(&self.counts), false);
-        while let Some((amount, most)) = wanted(self) {
+        while let Some((amount, max_size)) = wanted(self) {
             // With replicas of this size, the counts become even together with the bytes.
-            let ideal = amount / reach.amount(&counts, self.counts[from], self.counts[to]).max(1);
-            let at_least = candidates.range((ideal, 0, 0)..).next().filter(|(size, ..)| *size <= most);
-            let Some(&best) = at_least.or_else(|| candidates.range(..(most + 1, 0, 0)).next_back()) else { break };
+            let ideal = amount / limit.amount(&counts, self.counts[from], self.counts[to]).max(1);
+            let at_least = candidates.range((ideal, 0, 0)..).next().filter(|(size, ..)| *size <= max_size);
+            let Some(&best) = at_least.or_else(|| candidates.range(..(max_size + 1, 0, 0)).next_back()) else { break };
             candidates.remove(&best);
             self.shift(best.2, from, to);
             has_moved = true;
@@ -131,11 +132,11 @@ impl PlannedReplicaPlacement {
     }
 
     /// Moves the smallest replicas, which cost least.
-    fn give_replicas(&mut self, from: usize, to: usize, reach: ReplicaTransferLimit) -> bool {
+    fn give_replicas(&mut self, from: usize, to: usize, limit: ReplicaTransferLimit) -> bool {
         let (counts, bytes) = (self.band(&self.counts), self.band(&self.bytes));
         let is_wanted = |layout: &PlannedReplicaPlacement| {
             let (high, low) = (layout.counts[from], layout.counts[to]);
-            reach.amount(&counts, high, low) > 0 && counts.calls_for(high, low, AIM)
+            limit.amount(&counts, high, low) > 0 && counts.calls_for(high, low, AIM)
         };
         // A broker may end anywhere in the band, but not further from it than before.
         let room = |layout: &PlannedReplicaPlacement| {
@@ -153,8 +154,8 @@ impl PlannedReplicaPlacement {
             return false;
         }
         let mut has_moved = false;
-        let most = room(self);
-        for (size, _, partition) in self.candidates(from, to, 0, most) {
+        let max_size = room(self);
+        for (size, _, partition) in self.candidates(from, to, 0, max_size) {
             if !is_wanted(self) || size > 0 && size > room(self) {
                 break;
             }

@@ -45,7 +45,7 @@ fn bootstrap(tried: &ConnectivityCheck, failure: &ConnectivityFailure) -> (Diagn
         }
         ConnectivityFailure::Login(error) => (DiagnosticCode::LoginFailed, format!("The {error}.")),
         failure => {
-            let (cause, advice) = explained(tried, failure);
+            let (cause, advice) = explain_failure(tried, failure);
             (
                 DiagnosticCode::BootstrapUnreachable,
                 format!("Bootstrap server {address} cannot be reached: {cause}{advice}."),
@@ -55,7 +55,7 @@ fn bootstrap(tried: &ConnectivityCheck, failure: &ConnectivityFailure) -> (Diagn
 }
 
 /// Returns why an address cannot be reached, and what to do.
-fn explained(tried: &ConnectivityCheck, failure: &ConnectivityFailure) -> (String, &'static str) {
+fn explain_failure(tried: &ConnectivityCheck, failure: &ConnectivityFailure) -> (String, &'static str) {
     match failure {
         ConnectivityFailure::Unresolved => {
             (format!("this host cannot resolve the name {}", tried.host), "; check the spelling and DNS")
@@ -93,7 +93,7 @@ fn advertised(diagnostics: &ClusterDiagnostics, reached: &ConnectivityCheck, rep
     match unreachable[..] {
         [] => {}
         [(id, tried, failure)] => {
-            let (cause, _) = explained(tried, failure);
+            let (cause, _) = explain_failure(tried, failure);
             let example = match diagnostics.brokers.len() {
                 1 => format!(", such as {}", reached.address()),
                 _ => String::new(),
@@ -109,7 +109,7 @@ fn advertised(diagnostics: &ClusterDiagnostics, reached: &ConnectivityCheck, rep
         }
         _ => {
             let each = unreachable.iter().map(|(id, tried, failure)| {
-                format!("broker {id} at {}: {}", tried.address(), explained(tried, failure).0)
+                format!("broker {id} at {}: {}", tried.address(), explain_failure(tried, failure).0)
             });
             report.problem(
                 DiagnosticCode::AdvertisedUnreachable,
@@ -149,7 +149,7 @@ mod tests {
     }
 
     #[test]
-    fn an_unreachable_bootstrap_server_is_named_with_the_reason() {
+    fn unreachable_bootstrap_server_is_reported_with_the_reason() {
         let text = found(&bootstrap_only(ConnectivityFailure::Unresolved), DiagnosticCode::BootstrapUnreachable);
         assert!(text.contains("kafka:9092") && text.contains("cannot resolve the name kafka"), "{text}");
         let text = found(&bootstrap_only(ConnectivityFailure::Refused), DiagnosticCode::BootstrapUnreachable);
@@ -169,14 +169,14 @@ mod tests {
     }
 
     #[test]
-    fn one_of_several_bootstrap_servers_is_only_a_warning() {
+    fn one_failed_bootstrap_server_of_several_is_only_a_warning() {
         let mut diagnostics = diagnostics(&[]);
         diagnostics.bootstrap.push(tried("other", Some(ConnectivityFailure::Refused)));
         assert_eq!(diagnostics.report().findings[0].severity, DiagnosticSeverity::Warning);
     }
 
     #[test]
-    fn an_advertised_address_that_this_host_cannot_reach_is_a_problem() {
+    fn unreachable_advertised_address_is_a_problem() {
         let text = found(
             &diagnostics(&[(1, "localhost", Some(ConnectivityFailure::Refused))]),
             DiagnosticCode::AdvertisedUnreachable,
@@ -185,7 +185,7 @@ mod tests {
     }
 
     #[test]
-    fn a_silent_broker_among_reachable_ones_may_hang() {
+    fn one_unresponsive_broker_is_reported_as_possibly_hung() {
         let diagnostics =
             diagnostics(&[(1, "a", None), (2, "b", Some(ConnectivityFailure::Silent(ConnectStage::Handshaking)))]);
         let text = found(&diagnostics, DiagnosticCode::AdvertisedUnreachable);
@@ -193,12 +193,17 @@ mod tests {
     }
 
     #[test]
-    fn many_unreachable_brokers_are_one_finding() {
+    fn many_unreachable_brokers_produce_one_finding() {
         let brokers: Vec<_> = (0..100).map(|id| (id, "pod", Some(ConnectivityFailure::Unresolved))).collect();
         let diagnostics = diagnostics(&brokers);
         assert!(found(&diagnostics, DiagnosticCode::AdvertisedUnreachable).contains("100 of 100 brokers"));
         assert_eq!(
-            diagnostics.report().findings.iter().filter(|one| one.severity == DiagnosticSeverity::Problem).count(),
+            diagnostics
+                .report()
+                .findings
+                .iter()
+                .filter(|finding| finding.severity == DiagnosticSeverity::Problem)
+                .count(),
             1
         );
     }
@@ -212,7 +217,7 @@ mod tests {
     }
 
     #[test]
-    fn a_broker_that_closes_the_connection_may_require_a_login() {
+    fn disconnect_on_metadata_request_suggests_enabling_sasl() {
         let error = ClientError::disconnected(&"kafka:9092".into(), "it closed the connection");
         let mut diagnostics = ClusterDiagnostics { no_metadata: Some(error), ..diagnostics(&[]) };
         assert!(found(&diagnostics, DiagnosticCode::LoginFailed).contains("SASL_PLAINTEXT"));

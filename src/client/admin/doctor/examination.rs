@@ -36,19 +36,19 @@ use crate::record_counts::OffsetRange;
 use crate::transactions::HangingTransaction;
 
 /// The time limit of the whole examination: a later step ends at once.
-const TOTAL: Duration = Duration::from_secs(16);
+const TOTAL_TIMEOUT: Duration = Duration::from_secs(16);
 /// The time limit of an attempt to connect, with TLS and authentication.
-const CONNECT: Duration = Duration::from_secs(4);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(4);
 /// The time limit of each other step.
-const LIMIT: Duration = Duration::from_secs(3);
+const STEP_TIMEOUT: Duration = Duration::from_secs(3);
 /// The time between the two looks at an active group.
-const APART: Duration = Duration::from_secs(1);
+const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
 /// The number of topics whose configs are requested if no topic is in question.
-const CONFIGS: usize = 20;
+const MAX_CONFIG_TOPICS: usize = 20;
 /// The first version of Metadata that can leave missing topics missing.
-const WITHOUT_CREATION: i16 = 4;
+const NO_AUTO_CREATE_MIN_VERSION: i16 = 4;
 /// The first version of Metadata that returns what the user may do.
-const WITH_RIGHTS: i16 = 8;
+const AUTHORIZED_OPERATIONS_MIN_VERSION: i16 = 8;
 
 /// An examination in progress, with connections of its own, which are closed when it is dropped.
 #[derive(Debug)]
@@ -74,13 +74,13 @@ impl<'a> DiagnosticsCollector<'a> {
         question: &'a DiagnosisScope,
     ) -> DiagnosticsCollector<'a> {
         let config = NetworkConfig {
-            connect_timeout: config.connect_timeout.min(CONNECT),
-            request_timeout: config.request_timeout.min(LIMIT),
+            connect_timeout: config.connect_timeout.min(CONNECT_TIMEOUT),
+            request_timeout: config.request_timeout.min(STEP_TIMEOUT),
             ..config.clone()
         };
         let network = NetworkClient::new(connector.clone(), config);
-        let deadline = connector.clock.monotonic() + TOTAL;
-        DiagnosticsCollector { question, admin: Admin::with_network(network.clone(), LIMIT), network, deadline }
+        let deadline = connector.clock.monotonic() + TOTAL_TIMEOUT;
+        DiagnosticsCollector { question, admin: Admin::with_network(network.clone(), STEP_TIMEOUT), network, deadline }
     }
 
     fn clock(&self) -> &SharedClock {
@@ -94,10 +94,10 @@ impl<'a> DiagnosticsCollector<'a> {
     }
 
     /// Returns the result of `work`, or a timeout after the time limit.
-    async fn limited<T>(&self, what: &str, work: impl Future<Output = Result<T>>) -> Result<T> {
+    async fn with_timeout<T>(&self, what: &str, work: impl Future<Output = Result<T>>) -> Result<T> {
         tokio::select! {
             result = work => result,
-            () = self.wait(LIMIT) => Err(ClientError::timeout(what, LIMIT)),
+            () = self.wait(STEP_TIMEOUT) => Err(ClientError::timeout(what, STEP_TIMEOUT)),
         }
     }
 
@@ -116,7 +116,8 @@ impl<'a> DiagnosticsCollector<'a> {
         if diagnostics.bootstrap.iter().all(|tried| tried.failure.is_some()) {
             return diagnostics;
         }
-        let view = match self.limited("the metadata", self.network.refresh(MetadataRequestScope::All, false)).await {
+        let view = match self.with_timeout("the metadata", self.network.refresh(MetadataRequestScope::All, false)).await
+        {
             Ok(view) => view,
             Err(error) => return ClusterDiagnostics { no_metadata: Some(error), ..diagnostics },
         };
@@ -129,7 +130,7 @@ impl<'a> DiagnosticsCollector<'a> {
             return self.with_details(&view, diagnostics).await;
         };
         let current = DiagnosticsCollector { network: admin.network().clone(), admin, ..*self };
-        match current.limited("the metadata", current.network.refresh(MetadataRequestScope::All, false)).await {
+        match current.with_timeout("the metadata", current.network.refresh(MetadataRequestScope::All, false)).await {
             Ok(view) => current.with_details(&view, diagnostics).await,
             Err(error) => ClusterDiagnostics { no_metadata: Some(error), ..diagnostics },
         }
@@ -140,7 +141,7 @@ impl<'a> DiagnosticsCollector<'a> {
         tokio::select! {
             // If the brokers do not answer, the other steps report that.
             health = self.admin.health() => health.unwrap_or_default(),
-            () = self.wait(2 * LIMIT) => ClusterHealth::default(),
+            () = self.wait(2 * STEP_TIMEOUT) => ClusterHealth::default(),
         }
     }
 
@@ -159,7 +160,7 @@ impl<'a> DiagnosticsCollector<'a> {
         diagnostics.topics = self.topics(view, diagnostics.group.as_ref()).await;
         self.add_offsets(view, &mut diagnostics).await;
         diagnostics.transactions = self.transactions(&diagnostics).await;
-        self.look_again(&mut diagnostics).await;
+        self.resample_group(&mut diagnostics).await;
         diagnostics.now = self.clock().now();
         diagnostics
     }
@@ -176,7 +177,7 @@ impl<'a> DiagnosticsCollector<'a> {
                 }
                 Err(error) => Some(ConnectivityFailure::new(&error, *stage.lock())),
             },
-            () = self.wait(CONNECT) => Some(ConnectivityFailure::Silent(*stage.lock())),
+            () = self.wait(CONNECT_TIMEOUT) => Some(ConnectivityFailure::Silent(*stage.lock())),
         };
         ConnectivityCheck { host: host.to_owned(), port, failure }
     }
@@ -202,12 +203,12 @@ impl<'a> DiagnosticsCollector<'a> {
             return None;
         }
         let left = self.deadline.saturating_sub(self.clock().monotonic());
-        Some(self.admin.list_jobs(None, LIMIT.min(left)).await)
+        Some(self.admin.list_jobs(None, STEP_TIMEOUT.min(left)).await)
     }
 
     async fn quorum(&self) -> Result<QuorumDiagnostics> {
         let (began, since) = (self.clock().now(), self.clock().monotonic());
-        let quorum = self.limited("DescribeQuorum", self.admin.describe_quorum()).await?;
+        let quorum = self.with_timeout("DescribeQuorum", self.admin.describe_quorum()).await?;
         let within = self.clock().monotonic().saturating_sub(since);
         Ok(QuorumDiagnostics { quorum, at: began + within.as_millis() as Timestamp / 2, within })
     }
@@ -219,7 +220,7 @@ impl<'a> DiagnosticsCollector<'a> {
             Err(error) => error.code() == Some(ErrorCode::GROUP_ID_NOT_FOUND),
         };
         let mut near = None;
-        if is_missing && let Ok(groups) = self.limited("the groups", self.admin.list_groups()).await {
+        if is_missing && let Ok(groups) = self.with_timeout("the groups", self.admin.list_groups()).await {
             near = similar(id, groups.iter().map(|group| group.id.as_str()));
         }
         GroupDiagnostics { id: id.to_owned(), similar: near, first, unread: HashMap::new(), second: None }
@@ -233,14 +234,16 @@ impl<'a> DiagnosticsCollector<'a> {
             described.map_or_else(|| Err(ClientError::invalid("the coordinator did not respond")), |(_, group)| group)
         };
         let (described, committed) = tokio::join!(
-            self.limited("the group description", describing),
-            self.limited("the committed offsets", self.admin.group_offsets(id, None)),
+            self.with_timeout("the group description", describing),
+            self.with_timeout("the committed offsets", self.admin.group_offsets(id, None)),
         );
         let (committed, jobs) = match &described {
-            Ok(group) if group.is_share_group() => match self.limited("the jobs", self.admin.offsets_of(group)).await {
-                Ok(offsets) => (Ok(offsets.committed), offsets.jobs),
-                Err(error) => (Err(error), HashMap::new()),
-            },
+            Ok(group) if group.is_share_group() => {
+                match self.with_timeout("the jobs", self.admin.offsets_of(group)).await {
+                    Ok(offsets) => (Ok(offsets.committed), offsets.jobs),
+                    Err(error) => (Err(error), HashMap::new()),
+                }
+            }
             _ => (committed, HashMap::new()),
         };
         GroupStateSample { described, committed, jobs, ends: HashMap::new() }
@@ -262,7 +265,7 @@ impl<'a> DiagnosticsCollector<'a> {
             names = view.topics.keys().map(|name| name.to_string()).collect();
         }
         let details = match is_in_question {
-            true => self.limited("the topics", self.details(&names)).await.unwrap_or_default(),
+            true => self.with_timeout("the topics", self.details(&names)).await.unwrap_or_default(),
             false => HashMap::new(),
         };
         let mut topics: Vec<TopicDiagnostics> = names
@@ -296,14 +299,14 @@ impl<'a> DiagnosticsCollector<'a> {
     ) -> Result<HashMap<String, (ErrorCode, Option<TopicPermissions>)>> {
         let connection = self.network.any().await?;
         let version = connection.version(ApiKey::Metadata)?;
-        if version < WITHOUT_CREATION {
+        if version < NO_AUTO_CREATE_MIN_VERSION {
             return Ok(HashMap::new());
         }
         let topic = |name: &String| MetadataRequestTopic { name: Some(Str::from(name)), ..Default::default() };
         let request = MetadataRequest {
             topics: Some(names.iter().map(topic).collect()),
             allow_auto_topic_creation: false,
-            include_topic_authorized_operations: version >= WITH_RIGHTS,
+            include_topic_authorized_operations: version >= AUTHORIZED_OPERATIONS_MIN_VERSION,
             ..Default::default()
         };
         let response = connection.call(&request).await?;
@@ -322,15 +325,17 @@ impl<'a> DiagnosticsCollector<'a> {
     async fn add_min_isr(&self, topics: &mut [TopicDiagnostics]) {
         let matters = |topic: &&TopicDiagnostics| {
             topic.found.is_ok()
-                && (topic.is_in_question || topic.partitions().any(|(_, one)| one.isr.len() < one.replicas.len()))
+                && (topic.is_in_question
+                    || topic.partitions().any(|(_, partition)| partition.isr.len() < partition.replicas.len()))
         };
         let resources: Vec<ConfigResource> = topics
             .iter()
             .filter(matters)
-            .take(CONFIGS)
+            .take(MAX_CONFIG_TOPICS)
             .map(|topic| ConfigResource::Topic(topic.name.clone()))
             .collect();
-        let Ok(described) = self.limited("the configs", self.admin.describe_configs(&resources, false)).await else {
+        let Ok(described) = self.with_timeout("the configs", self.admin.describe_configs(&resources, false)).await
+        else {
             return;
         };
         for (resource, configs) in described {
@@ -377,7 +382,7 @@ impl<'a> DiagnosticsCollector<'a> {
                 Some((name.clone(), from(name).or_else(|| starts.get(name).copied())?, *end))
             };
             let ranges: Vec<OffsetRange> = ends.iter().filter_map(range).collect();
-            let counts = self.admin.count_records(&ranges, APART).await;
+            let counts = self.admin.count_records(&ranges, SAMPLE_INTERVAL).await;
             group.unread = ranges.into_iter().map(|(name, ..)| name).zip(counts).collect();
             group.first.ends = ends.into_iter().filter(|(name, _)| committed.contains_key(name)).collect();
         }
@@ -398,7 +403,7 @@ impl<'a> DiagnosticsCollector<'a> {
         });
         tokio::select! {
             () = asking => {}
-            () = self.wait(LIMIT) => {}
+            () = self.wait(STEP_TIMEOUT) => {}
         }
         found
     }
@@ -415,7 +420,8 @@ impl<'a> DiagnosticsCollector<'a> {
         }
         let topics: BTreeSet<String> = blocked.keys().map(|partition| partition.topic.clone()).collect();
         let topics = Vec::from_iter(topics);
-        let Ok(mut open) = self.limited("the open transactions", self.admin.open_transactions(&topics)).await else {
+        let Ok(mut open) = self.with_timeout("the open transactions", self.admin.open_transactions(&topics)).await
+        else {
             // The broker cannot name the producers.
             let unnamed = blocked.into_iter().map(|(partition, first_offset)| OpenTransaction {
                 partition,
@@ -426,19 +432,19 @@ impl<'a> DiagnosticsCollector<'a> {
             });
             return unnamed.collect();
         };
-        open.retain(|one| blocked.contains_key(&one.partition));
-        let owners = self.limited("their transactional ids", self.owners(&topics, &open)).await.ok();
-        let open = open.into_iter().filter_map(|one| {
+        open.retain(|transaction| blocked.contains_key(&transaction.partition));
+        let owners = self.with_timeout("their transactional ids", self.owners(&topics, &open)).await.ok();
+        let open = open.into_iter().filter_map(|transaction| {
             let owner = match &owners {
                 // A transaction without an owner has ended meanwhile.
-                Some(owners) => owners.get(&one.producer_id)?.clone(),
+                Some(owners) => owners.get(&transaction.producer_id)?.clone(),
                 None => TransactionalIdLookupResult::Unknown,
             };
             Some(OpenTransaction {
-                partition: one.partition,
-                first_offset: one.first_offset,
-                producer: one.producer_id,
-                last_timestamp: one.last_timestamp,
+                partition: transaction.partition,
+                first_offset: transaction.first_offset,
+                producer: transaction.producer_id,
+                last_timestamp: transaction.last_timestamp,
                 owner,
             })
         });
@@ -451,7 +457,7 @@ impl<'a> DiagnosticsCollector<'a> {
         topics: &[String],
         open: &[HangingTransaction],
     ) -> Result<HashMap<ProducerId, TransactionalIdLookupResult>> {
-        let producers: BTreeSet<ProducerId> = open.iter().map(|one| one.producer_id).collect();
+        let producers: BTreeSet<ProducerId> = open.iter().map(|transaction| transaction.producer_id).collect();
         let listed = self.admin.list_transactions(&["Ongoing".to_owned()], &Vec::from_iter(producers.clone())).await?;
         let ids: Vec<String> = listed.iter().map(|listing| listing.id.clone()).collect();
         let described = self.admin.describe_transactions(&ids).await?;
@@ -468,13 +474,15 @@ impl<'a> DiagnosticsCollector<'a> {
             .collect();
         if producers.iter().any(|producer| !owners.contains_key(producer)) {
             let hanging = self.admin.hanging_transactions(topics).await?;
-            owners.extend(hanging.into_iter().map(|one| (one.producer_id, TransactionalIdLookupResult::Gone)));
+            owners.extend(
+                hanging.into_iter().map(|transaction| (transaction.producer_id, TransactionalIdLookupResult::Gone)),
+            );
         }
         Ok(owners)
     }
 
     /// Looks at the group again after a second, if it has members that should make progress.
-    async fn look_again(&self, diagnostics: &mut ClusterDiagnostics) {
+    async fn resample_group(&self, diagnostics: &mut ClusterDiagnostics) {
         let Some(group) = &diagnostics.group else { return };
         let Ok(described) = &group.first.described else { return };
         let committed = group.first.committed.as_ref().ok();
@@ -485,7 +493,7 @@ impl<'a> DiagnosticsCollector<'a> {
             return;
         }
         let partitions: Vec<TopicPartition> = group.first.ends.keys().cloned().collect();
-        self.wait(APART).await;
+        self.wait(SAMPLE_INTERVAL).await;
         let (second, ends) = tokio::join!(self.group_now(&group.id), self.list(&partitions, LATEST, false));
         if let Some(group) = &mut diagnostics.group {
             group.second = Some(GroupStateSample { ends, ..second });
@@ -512,7 +520,7 @@ mod tests {
     use crate::doctor::{DiagnosticCode, examine};
 
     #[tokio::test]
-    async fn an_address_that_never_answers_delays_the_report_by_seconds() {
+    async fn unresponsive_address_delays_the_report_by_only_a_few_seconds() {
         let (broker, silent) = (FakeBroker::new(1), FakeBroker::new(1));
         broker.on(|_: ApiVersionsRequest, _| {
             let mut versions = all_versions();
@@ -530,14 +538,14 @@ mod tests {
         let (connector, clock) = connector(&broker);
         let config = NetworkConfig::new(&connector, &values(ConfigScope::Admin, &[])).unwrap();
         let report = while_time_passes(&clock, examine(&connector, &config, &DiagnosisScope::default())).await;
-        assert!(clock.monotonic() < CONNECT + LIMIT, "{:?}", clock.monotonic());
+        assert!(clock.monotonic() < CONNECT_TIMEOUT + STEP_TIMEOUT, "{:?}", clock.monotonic());
         let texts = |code| report.findings.iter().find(|finding| finding.code == code).unwrap().text.clone();
         assert!(texts(DiagnosticCode::AdvertisedUnreachable).contains("Broker 2 advertises silent:9092"), "{report}");
         assert!(texts(DiagnosticCode::NotChecked).contains("do not support DescribeQuorum"), "{report}");
     }
 
     #[tokio::test]
-    async fn a_cluster_that_answers_little_is_examined_within_20_seconds() {
+    async fn mostly_unresponsive_cluster_is_examined_within_20_seconds() {
         let broker = FakeBroker::new(1);
         broker.on(|_: DescribeQuorumRequest, _| ScriptedResponse::Silence);
         broker.on(|_: FindCoordinatorRequest, _| ScriptedResponse::Silence);

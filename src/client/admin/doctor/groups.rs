@@ -84,7 +84,7 @@ fn members(
     let is_rebalancing = |described: &GroupDescription| REBALANCING.contains(&described.state.as_str());
     let latest = later.unwrap_or(first);
     if is_rebalancing(first) || is_rebalancing(latest) {
-        let who = some(latest.members.iter().map(named));
+        let who = some(latest.members.iter().map(member_label));
         if is_rebalancing(first) && later.is_some_and(is_rebalancing) {
             report.problem(
                 DiagnosticCode::Rebalancing,
@@ -132,7 +132,7 @@ fn members(
             report.warning(DiagnosticCode::NotSubscribed, text);
         }
     }
-    let idle: Vec<_> = latest.members.iter().filter(|member| member.assignment.is_empty()).map(named).collect();
+    let idle: Vec<_> = latest.members.iter().filter(|member| member.assignment.is_empty()).map(member_label).collect();
     if !idle.is_empty() && !owned.is_empty() {
         report.warning(
             DiagnosticCode::IdleMembers,
@@ -149,7 +149,7 @@ fn members(
 }
 
 /// Returns a member by its client id and host.
-fn named(member: &GroupMember) -> String {
+fn member_label(member: &GroupMember) -> String {
     let name = if member.client_id.is_empty() { &member.id } else { &member.client_id };
     match member.host.trim_start_matches('/') {
         "" => name.clone(),
@@ -165,8 +165,8 @@ struct GroupPartitionProgress {
     end: Offset,
 }
 
-fn places(diagnostics: &ClusterDiagnostics, moment: &GroupStateSample) -> Vec<GroupPartitionProgress> {
-    let committed = moment.committed.as_ref().ok();
+fn partition_progress(diagnostics: &ClusterDiagnostics, sample: &GroupStateSample) -> Vec<GroupPartitionProgress> {
+    let committed = sample.committed.as_ref().ok();
     let partitions =
         diagnostics.topics.iter().filter(|topic| topic.is_in_question).flat_map(|topic| topic.partitions());
     let place = |(partition, _): (TopicPartition, _)| {
@@ -184,7 +184,7 @@ fn offsets(
     report: &mut DiagnosticReport,
 ) {
     let id = &group.id;
-    let places = places(diagnostics, &group.first);
+    let places = partition_progress(diagnostics, &group.first);
     let reset = |places: &[&GroupPartitionProgress]| {
         let topic = places.first().map_or("", |place| &place.partition.topic);
         format!("`strandline groups reset {id} --topic {topic} --to earliest --execute`")
@@ -266,7 +266,7 @@ fn lag(
             ),
         );
     } else if records > 0 {
-        let grown = grown(group);
+        let grown = lag_growth(group);
         if grown > 0 {
             report.warning(
                 DiagnosticCode::LagGrows,
@@ -274,7 +274,7 @@ fn lag(
                     "Group {id} is {} behind, and committed nothing while {grown} more arrived within a second: if this \
                      continues, its members are stuck, paused or too slow ({}).",
                     counted(records as usize, "record"),
-                    some(described.members.iter().map(named)),
+                    some(described.members.iter().map(member_label)),
                 ),
             );
         } else {
@@ -291,7 +291,7 @@ fn lag(
 }
 
 /// Returns how many records arrived between the two moments in partitions where the group committed no progress.
-fn grown(group: &GroupDiagnostics) -> Offset {
+fn lag_growth(group: &GroupDiagnostics) -> Offset {
     let Some(second) = &group.second else { return 0 };
     let (Ok(before), Ok(after)) = (&group.first.committed, &second.committed) else { return 0 };
     if after.iter().any(|(partition, now)| before.get(partition).is_none_or(|then| then.offset < now.offset)) {
@@ -320,7 +320,7 @@ mod tests {
         }
     }
 
-    fn moment(
+    fn group_sample(
         state: &str,
         members: Vec<GroupMember>,
         committed: &[(i32, Offset)],
@@ -363,10 +363,10 @@ mod tests {
 
     #[test]
     fn a_group_that_has_read_everything_is_fine() {
-        let diagnostics = with(moment("Stable", vec![member("a", &[0, 1])], &[(0, 100), (1, 100)], &[]));
+        let diagnostics = with(group_sample("Stable", vec![member("a", &[0, 1])], &[(0, 100), (1, 100)], &[]));
         assert!(found(&diagnostics, DiagnosticCode::GroupLag).contains("has read every record of t"));
         assert!(reads(&diagnostics));
-        assert!(reads(&with(moment("Empty", Vec::new(), &[(0, 100), (1, 100)], &[]))));
+        assert!(reads(&with(group_sample("Empty", Vec::new(), &[(0, 100), (1, 100)], &[]))));
     }
 
     #[test]
@@ -377,7 +377,7 @@ mod tests {
             group.similar = Some("gg".to_owned());
         }
         assert_eq!(found(&diagnostics, DiagnosticCode::GroupMissing), "Group g does not exist: did you mean gg?");
-        found(&with(moment("Dead", Vec::new(), &[], &[])), DiagnosticCode::GroupMissing);
+        found(&with(group_sample("Dead", Vec::new(), &[], &[])), DiagnosticCode::GroupMissing);
     }
 
     #[test]
@@ -389,7 +389,7 @@ mod tests {
     }
 
     #[test]
-    fn a_coordinator_at_an_unreachable_address_is_not_a_second_problem() {
+    fn unreachable_coordinator_is_not_reported_as_a_second_problem() {
         let error = ClientError::disconnected(&"kafka:9092".into(), "refused");
         let mut diagnostics = with(GroupStateSample {
             described: Err(error),
@@ -406,15 +406,15 @@ mod tests {
     }
 
     #[test]
-    fn a_group_without_members_reads_nothing() {
-        let diagnostics = with(moment("Empty", Vec::new(), &[(0, 90), (1, 100)], &[]));
+    fn group_with_lag_and_no_members_is_reported() {
+        let diagnostics = with(group_sample("Empty", Vec::new(), &[(0, 90), (1, 100)], &[]));
         let text = found(&diagnostics, DiagnosticCode::GroupWithoutMembers);
         assert!(text.contains("no members and 10 records to read (t: 10)"), "{text}");
     }
 
     #[test]
     fn a_group_that_keeps_rebalancing_is_a_problem() {
-        let rebalancing = || moment("PreparingRebalance", vec![member("slow", &[])], &[(0, 100), (1, 100)], &[]);
+        let rebalancing = || group_sample("PreparingRebalance", vec![member("slow", &[])], &[(0, 100), (1, 100)], &[]);
         let mut diagnostics = with(rebalancing());
         found(&diagnostics, DiagnosticCode::Rebalancing);
         assert!(diagnostics.report().is_ok(), "once is not often");
@@ -426,32 +426,32 @@ mod tests {
     }
 
     #[test]
-    fn members_without_partitions_and_partitions_without_members_are_named() {
+    fn idle_members_and_unassigned_partitions_are_reported() {
         let all = [(0, 100), (1, 100)];
         let members = vec![member("a", &[0]), member("b", &[1]), member("c", &[])];
-        let text = found(&with(moment("Stable", members, &all, &[])), DiagnosticCode::IdleMembers);
+        let text = found(&with(group_sample("Stable", members, &all, &[])), DiagnosticCode::IdleMembers);
         assert!(text.starts_with("1 of 3 members in group g are idle (c at 10.0.0.7)"), "{text}");
-        let diagnostics = with(moment("Stable", vec![member("a", &[0])], &all, &[]));
+        let diagnostics = with(group_sample("Stable", vec![member("a", &[0])], &all, &[]));
         assert!(found(&diagnostics, DiagnosticCode::NotSubscribed).contains("reads t-1"));
         assert!(diagnostics.report().is_ok());
         let mut other = member("a", &[0]);
         other.assignment = vec![TopicPartition::new("other", 0)];
-        let diagnostics = with(moment("Stable", vec![other], &all, &[]));
+        let diagnostics = with(group_sample("Stable", vec![other], &all, &[]));
         assert!(found(&diagnostics, DiagnosticCode::NotSubscribed).contains("because they read other"));
         assert!(!diagnostics.report().is_ok());
     }
 
     #[test]
     fn committed_offsets_outside_the_log_are_problems() {
-        let diagnostics = with(moment("Empty", Vec::new(), &[(0, 500), (1, 5)], &[]));
+        let diagnostics = with(group_sample("Empty", Vec::new(), &[(0, 500), (1, 5)], &[]));
         let text = found(&diagnostics, DiagnosticCode::OffsetBeyondEnd);
         assert!(text.contains("t-0 at 500, which ends at 100") && text.contains("groups reset g --topic t"), "{text}");
         assert!(found(&diagnostics, DiagnosticCode::OffsetBeforeStart).contains("t-1 at 5, which begins at 10"));
     }
 
     #[test]
-    fn partitions_without_a_committed_offset_depend_on_auto_offset_reset() {
-        let diagnostics = with(moment("Stable", vec![member("a", &[0, 1])], &[(0, 100)], &[]));
+    fn missing_committed_offset_finding_mentions_auto_offset_reset() {
+        let diagnostics = with(group_sample("Stable", vec![member("a", &[0, 1])], &[(0, 100)], &[]));
         let text = found(&diagnostics, DiagnosticCode::NoCommittedOffset);
         assert!(
             text.contains("1 partition with records (t-1)") && text.contains("auto.offset.reset=earliest"),
@@ -462,7 +462,7 @@ mod tests {
     #[test]
     fn lag_that_grows_without_a_commit_is_a_warning() {
         let at = |committed, end| {
-            moment("Stable", vec![member("a", &[0, 1])], &[(0, committed), (1, 100)], &[(0, end), (1, 100)])
+            group_sample("Stable", vec![member("a", &[0, 1])], &[(0, committed), (1, 100)], &[(0, end), (1, 100)])
         };
         let mut diagnostics = with(at(50, 100));
         let mut after = |second| {

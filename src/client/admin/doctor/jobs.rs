@@ -20,7 +20,7 @@ pub(super) fn judge(diagnostics: &ClusterDiagnostics, report: &mut DiagnosticRep
         listing.jobs.iter().filter(|job| is_general || is_in_question(diagnostics, job)).collect();
     let findings_before = report.findings.len();
     for job in &jobs {
-        judge_job(job, report);
+        check_job(job, report);
     }
     if !jobs.is_empty() && report.findings.len() == findings_before {
         let count = |state: StreamingJobState| jobs.iter().filter(|job| job.report.state == state).count();
@@ -36,7 +36,7 @@ fn is_in_question(diagnostics: &ClusterDiagnostics, job: &StreamingJobDescriptio
     writes_topic || diagnostics.group.as_ref().is_some_and(|group| group.id == job.name)
 }
 
-fn judge_job(job: &StreamingJobDescription, report: &mut DiagnosticReport) {
+fn check_job(job: &StreamingJobDescription, report: &mut DiagnosticReport) {
     let title = format!("The {} {}", job.report.kind, job.name);
     let host = job.report.host.as_deref().unwrap_or("its host");
     let error = job.report.error.as_deref().and_then(|error| error.lines().next()).unwrap_or_default();

@@ -11,9 +11,9 @@ use super::diagnostics::{ClusterDiagnostics, QuorumDiagnostics};
 use super::report::{DiagnosticCode, DiagnosticReport, counted, some, span};
 
 /// How long a voter may not have fetched before it is reported, in milliseconds.
-const SILENT: i64 = 10_000;
+const MAX_FETCH_AGE_MS: i64 = 10_000;
 /// The clock difference that is reported, in milliseconds.
-const TOLERANCE: i64 = 5_000;
+const MAX_CLOCK_SKEW_MS: i64 = 5_000;
 
 /// Adds the findings about the metadata quorum and the clocks.
 pub(super) fn judge(diagnostics: &ClusterDiagnostics, report: &mut DiagnosticReport) {
@@ -56,7 +56,7 @@ fn describe(observed: &QuorumDiagnostics, report: &mut DiagnosticReport) {
         .iter()
         .filter_map(|voter| {
             let since = now - voter.last_fetch?;
-            (since > SILENT).then(|| format!("{} for {}", voter.id, span(since)))
+            (since > MAX_FETCH_AGE_MS).then(|| format!("{} for {}", voter.id, span(since)))
         })
         .collect();
     if 2 * (quorum.voters.len() - silent.len()) <= quorum.voters.len() {
@@ -77,14 +77,14 @@ fn describe(observed: &QuorumDiagnostics, report: &mut DiagnosticReport) {
     clock(now, observed, report);
 }
 
-fn clock(theirs: Timestamp, observed: &QuorumDiagnostics, report: &mut DiagnosticReport) {
-    let (difference, leader) = (theirs - observed.at, observed.quorum.leader);
-    if difference.abs() > TOLERANCE + observed.within.as_millis() as i64 {
-        let way = if difference > 0 { "ahead of" } else { "behind" };
+fn clock(leader_time: Timestamp, observed: &QuorumDiagnostics, report: &mut DiagnosticReport) {
+    let (difference, leader) = (leader_time - observed.at, observed.quorum.leader);
+    if difference.abs() > MAX_CLOCK_SKEW_MS + observed.within.as_millis() as i64 {
+        let direction = if difference > 0 { "ahead of" } else { "behind" };
         report.warning(
             DiagnosticCode::ClockDiffers,
             format!(
-                "The clock of controller {leader} is {} {way} the clock of this host, which affects timestamp lookups, \
+                "The clock of controller {leader} is {} {direction} the clock of this host, which affects timestamp lookups, \
                  retention and token logins: synchronize both with NTP.",
                 span(difference)
             ),
@@ -121,20 +121,20 @@ mod tests {
     }
 
     #[test]
-    fn a_silent_voter_is_a_warning() {
+    fn unresponsive_voter_is_a_warning() {
         let text = found(&with(&[NOW, NOW - 1000, NOW - 60_000]), DiagnosticCode::VoterSilent);
         assert!(text.contains("3 for 1 min"), "{text}");
     }
 
     #[test]
-    fn a_clock_that_differs_is_a_warning() {
+    fn clock_skew_is_a_warning() {
         found(&with(&[NOW + 1000]), DiagnosticCode::Controller);
         assert!(found(&with(&[NOW + 7_200_000]), DiagnosticCode::ClockDiffers).contains("2 h ahead of"));
         assert!(found(&with(&[NOW - 7_200_000]), DiagnosticCode::ClockDiffers).contains("2 h behind"));
     }
 
     #[test]
-    fn a_cluster_without_the_api_is_not_checked() {
+    fn unauthorized_describe_quorum_is_reported_as_not_checked() {
         let error = ClientError::kafka(ErrorCode::CLUSTER_AUTHORIZATION_FAILED, "describe the quorum");
         let diagnostics = ClusterDiagnostics { quorum: Some(Err(error)), ..healthy() };
         assert!(found(&diagnostics, DiagnosticCode::NotChecked).contains("is not authorized to describe"));

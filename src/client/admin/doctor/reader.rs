@@ -46,7 +46,7 @@ mod tests {
     }
 
     #[test]
-    fn a_consumer_that_began_at_the_end_is_explained() {
+    fn consumer_that_started_at_the_log_end_is_reported() {
         let name = TopicPartition::new("t", 0);
         let began_at_end = BTreeSet::from([name.clone()]);
         let reader = |at| IdleConsumer {
@@ -59,7 +59,7 @@ mod tests {
     }
 
     #[test]
-    fn paused_partitions_are_named() {
+    fn paused_partitions_are_reported() {
         let paused = BTreeSet::from([TopicPartition::new("t", 0)]);
         assert!(
             found(&with(IdleConsumer { paused, ..IdleConsumer::default() }), DiagnosticCode::Paused).contains("t-0")

@@ -3,7 +3,7 @@
 use std::fmt::{self, Display};
 
 /// The number of examples in a finding about many partitions or brokers.
-const EXAMPLES: usize = 3;
+const MAX_EXAMPLES: usize = 3;
 
 /// How severe a finding is.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -197,7 +197,7 @@ pub(super) fn counted(count: usize, noun: &str) -> String {
 /// Returns the items as a list with a few examples: `t-0, t-1, t-2 and 997 more`.
 pub(super) fn some<T: Display>(items: impl IntoIterator<Item = T>) -> String {
     let mut items = items.into_iter();
-    let examples: Vec<String> = items.by_ref().take(EXAMPLES).map(|item| item.to_string()).collect();
+    let examples: Vec<String> = items.by_ref().take(MAX_EXAMPLES).map(|item| item.to_string()).collect();
     match items.count() {
         0 => examples.join(", "),
         more => format!("{} and {more} more", examples.join(", ")),
@@ -218,7 +218,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_time_span_has_its_two_largest_units() {
+    fn duration_is_formatted_with_its_two_largest_units() {
         for (millis, expected) in
             [(0, "0 s"), (12_345, "12 s"), (-60_000, "1 min"), (7_500_000, "2 h 5 min"), (90_061_000, "1 d 1 h")]
         {
@@ -227,7 +227,7 @@ mod tests {
     }
 
     #[test]
-    fn problems_come_first_and_only_they_make_a_report_bad() {
+    fn problems_sort_first_and_only_problems_fail_a_report() {
         let mut report = DiagnosticReport::default();
         report.fine(DiagnosticCode::Reachable, "a");
         report.warning(DiagnosticCode::UnderReplicated, "b");
@@ -241,7 +241,7 @@ mod tests {
     }
 
     #[test]
-    fn many_items_become_a_few_examples() {
+    fn long_lists_are_truncated_and_counts_are_pluralized() {
         assert_eq!(some([1, 2, 3]), "1, 2, 3");
         assert_eq!(some(0..1000), "0, 1, 2 and 997 more");
         assert_eq!((counted(1, "partition"), counted(2, "broker")), ("1 partition".into(), "2 brokers".into()));

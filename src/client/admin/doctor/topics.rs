@@ -127,16 +127,16 @@ fn replicas(diagnostics: &ClusterDiagnostics, report: &mut DiagnosticReport) {
         .iter()
         .filter(|(_, partition, _)| partition.leader.is_some() && missing_replicas(partition))
         .collect();
-    let names = |some_of: &[&(TopicPartition, &CachedPartitionMetadata, Option<usize>)]| {
-        format!("{} ({})", counted(some_of.len(), "partition"), some(some_of.iter().map(|(name, ..)| name)))
+    let names = |affected: &[&(TopicPartition, &CachedPartitionMetadata, Option<usize>)]| {
+        format!("{} ({})", counted(affected.len(), "partition"), some(affected.iter().map(|(name, ..)| name)))
     };
     if !leaderless.is_empty() {
         let brokers = brokers(leaderless.iter().flat_map(|(_, partition, _)| &partition.replicas));
         let text = format!("{} without a leader can be neither read nor written: start {brokers}.", names(&leaderless));
         report.problem(DiagnosticCode::NoLeader, text);
     }
-    let out_of_sync = |some_of: &[&(TopicPartition, &CachedPartitionMetadata, Option<usize>)]| {
-        let out = some_of
+    let out_of_sync = |affected: &[&(TopicPartition, &CachedPartitionMetadata, Option<usize>)]| {
+        let out = affected
             .iter()
             .flat_map(|(_, partition, _)| partition.replicas.iter().filter(|replica| !partition.isr.contains(replica)));
         brokers(out)
@@ -175,10 +175,11 @@ fn brokers<'a>(ids: impl Iterator<Item = &'a NodeId>) -> String {
 /// Returns the most similar name, if one is so similar that it may have been meant.
 pub(super) fn similar<'a>(name: &str, known: impl Iterator<Item = &'a str>) -> Option<String> {
     let plain = |name: &str| name.to_lowercase().replace(['_', '.'], "-");
-    let (name, most) = (plain(name), (name.len() / 3).clamp(1, 4));
+    let (name, max_edits) = (plain(name), (name.len() / 3).clamp(1, 4));
     // The length is compared first, because a cluster may have many thousand topics.
-    let near = known.filter(|known| known.len().abs_diff(name.len()) <= most);
-    let near = near.map(|known| (strsim::levenshtein(&name, &plain(known)), known)).filter(|(edits, _)| *edits <= most);
+    let near = known.filter(|known| known.len().abs_diff(name.len()) <= max_edits);
+    let near =
+        near.map(|known| (strsim::levenshtein(&name, &plain(known)), known)).filter(|(edits, _)| *edits <= max_edits);
     near.min().map(|(_, known)| known.to_owned())
 }
 
@@ -197,7 +198,7 @@ mod tests {
     }
 
     #[test]
-    fn a_misspelt_topic_is_missing_and_the_nearest_is_named() {
+    fn missing_topic_finding_suggests_the_closest_name() {
         let text = found(&absent(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION, Some("flights")), DiagnosticCode::TopicMissing);
         assert_eq!(text, "Topic flihgts does not exist: did you mean flights?");
         let text = found(&absent(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION, None), DiagnosticCode::TopicMissing);
@@ -205,7 +206,7 @@ mod tests {
     }
 
     #[test]
-    fn a_similar_name_differs_in_few_characters() {
+    fn similar_matches_only_names_within_a_few_edits() {
         let known = ["flights", "weather", "sea-levels"];
         let near = |name| similar(name, known.into_iter());
         assert_eq!(near("flihgts").as_deref(), Some("flights"));
@@ -229,7 +230,7 @@ mod tests {
     }
 
     #[test]
-    fn a_thousand_partitions_without_a_leader_are_one_finding() {
+    fn thousand_leaderless_partitions_produce_one_finding() {
         let partitions = vec![partition(None, &[2, 3], &[]); 1000];
         let text = found(&with(topic("t", &partitions)), DiagnosticCode::NoLeader);
         assert!(text.starts_with("1000 partitions (t-0, t-1, t-2 and 997 more)"), "{text}");
@@ -253,7 +254,7 @@ mod tests {
     }
 
     #[test]
-    fn an_empty_topic_explains_itself_without_a_problem() {
+    fn empty_topic_is_reported_but_is_not_a_problem() {
         let mut topic = topic("t", &[partition(Some(1), &[1], &[1])]);
         topic.offsets.insert(0, PartitionOffsets::default());
         assert!(found(&with(topic.clone()), DiagnosticCode::TopicEmpty).contains("is empty"));

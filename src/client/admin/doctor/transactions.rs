@@ -6,7 +6,7 @@ use super::diagnostics::{ClusterDiagnostics, OpenTransaction, TransactionalIdLoo
 use super::report::{DiagnosticCode, DiagnosticReport, some, span};
 
 /// The age of a transaction from which it is a problem, in milliseconds. Most transactions last for less than a second.
-const LONG: i64 = 10_000;
+const PROBLEM_AGE_MS: i64 = 10_000;
 
 /// Adds a finding for each producer with an open transaction.
 pub(super) fn judge(diagnostics: &ClusterDiagnostics, report: &mut DiagnosticReport) {
@@ -16,7 +16,8 @@ pub(super) fn judge(diagnostics: &ClusterDiagnostics, report: &mut DiagnosticRep
     }
     for (producer, transactions) in producers {
         let (first, topic) = (transactions[0], &transactions[0].partition.topic);
-        let places = some(transactions.iter().map(|one| format!("{} from offset {}", one.partition, one.first_offset)));
+        let places =
+            some(transactions.iter().map(|open| format!("{} from offset {}", open.partition, open.first_offset)));
         let (who, began, advice) = match &first.owner {
             TransactionalIdLookupResult::Id(id, began) => (
                 format!("transactional id {id}"),
@@ -40,7 +41,7 @@ pub(super) fn judge(diagnostics: &ClusterDiagnostics, report: &mut DiagnosticRep
              ({places}): {advice}.",
             span(age.max(0))
         );
-        if age >= LONG || first.owner == TransactionalIdLookupResult::Gone {
+        if age >= PROBLEM_AGE_MS || first.owner == TransactionalIdLookupResult::Gone {
             report.problem(DiagnosticCode::OpenTransaction, text);
         } else {
             report.warning(DiagnosticCode::OpenTransaction, text);
@@ -67,7 +68,7 @@ mod tests {
     }
 
     #[test]
-    fn an_old_transaction_is_a_problem_and_names_the_command_that_ends_it() {
+    fn old_transaction_is_a_problem_and_suggests_the_abort_command() {
         let diagnostics = with(TransactionalIdLookupResult::Id("billing".to_owned(), Some(40_000)));
         let text = found(&diagnostics, DiagnosticCode::OpenTransaction);
         assert!(text.contains("transactional id billing") && text.contains("open for 2 min"), "{text}");
@@ -77,7 +78,7 @@ mod tests {
     }
 
     #[test]
-    fn a_young_transaction_is_a_warning() {
+    fn recent_transaction_is_only_a_warning() {
         assert!(with(TransactionalIdLookupResult::Id("billing".to_owned(), Some(159_000))).report().is_ok());
     }
 

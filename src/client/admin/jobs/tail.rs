@@ -16,7 +16,7 @@ use super::status::{JobStatusRecord, KEY_PREFIX, StreamingJobOwnedTopics};
 const FIRST_RANGE: Offset = 2;
 const MAX_RANGE: Offset = 256;
 /// The largest decompressed batch, in bytes.
-const DECOMPRESSED: usize = 64 << 20;
+const MAX_DECOMPRESSED_BYTES: usize = 64 << 20;
 
 /// The current contents of a state topic.
 #[derive(Debug, Default)]
@@ -111,7 +111,7 @@ impl<'a> JobStateTopicReverseScanner<'a> {
             true => Some(true),
             false => self.outcomes.get(&batch.producer_id()).copied(),
         };
-        let body = batch.body(DECOMPRESSED)?;
+        let body = batch.body(MAX_DECOMPRESSED_BYTES)?;
         let records: Vec<_> = body.iter().flatten().collect();
         for record in records.iter().rev() {
             if record.key.is_some_and(|key| key.starts_with(KEY_PREFIX.as_bytes())) {
@@ -212,7 +212,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn delayed_writes_and_open_transactions_hide_nothing(events in prop::collection::vec(0..7, 0..40)) {
+        fn scan_finds_latest_state_despite_delayed_writes_and_open_transactions(events in prop::collection::vec(0..7, 0..40)) {
             let mut log = Log::default();
             let mut in_flight = Vec::new();
             let (mut open, mut committed, mut newest) = (None, None, None);

@@ -94,17 +94,21 @@ impl TopicTables {
     }
 }
 
-fn folder_of(store: &Store, life: &RemotePartitionDir, suffix: &str) -> Folder {
-    Folder::of(store, &life.cluster_id, &format!("{}{suffix}", folder_name(&life.topic, life.topic_id)))
+fn folder_of(store: &Store, origin_dir: &RemotePartitionDir, suffix: &str) -> Folder {
+    Folder::of(
+        store,
+        &origin_dir.cluster_id,
+        &format!("{}{suffix}", folder_name(&origin_dir.topic, origin_dir.topic_id)),
+    )
 }
 
 /// Returns the newest life before this one whose table has read or inherited anything, and that table.
 async fn newest_table(store: &Store, origin: TopicOrigin) -> Result<Option<(TopicOrigin, RemotePartitionDir, Table)>> {
     for origin in std::iter::successors(Some(origin), TopicOrigin::skipped) {
-        let Some(life) = RemotePartitionDir::in_folder(&origin.folder, 0) else { break };
-        let table = Table::open_if_exists(folder_of(store, &life, "")).await?;
+        let Some(origin_dir) = RemotePartitionDir::in_folder(&origin.folder, 0) else { break };
+        let table = Table::open_if_exists(folder_of(store, &origin_dir, "")).await?;
         if let Some(table) = table.filter(|table| !table.metadata.offsets().is_empty()) {
-            return Ok(Some((origin, life, table)));
+            return Ok(Some((origin, origin_dir, table)));
         }
     }
     Ok(None)
@@ -113,12 +117,12 @@ async fn newest_table(store: &Store, origin: TopicOrigin) -> Result<Option<(Topi
 impl Table {
     /// Commits copies of another table's rows within these limits, with its columns.
     async fn copy_rows(&mut self, from: &Table, limits: &RowLimits, shutdown: &Shutdown, now: Timestamp) -> Result<()> {
-        let (name, by) = (commit_name(self.next_version()), self.metadata.partitioning());
-        let mut files = Files::new(self.folder().clone(), name.clone(), columns(&from.metadata), by);
+        let (name, partitioning) = (commit_name(self.next_version()), self.metadata.partitioning());
+        let mut files = Files::new(self.folder().clone(), name.clone(), columns(&from.metadata), partitioning);
         for entry in from.entries(&from.manifests()).await? {
             let (content, schema, limits) =
                 (from.folder().get(&entry.file.path).await?, from.metadata.schema(), limits.clone());
-            let copying = shutdown.blocking(move || rows_before(content, &limits, schema, by, FULL));
+            let copying = shutdown.blocking(move || rows_before(content, &limits, schema, partitioning, FULL));
             for written in copying.await.ok_or(TableError::Stopping)?? {
                 let name = format!("data/{name}-{}.parquet", files.files.len());
                 self.folder().put(&name, written.bytes).await?;

@@ -57,7 +57,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_the_last_rows_in_other_modes_are_left_out() {
+    fn end_in_excludes_only_trailing_rows_in_other_modes() {
         let mut modes = Modes::default();
         for (mode, start) in [("json", 5), ("key_value", 10), ("key_value", 15), ("json", 20)] {
             modes.continue_in(mode, [(0, start)].into());

@@ -50,17 +50,17 @@ fn io_failure(path: &Path, error: &io::Error) -> Failure {
 pub(super) fn dump_offsets(path: &Path, fields: &mut Fields<'_>, findings: &mut Findings) -> Result<(), Failure> {
     let (base, bytes) = read(path, offset_index::ENTRY_LEN, findings)?;
     let mut segment = segment_beside(path, base, findings)?;
-    let (mut count, mut before) = (0, None::<offset_index::OffsetIndexEntry>);
+    let (mut count, mut previous) = (0, None::<offset_index::OffsetIndexEntry>);
     for entry in OffsetIndex::new(base, &bytes).entries() {
         count += 1;
         fields.begin("entry", "")?;
         fields.add("offset", Value::Int(entry.offset))?;
         fields.add("position", Value::Int(entry.position.into()))?;
         fields.end()?;
-        if before.is_some_and(|before| entry.offset <= before.offset || entry.position <= before.position) {
+        if previous.is_some_and(|previous| entry.offset <= previous.offset || entry.position <= previous.position) {
             findings.wrong.push(format!("offset {} at position {} does not ascend", entry.offset, entry.position));
         }
-        before = Some(entry);
+        previous = Some(entry);
         let Some(segment) = &mut segment else { continue };
         match segment.find(|position, _| position >= u64::from(entry.position))? {
             Some((position, batch)) if position == u64::from(entry.position) => {
@@ -83,17 +83,17 @@ pub(super) fn dump_offsets(path: &Path, fields: &mut Fields<'_>, findings: &mut 
 pub(super) fn dump_times(path: &Path, fields: &mut Fields<'_>, findings: &mut Findings) -> Result<(), Failure> {
     let (base, bytes) = read(path, time_index::ENTRY_LEN, findings)?;
     let mut segment = segment_beside(path, base, findings)?;
-    let (mut count, mut before) = (0, None::<time_index::TimeIndexEntry>);
+    let (mut count, mut previous) = (0, None::<time_index::TimeIndexEntry>);
     for entry in TimeIndex::new(base, &bytes).entries() {
         count += 1;
         fields.begin("entry", "")?;
         fields.add("timestamp", Value::Int(entry.timestamp))?;
         fields.add("offset", Value::Int(entry.offset))?;
         fields.end()?;
-        if before.is_some_and(|before| entry.timestamp <= before.timestamp || entry.offset <= before.offset) {
+        if previous.is_some_and(|previous| entry.timestamp <= previous.timestamp || entry.offset <= previous.offset) {
             findings.wrong.push(format!("timestamp {} of offset {} does not ascend", entry.timestamp, entry.offset));
         }
-        before = Some(entry);
+        previous = Some(entry);
         let Some(segment) = &mut segment else { continue };
         match segment.find(|_, batch| batch.last_offset() >= entry.offset)? {
             Some((_, batch)) if batch.base_offset() <= entry.offset => {

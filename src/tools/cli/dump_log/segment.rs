@@ -19,7 +19,7 @@ use super::{Depth, Findings, offset_in_name};
 const MAX_BODY: usize = 256 << 20;
 
 /// The position of a batch, and the batch.
-pub(super) type Placed<'a> = (u64, Result<Batch<'a>, BatchError>);
+pub(super) type PositionedBatch<'a> = (u64, Result<Batch<'a>, BatchError>);
 
 /// Reads the batches of a segment one after the other; the file may be larger than memory.
 pub(super) struct Segment {
@@ -46,7 +46,7 @@ impl Segment {
     }
 
     /// Returns the next batch and its position; `None` at the end. After an error there are no more batches.
-    pub(super) fn next(&mut self) -> Result<Option<Placed<'_>>, Failure> {
+    pub(super) fn next(&mut self) -> Result<Option<PositionedBatch<'_>>, Failure> {
         self.current = None;
         if !self.read()? {
             return Ok(None);
@@ -119,7 +119,7 @@ pub(super) fn dump(path: &Path, depth: Depth, fields: &mut Fields<'_>, findings:
         fields.add(if fields.is_json() { "startOffset" } else { label }, Value::Int(offset))?;
         fields.end()?;
     }
-    let mut check = Check::new(base);
+    let mut check = OffsetOrderCheck::new(base);
     let (mut batches, mut records) = (0u64, 0u64);
     let mut segment = Segment::open(path, depth.max_bytes)?;
     while let Some((position, batch)) = segment.next()? {
@@ -168,7 +168,7 @@ fn dump_records(
     body: &DecompressedBatch<'_>,
     position: u64,
     depth: Depth,
-    check: &mut Check,
+    check: &mut OffsetOrderCheck,
     fields: &mut Fields<'_>,
     findings: &mut Findings,
 ) -> Result<u64, Failure> {
@@ -285,7 +285,7 @@ fn timestamp_name(batch: &Batch<'_>) -> &'static str {
 }
 
 /// Checks the order of batches and records: offsets must ascend, but may have gaps.
-struct Check {
+struct OffsetOrderCheck {
     /// The last offset of the previous batch, or the offset before the segment.
     end: Offset,
     /// The last offset that was checked, of a record or of a whole batch.
@@ -295,9 +295,9 @@ struct Check {
     first_gap: Option<(Offset, Offset)>,
 }
 
-impl Check {
-    fn new(base: Option<Offset>) -> Check {
-        Check { end: base.unwrap_or(0) - 1, last: None, first: None, gaps: 0, first_gap: None }
+impl OffsetOrderCheck {
+    fn new(base: Option<Offset>) -> OffsetOrderCheck {
+        OffsetOrderCheck { end: base.unwrap_or(0) - 1, last: None, first: None, gaps: 0, first_gap: None }
     }
 
     /// Checks a batch; with `records`, its records are checked one by one afterwards.

@@ -34,9 +34,9 @@ fn applied(partitions: &[BalancerPartition], plan: &BalancePlan) -> Vec<Balancer
 fn sums(
     brokers: &[BalancerBroker],
     partitions: &[BalancerPartition],
-    of: impl Fn(&BalancerPartition, NodeId) -> u64,
+    measure: impl Fn(&BalancerPartition, NodeId) -> u64,
 ) -> Vec<u64> {
-    brokers.iter().map(|broker| partitions.iter().map(|partition| of(partition, broker.id)).sum()).collect()
+    brokers.iter().map(|broker| partitions.iter().map(|partition| measure(partition, broker.id)).sum()).collect()
 }
 
 fn bytes(partition: &BalancerPartition, id: NodeId) -> u64 {
@@ -61,10 +61,10 @@ fn racks(brokers: &[BalancerBroker], replicas: &[NodeId]) -> usize {
     replicas.iter().map(|id| &brokers[*id as usize].rack).collect::<BTreeSet<_>>().len()
 }
 
-/// Returns the sum of `of` over all new replicas.
-fn copied(before: &[BalancerPartition], plan: &BalancePlan, of: impl Fn(&BalancerPartition) -> u64) -> u64 {
+/// Returns the sum of `measure` over all new replicas.
+fn copied(before: &[BalancerPartition], plan: &BalancePlan, measure: impl Fn(&BalancerPartition) -> u64) -> u64 {
     let new = |(index, target): &(usize, Vec<NodeId>)| {
-        of(&before[*index]) * target.iter().filter(|id| !before[*index].replicas.contains(id)).count() as u64
+        measure(&before[*index]) * target.iter().filter(|id| !before[*index].replicas.contains(id)).count() as u64
     };
     plan.moves.iter().map(new).sum()
 }
@@ -88,7 +88,7 @@ fn clusters(racks: usize) -> impl Strategy<Value = (Vec<BalancerBroker>, Vec<Bal
 
 proptest! {
     #[test]
-    fn a_balance_keeps_factors_and_racks_and_is_final((mut brokers, before) in clusters(4), closed in 0..20_usize) {
+    fn balance_preserves_replication_factor_and_racks_and_is_idempotent((mut brokers, before) in clusters(4), closed in 0..20_usize) {
         if let Some(broker) = brokers.get_mut(closed) {
             broker.role = ReplicaPlacementEligibility::Closed;
         }
@@ -103,7 +103,7 @@ proptest! {
     }
 
     #[test]
-    fn bytes_end_even_as_far_as_the_largest_partition_allows((brokers, before) in clusters(1)) {
+    fn balance_evens_out_bytes_to_within_the_largest_partition((brokers, before) in clusters(1)) {
         let plan = balance(&brokers, &before);
         let (mean, distance) = spread(&sums(&brokers, &applied(&before, &plan), bytes));
         let largest = before.iter().map(|partition| partition.bytes).max().unwrap_or(0) as f64;
@@ -127,7 +127,7 @@ proptest! {
     }
 
     #[test]
-    fn a_drain_moves_exactly_the_replicas_of_its_brokers((mut brokers, before) in clusters(4), count in 1..3_usize) {
+    fn drain_moves_only_the_replicas_on_leaving_brokers((mut brokers, before) in clusters(4), count in 1..3_usize) {
         brokers.iter_mut().take(count).for_each(|broker| broker.role = ReplicaPlacementEligibility::Leaving);
         let remaining: Vec<NodeId> = brokers.iter().skip(count).map(|broker| broker.id).collect();
         let going = |partition: &BalancerPartition| partition.replicas.iter().filter(|id| !remaining.contains(id)).count();
@@ -153,7 +153,7 @@ proptest! {
 }
 
 #[test]
-fn a_drain_of_an_even_cluster_leaves_it_even() {
+fn drain_keeps_a_balanced_cluster_balanced() {
     let (mut brokers, before) = (brokers([0; 6]), striped((0..300).map(|index| 500 + index * 7 % 1_000), 3, 6));
     brokers[5].role = ReplicaPlacementEligibility::Leaving;
     let after = applied(&before, &drain(&brokers, &before).unwrap());
@@ -164,14 +164,14 @@ fn a_drain_of_an_even_cluster_leaves_it_even() {
 }
 
 #[test]
-fn two_replicas_are_exchanged_if_no_single_one_fits() {
+fn balance_swaps_two_replicas_if_no_single_move_helps() {
     let on = |id, bytes| BalancerPartition { replicas: vec![id], bytes };
     let (brokers, before) = (brokers([0, 0]), [on(0, 600), on(0, 600), on(1, 400), on(1, 400)]);
     assert_eq!(sums(&brokers, &applied(&before, &balance(&brokers, &before)), bytes), [1_000, 1_000]);
 }
 
 #[test]
-fn the_lead_passes_along_a_chain_of_brokers() {
+fn leadership_is_passed_along_a_chain_of_brokers() {
     let on = |replicas: [NodeId; 2]| BalancerPartition { replicas: replicas.to_vec(), bytes: 0 };
     let (brokers, before) = (brokers([0; 3]), [on([0, 1]), on([0, 1]), on([1, 2])]);
     let mut layout = PlannedReplicaPlacement::new(&brokers, &before);
