@@ -10,7 +10,7 @@ use strandline_protocol::{ApiKey, ErrorCode, Str};
 use super::{Admin, PerItemResults, outcome, unanswered};
 
 impl Admin {
-    /// Creates entries. An entry that exists already is not an error.
+    /// Creates ACLs. Creating an ACL that already exists is not an error.
     ///
     /// # Errors
     /// SECURITY_DISABLED for each entry if the cluster has no authorizer.
@@ -44,7 +44,7 @@ impl Admin {
         Ok(acl_results.collect())
     }
 
-    /// Returns the entries that a filter selects.
+    /// Returns the ACLs that match `filter`.
     ///
     /// # Errors
     /// SECURITY_DISABLED if the cluster has no authorizer.
@@ -70,7 +70,7 @@ impl Admin {
         Ok(acls.collect())
     }
 
-    /// Deletes the entries that a filter selects, and returns them.
+    /// Deletes the ACLs that match `filter`, and returns them.
     ///
     /// # Errors
     /// SECURITY_DISABLED if the cluster has no authorizer.
@@ -101,7 +101,8 @@ impl Admin {
     }
 }
 
-/// Returns an entry from its numbers and texts; `None` if a later version of Kafka defined one of them.
+/// Builds an `Acl` from its wire fields. Returns `None` if a field is not recognized, such as a code added by a later
+/// Kafka version.
 fn parse_acl(
     (kind, name, pattern): (i8, &Str, i8),
     (principal, host): (&Str, &Str),

@@ -1,4 +1,4 @@
-//! Offsets of many partitions for a display, which shows what it has instead of waiting for a broker that hangs.
+//! Best-effort offset lookups for displays, which show partial results rather than wait for an unresponsive broker.
 
 use std::collections::HashMap;
 use std::time::Duration;
@@ -9,9 +9,11 @@ use strandline_network::offsets::{ListedOffset, list_offsets_each};
 use super::Admin;
 
 impl Admin {
-    /// Looks up an offset for each partition once, like [`Admin::list_offsets`], and returns the results that have
-    /// arrived after `within`. Partitions without a leader are left out. The metadata of the topics must be known. With
-    /// `read_committed`, the end of a partition is before its first open transaction.
+    /// Like [`Admin::list_offsets`], but makes a single attempt and returns whichever offsets arrive before `within`
+    /// elapses.
+    ///
+    /// Partitions without a leader are omitted. The topics' metadata must already be cached. With `read_committed`, a
+    /// partition's end offset is its last stable offset.
     pub async fn offsets_soon(
         &self,
         wanted: &[(TopicPartition, Timestamp)],

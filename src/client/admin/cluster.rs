@@ -1,4 +1,4 @@
-//! The cluster itself: its brokers and their log directories.
+//! Describes the cluster, its brokers and their log directories.
 
 use futures_util::future::join_all;
 use strandline_common::ids::{NodeId, TopicPartition};
@@ -14,38 +14,38 @@ use crate::{Result, offsets};
 /// The first version of DescribeCluster that can return fenced brokers.
 const FENCED_BROKERS_MIN_VERSION: i16 = 2;
 
-/// A cluster.
+/// A cluster's id, controller and brokers.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ClusterDescription {
-    /// Its id.
+    /// The cluster id.
     pub id: Option<String>,
-    /// The broker for admin requests.
+    /// The broker that admin requests are sent to.
     pub controller: Option<NodeId>,
-    /// Its brokers, by id.
+    /// The brokers, sorted by id.
     pub brokers: Vec<CachedBrokerMetadata>,
 }
 
 /// A broker, and whether it is fenced.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct DescribedBroker {
-    /// Its id and address.
+    /// The broker's id and address.
     pub broker: CachedBrokerMetadata,
-    /// Whether it may neither lead partitions nor serve clients, because it is down or starting.
+    /// Whether the broker is barred from leading partitions and serving clients because it is down or starting.
     pub is_fenced: bool,
 }
 
 /// A log directory of a broker.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LogDir {
-    /// Its path.
+    /// The directory's path.
     pub path: String,
-    /// The size of its volume in bytes; `None` if the broker did not return it.
+    /// The volume's capacity in bytes; `None` if the broker did not report it.
     pub total_bytes: Option<i64>,
-    /// The free space of its volume in bytes; `None` if the broker did not return it.
+    /// The volume's free space in bytes; `None` if the broker did not report it.
     pub usable_bytes: Option<i64>,
-    /// Whether it gets no new replicas.
+    /// Whether the directory is closed to new replicas.
     pub is_cordoned: bool,
-    /// The replicas in it.
+    /// The replicas stored in the directory.
     pub replicas: Vec<LogDirReplica>,
 }
 
@@ -54,16 +54,17 @@ pub struct LogDir {
 pub struct LogDirReplica {
     /// The partition.
     pub partition: TopicPartition,
-    /// Its size, in bytes.
+    /// The replica's size in bytes.
     pub size: i64,
-    /// Its distance from the high watermark, or from the current replica if it is being moved here.
+    /// How many offsets the replica lags behind the high watermark or, for a future replica, behind the current
+    /// replica.
     pub offset_lag: i64,
-    /// Whether it is being moved here.
+    /// Whether this is a future replica, which is being moved into this directory.
     pub is_future: bool,
-    /// The size of the records that are only in the object store, in bytes; `None` if the store does not respond. Only
-    /// Strandline's leaders report it, and other replicas have 0.
+    /// The size in bytes of the records held only in the object store; `None` if the store does not respond. Only
+    /// Strandline leaders report this; followers report 0.
     pub remote_size: Option<i64>,
-    /// How far the topic's Iceberg table is behind in milliseconds, if this replica commits one.
+    /// The lag of the topic's Iceberg table in milliseconds, if this replica commits to the table.
     pub table_lag_ms: Option<i64>,
 }
 
@@ -71,7 +72,7 @@ impl Admin {
     /// Returns the cluster's id and brokers.
     ///
     /// # Errors
-    /// The errors of the request.
+    /// Fails if the request fails.
     pub async fn describe_cluster(&self) -> Result<ClusterDescription> {
         let view = offsets::retrying(&self.network, self.timeout, || {
             self.network.refresh(MetadataRequestScope::Topics(&[]), false)
@@ -82,10 +83,10 @@ impl Admin {
         Ok(ClusterDescription { id: view.cluster_id.clone(), controller: view.controller, brokers })
     }
 
-    /// Returns all registered brokers, by id; from a cluster before Kafka 4.0 only brokers that are not fenced.
+    /// Returns all registered brokers, sorted by id. Clusters older than Kafka 4.0 omit fenced brokers.
     ///
     /// # Errors
-    /// The errors of the request.
+    /// Fails if the request fails.
     pub async fn describe_brokers(&self) -> Result<Vec<DescribedBroker>> {
         let include_fenced_brokers = match self.lists_fenced_brokers().await {
             Err(error) if error.is_unsupported() => {
@@ -121,11 +122,11 @@ impl Admin {
         Ok(self.version_of(ApiKey::DescribeCluster).await? >= FENCED_BROKERS_MIN_VERSION)
     }
 
-    /// Returns the log directories of these brokers, or of all. If a directory has failed, the result of its broker is
-    /// an error.
+    /// Returns the log directories of `brokers`, or of all brokers if it is empty. A broker with a failed directory is
+    /// reported as an error.
     ///
     /// # Errors
-    /// The errors of the metadata request; the result has the error of each broker.
+    /// Fails if the metadata request fails. Per-broker errors are returned in the result.
     pub async fn describe_log_dirs(&self, brokers: &[NodeId]) -> Result<PerItemResults<NodeId, Vec<LogDir>>> {
         let mut all = brokers.to_vec();
         if all.is_empty() {
@@ -136,7 +137,7 @@ impl Admin {
 
     pub(super) async fn log_dirs_of(&self, node: NodeId) -> Result<Vec<LogDir>> {
         let response = self.ask_broker(node, &DescribeLogDirsRequest { topics: None }).await?;
-        // Before Kafka 3.2, a denied request has an empty response instead of an error code.
+        // Before Kafka 3.2, an unauthorized request gets an empty response instead of an error code.
         let is_denied = response.error_code.is_none() && response.results.is_empty();
         let code = if is_denied { ErrorCode::CLUSTER_AUTHORIZATION_FAILED } else { response.error_code };
         outcome(ApiKey::DescribeLogDirs, code, None, || format!("log dirs of broker {node}"), ())?;

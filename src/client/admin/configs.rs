@@ -43,7 +43,7 @@ impl ConfigResource {
         }
     }
 
-    /// Returns the broker that must receive the request, if it matters.
+    /// Returns the broker that must receive the request, or `None` if any broker can handle it.
     fn broker(&self) -> Option<NodeId> {
         match self {
             ConfigResource::Broker(id) => *id,
@@ -68,9 +68,9 @@ impl std::fmt::Display for ConfigResource {
 /// One config of a resource.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ConfigEntry {
-    /// Its name.
+    /// The config name.
     pub name: String,
-    /// Its value; `None` if it is null or sensitive.
+    /// The value; `None` if it is null or sensitive.
     pub value: Option<String>,
     /// Where the value comes from: Kafka's code (1 topic, 2 broker, 3 all brokers, 4 static, 5 default).
     pub source: i8,
@@ -80,9 +80,9 @@ pub struct ConfigEntry {
     pub sensitive: bool,
     /// Kafka's type code; 0 if the broker did not return it.
     pub config_type: i8,
-    /// Its description, if the request asked for it.
+    /// The config's description, if requested.
     pub documentation: Option<String>,
-    /// The values that would apply without this one, in order of precedence: name, value, source.
+    /// The fallback values as `(name, value, source)`, in order of precedence.
     pub synonyms: Vec<(String, Option<String>, i8)>,
 }
 
@@ -93,14 +93,14 @@ impl ConfigEntry {
     }
 }
 
-/// Returns the cluster id of a topic's source and its state, if the topic with these configs is a mirror topic.
+/// Returns the source cluster id and the mirror state, if `configs` belong to a mirror topic.
 pub fn mirror_state(configs: &[ConfigEntry]) -> Option<(String, String)> {
     let value = |name: &str| configs.iter().find(|config| config.name == name)?.value.as_deref();
     let (source, state) = (value(topic::MIRROR_SOURCE.name())?, value(topic::MIRROR_STATE.name())?);
     Some((mirror::cluster_of(source).to_owned(), state.to_owned()))
 }
 
-/// A change of one config.
+/// A change to one config.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum ConfigChange {
     /// Sets the config.
@@ -129,7 +129,7 @@ impl Admin {
     /// Returns the configs of each resource.
     ///
     /// # Errors
-    /// The errors of the request; the result has the error of each resource.
+    /// Fails if a request fails. Per-resource errors are returned in the result.
     pub fn describe_configs<'a>(
         &'a self,
         resources: &'a [ConfigResource],
@@ -152,7 +152,7 @@ impl Admin {
     /// Returns the configs of one resource.
     ///
     /// # Errors
-    /// The error of the request or of the resource.
+    /// Fails if the request fails or the broker returns an error for the resource.
     pub fn configs_of(&self, resource: ConfigResource) -> BoxFuture<'_, Result<Vec<ConfigEntry>>> {
         Box::pin(async move { self.request_configs(&resource, false).await? })
     }
@@ -203,11 +203,11 @@ impl Admin {
         Ok(result)
     }
 
-    /// Changes configs; configs that are not named keep their values. With `validate_only` the broker only checks the
-    /// change.
+    /// Alters configs incrementally, leaving all other configs unchanged. With `validate_only`, the broker validates
+    /// the changes without applying them.
     ///
     /// # Errors
-    /// The errors of the request; the result has the error of each resource.
+    /// Fails if a request fails. Per-resource errors are returned in the result.
     pub fn alter_configs<'a>(
         &'a self,
         changes: &'a [(ConfigResource, Vec<ConfigChange>)],

@@ -1,4 +1,4 @@
-//! Describes consumer groups whose partitions the broker assigns (KIP-848). DescribeGroups does not know them.
+//! Describes consumer groups that use broker-side partition assignment (KIP-848), which DescribeGroups does not cover.
 
 use strandline_common::ids::TopicPartition;
 use strandline_connection::{ClientError, Result};
@@ -10,10 +10,11 @@ use super::Admin;
 use super::groups::{GroupDescription, GroupMember};
 
 impl Admin {
-    /// Returns a consumer group; `None` if there is none with this id, or if the broker has no such groups.
+    /// Describes a KIP-848 consumer group. Returns `None` if the group does not exist or the broker does not support
+    /// the protocol.
     ///
     /// # Errors
-    /// The error of the group.
+    /// Fails if the coordinator returns an error for the group.
     pub(super) async fn describe_consumer_group(&self, id: &str) -> Result<Option<GroupDescription>> {
         let request = ConsumerGroupDescribeRequest { group_ids: vec![id.into()], ..Default::default() };
         let response = match self.ask_coordinator(id, &request).await {

@@ -16,35 +16,36 @@ use strandline_security::{Secret, delegation};
 
 use super::{Admin, outcome};
 
-/// A delegation token. A client logs in with it by SCRAM: the id is the user, and the HMAC the password.
+/// A delegation token. Clients authenticate with it over SCRAM, using the id as the username and the HMAC as the
+/// password.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct DelegationToken {
-    /// Its id.
+    /// The token id.
     pub id: String,
-    /// Its HMAC in base64.
+    /// The token's HMAC, base64-encoded.
     pub hmac: Secret,
-    /// The principal that it acts for.
+    /// The principal that the token authenticates as.
     pub owner: Principal,
-    /// The principal that created it; `None` if the broker is older than Kafka 3.3.
+    /// The principal that created the token; `None` if the broker is older than Kafka 3.3.
     pub requester: Option<Principal>,
-    /// The principals that may renew it besides the owner.
+    /// The principals other than the owner that may renew the token.
     pub renewers: Vec<Principal>,
-    /// When it was created.
+    /// When the token was created.
     pub issued: Timestamp,
-    /// When it expires, unless it is renewed.
+    /// When the token expires unless it is renewed.
     pub expires: Timestamp,
-    /// The end of its lifetime: it cannot be renewed beyond that.
+    /// The latest possible expiry time. The token cannot be renewed beyond it.
     pub max: Timestamp,
 }
 
 impl Admin {
-    /// Creates a token for `owner`, or for the client itself. `renewers` may renew it too. It can be renewed until
-    /// `max_lifetime` has passed, at most for the time that the brokers allow.
+    /// Creates a token for `owner`, or for the calling principal if `None`. The owner and `renewers` may renew the
+    /// token until `max_lifetime` has passed, subject to the brokers' own limit.
     ///
     /// # Errors
     /// DELEGATION_TOKEN_AUTH_DISABLED if the brokers have no `delegation.token.secret.key`;
-    /// DELEGATION_TOKEN_REQUEST_NOT_ALLOWED if the client has no authentication, or logged in with a token;
-    /// DELEGATION_TOKEN_AUTHORIZATION_FAILED if it may not create tokens for this owner.
+    /// DELEGATION_TOKEN_REQUEST_NOT_ALLOWED if the client is unauthenticated or authenticated with a token;
+    /// DELEGATION_TOKEN_AUTHORIZATION_FAILED if the client may not create tokens for `owner`.
     pub async fn create_delegation_token(
         &self,
         owner: Option<&Principal>,
@@ -78,8 +79,7 @@ impl Admin {
         })
     }
 
-    /// Renews the token with this HMAC for `period`, at most for the time that the brokers allow. Returns when it
-    /// expires.
+    /// Renews the token with this HMAC for `period`, subject to the brokers' limit. Returns the new expiry time.
     ///
     /// # Errors
     /// DELEGATION_TOKEN_NOT_FOUND, DELEGATION_TOKEN_EXPIRED, or DELEGATION_TOKEN_OWNER_MISMATCH if the client is neither
@@ -96,7 +96,8 @@ impl Admin {
         )
     }
 
-    /// Lets the token with this HMAC expire after `period`, or deletes it at once. Returns when it expires.
+    /// Sets the token with this HMAC to expire after `period`, or deletes it immediately if `period` is `None`. Returns
+    /// the expiry time.
     ///
     /// # Errors
     /// The same as for [`Admin::renew_delegation_token`].
@@ -112,8 +113,8 @@ impl Admin {
         )
     }
 
-    /// Returns the tokens that the client may see, with their HMACs; only those that one of `owners` owns or may renew,
-    /// if there are any.
+    /// Returns the tokens visible to the client, including their HMACs. If `owners` is given, returns only the tokens
+    /// that one of those principals owns or may renew.
     ///
     /// # Errors
     /// The same as for [`Admin::create_delegation_token`].
@@ -167,7 +168,7 @@ fn requester(kind: &str, name: &str) -> Option<Principal> {
     (!kind.is_empty()).then(|| principal(kind, name))
 }
 
-/// Returns a duration for a request; -1 if there is none.
+/// Converts a duration to milliseconds for a request, using -1 for `None`.
 fn millis(duration: Option<Duration>) -> i64 {
     duration.map_or(-1, |duration| i64::try_from(duration.as_millis()).unwrap_or(i64::MAX))
 }

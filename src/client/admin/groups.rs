@@ -18,10 +18,10 @@ use strandline_protocol::{ApiKey, ErrorCode, Request};
 
 use super::{Admin, MAX_CONCURRENT_REQUESTS, PerItemResults, outcome, unanswered};
 
-/// A group in the list of groups.
+/// A group as returned by ListGroups.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct GroupListing {
-    /// Its id.
+    /// The group id.
     pub id: String,
     /// `consumer` for consumers; empty for a group that only commits offsets.
     pub protocol_type: String,
@@ -32,16 +32,16 @@ pub struct GroupListing {
 }
 
 impl GroupListing {
-    /// Returns whether the group has start offsets, and no committed ones.
+    /// Returns whether this is a share group, which has start offsets instead of committed offsets.
     pub fn is_share_group(&self) -> bool {
         self.group_type.eq_ignore_ascii_case("share") || self.protocol_type == super::share_groups::SHARE
     }
 }
 
-/// A group.
+/// A group's state and members.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct GroupDescription {
-    /// Its id.
+    /// The group id.
     pub id: String,
     /// `Stable`, `PreparingRebalance`, `CompletingRebalance`, `Empty`, `Dead`.
     pub state: String,
@@ -49,12 +49,12 @@ pub struct GroupDescription {
     pub protocol_type: String,
     /// The assignor.
     pub protocol: String,
-    /// Its members.
+    /// The group's members.
     pub members: Vec<GroupMember>,
 }
 
 impl GroupDescription {
-    /// Returns whether it is a share group.
+    /// Returns whether this is a share group.
     pub fn is_share_group(&self) -> bool {
         self.protocol_type == super::share_groups::SHARE
     }
@@ -63,23 +63,23 @@ impl GroupDescription {
 /// A member of a group.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct GroupMember {
-    /// Its id.
+    /// The member id.
     pub id: String,
     /// `group.instance.id`
     pub instance_id: Option<String>,
     /// `client.id`
     pub client_id: String,
-    /// The host of its connection.
+    /// The host that the member connects from.
     pub host: String,
-    /// Its assigned partitions; empty for groups of other clients than consumers.
+    /// The member's assigned partitions; empty if the member is not a consumer.
     pub assignment: Vec<TopicPartition>,
 }
 
 impl Admin {
-    /// Returns all groups, by id.
+    /// Returns all groups, sorted by id.
     ///
     /// # Errors
-    /// The errors of any broker, because an incomplete list would look complete.
+    /// Fails if any broker fails, because a partial list would be mistaken for a complete one.
     pub async fn list_groups(&self) -> Result<Vec<GroupListing>> {
         let listed = self.of_all_brokers(|node| async move {
             let response = self.network.call(node, &ListGroupsRequest::default()).await?;
@@ -103,11 +103,11 @@ impl Admin {
         Ok(groups)
     }
 
-    /// Describes these groups, with their members. A group that does not exist is `Dead`, or GROUP_ID_NOT_FOUND on
-    /// newer brokers.
+    /// Describes groups, including their members. A nonexistent group has the state `Dead`, or fails with
+    /// GROUP_ID_NOT_FOUND on newer brokers.
     ///
     /// # Errors
-    /// The errors of the request; the result has the error of each group.
+    /// Per-group errors, including request failures, are returned in the result.
     pub async fn describe_groups(&self, ids: &[String]) -> Result<PerItemResults<String, GroupDescription>> {
         let mut described = Vec::new();
         for chunk in ids.chunks(MAX_CONCURRENT_REQUESTS) {
@@ -137,7 +137,7 @@ impl Admin {
                 instance_id: member.group_instance_id.as_ref().map(ToString::to_string),
                 client_id: member.client_id.to_string(),
                 host: member.client_host.to_string(),
-                // An assignment in another client's format is not an error of the group.
+                // Tolerate assignments in an unknown format instead of failing the whole description.
                 assignment: if is_consumers {
                     read_assignment(member.member_assignment).unwrap_or_default()
                 } else {
@@ -155,7 +155,7 @@ impl Admin {
         .await
     }
 
-    /// Returns a group of a kind that DescribeGroups does not know.
+    /// Describes a KIP-848 consumer group, share group or streams group, none of which DescribeGroups covers.
     async fn describe_other_group(&self, id: &str) -> Result<Option<GroupDescription>> {
         if let Some(group) = self.describe_consumer_group(id).await? {
             return Ok(Some(group));
@@ -166,10 +166,10 @@ impl Admin {
         }
     }
 
-    /// Deletes groups with their offsets. The groups must have no members.
+    /// Deletes groups and their offsets. The groups must have no members.
     ///
     /// # Errors
-    /// The errors of the request; the result has the error of each group.
+    /// Per-group errors, including request failures, are returned in the result.
     pub async fn delete_groups(&self, ids: &[String]) -> Result<PerItemResults<String, ()>> {
         let mut results = Vec::new();
         for id in ids {
@@ -185,10 +185,10 @@ impl Admin {
         Ok(results)
     }
 
-    /// Returns the committed offsets of a group, for these partitions or for all.
+    /// Returns a group's committed offsets for `partitions`, or for all partitions if `None`.
     ///
     /// # Errors
-    /// The error of the group.
+    /// Fails if the coordinator returns an error for the group.
     pub async fn group_offsets(
         &self,
         group: &str,
@@ -197,10 +197,11 @@ impl Admin {
         offsets::committed(&self.network, group, partitions, false, self.timeout).await
     }
 
-    /// Sets a group's committed offsets, or the offsets at which a share group continues. The group must have no members.
+    /// Sets a group's committed offsets, or a share group's start offsets. The group must have no members.
     ///
     /// # Errors
-    /// The error of the group; [`ErrorCode::UNKNOWN_MEMBER_ID`] while it has members.
+    /// Fails if the coordinator returns an error for the group, such as [`ErrorCode::UNKNOWN_MEMBER_ID`] if it has
+    /// members.
     pub async fn alter_group_offsets(
         &self,
         group: &str,
@@ -211,11 +212,11 @@ impl Admin {
         else {
             return Ok(());
         };
-        // A share group refuses commits.
+        // Share groups reject OffsetCommit and need their own API.
         if !error.retriable() && matches!(self.describe_share_group(group).await, Ok(Some(_))) {
             return self.alter_share_group_offsets(group, offsets).await;
         }
-        // The commit names no member, which only an empty group allows.
+        // The commit has no member id, which is only allowed for an empty group.
         if let Some(code @ ErrorCode::UNKNOWN_MEMBER_ID) = error.code() {
             let cause = "it has members: stop them before changing the group's offsets";
             return Err(ClientError::with_message(code, format!("set the offsets of group {group}"), Some(cause)));
@@ -226,7 +227,7 @@ impl Admin {
     /// Deletes a group's committed offsets for these partitions. No member may subscribe to their topics.
     ///
     /// # Errors
-    /// The error of the group; the result has the error of each partition.
+    /// Fails on a group-level error. Per-partition errors are returned in the result.
     pub async fn delete_group_offsets(
         &self,
         group: &str,

@@ -1,7 +1,8 @@
-//! The health of a cluster: each broker is asked for its own facts and problems, also if it is fenced.
+//! Cluster health: queries every broker, including fenced brokers, for its own status and problems.
 //!
-//! A broker without contact to the quorum describes the cluster as it once was. So a caller reads the rest through
-//! [`ClusterHealth::source`], and says so if no broker is current. Only Strandline's brokers report their health.
+//! A broker that is cut off from the quorum serves stale metadata. Callers should therefore send further requests
+//! through [`ClusterHealth::source`], and tell the user if no broker is up to date. Only Strandline brokers report
+//! their health.
 
 use std::time::Duration;
 
@@ -17,48 +18,48 @@ use strandline_protocol::messages::describe_cluster::{DescribeClusterRequest, De
 
 use super::{Admin, outcome};
 
-/// How long a broker may take to answer.
+/// Timeout for one broker's health request.
 const HEALTH_TIMEOUT: Duration = Duration::from_secs(3);
-/// How long the first broker may take before all others are asked.
+/// How long to wait for the preferred broker before querying all brokers.
 const HEDGE_DELAY: Duration = Duration::from_millis(500);
-/// The cause of a problem that the client finds itself: a broker does not report its health.
+/// The problem cause that the client itself reports for a broker whose health request fails.
 pub const NO_ANSWER: &str = "no-answer";
 
 /// The health of all registered brokers.
 #[derive(Debug, Clone, Default)]
 pub struct ClusterHealth {
-    /// The brokers, by id. There are none if the cluster does not report its health to this user.
+    /// The brokers, sorted by id. Empty if the cluster does not report its health to this user.
     pub brokers: Vec<BrokerHealth>,
-    /// The controller-only voters, whose disk and clock problems a broker has relayed.
+    /// The health of controller-only voters (disk and clock problems), as relayed by a broker.
     pub controllers: Vec<NodeHealth>,
 }
 
 /// The health of one broker.
 #[derive(Debug, Clone)]
 pub struct BrokerHealth {
-    /// Its id.
+    /// The broker id.
     pub id: NodeId,
-    /// Its advertised host and port.
+    /// The broker's advertised host and port.
     pub address: (String, u16),
-    /// Its answer; `None` from a release that reports no health.
+    /// The broker's response; `Ok(None)` if its version does not report health.
     pub answer: Result<Option<NodeHealth>>,
 }
 
-/// Something that is wrong with a node.
+/// A health problem on one node.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct HealthProblem {
     /// The node.
     pub node: NodeId,
-    /// A name that does not change between releases, such as `disk-full`.
+    /// An identifier that is stable across releases, such as `disk-full`.
     pub cause: String,
-    /// Whether the node is not ready because of it. Otherwise it is a warning.
+    /// Whether the problem makes the node not ready. Otherwise it is only a warning.
     pub is_severe: bool,
-    /// What is wrong, and what to do.
+    /// A message that describes the problem and the remedy.
     pub text: String,
 }
 
 impl BrokerHealth {
-    /// Returns its facts, if it has reported them.
+    /// Returns the broker's health report, if it sent one.
     pub fn diagnostics(&self) -> Option<&NodeHealth> {
         self.answer.as_ref().ok()?.as_ref()
     }
@@ -107,7 +108,7 @@ impl ClusterHealth {
             .find(|id| *id >= 0)
     }
 
-    /// Returns the age of the newest metadata that a broker has, if all brokers that answer have outdated metadata.
+    /// If every responding broker has stale metadata, returns the age of the freshest copy.
     pub fn outdated_for(&self) -> Option<Duration> {
         let has_current = self.brokers.iter().any(|broker| match &broker.answer {
             Ok(diagnostics) => diagnostics.as_ref().is_none_or(|diagnostics| diagnostics.is_current),
@@ -117,7 +118,8 @@ impl ClusterHealth {
         youngest.filter(|_| !has_current).map(Duration::from_millis)
     }
 
-    /// Returns a client that asks the broker with the newest metadata, if `admin` might ask one that is outdated or hangs.
+    /// Returns a client bootstrapped from the broker with the freshest metadata, if any broker is stale or timed out.
+    /// Returns `None` if `admin` can be used as is, or no broker reported its health.
     pub fn source(&self, admin: &Admin) -> Option<Admin> {
         self.brokers.iter().find(|broker| match &broker.answer {
             Ok(diagnostics) => diagnostics.as_ref().is_some_and(|diagnostics| !diagnostics.is_current),
@@ -135,10 +137,11 @@ impl ClusterHealth {
 }
 
 impl Admin {
-    /// Returns the health of all registered brokers. It waits only a few seconds for each but the first.
+    /// Returns the health of all registered brokers. After the initial request, each broker has only a few seconds to
+    /// respond.
     ///
     /// # Errors
-    /// The errors of the request to the first broker.
+    /// Fails if the initial request fails.
     pub async fn health(&self) -> Result<ClusterHealth> {
         let response = tokio::select! {
             response = self.health_of_any() => response?,
@@ -167,7 +170,7 @@ impl Admin {
         Ok(ClusterHealth { brokers, controllers: controllers.to_vec() })
     }
 
-    /// Asks the broker that this client prefers. Returns `None` if that lacks the request.
+    /// Queries this client's preferred broker. Returns `None` if the broker does not support the request.
     async fn health_of_any(&self) -> Result<Option<DescribeClusterResponse>> {
         let include_fenced_brokers = match self.lists_fenced_brokers().await {
             Err(ClientError::UnsupportedVersion { .. }) => return Ok(None),
@@ -177,8 +180,8 @@ impl Admin {
         self.ask(&request).await.map(Some)
     }
 
-    /// Asks all known brokers after a while, because the preferred one may hang with its connection open. Before the first
-    /// metadata, those are the bootstrap servers.
+    /// After a short delay, queries all known brokers (or the bootstrap servers if there is no metadata yet) and
+    /// returns the first response. This covers a preferred broker that hangs with its connection open.
     async fn health_of_fastest(&self) -> Option<DescribeClusterResponse> {
         self.network.connector().clock.sleep(HEDGE_DELAY).await;
         let request =
@@ -201,7 +204,7 @@ impl Admin {
     async fn health_at(&self, id: NodeId, (host, port): &(String, u16)) -> Result<Option<NodeHealth>> {
         let (connector, options) = (self.network.connector(), self.network.config().connections());
         let asking = async {
-            // The metadata for clients lacks fenced brokers.
+            // Fenced brokers are not in the client's metadata, so dial them directly.
             let connection = match self.network.view().brokers.contains_key(&id) {
                 true => self.network.connection(id).await?,
                 false => Connection::dial(connector, host, *port, options).await?,

@@ -17,16 +17,16 @@
 //! | [`balance`] | plan and execute the moves that balance a cluster or drain a broker |
 //! | [`nodes`] | cordon a broker, remove its vote, unregister it |
 //! | [`cluster`] | brokers and log dirs |
-//! | [`health`] | what each broker can do now, and its problems |
+//! | [`health`] | each broker's current status and problems |
 //! | [`replicas`] | the log end offset of each replica |
-//! | `best_effort_offsets` | offsets of many partitions, as far as their leaders answer soon |
+//! | `best_effort_offsets` | offset lookups that return partial results on timeout |
 //! | [`transactions`] | list, describe and abort transactions |
 //! | [`jobs`] | publish and list job status; delete jobs |
-//! | [`doctor`] | find out why a client reads or writes nothing |
+//! | [`doctor`] | diagnose why a client cannot read or write |
 //! | [`quorum`] | the controllers: voters, observers and their log end offsets |
 //!
-//! A call on several items returns a result for each, in the order of the arguments: one failure does not hide the
-//! other results. Retriable errors are retried until `default.api.timeout.ms` is over.
+//! A call that operates on several items returns one result per item, in argument order, so one failure does not hide
+//! the other results. Retriable errors are retried until `default.api.timeout.ms` expires.
 
 #![cfg_attr(not(test), deny(clippy::disallowed_methods))]
 
@@ -72,13 +72,13 @@ use strandline_network::NetworkClient;
 use strandline_network::config::NetworkConfig;
 use strandline_network::offsets::{self, ListedOffset};
 
-/// The maximum number of concurrent requests of a call that sends one request per item.
+/// Maximum number of concurrent requests for calls that send one request per item.
 const MAX_CONCURRENT_REQUESTS: usize = 64;
 
 /// The result for each item of a call.
 pub type PerItemResults<K, T> = Vec<(K, Result<T>)>;
 
-/// Manages a cluster.
+/// An admin client for a Kafka-compatible cluster.
 #[derive(Debug)]
 pub struct Admin {
     network: Arc<NetworkClient>,
@@ -90,8 +90,8 @@ pub struct Admin {
 }
 
 impl Admin {
-    /// Creates an admin client with the configuration `values` (of [`ConfigScope::Admin`](strandline_config::ConfigScope::Admin)). The
-    /// first request opens the first connection.
+    /// Creates an admin client from config `values` in [`ConfigScope::Admin`](strandline_config::ConfigScope::Admin).
+    /// Connections are opened lazily, on the first request.
     ///
     /// # Errors
     /// [`ClientError::Invalid`] for invalid values.
@@ -102,7 +102,7 @@ impl Admin {
         Ok(Admin::with_network(network, Duration::from_millis(timeout)))
     }
 
-    /// Creates an admin client that uses these connections. Each call takes at most `timeout`.
+    /// Creates an admin client on an existing network client. Each call times out after `timeout`.
     pub fn with_network(network: Arc<NetworkClient>, timeout: Duration) -> Admin {
         Admin {
             network,
@@ -112,7 +112,7 @@ impl Admin {
         }
     }
 
-    /// Returns the connections to its cluster.
+    /// Returns the underlying network client.
     pub fn network(&self) -> &Arc<NetworkClient> {
         &self.network
     }
@@ -142,7 +142,7 @@ impl Admin {
         self.network.config().request_timeout.as_millis().min(i32::MAX as u128) as i32
     }
 
-    /// Returns the version of an API that requests to the cluster have.
+    /// Returns the version of `api` negotiated with the cluster.
     async fn version_of(&self, api: ApiKey) -> Result<i16> {
         offsets::retrying(&self.network, self.timeout, || self.network.any()).await?.version(api)
     }
@@ -158,7 +158,7 @@ impl Admin {
         self.network.call_any(request).await
     }
 
-    /// Returns the broker that is the controller, if the cluster has no metadata quorum.
+    /// Returns the controller broker of a ZooKeeper-based cluster, or `None` for a KRaft cluster.
     async fn zookeeper_controller(&self) -> Result<Option<NodeId>> {
         if self.network.any().await?.version(ApiKey::DescribeQuorum).is_ok() {
             return Ok(None);
@@ -171,7 +171,7 @@ impl Admin {
         offsets::retrying(&self.network, self.timeout, || self.route(request)).await
     }
 
-    /// Like [`Admin::ask`], and retries while `error_code` finds a retriable error in the response.
+    /// Like [`Admin::ask`], but also retries while `error_code` extracts a retriable error from the response.
     async fn ask_until<R: Request>(
         &self,
         request: &R,
@@ -191,15 +191,15 @@ impl Admin {
             }
         })
         .await;
-        // A response with the result of each item is more useful than one error.
+        // Return the last response if there is one: its per-item results are more useful than a single error.
         match result {
             Err(error) if error.code().is_some() => last.into_inner().ok_or(error),
             other => other,
         }
     }
 
-    /// Returns the items that `ask` gets from all brokers. A retry asks the brokers that the cluster has by then, because
-    /// others take over from a dead one.
+    /// Calls `ask` for every broker and concatenates the results. Each retry refreshes the broker list, because other
+    /// brokers take over from a failed broker.
     async fn of_all_brokers<T, F: Future<Output = Result<Vec<T>>>>(&self, ask: impl Fn(NodeId) -> F) -> Result<Vec<T>> {
         offsets::retrying(&self.network, self.timeout, || async {
             let view = self.network.refresh(strandline_network::MetadataRequestScope::Topics(&[]), false).await?;
@@ -224,7 +224,7 @@ impl Admin {
     }
 }
 
-/// Returns `value`, or the error for a code and a message in a response to `api`.
+/// Returns `value` if `code` is `NONE`. Otherwise builds an error from the code and message in the response to `api`.
 fn outcome<T>(
     api: ApiKey,
     code: ErrorCode,
@@ -237,12 +237,13 @@ fn outcome<T>(
     }
     let message = message.map(|message| &**message);
     let error = ClientError::with_message(code, context(), message);
-    // A broker may name a permission on another resource, such as a topic that a config refers to.
+    // If the broker's message already names the missing permission, which may be on another resource such as a topic
+    // that a config refers to, do not add the API's usual permission.
     let names_permission = message.is_some_and(|text| text.contains(" permission on "));
     Err(if names_permission { error } else { error.for_request(api) })
 }
 
-/// Returns the error for an item that the response lacks.
+/// Returns the error for an item that is missing from the response.
 fn unanswered(context: String) -> ClientError {
     ClientError::kafka(ErrorCode::UNKNOWN_SERVER_ERROR, format!("{context}: the broker did not respond"))
 }

@@ -1,4 +1,4 @@
-//! The steps by which a node leaves a cluster: its cordon, the end of its vote, and the end of its registration.
+//! Decommissioning a node: cordoning it, removing it from the quorum's voters, and unregistering it.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -15,27 +15,27 @@ use super::{Admin, outcome};
 use crate::{ClientError, Result, offsets};
 
 const CORDONED: &str = "cordoned.log.dirs";
-/// A topic name that only an ACL for all topics covers.
+/// A probe topic name that only a wildcard ACL is expected to match.
 const ANY_TOPIC: &str = "0.any-other-topic";
-/// How often to check the brokers or the voters again.
+/// Polling interval for the broker list and the voters.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
-/// A voter counts as lost if the leader has had no contact with it for this long. It is also how long to wait for it.
+/// A voter is considered down after this long without contacting the leader. This is also how long to wait for contact.
 const VOTER_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Why a vote stays while other voters are down.
+/// The reason reported when removing a voter would leave the quorum without a running majority.
 const NO_MAJORITY: &str = "too few of the other voters are running: start them first";
 
-/// What happens to the vote of a node.
+/// Whether a departing node is removed from the quorum's voters.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum VoterChange {
-    /// It is removed. These voters remain.
+    /// The voter is removed, leaving these voters.
     Removed(Vec<NodeId>),
-    /// It stays, for this reason.
+    /// The voter is kept for the given reason.
     Kept(&'static str),
 }
 
 impl VoterChange {
-    /// Returns a sentence about it.
+    /// Returns a note for the user that describes the change to node `id`.
     pub(super) fn note(&self, id: NodeId) -> String {
         match self {
             VoterChange::Removed(voters) => {
@@ -47,17 +47,18 @@ impl VoterChange {
 }
 
 impl Admin {
-    /// Lets a running broker get no new replicas, or ends that (`cordoned.log.dirs`).
+    /// Cordons or uncordons a running broker by setting `cordoned.log.dirs`. A cordoned broker receives no new
+    /// replicas.
     ///
     /// # Errors
-    /// BROKER_NOT_AVAILABLE if it does not run, because only a broker itself can change its configs. The errors of the
-    /// request.
+    /// BROKER_NOT_AVAILABLE if the broker is down, because only the broker itself can change its configs. Also fails if
+    /// the request fails.
     pub async fn cordon(&self, id: NodeId, is_cordoned: bool) -> Result<()> {
         self.with_running_brokers(|| async move {
             if !self.running_brokers().await?.contains(&id) {
                 return Err(ClientError::kafka(ErrorCode::BROKER_NOT_AVAILABLE, format!("{CORDONED} of broker {id}")));
             }
-            // An empty list also overrides the broker's properties.
+            // Uncordon by setting an empty list, which also overrides a cordon in the broker's static config.
             let change = ConfigChange::Set(CORDONED.to_owned(), if is_cordoned { "*" } else { "" }.to_owned());
             let results = self.alter_configs(&[(ConfigResource::Broker(Some(id)), vec![change])], false).await?;
             results.into_iter().try_for_each(|(_, result)| result)
@@ -65,7 +66,7 @@ impl Admin {
         .await
     }
 
-    /// Cordons a broker. Returns a note if it is down, or if the cluster is too old for that.
+    /// Cordons a broker. Returns a note instead of failing if the broker is down or does not support cordoning.
     pub(super) async fn cordon_if_possible(&self, id: NodeId) -> Result<Option<String>> {
         let Err(error) = self.cordon(id, true).await else { return Ok(None) };
         let why = match error.code() {
@@ -76,13 +77,14 @@ impl Admin {
         Ok(Some(format!("broker {id} is not cordoned, so it may get replicas of new topics: {why}")))
     }
 
-    /// Returns what happens to the votes of these nodes if they leave, in the order of the changes.
+    /// Plans which of the `leaving` nodes can be removed from the voters, in the order that the changes must be
+    /// applied.
     pub(super) async fn plan_votes(&self, leaving: &[NodeId]) -> Result<Vec<(QuorumReplica, VoterChange)>> {
         let clock = &self.network.connector().clock;
         let deadline = clock.monotonic() + VOTER_TIMEOUT;
         loop {
             let quorum = match self.describe_quorum().await {
-                // The cluster has no quorum of this kind.
+                // The cluster has no KRaft quorum.
                 Err(ClientError::UnsupportedVersion { .. }) => return Ok(Vec::new()),
                 quorum => quorum?,
             };
@@ -90,7 +92,8 @@ impl Admin {
             let fenced: Vec<NodeId> =
                 brokers.iter().filter(|described| described.is_fenced).map(|described| described.broker.id).collect();
             let plan = plan_votes(&quorum, leaving, &fenced);
-            // A new leader has not had contact with the voters yet.
+            // A newly elected leader has not heard from the voters yet, so retry for a while before concluding that
+            // they are down.
             if plan.iter().all(|(_, vote)| *vote != VoterChange::Kept(NO_MAJORITY)) || clock.monotonic() > deadline {
                 return Ok(plan);
             }
@@ -98,16 +101,17 @@ impl Admin {
         }
     }
 
-    /// Removes the votes of these nodes, as far as the quorum keeps a majority.
+    /// Removes the `leaving` nodes from the voters, except where that would leave the quorum without a running
+    /// majority.
     ///
     /// # Errors
-    /// The errors of the requests.
+    /// Fails if a request fails.
     pub async fn retire_voters(&self, leaving: &[NodeId]) -> Result<Vec<(QuorumReplica, VoterChange)>> {
         let mut plan = self.plan_votes(leaving).await?;
         for (voter, vote) in plan.iter_mut().filter(|(_, vote)| matches!(vote, VoterChange::Removed(_))) {
             let remove = || self.remove_voter(voter.id, voter.directory_id);
             match offsets::retrying(&self.network, self.timeout, remove).await {
-                // The response to an earlier attempt was lost.
+                // An earlier attempt succeeded, but its response was lost.
                 Err(error) if error.code() == Some(ErrorCode::VOTER_NOT_FOUND) => {}
                 Err(error) if error.is_unsupported() => {
                     *vote = VoterChange::Kept("this cluster has a static voter set")
@@ -118,12 +122,13 @@ impl Admin {
         Ok(plan)
     }
 
-    /// Removes the registrations of a node that is stopped and has neither replicas nor a vote: as a broker, and as a
-    /// controller.
+    /// Removes a node's broker and controller registrations. The node must be stopped, host no replicas, and not be a
+    /// voter.
     ///
     /// # Errors
-    /// [`ClientError::Invalid`] if it runs, has replicas or has a vote; BROKER_ID_NOT_REGISTERED if it has no
-    /// registration; TOPIC_AUTHORIZATION_FAILED if this user may not describe all topics. The errors of the requests.
+    /// [`ClientError::Invalid`] if the node is running, hosts replicas or is a voter; BROKER_ID_NOT_REGISTERED if it is
+    /// not registered; TOPIC_AUTHORIZATION_FAILED if the user may not describe all topics. Also fails if a request
+    /// fails.
     pub async fn unregister(&self, id: NodeId) -> Result<()> {
         let refuse = |why: String| Err(ClientError::invalid(format!("node {id} cannot be unregistered: {why}")));
         let topics = self.list_topics(true).await?;
@@ -148,8 +153,8 @@ impl Admin {
         }
     }
 
-    /// Fails unless this user may describe every topic. The metadata omits other topics without an error, so a broker with
-    /// their replicas would look empty.
+    /// Fails unless the user may describe every topic. Metadata responses silently omit unauthorized topics, so a
+    /// broker that hosts only their replicas would look empty.
     pub(super) async fn require_all_topics(&self, context: &str) -> Result<()> {
         let filter = AclFilter { kind: Some(ResourceKind::Topic), ..Default::default() };
         let acls = match self.describe_acls(&filter).await {
@@ -158,7 +163,7 @@ impl Admin {
             Err(error) if error.code().is_some() || error.is_unsupported() => Vec::new(),
             acls => acls?,
         };
-        // A broker checks the permission for a name before it looks for the topic.
+        // Brokers authorize a topic name before looking it up, so names that do not exist can be probed too.
         let mut names: BTreeSet<String> = acls.into_iter().map(|acl| acl.name).filter(|name| name != "*").collect();
         names.insert(ANY_TOPIC.to_owned());
         let Some(name) = self.first_forbidden(names).await? else { return Ok(()) };
@@ -180,11 +185,11 @@ impl Admin {
         Ok(described.into_iter().find(|(_, result)| result.as_ref().is_err_and(is_forbidden)).map(|(name, _)| name))
     }
 
-    /// Removes the registrations of a node without a check (UnregisterBroker, UnregisterController). Returns whether it had
-    /// one.
+    /// Unregisters a node as a broker and as a controller, without any safety checks. Returns whether it was registered
+    /// as either.
     ///
     /// # Errors
-    /// The errors of the requests.
+    /// Fails if a request fails.
     pub async fn forget_node(&self, id: NodeId) -> Result<bool> {
         let context = || format!("unregister node {id}");
         let request = UnregisterBrokerRequest { broker_id: id };
@@ -210,8 +215,8 @@ impl Admin {
         Ok(self.describe_cluster().await?.brokers.iter().map(|broker| broker.id).collect())
     }
 
-    /// Runs a step that sends requests to single brokers. If a broker dies or starts meanwhile, the step begins again,
-    /// because a request to a dead broker would be repeated until its timeout.
+    /// Runs `step`, which sends requests to individual brokers, and restarts it whenever the set of running brokers
+    /// changes. Otherwise a request to a dead broker would be retried until it timed out.
     pub(super) async fn with_running_brokers<T, F>(&self, step: impl Fn() -> F) -> Result<T>
     where
         F: Future<Output = Result<T>>,
@@ -235,8 +240,8 @@ impl Admin {
     }
 }
 
-/// Returns the votes of the leaving voters. Each is removed if a majority of the remaining voters runs. Voters that are down
-/// go first, because that helps the majority.
+/// Decides for each leaving voter whether it can be removed, which requires a majority of the remaining voters to be
+/// running. Voters that are down are removed first, because that strengthens the majority.
 fn plan_votes(quorum: &QuorumDescription, leaving: &[NodeId], fenced: &[NodeId]) -> Vec<(QuorumReplica, VoterChange)> {
     let newest = quorum.voters.iter().filter_map(|voter| voter.last_fetch).max().unwrap_or(0);
     let is_recent = |fetch: i64| newest - fetch < VOTER_TIMEOUT.as_millis() as i64;

@@ -1,4 +1,4 @@
-//! The metadata quorum: its voters and observers, their log end offsets, and changes of the voters.
+//! Describes the metadata quorum, and adds and removes voters.
 
 use strandline_common::ids::{NodeId, Offset, Timestamp, Uuid};
 use strandline_connection::Result;
@@ -12,7 +12,7 @@ use strandline_protocol::{ApiKey, ErrorCode, Str};
 
 use super::{Admin, outcome, unanswered};
 
-/// The topic whose only partition has the metadata log.
+/// The single-partition topic that holds the metadata log.
 const TOPIC: &str = "__cluster_metadata";
 /// The endpoint type of controllers in DescribeCluster.
 const CONTROLLERS: i8 = 2;
@@ -24,7 +24,7 @@ pub struct QuorumDescription {
     pub leader: NodeId,
     /// The leader epoch.
     pub epoch: i32,
-    /// The offset up to which a majority has the log.
+    /// The offset up to which the log is replicated to a majority.
     pub high_watermark: Offset,
     /// The voters.
     pub voters: Vec<QuorumReplica>,
@@ -35,24 +35,24 @@ pub struct QuorumDescription {
 /// One replica of the metadata log.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct QuorumReplica {
-    /// Its node id.
+    /// The node id.
     pub id: NodeId,
-    /// The id of its log directory; zero if the response lacks it.
+    /// The id of the replica's log directory; zero if the response does not include it.
     pub directory_id: Uuid,
-    /// Its log end offset; `None` if the leader does not know it.
+    /// The replica's log end offset; `None` if the leader does not know it.
     pub log_end_offset: Option<Offset>,
-    /// The time of its last fetch; `None` if the leader does not know it.
+    /// The time of the replica's last fetch; `None` if the leader does not know it.
     pub last_fetch: Option<Timestamp>,
 }
 
 /// A node that will become a voter.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NewVoter {
-    /// Its node id.
+    /// The node id.
     pub id: NodeId,
-    /// The id of its log directory.
+    /// The id of the node's log directory.
     pub directory_id: Uuid,
-    /// The name, host and port of its controller listener.
+    /// The name, host and port of the node's controller listener.
     pub listener: (String, String, u16),
 }
 
@@ -60,7 +60,7 @@ impl Admin {
     /// Returns the state of the metadata quorum.
     ///
     /// # Errors
-    /// The errors of the request.
+    /// Fails if the request fails.
     pub async fn describe_quorum(&self) -> Result<QuorumDescription> {
         let partitions = vec![PartitionData { partition_index: 0 }];
         let request = DescribeQuorumRequest { topics: vec![TopicData { topic_name: TOPIC.into(), partitions }] };
@@ -82,11 +82,11 @@ impl Admin {
         outcome(ApiKey::DescribeQuorum, code, message.as_ref(), context, quorum(partition))
     }
 
-    /// Adds a voter, after the node has caught up.
+    /// Adds a node as a voter once it has caught up.
     ///
     /// # Errors
-    /// The errors of the request; DUPLICATE_VOTER if it is a voter already, REQUEST_TIMED_OUT if it did not catch up in
-    /// time.
+    /// DUPLICATE_VOTER if the node is already a voter, or REQUEST_TIMED_OUT if it did not catch up in time. Also fails
+    /// if the request fails.
     pub async fn add_voter(&self, voter: &NewVoter) -> Result<()> {
         let (name, host, port) = &voter.listener;
         let request = AddRaftVoterRequest {
@@ -109,7 +109,7 @@ impl Admin {
     /// Removes a voter.
     ///
     /// # Errors
-    /// The errors of the request; VOTER_NOT_FOUND if there is no voter with this id and log directory.
+    /// VOTER_NOT_FOUND if no voter has this id and log directory. Also fails if the request fails.
     pub async fn remove_voter(&self, id: NodeId, directory_id: Uuid) -> Result<()> {
         let request = RemoveRaftVoterRequest { voter_id: id, voter_directory_id: directory_id, ..Default::default() };
         let response = self.ask(&request).await?;
@@ -122,10 +122,11 @@ impl Admin {
         )
     }
 
-    /// Returns the address of the active controller, as known to a controller.
+    /// Queries a controller for the address of the active controller.
     ///
     /// # Errors
-    /// The errors of the request: MISMATCHED_ENDPOINT_TYPE if the listener is not a controller's.
+    /// MISMATCHED_ENDPOINT_TYPE if the client is not connected to a controller listener. Also fails if the request
+    /// fails.
     pub async fn active_controller(&self) -> Result<Option<(String, u16)>> {
         self.network.any().await?.version(ApiKey::DescribeCluster)?;
         let response = self.ask(&DescribeClusterRequest { endpoint_type: CONTROLLERS, ..Default::default() }).await?;

@@ -1,4 +1,5 @@
-//! Repeats requests that create or delete partitions while the client is over its quota (KIP-599), as Java's client does.
+//! Retries requests that create or delete partitions while the client exceeds its quota (KIP-599), like the Java
+//! client.
 
 use futures_util::future::BoxFuture;
 use strandline_connection::Result;
@@ -7,11 +8,11 @@ use strandline_protocol::ErrorCode;
 use super::{Admin, PerItemResults};
 
 impl Admin {
-    /// Sends a request for `items`, and again for those that are refused because of a quota, until the time-out. The
-    /// connection keeps still for the throttle time by itself.
+    /// Sends a request for `items`, and retries those rejected with THROTTLING_QUOTA_EXCEEDED until the timeout. The
+    /// connection already waits out the throttle time.
     ///
     /// # Errors
-    /// The errors of the first request.
+    /// Fails if the first request fails.
     pub(super) async fn within_quota<'a, I: Clone, T>(
         &'a self,
         items: &[I],
@@ -32,7 +33,7 @@ impl Admin {
             }
             clock.sleep(self.network.config().retry.first).await;
             let again = throttled.iter().map(|&n| items[n].clone()).collect();
-            // If this request fails, the refusals are what is known.
+            // If the retry fails, return the existing results with their quota errors.
             let Ok(answers) = ask(self, again).await else { return Ok(results) };
             for (n, answer) in throttled.into_iter().zip(answers) {
                 results[n] = answer;

@@ -1,4 +1,4 @@
-//! Quotas of users, client ids and addresses: describe and alter.
+//! Describes and alters the quotas of users, client ids and IP addresses.
 
 use strandline_connection::Result;
 use strandline_protocol::messages::alter_client_quotas::{AlterClientQuotasRequest, EntityData, EntryData, OpData};
@@ -7,23 +7,23 @@ use strandline_protocol::{ApiKey, Str};
 
 use super::{Admin, outcome, unanswered};
 
-/// Kafka's name for the entity whose quotas apply to everyone without an own entity.
+/// Kafka's name for the default entity, whose quotas apply wherever no specific quota is set.
 pub const DEFAULT: &str = "<default>";
 
-/// What a quota is for: a user, a client id, one of each together, or an address. [`DEFAULT`] means all that have no
-/// quota of their own.
+/// The target of a quota: a user, a client id, a combination of both, or an IP address. [`DEFAULT`] matches every name
+/// that has no quota of its own.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct QuotaEntity {
-    /// The name of a user.
+    /// A username.
     pub user: Option<String>,
     /// A client id.
     pub client_id: Option<String>,
-    /// An address.
+    /// An IP address.
     pub ip: Option<String>,
 }
 
 impl QuotaEntity {
-    /// Returns its parts: Kafka's name for the type, and the name, which is `None` for the default.
+    /// Returns the entity's components as `(entity type, name)`. The name is `None` for the default entity.
     pub fn parts(&self) -> impl Iterator<Item = (&'static str, Option<&str>)> {
         let parts = [("user", &self.user), ("client-id", &self.client_id), ("ip", &self.ip)];
         parts.into_iter().filter_map(|(kind, name)| {
@@ -40,11 +40,11 @@ impl std::fmt::Display for QuotaEntity {
     }
 }
 
-/// The limits of an entity, by Kafka's names, such as `producer_byte_rate`.
+/// An entity's limits, keyed by Kafka's quota names such as `producer_byte_rate`.
 pub type QuotaLimits = Vec<(String, f64)>;
 
 impl Admin {
-    /// Returns the entities that have quotas. The parts of `wanted` select some of them.
+    /// Returns the entities that have quotas, filtered by the components set in `wanted`.
     ///
     /// # Errors
     /// CLUSTER_AUTHORIZATION_FAILED without DESCRIBE_CONFIGS on the cluster.
@@ -75,7 +75,8 @@ impl Admin {
         Ok(quotas.collect())
     }
 
-    /// Changes the quotas of an entity: each limit gets a value, or is removed with `None`. Other limits stay.
+    /// Alters an entity's quotas. Each listed limit is set to its value, or removed if the value is `None`. Other
+    /// limits are unchanged.
     ///
     /// # Errors
     /// CLUSTER_AUTHORIZATION_FAILED without ALTER_CONFIGS on the cluster; INVALID_REQUEST for an unknown limit or a value

@@ -1,4 +1,4 @@
-//! Reassignments: moving the replicas of partitions to other brokers, and the progress of these moves (KIP-455).
+//! Starts, cancels and lists partition reassignments (KIP-455).
 
 use std::collections::BTreeMap;
 
@@ -19,7 +19,7 @@ use super::{Admin, PerItemResults, outcome, unanswered};
 pub struct Reassignment {
     /// The partition.
     pub partition: TopicPartition,
-    /// All its replicas, including those that are being added or removed.
+    /// All current replicas, including those being added or removed.
     pub replicas: Vec<NodeId>,
     /// The replicas that are being added.
     pub adding: Vec<NodeId>,
@@ -35,11 +35,11 @@ impl Reassignment {
 }
 
 impl Admin {
-    /// Moves partitions to these brokers, with the preferred leader first; without brokers, cancels a move in progress.
-    /// Returns when the moves have begun.
+    /// Starts moving each partition to its target brokers, listed with the preferred leader first. A `None` target
+    /// cancels the partition's move in progress. Returns without waiting for the moves to complete.
     ///
     /// # Errors
-    /// The errors of the request; the result has the error of each partition.
+    /// Fails if the request fails. Per-partition errors are returned in the result.
     pub async fn alter_reassignments(
         &self,
         targets: &[(TopicPartition, Option<Vec<NodeId>>)],
@@ -47,7 +47,8 @@ impl Admin {
         self.alter_reassignments_with(targets, true).await
     }
 
-    /// Does the same. Without `may_change_factor`, a cluster from Kafka 4.1 on refuses another number of replicas.
+    /// Like [`Admin::alter_reassignments`]. Unless `may_change_factor` is set, Kafka 4.1 and later reject a change of
+    /// replication factor.
     pub(super) async fn alter_reassignments_with(
         &self,
         targets: &[(TopicPartition, Option<Vec<NodeId>>)],
@@ -94,10 +95,11 @@ impl Admin {
         Ok(results.collect())
     }
 
-    /// Returns the partitions that are being moved, by name: among these, or all.
+    /// Returns the reassignments in progress, sorted by partition, for the partitions in `among` (all partitions if
+    /// `None`).
     ///
     /// # Errors
-    /// The errors of the request.
+    /// Fails if the request fails.
     pub async fn list_reassignments(&self, among: Option<&[TopicPartition]>) -> Result<Vec<Reassignment>> {
         let topics = among.map(|among| {
             let mut topics: BTreeMap<&str, Vec<i32>> = BTreeMap::new();

@@ -1,13 +1,15 @@
-//! Counts the records between two offsets. The markers of transactions and aborted records have offsets too, and
-//! compaction leaves gaps, so the distance of two offsets may be larger.
+//! Counts the records between two offsets. The difference between the offsets can overcount, because transaction
+//! markers and aborted records also occupy offsets, and compaction leaves gaps.
 //!
-//! No request returns such a number. So the batches are fetched, and the numbers in their headers are added: for ranges
-//! of up to `MAX_OFFSETS`, and up to `MAX_BYTES` in `MAX_RANGES` for a call. The results are kept, and the next
-//! call continues there. Offsets that were not counted yet are assumed to be records, which is right for most topics.
+//! No Kafka API returns this count, so this module fetches the batches and sums the record counts in their headers. It
+//! only reads ranges of up to `MAX_OFFSETS` offsets, and one call fetches at most `MAX_BYTES` from at most `MAX_RANGES`
+//! ranges. Results are cached, and the next call resumes from them. Each offset not yet counted is assumed to be one
+//! record, which holds for most topics.
 //!
-//! Each range is probed first. If the probe finds only plain records, the offsets are probably the right count, so the download
-//! of that range has a time limit. If such ranges also look far too large to finish, one per leader is downloaded to confirm
-//! that, and only then are the others skipped. So a size estimate never turns an exact total into an estimate.
+//! Each range is probed first. If every probed offset is a plain (committed) record, the offset difference is probably
+//! the correct count, so downloading that range is subject to a time limit. If such ranges also appear far too large to
+//! finish, one per leader is downloaded to confirm this, and only then are the others skipped. A size estimate alone
+//! therefore never turns an exact total into an estimate.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -22,31 +24,32 @@ use strandline_record::{Batch, BatchError, EndTxnMarker, batches};
 
 use super::Admin;
 
-/// The largest range whose batches are fetched.
+/// The longest range, in offsets, whose batches are fetched.
 const MAX_OFFSETS: Offset = 100_000;
-/// How many bytes one call fetches, in equal shares for its ranges.
+/// The byte budget of one call, divided equally among its ranges.
 const MAX_BYTES: usize = 16 << 20;
-/// How many bytes the probes of one call fetch before that.
+/// The byte budget for all the probes of one call.
 const PROBE_BYTES: usize = 256 << 10;
-/// How many bytes of a range confirm that it is too large, unless its share is smaller.
+/// How many bytes to download to confirm that a range is too large, capped at the range's share of the budget.
 const CONFIRMATION_BYTES: usize = 9 << 20;
-/// How many bytes are requested from a leader before the time limit is first checked. Each later round is twice as large.
+/// Bytes requested from a leader before the time limit is first checked. The amount doubles in each later round.
 const FIRST_ROUND_BYTES: usize = 2 << 20;
-/// How many ranges one call reads. It returns the kept results of others.
+/// Maximum number of ranges read per call. Any further ranges use cached results.
 const MAX_RANGES: usize = 500;
-/// The number of ranges whose results are kept.
+/// Maximum number of ranges in the cache.
 const MAX_CACHED_RANGES: usize = 50_000;
-/// The largest size to which a batch may decompress, in bytes. Only a batch with gaps that the range cuts is decompressed.
+/// Maximum decompressed size of a batch, in bytes. A batch is decompressed only if it has gaps and the range starts
+/// inside it.
 const MAX_DECOMPRESSED_BYTES: usize = 64 << 20;
 
-/// Offsets of one partition: from the first, up to but not including the second.
+/// A partition and a half-open offset range: `(partition, start, end)`.
 pub type OffsetRange = (TopicPartition, Offset, Offset);
 
-/// The number of records from an offset on, in the batches that were added so far.
+/// A running count of the records in consecutive batches.
 #[derive(Debug, Clone, Default)]
 struct RecordCounter {
     records: i64,
-    /// Records of transactions whose end was not seen yet.
+    /// Per producer, the number of records in a transaction whose marker has not been seen yet.
     open: HashMap<ProducerId, i64>,
 }
 
@@ -77,25 +80,25 @@ impl RecordCounter {
         Ok(())
     }
 
-    /// Returns the number of records. Those of open transactions count.
+    /// Returns the number of records, including those in open transactions.
     fn total(&self) -> i64 {
         self.records + self.open.values().sum::<i64>()
     }
 }
 
-/// The results for ranges that begin at the same offset.
+/// Counting progress, shared by all ranges that start at the same offset.
 #[derive(Debug, Clone, Default)]
 struct CachedRecordCounts {
     tally: RecordCounter,
     /// The next offset to count.
     at: Offset,
-    /// The size of the batches so far, and the offsets that they span.
+    /// The total size of the batches counted so far. `batch_offsets` is the number of offsets that they span.
     bytes: usize,
     batch_offsets: u64,
 }
 
 impl CachedRecordCounts {
-    /// Adds the next chunk of the range that begins at `start`.
+    /// Counts the next fetched chunk of the range that starts at `start`.
     fn add(&mut self, chunk: &FetchedChunk, start: Offset) -> Result<(), BatchError> {
         for batch in batches(&chunk.batches) {
             let batch = batch?;
@@ -109,7 +112,7 @@ impl CachedRecordCounts {
         Ok(())
     }
 
-    /// Returns the estimated size of the rest of the range; `None` if an offset so far was not a plain record.
+    /// Estimates the bytes remaining in the range. Returns `None` if any offset so far was not a plain record.
     fn plain_bytes_left(&self, start: Offset, end: Offset) -> Option<u64> {
         let offsets = end.abs_diff(self.at.min(end));
         (self.tally.records == self.at - start)
@@ -120,14 +123,14 @@ impl CachedRecordCounts {
 /// The limits of one call.
 #[derive(Debug, Clone, Copy)]
 struct CountLimits {
-    /// The bytes of each range's probe, and its bytes in total.
+    /// The probe size per range, in bytes. `share` is each range's total byte budget.
     probe: usize,
     share: usize,
-    /// How long the plain ranges are worth downloading.
+    /// The time limit for downloading ranges that contain only plain records.
     plain_time: Duration,
-    /// How long a leader may be silent.
+    /// How long to wait for an unresponsive leader.
     timeout: Duration,
-    /// Whether to continue the ranges that an earlier call has skipped, so that repeated calls become exact.
+    /// Whether to resume ranges that an earlier call skipped, so that repeated calls converge on the exact count.
     resumes_skipped: bool,
 }
 
@@ -157,17 +160,17 @@ impl CountedRange {
     }
 }
 
-/// A partition of the topic with this id, and the first offset of the range.
+/// The topic id, the partition, and the range's first offset.
 type RecordCountCacheKey = (Uuid, TopicPartition, Offset);
 
-/// The results so far.
+/// Counting progress, cached across calls.
 #[derive(Debug, Default)]
 pub(super) struct RecordCountCache(Mutex<HashMap<RecordCountCacheKey, CachedRecordCounts>>);
 
 impl RecordCountCache {
     fn get(&self, key: &RecordCountCacheKey, end: Offset) -> CachedRecordCounts {
         let known = self.0.lock().get(key).cloned();
-        // The log may have been truncated since.
+        // Discard an entry that extends past `end`: the log may have been truncated since it was cached.
         known
             .filter(|known| known.at <= end)
             .unwrap_or(CachedRecordCounts { at: key.2, ..CachedRecordCounts::default() })
@@ -181,7 +184,7 @@ impl RecordCountCache {
         all.insert(key.clone(), known);
     }
 
-    /// Counts each range up to its end, or until its share of the bytes is fetched. An error ends only its own range.
+    /// Counts each range until it is complete or its byte budget is spent. An error stops only the affected range.
     async fn advance(
         &self,
         network: &Arc<NetworkClient>,
@@ -201,7 +204,8 @@ impl RecordCountCache {
             });
         }
 
-        // An unavailable leader must not keep the others from continuing after their probes.
+        // Count each leader's ranges independently, so that an unavailable leader does not stall the others after their
+        // probes.
         let mut leaders = Vec::new();
         for ranges in by_leader.into_values() {
             leaders.push(LeaderCounter::new(self, network, limits).count(ranges));
@@ -243,7 +247,8 @@ impl<'a> LeaderCounter<'a> {
             ranges.into_iter().partition(|range| range.may_be_skipped(&limits));
         self.download(&mut regular, limits.share, deadline).await;
 
-        // An earlier call may have downloaded the confirmation already.
+        // Confirm the size estimate on the range with the most progress, which an earlier call may already have
+        // downloaded.
         let Some(first) = oversized.iter_mut().max_by_key(|range| range.known.bytes) else { return };
         let earlier_bytes = first.known.bytes.saturating_sub(first.fetched_bytes);
         let confirmation = limits.share.min(CONFIRMATION_BYTES).saturating_sub(earlier_bytes);
@@ -254,7 +259,8 @@ impl<'a> LeaderCounter<'a> {
         }
     }
 
-    /// Continues each range until this call has fetched `budget` bytes of it. Plain ranges stop at the deadline.
+    /// Fetches each range until this call has read `budget` bytes from it. Ranges of only plain records stop at the
+    /// deadline.
     async fn download(&mut self, ranges: &mut [CountedRange], budget: usize, deadline: Duration) {
         let mut round_bytes = FIRST_ROUND_BYTES / ranges.len().max(1);
         loop {
@@ -304,13 +310,14 @@ impl<'a> LeaderCounter<'a> {
 }
 
 impl Admin {
-    /// Returns the number of records in each of these ranges, for a display; see the module. After `within`, offsets that were
-    /// not counted yet count as records.
+    /// Returns the number of records in each range, for display purposes (see the module docs). Offsets still uncounted
+    /// when `within` elapses are assumed to be records.
     pub async fn count_records(&self, ranges: &[OffsetRange], within: Duration) -> Vec<i64> {
         self.count_ranges(ranges, within, true).await
     }
 
-    /// Like [`Admin::count_records`], but waits for slow transfers. It gives up on a leader that is silent for `timeout`.
+    /// Like [`Admin::count_records`], but waits for slow transfers. It only gives up on a leader that is unresponsive
+    /// for `timeout`.
     pub async fn count_records_without_deadline(&self, ranges: &[OffsetRange], timeout: Duration) -> Vec<i64> {
         self.count_ranges(ranges, timeout, false).await
     }
@@ -391,7 +398,7 @@ mod tests {
             }
             tally.total()
         };
-        // The last two records are of an open transaction.
+        // The last two records belong to an open transaction.
         assert_eq!([0, 1, 3, 5, 7, 12, 14, 15].map(count), [9, 8, 6, 4, 2, 2, 2, 1]);
     }
 }

@@ -1,8 +1,8 @@
-//! The progress of each replica of a topic.
+//! The replication progress of each replica of a topic.
 //!
-//! Every broker returns the log end offsets of its replicas, through an API that Kafka reserves for debugging:
-//! ListOffsets from replica -2, which followers answer too. A broker that does not answer soon is left out, so that a
-//! broker that hangs does not delay the result.
+//! Each broker is queried for its replicas' log end offsets using ListOffsets with replica id -2, which Kafka reserves
+//! for debugging and which followers also serve. A broker that does not respond quickly is omitted, so a hung broker
+//! cannot stall the result.
 
 use std::collections::{BTreeMap, HashMap};
 use std::time::Duration;
@@ -17,24 +17,24 @@ use strandline_protocol::messages::list_offsets::{ListOffsetsPartition, ListOffs
 
 use super::Admin;
 
-/// The replica id whose requests any replica answers.
+/// Kafka's debugging replica id, for which followers serve ListOffsets too.
 const DEBUGGING_REPLICA_ID: NodeId = -2;
-/// How long a broker may take to answer.
+/// Timeout for each broker's response.
 const BROKER_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The offsets of a partition, as far as its brokers have returned them.
+/// A partition's offsets. Offsets from brokers that did not respond are absent.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct ReplicaOffsets {
     /// The offset of the first available record.
     pub earliest: Option<Offset>,
     /// The high watermark: the offset after the last record that consumers see.
     pub latest: Option<Offset>,
-    /// The log end offset of each replica that has answered.
+    /// The log end offset of each replica that responded.
     pub log_ends: BTreeMap<NodeId, Offset>,
 }
 
 impl Admin {
-    /// Returns the offsets of each partition of a topic, and of its replicas, in the order of the partitions.
+    /// Returns the offsets of each partition of a topic and of its replicas, indexed by partition.
     pub async fn reach(&self, topic: &CachedTopicMetadata) -> Vec<ReplicaOffsets> {
         let (earliest, latest, log_ends) =
             tokio::join!(self.ends(topic, EARLIEST), self.ends(topic, LATEST), self.log_ends(topic));
@@ -51,7 +51,7 @@ impl Admin {
         all
     }
 
-    /// Returns the start or end offset of each partition with a leader that answers soon.
+    /// Returns the start or end offset of each partition whose leader responds in time.
     async fn ends(&self, topic: &CachedTopicMetadata, which: Timestamp) -> HashMap<i32, Offset> {
         let led = (0..).zip(&topic.partitions).filter(|(_, partition)| partition.leader.is_some());
         let asking = led.map(|(index, _)| async move {

@@ -9,13 +9,13 @@ use crate::configs::ConfigResource;
 
 /// The default of `retention.ms`.
 pub const DEFAULT_RETENTION_MS: i64 = 7 * 24 * 3_600_000;
-/// How long a sender waits for a lookup that serves only a warning.
+/// How long a sender waits for the lookup, whose result is only used for a warning.
 pub const LOOKUP_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// How a topic's records are removed.
+/// A topic's retention and compaction settings.
 #[derive(Debug, Clone, Copy)]
 pub struct TopicRetention {
-    /// `retention.ms`, or `i64::MAX` unless records expire by their producers' timestamps.
+    /// `retention.ms` if records expire by their producer timestamps (`CreateTime`); otherwise `i64::MAX`.
     pub max_age_ms: i64,
     /// Whether `cleanup.policy` includes compaction.
     pub is_compacted: bool,

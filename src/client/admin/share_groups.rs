@@ -1,4 +1,4 @@
-//! Share groups (KIP-932): their members, how many jobs wait, and where they continue.
+//! Share groups (KIP-932): members, backlog and start offsets.
 
 use std::collections::{BTreeMap, HashMap};
 use std::time::Duration;
@@ -22,35 +22,36 @@ use super::{Admin, outcome, unanswered};
 
 /// The protocol type of share groups.
 pub const SHARE: &str = "share";
-/// How long the leader of a partition may take to count its jobs.
+/// Timeout for fetching the locked and discarded record counts from the partition leaders.
 const COUNT_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The jobs of a share group in one partition.
+/// A share group's backlog in one partition.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct SharePartitionBacklog {
-    /// The first offset that is not done.
+    /// The share-partition start offset: the first offset that has not been fully processed.
     pub start: Offset,
-    /// The number of jobs that are not done; `None` if the broker does not report it.
+    /// The number of unprocessed records; `None` if the broker does not report it.
     pub lag: Option<i64>,
-    /// How many of them members have locked. Only Strandline's brokers report it.
+    /// The number of unprocessed records currently locked by members. Only Strandline brokers report this.
     pub locked: Option<i64>,
-    /// How many jobs were given up on the partition's leader since it started. Only Strandline's brokers report it.
+    /// The number of records that the partition's leader has discarded since it started. Only Strandline brokers report
+    /// this.
     pub given_up: Option<i64>,
 }
 
 impl SharePartitionBacklog {
-    /// Returns how many jobs wait for a member.
+    /// Returns the number of unprocessed records that no member has locked.
     pub fn waiting(&self) -> Option<i64> {
         Some((self.lag? - self.locked?).max(0))
     }
 }
 
-/// How far a group of any kind has read.
+/// The read progress of a group of any type.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct GroupOffsets {
-    /// Its committed offsets; for a share group the first offsets that are not done.
+    /// The committed offsets, or the start offsets for a share group.
     pub committed: HashMap<TopicPartition, CommittedOffset>,
-    /// The jobs of a share group; empty for other groups.
+    /// A share group's backlog; empty for other groups.
     pub jobs: HashMap<TopicPartition, SharePartitionBacklog>,
 }
 
@@ -62,10 +63,10 @@ impl GroupOffsets {
 }
 
 impl Admin {
-    /// Returns how far a group of any kind has read.
+    /// Returns the read progress of a group of any type.
     ///
     /// # Errors
-    /// The error of the group.
+    /// Fails if the coordinator returns an error for the group.
     pub async fn offsets_of(&self, group: &GroupDescription) -> Result<GroupOffsets> {
         if !group.is_share_group() {
             return Ok(GroupOffsets { committed: self.group_offsets(&group.id, None).await?, jobs: HashMap::new() });
@@ -75,10 +76,10 @@ impl Admin {
         Ok(GroupOffsets { committed, jobs })
     }
 
-    /// Returns the jobs of a share group in each partition that it has begun to read.
+    /// Returns a share group's backlog in each partition that it has started reading.
     ///
     /// # Errors
-    /// The error of the group; GROUP_ID_NOT_FOUND if there is no such share group.
+    /// Fails if the coordinator returns an error, such as GROUP_ID_NOT_FOUND if the share group does not exist.
     pub async fn share_group_jobs(&self, id: &str) -> Result<HashMap<TopicPartition, SharePartitionBacklog>> {
         let mut jobs = self.stored_jobs(id).await?;
         tokio::select! {
@@ -88,15 +89,15 @@ impl Admin {
         Ok(jobs)
     }
 
-    /// Returns the start offset of a share group in each partition that it reads: all records before it are finished.
+    /// Returns a share group's start offset in each partition that it reads. All earlier records have been processed.
     ///
     /// # Errors
-    /// The error of the group, or of any partition.
+    /// Fails if the coordinator returns an error for the group or for any partition.
     pub async fn share_start_offsets(&self, id: &str) -> Result<BTreeMap<TopicPartition, Offset>> {
         Ok(self.stored_jobs(id).await?.into_iter().map(|(partition, jobs)| (partition, jobs.start)).collect())
     }
 
-    /// Returns what the coordinator knows of the jobs.
+    /// Returns the start offsets and lag reported by the group coordinator.
     async fn stored_jobs(&self, id: &str) -> Result<HashMap<TopicPartition, SharePartitionBacklog>> {
         let group = DescribeShareGroupOffsetsRequestGroup { group_id: id.into(), ..Default::default() };
         let request = DescribeShareGroupOffsetsRequest { groups: vec![group] };
@@ -107,7 +108,7 @@ impl Admin {
             group_error(ApiKey::DescribeShareGroupOffsets, &self.network, id, group.error_code, context)?;
             let mut jobs = HashMap::new();
             for topic in &group.topics {
-                // A group keeps its state of a deleted topic for a moment.
+                // A group briefly retains state for a deleted topic.
                 let exists =
                     |code| !matches!(code, ErrorCode::UNKNOWN_TOPIC_OR_PARTITION | ErrorCode::UNKNOWN_TOPIC_ID);
                 for found in topic.partitions.iter().filter(|found| exists(found.error_code)) {
@@ -133,7 +134,8 @@ impl Admin {
         .await
     }
 
-    /// Adds the numbers that the leaders of the partitions have. They stay unknown if a leader does not report them.
+    /// Fills in the `locked` and `given_up` counts from the partition leaders. They stay `None` if a leader does not
+    /// report them.
     async fn count_jobs(&self, id: &str, jobs: &mut HashMap<TopicPartition, SharePartitionBacklog>) {
         let mut names: Vec<std::sync::Arc<str>> = jobs.keys().map(|name| name.topic.as_str().into()).collect();
         names.sort_unstable();
@@ -167,10 +169,10 @@ impl Admin {
         }
     }
 
-    /// Sets the offsets at which a share group without members continues.
+    /// Sets a share group's start offsets. The group must have no members.
     ///
     /// # Errors
-    /// The error of the group, or of any partition.
+    /// Fails if the coordinator returns an error for the group or for any partition.
     pub async fn alter_share_group_offsets(
         &self,
         id: &str,
@@ -204,7 +206,7 @@ impl Admin {
         Ok(())
     }
 
-    /// Returns a share group; `None` if there is none with this id, or if the broker has no such groups.
+    /// Describes a share group. Returns `None` if the group does not exist or the broker does not support share groups.
     pub(super) async fn describe_share_group(&self, id: &str) -> Result<Option<GroupDescription>> {
         let request = ShareGroupDescribeRequest { group_ids: vec![id.into()], ..Default::default() };
         let response = match self.ask_coordinator(id, &request).await {
@@ -240,7 +242,7 @@ impl Admin {
     }
 }
 
-/// Returns a number of a response, unless it is -1.
+/// Maps a negative response field, which means "unknown", to `None`.
 fn known(number: i64) -> Option<i64> {
     (number >= 0).then_some(number)
 }

@@ -1,4 +1,4 @@
-//! Describes streams groups (KIP-1071). They commit offsets as consumer groups do, and their members have tasks.
+//! Describes streams groups (KIP-1071), which commit offsets like consumer groups but assign tasks to their members.
 
 use strandline_common::ids::TopicPartition;
 use strandline_connection::{ClientError, Result};
@@ -12,7 +12,8 @@ use super::Admin;
 use super::groups::{GroupDescription, GroupMember};
 
 impl Admin {
-    /// Returns a streams group; `None` if there is none with this id, or if the broker has no such groups.
+    /// Describes a streams group. Returns `None` if the group does not exist or the broker does not support streams
+    /// groups.
     pub(super) async fn describe_streams_group(&self, id: &str) -> Result<Option<GroupDescription>> {
         let request = StreamsGroupDescribeRequest { group_ids: vec![id.into()], ..Default::default() };
         let response = match self.ask_coordinator(id, &request).await {

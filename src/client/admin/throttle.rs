@@ -5,10 +5,10 @@
 //! |---|---|---|
 //! | `leader.replication.throttled.replicas` | each topic with moves | the current replicas of its partitions |
 //! | `follower.replication.throttled.replicas` | each topic with moves | the replicas that are being added |
-//! | `leader.replication.throttled.rate`, `follower.replication.throttled.rate` | each broker of these | bytes per second |
+//! | `leader.replication.throttled.rate`, `follower.replication.throttled.rate` | each broker involved | bytes per second |
 //!
-//! Moves in progress are throttled together with the new ones. Only a broker itself can change its configs. Brokers
-//! that are down are left out, because they send and receive nothing.
+//! Moves in progress are throttled along with the new ones. Brokers that are down are skipped: only a broker itself can
+//! change its configs, and a stopped broker transfers no data.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -26,7 +26,7 @@ const FOLLOWER_RATE: &str = "follower.replication.throttled.rate";
 const LEADER_REPLICAS: &str = "leader.replication.throttled.replicas";
 const FOLLOWER_REPLICAS: &str = "follower.replication.throttled.replicas";
 
-/// The sources and destinations of one partition's records.
+/// The source and destination brokers of one partition's move.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 struct ReassignmentBrokerSets {
     sources: BTreeSet<NodeId>,
@@ -34,11 +34,11 @@ struct ReassignmentBrokerSets {
 }
 
 impl Admin {
-    /// Limits the moves of these partitions, and the moves in progress, to `rate` bytes per second at each broker. Call
-    /// it before the moves begin; [`Admin::lift_throttles`] removes the limit.
+    /// Throttles the moves in `targets`, and those already in progress, to `rate` bytes per second per broker. Call
+    /// this before starting the moves; [`Admin::lift_throttles`] removes the throttle.
     ///
     /// # Errors
-    /// The errors of the request; the result has the error of each topic and broker.
+    /// Fails if a request fails. Per-topic and per-broker errors are returned in the result.
     pub async fn throttle_moves(
         &self,
         targets: &[(TopicPartition, Vec<NodeId>)],
@@ -61,11 +61,11 @@ impl Admin {
         self.alter_configs(&changes, false).await
     }
 
-    /// Removes the throttles of these topics, and of all brokers, because nothing records which brokers a finished move
-    /// used.
+    /// Removes the throttles from `topics` and from all brokers. Every broker is cleared because there is no record of
+    /// which brokers a completed move used.
     ///
     /// # Errors
-    /// The errors of the request; the result has the error of each topic and broker.
+    /// Fails if a request fails. Per-topic and per-broker errors are returned in the result.
     pub async fn lift_throttles(&self, topics: &[String]) -> Result<PerItemResults<ConfigResource, ()>> {
         let view = self.network().refresh(MetadataRequestScope::Topics(&[]), false).await?;
         let delete = |keys: [&str; 2]| keys.map(|key| ConfigChange::Delete(key.to_owned())).to_vec();
@@ -82,7 +82,7 @@ impl Admin {
     /// Returns whether replicas of a topic are throttled.
     ///
     /// # Errors
-    /// The errors of the request, and of the topic.
+    /// Fails if the request fails or the broker returns an error for the topic.
     pub async fn is_throttled(&self, topic: &str) -> Result<bool> {
         let described = self.describe_configs(&[ConfigResource::Topic(topic.to_owned())], false).await?;
         for (_, configs) in described {
@@ -118,7 +118,7 @@ fn movements(
     movements
 }
 
-/// Returns the configs with the throttled replicas of each topic.
+/// Returns the config changes that list each topic's throttled replicas.
 fn topic_changes(
     movements: &BTreeMap<TopicPartition, ReassignmentBrokerSets>,
 ) -> Vec<(ConfigResource, Vec<ConfigChange>)> {

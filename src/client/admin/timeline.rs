@@ -1,4 +1,4 @@
-//! The number of records in a topic over time, from the brokers' time indexes, without reading a record.
+//! Counts a topic's records over time using the brokers' time indexes, without fetching any records.
 
 use std::collections::HashMap;
 
@@ -8,12 +8,12 @@ use strandline_network::offsets::{EARLIEST, LATEST, ListedOffset, MAX_TIMESTAMP}
 
 use super::Admin;
 
-/// The number of records in an interval of time.
+/// The number of records in a time interval.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct TimeBucketRecordCount {
-    /// Its start, in milliseconds since 1970.
+    /// The start of the interval, in milliseconds since the Unix epoch.
     pub start: Timestamp,
-    /// Its end, which is the start of the next interval.
+    /// The end of the interval, which is also the start of the next interval.
     pub end: Timestamp,
     /// The number of offsets, which includes records that compaction removed.
     pub records: i64,
@@ -22,10 +22,12 @@ pub struct TimeBucketRecordCount {
 type ListedOffsets = HashMap<TopicPartition, ListedOffset>;
 
 impl Admin {
-    /// Splits the time from the first record of these partitions to the newest into `count` equal intervals and returns
-    /// the number of records in each. Each interval needs a lookup in the time index of every partition; all lookups
-    /// are sent at once. A record counts for the interval that the log first reaches with it, like Kafka's lookups by
-    /// time. Returns an empty list if there are no records.
+    /// Returns a histogram of record counts over `count` equal intervals, spanning the first to the newest record in
+    /// `partitions`. Returns an empty list if there are no records.
+    ///
+    /// Each interval boundary needs one timestamp lookup per partition, and the lookups run concurrently. As with
+    /// Kafka's timestamp lookups, a record with an out-of-order timestamp counts toward the interval of the highest
+    /// timestamp up to that record.
     ///
     /// # Errors
     /// The errors of [`Admin::list_offsets`].
@@ -55,7 +57,7 @@ impl Admin {
                 match edge {
                     0 => start,
                     edge if edge + 1 == edges.len() => end,
-                    // No record is that new: all are older.
+                    // No record is at or after this boundary, so use the end offset.
                     edge => match offset_in(&looked_up[edge - 1]) {
                         -1 => end,
                         offset => offset.clamp(start, end.max(start)),
@@ -69,9 +71,10 @@ impl Admin {
     }
 }
 
-/// Returns the boundaries of `count` intervals between `from` and `to`, or of fewer with one millisecond each.
+/// Returns the boundaries of `count` intervals between `from` and `to`. There are fewer intervals if they would be
+/// shorter than a millisecond.
 fn edges(from: Timestamp, to: Timestamp, count: usize) -> Vec<Timestamp> {
-    // The newest record is within the last interval.
+    // Add 1 so that the newest record falls inside the last interval.
     let length = i128::from(to.max(from)) - i128::from(from) + 1;
     let count = (count.max(1) as i128).min(length);
     let edge = |index: i128| i128::from(from) + length * index / count;

@@ -1,4 +1,4 @@
-//! Waits until new topics can be used. The controller confirms a topic before the brokers have learned of it.
+//! Waits until new topics are usable. The controller acknowledges a new topic before the brokers have its metadata.
 
 use std::collections::HashMap;
 use std::time::Duration;
@@ -11,16 +11,17 @@ use strandline_protocol::messages::metadata::{MetadataRequest, MetadataRequestTo
 use super::Admin;
 use crate::{Result, offsets};
 
-/// How long a broker that hangs or lags may delay the caller.
+/// Maximum time to wait for a hung or lagging broker.
 const READINESS_TIMEOUT: Duration = Duration::from_secs(10);
-/// How often a broker is asked.
+/// How often each broker's metadata is polled.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
-/// How many partitions of a topic are tried. A leader takes over all its partitions of a topic in one step.
+/// Maximum number of partitions probed per topic. A sample is enough, because a leader takes over all its partitions of
+/// a topic in one step.
 const MAX_PROBED_PARTITIONS: usize = 100;
 
 impl Admin {
-    /// Waits until each broker lists these topics with their leaders, and the leaders serve them. The topics exist in any
-    /// case, so a failure is only logged. Topics that this user may not describe are left out.
+    /// Waits until every broker lists these topics with their leaders, and the leaders serve them. The topics exist
+    /// either way, so a failure is only logged. Topics that the user may not describe are skipped.
     pub fn until_usable<'a>(&'a self, names: &'a [String]) -> BoxFuture<'a, ()> {
         Box::pin(async move {
             let problem = tokio::select! {
@@ -38,10 +39,11 @@ impl Admin {
             return Ok(());
         }
         let listed = self.with_running_brokers(|| async {
-            // The brokers have just been refreshed.
+            // `with_running_brokers` has just refreshed the broker list.
             let brokers: Vec<NodeId> = self.network.view().brokers.keys().copied().collect();
             let listing = try_join_all(brokers.into_iter().map(|id| self.until_listed(id, names)));
-            // This caches the leaders for the offset lookup, which repeats it after a failure.
+            // Prefetch the leaders for the offset lookup. Errors can be ignored, because the lookup refreshes the
+            // metadata itself if needed.
             join(listing, self.describe_topics(names)).await.0
         });
         let mut wanted = HashMap::new();

@@ -24,20 +24,20 @@ const DELETE_BY_STATE: i16 = 6;
 /// A topic to create.
 #[derive(Debug, Clone, Default)]
 pub struct NewTopic {
-    /// Its name.
+    /// The topic name.
     pub name: String,
-    /// The number of partitions; `None`: the broker's default (`num.partitions`).
+    /// The number of partitions; `None` uses the broker's default (`num.partitions`).
     pub partitions: Option<i32>,
-    /// The number of replicas of each; `None`: the broker's default (`default.replication.factor`).
+    /// The replication factor; `None` uses the broker's default (`default.replication.factor`).
     pub replication_factor: Option<i16>,
-    /// The replicas of each partition by index, instead of the two above.
+    /// Explicit replicas by partition index. If not empty, this overrides `partitions` and `replication_factor`.
     pub assignments: BTreeMap<i32, Vec<NodeId>>,
-    /// Its configs.
+    /// The topic's configs.
     pub configs: BTreeMap<String, String>,
 }
 
 impl NewTopic {
-    /// Creates a topic with this number of partitions and the broker's defaults.
+    /// Specifies a topic with this number of partitions and the broker's defaults for everything else.
     pub fn new(name: impl Into<String>, partitions: i32) -> NewTopic {
         NewTopic { name: name.into(), partitions: Some(partitions), ..NewTopic::default() }
     }
@@ -46,19 +46,19 @@ impl NewTopic {
 /// A topic that was created.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct CreatedTopic {
-    /// Its id.
+    /// The topic id.
     pub id: Uuid,
-    /// Its number of partitions; `None` if the broker did not return it.
+    /// The number of partitions; `None` if the broker did not return it.
     pub partitions: Option<i32>,
-    /// Its number of replicas; `None` if the broker did not return it.
+    /// The replication factor; `None` if the broker did not return it.
     pub replication_factor: Option<i16>,
 }
 
 impl Admin {
-    /// Creates topics. With `validate_only` the broker only checks the request.
+    /// Creates topics. With `validate_only`, the broker validates the request without creating them.
     ///
     /// # Errors
-    /// The errors of the request; the result has the error of each topic.
+    /// Fails if the request fails. Per-topic errors are returned in the result.
     pub async fn create_topics(
         &self,
         topics: &[NewTopic],
@@ -116,7 +116,8 @@ impl Admin {
         Ok(results.collect())
     }
 
-    /// Returns whether a topic whose creation failed with `error` exists. Brokers check permissions before existence.
+    /// Returns whether a topic whose creation failed with `error` already exists. Brokers check permissions before
+    /// existence, so the error alone does not always tell.
     pub async fn already_exists(&self, name: &str, error: &ClientError) -> bool {
         if !error.is_unavailable() {
             return error.code() == Some(ErrorCode::TOPIC_ALREADY_EXISTS);
@@ -128,7 +129,7 @@ impl Admin {
     /// Deletes topics.
     ///
     /// # Errors
-    /// The errors of the request; the result has the error of each topic.
+    /// Fails if the request fails. Per-topic errors are returned in the result.
     pub async fn delete_topics(&self, names: &[String]) -> Result<PerItemResults<String, ()>> {
         self.within_quota(names, |admin, names| Box::pin(async move { admin.try_delete_topics(&names).await })).await
     }
@@ -156,10 +157,10 @@ impl Admin {
         Ok(results.collect())
     }
 
-    /// Returns all topics, by name; Kafka's internal topics only with `internal`.
+    /// Returns all topics, sorted by name. Kafka's internal topics are included only if `internal` is set.
     ///
     /// # Errors
-    /// The errors of the request.
+    /// Fails if the request fails.
     pub fn list_topics(&self, internal: bool) -> BoxFuture<'_, Result<Vec<Arc<CachedTopicMetadata>>>> {
         Box::pin(async move {
             let view = offsets::retrying(&self.network, self.timeout, || {
@@ -176,7 +177,7 @@ impl Admin {
     /// Describes these topics, with their partitions.
     ///
     /// # Errors
-    /// The errors of the request; the result has the error of each topic.
+    /// Fails if the request fails. Per-topic errors are returned in the result.
     pub async fn describe_topics(&self, names: &[String]) -> Result<PerItemResults<String, Arc<CachedTopicMetadata>>> {
         let topics: Vec<Arc<str>> = names.iter().map(|name| Arc::from(name.as_str())).collect();
         let view = offsets::retrying(&self.network, self.timeout, || {
@@ -197,11 +198,11 @@ impl Admin {
         Ok(results.collect())
     }
 
-    /// Increases the number of partitions of topics to these totals. With `validate_only` the broker only checks the
-    /// request.
+    /// Increases each topic's partition count to the given total. With `validate_only`, the broker validates the
+    /// request without applying it.
     ///
     /// # Errors
-    /// The errors of the request; the result has the error of each topic.
+    /// Fails if the request fails. Per-topic errors are returned in the result.
     pub async fn create_partitions(
         &self,
         totals: &[(String, i32)],
@@ -237,11 +238,11 @@ impl Admin {
         Ok(results.collect())
     }
 
-    /// Deletes the records before an offset in each partition (-1: all records), and returns the new start offset of
-    /// each.
+    /// Deletes the records before the given offset in each partition (-1 deletes all records), and returns each
+    /// partition's new log start offset.
     ///
     /// # Errors
-    /// The errors of the request; the result has the error of each partition.
+    /// Per-partition errors, including request failures, are returned in the result.
     pub async fn delete_records(
         &self,
         before: &[(TopicPartition, Offset)],

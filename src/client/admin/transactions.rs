@@ -1,4 +1,4 @@
-//! Transactions: list, describe and abort them; find those that no coordinator will end.
+//! Lists, describes and aborts transactions, and finds hanging transactions.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
@@ -23,17 +23,17 @@ use super::{Admin, PerItemResults, outcome, unanswered};
 const OPEN: &str = "Ongoing";
 /// The states of a transaction whose markers are being written.
 const ENDING: [&str; 2] = ["PrepareCommit", "PrepareAbort"];
-/// The timeout of the producer that fences others. It never begins a transaction.
+/// The transaction timeout sent when fencing a producer. The value is irrelevant, because no transaction is started.
 const TIMEOUT_MS: i32 = 60_000;
 
-/// A transactional id in the list of transactions.
+/// A transactional id as returned by ListTransactions.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct TransactionListing {
     /// The transactional id.
     pub id: String,
     /// `Ongoing`, `Empty`, `CompleteCommit`, ...
     pub state: String,
-    /// Its producer.
+    /// The producer id.
     pub producer_id: ProducerId,
 }
 
@@ -44,20 +44,20 @@ pub struct TransactionDescription {
     pub id: String,
     /// `Ongoing`, `Empty`, `CompleteCommit`, ...
     pub state: String,
-    /// Its producer.
+    /// The producer id.
     pub producer_id: ProducerId,
     /// The producer's epoch.
     pub producer_epoch: ProducerEpoch,
     /// How long a transaction may be open (`transaction.timeout.ms`).
     pub timeout: Duration,
-    /// When the transaction began; `None` if the id never had one.
+    /// When the transaction started; `None` if this id has never started a transaction.
     pub started: Option<Timestamp>,
     /// The partitions in the transaction.
     pub partitions: Vec<TopicPartition>,
 }
 
-/// A transaction in a partition that its coordinator does not know. Until it is aborted, consumers of committed records
-/// read nothing after it.
+/// A transaction that is open in a partition but unknown to its coordinator. It blocks `read_committed` consumers until
+/// it is aborted.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct HangingTransaction {
     /// The partition.
@@ -68,17 +68,17 @@ pub struct HangingTransaction {
     pub producer_epoch: ProducerEpoch,
     /// The epoch of the coordinator that ended the producer's last transaction; -1 if there is none.
     pub coordinator_epoch: i32,
-    /// The offset of its first record.
+    /// The offset of the transaction's first record.
     pub first_offset: Offset,
     /// The timestamp of the producer's last record.
     pub last_timestamp: Timestamp,
 }
 
 impl Admin {
-    /// Returns the transactional ids, by name; only those in `states` or of `producers` unless these are empty.
+    /// Returns the transactional ids, sorted, filtered by `states` and `producers`. An empty filter matches everything.
     ///
     /// # Errors
-    /// The errors of any broker, because an incomplete list would look complete.
+    /// Fails if any broker fails, because a partial list would be mistaken for a complete one.
     pub async fn list_transactions(
         &self,
         states: &[String],
@@ -113,7 +113,7 @@ impl Admin {
     /// Describes the last transaction of each of these transactional ids.
     ///
     /// # Errors
-    /// The errors of the request; the result has the error of each id: TRANSACTIONAL_ID_NOT_FOUND if there is none.
+    /// Per-id errors are returned in the result, such as TRANSACTIONAL_ID_NOT_FOUND for an unknown id.
     pub async fn describe_transactions(
         &self,
         ids: &[String],
@@ -148,11 +148,11 @@ impl Admin {
         .await
     }
 
-    /// Aborts the open transaction of a transactional id. Its producer is fenced: its next call fails. Returns whether a
-    /// transaction was open.
+    /// Aborts a transactional id's open transaction by fencing its producer, whose next call then fails. Returns
+    /// whether a transaction was open.
     ///
     /// # Errors
-    /// The errors of the coordinator: TRANSACTIONAL_ID_NOT_FOUND if there is no such id.
+    /// Fails if the coordinator returns an error, such as TRANSACTIONAL_ID_NOT_FOUND for an unknown id.
     pub async fn abort_transaction(&self, id: &str) -> Result<bool> {
         if self.describe_transaction(id).await?.state != OPEN {
             return Ok(false);
@@ -175,10 +175,10 @@ impl Admin {
         .await
     }
 
-    /// Returns the transactions in these topics (in all, if there are none) that no coordinator will end.
+    /// Returns the hanging transactions in `topics`, or in all topics if it is empty.
     ///
     /// # Errors
-    /// The errors of any broker.
+    /// Fails if a request to any broker fails.
     pub async fn hanging_transactions(&self, topics: &[String]) -> Result<Vec<HangingTransaction>> {
         let mut suspects = self.open_transactions(topics).await?;
         if suspects.is_empty() {
@@ -188,14 +188,15 @@ impl Admin {
         let listed = self.list_transactions(&[], &Vec::from_iter(producers)).await?;
         let mut known: HashMap<ProducerId, BTreeSet<TopicPartition>> = HashMap::new();
         for listing in listed.iter().filter(|entry| entry.state == OPEN || ENDING.contains(&entry.state.as_str())) {
-            // An id that is gone has no transaction.
+            // Skip ids that cannot be described: an id that has since been removed has no transaction.
             if let Ok(found) = self.describe_transaction(&listing.id).await {
                 known.entry(found.producer_id).or_default().extend(found.partitions);
             }
         }
         suspects
             .retain(|suspect| known.get(&suspect.producer_id).is_none_or(|known| !known.contains(&suspect.partition)));
-        // A transaction that ended meanwhile is no longer open in the partition.
+        // Check the partitions again, to exclude transactions that completed normally while the coordinators were being
+        // queried.
         let still = if suspects.is_empty() { Vec::new() } else { self.open_transactions(topics).await? };
         let is_same = |a: &HangingTransaction, b: &HangingTransaction| {
             (&a.partition, a.producer_id, a.first_offset) == (&b.partition, b.producer_id, b.first_offset)
@@ -207,7 +208,7 @@ impl Admin {
     /// Aborts a transaction that [`Admin::hanging_transactions`] has returned.
     ///
     /// # Errors
-    /// The error of the partition's leader.
+    /// Fails if the partition's leader returns an error.
     pub async fn abort_hanging_transaction(&self, hanging: &HangingTransaction) -> Result<()> {
         let TopicPartition { topic, partition } = &hanging.partition;
         let marker = WritableTxnMarker {
@@ -234,7 +235,7 @@ impl Admin {
         .await
     }
 
-    /// Returns the open transactions in partitions of these topics, or of all topics.
+    /// Returns the open transactions in `topics`, or in all topics if it is empty.
     pub(crate) async fn open_transactions(&self, topics: &[String]) -> Result<Vec<HangingTransaction>> {
         let names: Vec<Arc<str>> = topics.iter().map(|name| Arc::from(name.as_str())).collect();
         let wanted = || if names.is_empty() { MetadataRequestScope::All } else { MetadataRequestScope::Topics(&names) };

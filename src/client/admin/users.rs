@@ -1,6 +1,6 @@
-//! Users with passwords for SCRAM: describe, set a password, delete.
+//! SCRAM users: describe them, set their passwords, and delete them.
 //!
-//! The password itself is never sent: brokers get it salted. They change one credential of a user per request.
+//! Brokers receive only the salted password, never the plaintext. A request can change only one credential per user.
 
 use std::num::NonZeroU32;
 
@@ -17,17 +17,17 @@ use strandline_security::sasl::scram::{LEAST_ITERATIONS, ScramHashAlgorithm};
 
 use super::{Admin, PerItemResults, outcome, unanswered};
 
-/// The mechanisms of a user's passwords, with Kafka's numbers for them.
+/// The SCRAM mechanisms, with their hash algorithms and Kafka wire codes.
 const MECHANISMS: [(SaslMechanism, ScramHashAlgorithm, i8); 2] = [
     (SaslMechanism::ScramSha256, ScramHashAlgorithm::Sha256, 1),
     (SaslMechanism::ScramSha512, ScramHashAlgorithm::Sha512, 2),
 ];
 
-/// The mechanisms by which a user can log in, each with the iterations of its password.
+/// The mechanisms that a user can authenticate with, and the iteration count of each credential.
 pub type UserScramMechanisms = Vec<(SaslMechanism, i32)>;
 
 impl Admin {
-    /// Returns these users, or all.
+    /// Describes `users`, or all users if it is empty.
     ///
     /// # Errors
     /// CLUSTER_AUTHORIZATION_FAILED without DESCRIBE on the cluster; RESOURCE_NOT_FOUND for an unknown user.
@@ -59,11 +59,12 @@ impl Admin {
         Ok(results.collect())
     }
 
-    /// Sets the password of a user for these mechanisms, or for both. Creates the user if there is none with this name.
+    /// Sets a user's password for `mechanisms`, or for both SCRAM mechanisms if it is empty. Creates the user if
+    /// necessary.
     ///
     /// # Errors
-    /// CLUSTER_AUTHORIZATION_FAILED without ALTER on the cluster; UNSUPPORTED_SASL_MECHANISM for a mechanism without
-    /// SCRAM; UNACCEPTABLE_CREDENTIAL for an empty name, or iterations that are not from 4096 to 16384.
+    /// CLUSTER_AUTHORIZATION_FAILED without ALTER on the cluster; [`ClientError::Invalid`] for a non-SCRAM mechanism or
+    /// an empty password; UNACCEPTABLE_CREDENTIAL for an empty name, or an iteration count outside 4096 to 16384.
     pub async fn set_password(
         &self,
         user: &str,
@@ -102,7 +103,7 @@ impl Admin {
         Ok(())
     }
 
-    /// Deletes users with all their passwords. Connections that are open stay open.
+    /// Deletes users and all their credentials. Their existing connections stay open.
     ///
     /// # Errors
     /// CLUSTER_AUTHORIZATION_FAILED without ALTER on the cluster; RESOURCE_NOT_FOUND for an unknown user.

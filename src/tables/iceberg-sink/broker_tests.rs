@@ -1,4 +1,4 @@
-//! Tables in a running broker, whose store fails on purpose.
+//! Tests of Iceberg tables in a running broker, with faults injected into the object store.
 
 use std::net::Ipv4Addr;
 use std::sync::Arc;
@@ -19,7 +19,7 @@ use strandline_store::Store;
 use strandline_store::faulty::{FaultyStore, InjectedStoreFault};
 use tokio::sync::mpsc;
 
-/// Returns the result of work that must not wait for the store.
+/// Runs `work`, and panics if it takes more than 20 seconds, which means that it is blocked on the store.
 async fn within_timeout<T>(work: impl Future<Output = T>) -> T {
     let clock = SystemClock::shared();
     tokio::select! {
@@ -28,7 +28,7 @@ async fn within_timeout<T>(work: impl Future<Output = T>) -> T {
     }
 }
 
-/// Starts a broker with one record in a topic that is a table.
+/// Starts a broker with an Iceberg-enabled topic that contains one record.
 async fn with_a_table(clock: &Arc<ManualClock>, store: &FaultyStore) -> Arc<Broker> {
     let options = BrokerOptions {
         properties: Arc::new(

@@ -1,13 +1,13 @@
-//! The catalog of the tables: those routes of Iceberg's REST catalog with which programs find and read tables.
+//! A read-only subset of the Iceberg REST catalog API, which lets query engines find and read the tables.
 //!
-//! | route | answer | permission |
+//! | route | response | permission |
 //! |---|---|---|
-//! | `/v1/config` | the routes that there are | - |
+//! | `/v1/config` | the supported routes | - |
 //! | `/v1/namespaces` | the only namespace: `topics` | - |
-//! | `/v1/namespaces/topics/tables` | the topics that are tables, and the tables of their bad records | Describe on each |
+//! | `/v1/namespaces/topics/tables` | the topics' tables and their dead-letter tables | Describe on each |
 //! | `/v1/namespaces/topics/tables/T` | the table's current metadata | Read on the topic |
 //!
-//! Tables change only with their topics, so everything else is refused.
+//! Tables change only through their topics, so all other requests are rejected.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -26,7 +26,7 @@ use super::{BAD_FOLDER, BAD_TABLE, IcebergTables, folder_name, options};
 
 /// The namespace of all tables.
 const NAMESPACE: &str = "topics";
-/// The routes, as the specification names them.
+/// The supported routes, in the notation of the REST catalog specification.
 const ROUTES: [&str; 6] = [
     "GET /v1/{prefix}/namespaces",
     "GET /v1/{prefix}/namespaces/{namespace}",
@@ -36,12 +36,12 @@ const ROUTES: [&str; 6] = [
     "HEAD /v1/{prefix}/namespaces/{namespace}/tables/{table}",
 ];
 
-/// The answer to a request.
+/// An HTTP response from the catalog.
 #[derive(Debug, Clone, PartialEq)]
 pub struct CatalogResponse {
     /// The HTTP status.
     pub status: u16,
-    /// The content.
+    /// The JSON body.
     pub body: Value,
 }
 
@@ -50,14 +50,14 @@ impl CatalogResponse {
         CatalogResponse { status: 200, body }
     }
 
-    /// Returns an error as the specification has it.
+    /// Returns an error response in the format of the REST catalog specification.
     pub fn error(status: u16, kind: &str, message: &str) -> CatalogResponse {
         CatalogResponse { status, body: json!({"error": {"message": message, "type": kind, "code": status}}) }
     }
 }
 
 impl IcebergTables {
-    /// Answers a request with this method and path, which may have a query.
+    /// Handles a catalog request. `path` may include a query string.
     pub async fn answer(&self, method: &str, path: &str, client: (&Principal, IpAddr)) -> CatalogResponse {
         if !matches!(method, "GET" | "HEAD") {
             let sentence = "tables change only with their topics: this catalog is read-only";
@@ -79,7 +79,8 @@ impl IcebergTables {
                 Some(NAMESPACE) => CatalogResponse::ok(json!({"namespaces": []})),
                 Some(other) => no_namespace(other),
             },
-            // Engines try `topics.orders.snapshots` as a table first, and read the snapshots themselves after this error.
+            // Engines first try to load `topics.orders.snapshots` as an ordinary table, and fall back to the metadata
+            // table only after this error.
             ["v1", "namespaces", namespace, "tables", name] if *namespace != NAMESPACE => {
                 let sentence = format!("there is no table {name} in this namespace: all tables are in {NAMESPACE}");
                 CatalogResponse::error(404, "NoSuchTableException", &sentence)
@@ -99,7 +100,7 @@ impl IcebergTables {
         }
     }
 
-    /// Returns the tables that a client may see.
+    /// Returns the names of the tables that the client may describe.
     async fn names(&self, client: (&Principal, IpAddr)) -> Result<Vec<String>> {
         let Some(store) = &self.store else { return Ok(Vec::new()) };
         let mut topics: Vec<_> = self.broker.read(|image| {
@@ -141,7 +142,7 @@ impl IcebergTables {
         let folder = Folder::of(store, &self.node.cluster_id, &folder_of(name, *id));
         let mut newest = self.newest(*id, &folder).await;
         if let (Ok(None), true) = (&newest, name == topic) {
-            // The topic has just been created: its leader will find the same table.
+            // The topic is new and has no table yet. Create the table here; the topic's leader will open the same one.
             let by = Partitioning::parse(&values.get(key::ICEBERG_PARTITION_SPEC));
             let mode = values.get(key::ICEBERG_MODE);
             newest = open_table(folder.clone(), &mode, by, self.node.clock.now()).await.map(|table| Some(table.read()));
@@ -149,9 +150,9 @@ impl IcebergTables {
         match newest {
             Ok(None) => missing("the topic has had no invalid records"),
             Ok(Some((version, mut metadata))) => {
-                // DuckDB compares its times with its own clock, which may be behind this one.
+                // DuckDB compares the metadata log's timestamps with its own clock, which may be behind this broker's.
                 metadata.metadata_log.clear();
-                // They were checked when they were set.
+                // The options were validated when they were set, so a parse error can be ignored.
                 let for_readers = options(&self.node.values(), broker_key::ICEBERG_CATALOG_CLIENT_OPTIONS);
                 CatalogResponse::ok(json!({
                     "metadata-location": folder.url_of(&metadata_name(version)),
@@ -164,7 +165,7 @@ impl IcebergTables {
     }
 }
 
-/// Returns the name of a table's folder.
+/// Returns the name of a table's directory.
 fn folder_of(table: &str, id: Uuid) -> String {
     match table.strip_suffix(BAD_TABLE) {
         Some(topic) => format!("{}{BAD_FOLDER}", folder_name(topic, id)),

@@ -1,4 +1,4 @@
-//! The type of one JSON value, and of a column for such values.
+//! Classifies JSON values by type, and maps those types to and from column types.
 
 use arrow_schema::{DataType, Fields};
 use strandline_columns::join::join_json;
@@ -6,13 +6,14 @@ use strandline_iceberg::schema::{Field, FieldIdAllocator, PrimitiveType, Type};
 pub(super) use strandline_json::Type as Leaf;
 use strandline_json::raw;
 
-/// How deep columns may contain each other. Each level takes three in the table's metadata, and parsers of JSON have limits.
+/// Maximum nesting depth of columns. Each level adds three levels to the table's JSON metadata, and JSON parsers limit
+/// nesting.
 pub(super) const MAX_DEPTH: usize = 32;
-/// How many of these levels may be lists or maps. The time that DuckDB needs for a column doubles with each list.
+/// Maximum number of nested lists or maps. DuckDB's processing time for a column doubles with each list level.
 const MAX_LISTS: usize = 12;
 
-/// Returns how many lists and maps a new column may be within. A table that has more than [`MAX_LISTS`] keeps its own
-/// number, so that values stay in their columns.
+/// Returns the list and map nesting limit for new columns. A table that already exceeds [`MAX_LISTS`] keeps its own
+/// depth as the limit, so that values continue to go to their existing columns.
 pub(super) fn most_lists(columns: &[Field]) -> usize {
     fn lists(kind: &Type) -> usize {
         match kind {
@@ -24,7 +25,7 @@ pub(super) fn most_lists(columns: &[Field]) -> usize {
     columns.iter().map(|column| lists(&column.kind)).fold(MAX_LISTS, usize::max)
 }
 
-/// A type within this many lists.
+/// A leaf type nested in `lists` levels of lists.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Class {
     pub(super) lists: usize,
@@ -34,7 +35,7 @@ pub(super) struct Class {
 pub(super) const JSON: Class = Class { lists: 0, leaf: Leaf::Json };
 
 impl Class {
-    /// Returns the type of a value within `lists` lists; `None` if it is no JSON.
+    /// Returns the type of a value that is nested in `lists` lists, or `None` if the value is not valid JSON.
     #[inline]
     pub(super) fn of(value: &[u8], lists: usize) -> Option<Class> {
         match Leaf::of(value)? {
@@ -49,7 +50,7 @@ impl Class {
         }
     }
 
-    /// Returns the type that holds the values of both exactly, if there is one.
+    /// Returns the type that can hold the values of both types without loss, if there is one.
     #[inline]
     pub(super) fn join(self, other: Class) -> Option<Class> {
         match (self.leaf, other.leaf) {
@@ -60,7 +61,7 @@ impl Class {
         }
     }
 
-    /// Returns the type of a column, with the fields of its structs.
+    /// Returns a column's type, along with the fields of its leaf if that is a struct.
     pub(super) fn of_column(kind: &Type) -> (Class, &[Field]) {
         let leaf = match kind {
             Type::List(item) => {
@@ -88,7 +89,7 @@ impl Class {
         }
     }
 
-    /// Returns the type of a new column; its structs have no fields yet.
+    /// Returns the Iceberg type for a new column. A struct leaf starts with no fields.
     pub(super) fn column(self, ids: &mut FieldIdAllocator) -> Type {
         let leaf = if self.leaf == Leaf::Object { Type::Struct(Vec::new()) } else { Type::Plain(self.plain()) };
         let list =
@@ -96,7 +97,7 @@ impl Class {
         (0..self.lists).fold(leaf, list)
     }
 
-    /// Returns the type in Arrow; its structs have these fields.
+    /// Returns the Arrow type, using `fields` for a struct leaf.
     pub(super) fn to_arrow(self, fields: Fields) -> DataType {
         let leaf =
             if self.leaf == Leaf::Object { DataType::Struct(fields) } else { Type::Plain(self.plain()).to_arrow() };

@@ -1,10 +1,10 @@
-//! Brings a topic's new records into its table, and those that cannot be read into a second one.
+//! Commits a topic's new records to its table, and records that cannot be decoded to a dead-letter table.
 //!
-//! The leader of partition 0 does this. If two brokers believe to be the leader, only one of them can commit, and the
-//! other one starts again with the offsets of the table.
+//! The leader of partition 0 is the committer. If two brokers both believe that they are the leader, only one commit
+//! succeeds, and the other broker restarts from the offsets stored in the table.
 //!
-//! **Crash:** the second table is committed first. If the broker ends before the first one is, the next broker reads the
-//! same records again, and leaves out those that the second table has by its own offsets.
+//! **Crash:** the dead-letter table is committed first. If the broker crashes before committing the main table, the
+//! next committer rereads the same records, and uses the dead-letter table's own offsets to avoid duplicates there.
 
 mod inherit;
 mod modes;
@@ -28,13 +28,14 @@ use super::{BAD_TABLE, IcebergTables, KEY_VALUE};
 pub(super) use inherit::Heir;
 use modes::Modes;
 
-/// The tables of a topic.
+/// A topic's main table and dead-letter table.
 #[derive(Debug)]
 pub(super) struct TopicTables {
     table: Table,
-    /// The folder of the records that cannot be read, and their table if there were any; `None` if they are dropped.
+    /// The dead-letter directory, and its table once an invalid record has been seen; `None` if invalid records are
+    /// dropped.
     bad: Option<(Folder, Option<Table>)>,
-    /// The next version of each table when the other catalog last got it.
+    /// For each table name, the table's `next_version` when it was last sent to the external catalog.
     sent: BTreeMap<String, u64>,
 }
 
@@ -49,8 +50,8 @@ pub(super) async fn open_table(
     Table::open(folder, |location| new_table(location, fields, partitioning, now)).await
 }
 
-/// Returns the metadata of a new table of a topic at `location`. Fields of values get their columns with the first records;
-/// `fields` has those that are known already.
+/// Returns the metadata for a new table at `location`. `fields` lists the value fields that are known up front; other
+/// fields get their columns when they first appear in a record.
 fn new_table(
     location: String,
     fields: &[(&str, DataType)],
@@ -79,7 +80,7 @@ fn new_table(
 }
 
 impl TopicTables {
-    /// Returns the tables of a topic: `table`, and that in the folder `bad` for records that cannot be read.
+    /// Takes over a topic's main `table`, and opens its dead-letter table if one exists in the directory `bad`.
     pub(super) async fn new(mut table: Table, bad: Option<Folder>, now: Timestamp) -> Result<TopicTables> {
         table.take_over(now).await?;
         table.follow_move(now).await?;
@@ -93,29 +94,29 @@ impl TopicTables {
         Ok(TopicTables { table, bad, sent: BTreeMap::new() })
     }
 
-    /// Returns how far each partition was read.
+    /// Returns the next offset to read in each partition, with its leader epoch.
     pub(super) fn reached(&self) -> BTreeMap<i32, Reached> {
         let epochs = self.table.metadata.epochs();
         let epoch = |partition: &i32| epochs.get(partition).copied().unwrap_or(-1);
         self.table.metadata.offsets().into_iter().map(|(index, next)| (index, (next, epoch(&index)))).collect()
     }
 
-    /// Returns the folder of the topic's table, and its version.
+    /// Returns the main table's directory and current version.
     pub(super) fn version(&self) -> (&Folder, u64) {
         (self.table.folder(), self.table.next_version() - 1)
     }
 
-    /// Returns whether records that cannot be read are dropped.
+    /// Returns whether invalid records are dropped instead of being written to the dead-letter table.
     pub(super) fn drops_bad(&self) -> bool {
         self.bad.is_none()
     }
 
-    /// Returns `iceberg.mode`, with a suffix if records are dropped in it.
+    /// Returns `iceberg.mode`, with the suffix `,drop` if invalid records are dropped and the mode can produce any.
     fn full_mode(&self, mode: &str) -> String {
         if self.drops_bad() && mode != KEY_VALUE { format!("{mode},drop") } else { mode.to_owned() }
     }
 
-    /// Notes the mode of the next records. It is stored with the next commit.
+    /// Records the mode in which subsequent records are read. It is persisted with the next commit.
     pub(super) fn continue_in(&mut self, mode: &str) {
         let mut modes = Modes::of(&self.table.metadata);
         modes.continue_in(&self.full_mode(mode), self.table.metadata.offsets());
@@ -128,7 +129,8 @@ impl TopicTables {
         self.table.metadata.schema()
     }
 
-    /// Writes the records after the table's offsets to data files, and commits them. Returns whether there are more.
+    /// Writes the records after the table's offsets to data files, and commits them. Returns whether more records
+    /// remain.
     ///
     /// # Errors
     /// After an error the tables must be opened again.
@@ -171,7 +173,7 @@ impl TopicTables {
                 None => {
                     let new = |location| new_bad_table(location, now);
                     let opened = Table::open(folder.clone(), new).await?;
-                    // Another broker has created it meanwhile, and may have added the same records.
+                    // Another broker created the table concurrently, and may have added the same records.
                     if !opened.metadata.offsets().is_empty() {
                         return Err(TableError::Conflict);
                     }
@@ -186,8 +188,8 @@ impl TopicTables {
         Ok(is_full)
     }
 
-    /// Commits lower offsets for the partitions that lost records and have no new ones yet. If the leader epoch has stayed the
-    /// same, the loss cannot be seen any more once the log has grown again.
+    /// Commits lower offsets for partitions that lost records and have no new ones yet. This must happen right away: if
+    /// the leader epoch is unchanged, the loss becomes undetectable once the log grows again.
     async fn rewind(&mut self, partitions: &[Readable], now: Timestamp) -> Result<()> {
         let lost = partitions.iter().filter_map(|partition| {
             let from = partition.lost_from.filter(|from| *from >= partition.range.end)?;
@@ -212,7 +214,7 @@ impl TopicTables {
         Ok(())
     }
 
-    /// Sends the tables to the other catalog, unless it has them already.
+    /// Sends each table to the external catalog, unless its current version has already been sent.
     pub(super) async fn send_to_external(&mut self, tables: &IcebergTables, topic: &str) {
         let sent = &mut self.sent;
         let dead_letters =
@@ -225,12 +227,13 @@ impl TopicTables {
         }
     }
 
-    /// Returns the next offset of each partition in the table of records that cannot be read.
+    /// Returns, for each partition, the first offset that the dead-letter table does not cover yet.
     fn dead_letter_offsets(&self, dead_letters: &TableMetadata, partitions: &[Readable]) -> BTreeMap<i32, Offset> {
         let (mut next, epochs, main_epochs) =
             (dead_letters.offsets(), dead_letters.epochs(), self.table.metadata.epochs());
         for Readable { range, lost_from, .. } in partitions {
-            // After an attempt that failed, the table has some of the new records already.
+            // Rewind to where the log lost records, unless the dead-letter table has a newer epoch: then a failed
+            // attempt has already added some of the replacement records.
             if let (Some(from), Some(next)) = (lost_from, next.get_mut(&range.partition))
                 && epochs.get(&range.partition) <= main_epochs.get(&range.partition)
             {

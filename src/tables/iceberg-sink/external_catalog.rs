@@ -1,16 +1,17 @@
-//! Sends the commits of tables to another catalog too (`iceberg.rest.catalog.url`), by Iceberg's REST protocol.
+//! Replicates table commits to an external Iceberg REST catalog (`iceberg.rest.catalog.url`).
 //!
 //! | option | meaning |
 //! |---|---|
-//! | `warehouse` | the warehouse there, if it has several |
+//! | `warehouse` | the warehouse to use, if the catalog has several |
 //! | `namespace` | the namespace of the tables; `topics` if it is not set |
-//! | `token` | a token for each request |
-//! | `credential` | `id:secret`, for which the catalog gives tokens |
-//! | `scope`, `oauth2-server-uri` | what to request a token for, and where |
-//! | `replaces` | the id of a cluster whose tables there are replaced by those of this one |
-//! | `ssl.*` | TLS, as for clients of Kafka |
+//! | `token` | a bearer token sent with each request |
+//! | `credential` | `id:secret`, exchanged for OAuth2 tokens |
+//! | `scope`, `oauth2-server-uri` | the OAuth2 scope and token endpoint |
+//! | `replaces` | the id of a cluster whose tables in the catalog this cluster may replace |
+//! | `ssl.*` | TLS settings, as for Kafka clients |
 //!
-//! The other catalog gets each commit after the table has it. If it does not answer, it gets them together later.
+//! Each commit is sent after it succeeds in the object store. If the external catalog is unavailable, the missed
+//! commits are sent together later.
 
 use std::fmt;
 use std::sync::Arc;
@@ -31,22 +32,22 @@ use tokio::sync::OnceCell;
 
 use super::IcebergTables;
 
-/// The options, besides those of TLS.
+/// The supported options, other than `ssl.*`.
 const OPTIONS: [&str; 7] = ["warehouse", "namespace", "token", "credential", "scope", "oauth2-server-uri", "replaces"];
-/// How long a request may take.
+/// Timeout for each request.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
-/// The largest response.
+/// Maximum response size, in bytes.
 const MAX_RESPONSE_BYTES: usize = 64 << 20;
 
-/// Another catalog.
+/// A client for the external REST catalog.
 pub(crate) struct ExternalCatalog {
     url: HttpUrl,
     options: Vec<(String, String)>,
     tls: Option<TlsClient>,
     connector: ConnectionFactory,
-    /// The pool may repeat a request. That is safe, because each commit names the table state that it requires.
+    /// The pool may resend a request. This is safe because each commit asserts the table state that it requires.
     connections: HttpPool,
-    /// The beginning of all paths, which the catalog names, once the namespace exists.
+    /// The path prefix specified by the catalog's config. It is set once the namespace is known to exist.
     prefix: OnceCell<String>,
 }
 
@@ -57,10 +58,10 @@ impl fmt::Debug for ExternalCatalog {
 }
 
 impl ExternalCatalog {
-    /// Returns the catalog in a broker's configs; `None` if there is none.
+    /// Builds the client from a broker's configs. Returns `None` if no external catalog is configured.
     ///
     /// # Errors
-    /// A sentence with the config key.
+    /// An error message that names the invalid config key.
     pub(crate) fn of(values: &ConfigValues, connector: &ConnectionFactory) -> Result<Option<ExternalCatalog>, String> {
         let Some(url) = url(values)? else { return Ok(None) };
         let options = options(values)?;
@@ -84,10 +85,11 @@ impl ExternalCatalog {
         self.option("namespace").unwrap_or("topics")
     }
 
-    /// Brings the table of this name there to the state of `own`. Many catalogs allow only small letters, digits and `_`.
+    /// Updates the catalog's copy of table `name` to match `own`. The name is normalized, because many catalogs allow
+    /// only lowercase letters, digits and `_`.
     ///
     /// # Errors
-    /// A sentence about the catalog.
+    /// An error message that describes why the catalog could not be updated.
     pub(super) async fn send(&self, name: &str, own: &TableMetadata) -> Result<(), String> {
         let is_allowed = |letter: char| letter.is_ascii_alphanumeric() || letter == '_';
         let normalized: String =
@@ -105,7 +107,7 @@ impl ExternalCatalog {
         let path = format!("{tables}/{catalog_name}");
         match rest::origin(own, &copy, replaced.as_deref()) {
             TableOwner::EarlierTopic => {
-                // Its files stay.
+                // Drop the earlier topic's table from the catalog, but keep its files.
                 self.require_success(self.ask("DELETE", &format!("{path}?purgeRequested=false"), None, token).await?)?;
                 copy = self.copy(&tables, &catalog_name, own, token).await?;
             }
@@ -123,7 +125,7 @@ impl ExternalCatalog {
         Ok(())
     }
 
-    /// Returns the table with this name under the path `tables`. If there is none, it is created like `own`.
+    /// Loads table `name` from the catalog path `tables`, creating it from `own` if it does not exist.
     async fn copy(
         &self,
         tables: &str,
@@ -136,7 +138,7 @@ impl ExternalCatalog {
             (404, _) => {
                 let staged = self.ask("POST", tables, Some(&rest::stage(name, own)), token).await;
                 let staged = staged.and_then(|answer| self.require_success(answer));
-                // A catalog that cannot stage a table may accept the commit alone.
+                // A catalog that does not support staged creation may still accept the commit on its own.
                 let uuid = staged.as_ref().ok().and_then(|staged| staged["metadata"]["table-uuid"].as_str());
                 let request = rest::create(own, uuid.unwrap_or(&own.table_uuid));
                 self.require_success(self.ask("POST", &path, Some(&request), token).await?).map_err(|error| {
@@ -151,7 +153,7 @@ impl ExternalCatalog {
         TableMetadata::parse(copy["metadata"].to_string().as_bytes()).map_err(|error| error.to_string())
     }
 
-    /// Returns the beginning of the paths, and creates the namespace unless it exists.
+    /// Fetches the catalog's path prefix, and creates the namespace if it does not exist.
     async fn prepare(&self, token: Option<&str>) -> Result<String, String> {
         let warehouse = self.option("warehouse").map(|name| format!("?warehouse={}", percent::encode(name)));
         let path = format!("/v1/config{}", warehouse.unwrap_or_default());
@@ -166,7 +168,7 @@ impl ExternalCatalog {
         let body = json!({"namespace": [self.namespace()], "properties": {}});
         match self.ask("POST", &format!("{prefix}/namespaces"), Some(&body), token).await? {
             (409, _) => {}
-            // The user may have permissions only for its tables.
+            // The user may have permissions only on the tables, not on the namespace.
             (403, _) if found == 403 => {}
             answer => drop(self.require_success(answer)?),
         }
@@ -228,7 +230,7 @@ impl ExternalCatalog {
         Ok((response.status, serde_json::from_slice(&response.body).unwrap_or_default()))
     }
 
-    /// Returns the content of a successful answer.
+    /// Returns the body of a 2xx response, or an error message for any other status.
     fn require_success(&self, (status, body): (u16, Value)) -> Result<Value, String> {
         if (200..300).contains(&status) {
             return Ok(body);
@@ -238,7 +240,7 @@ impl ExternalCatalog {
     }
 }
 
-/// Reads the options of TLS, which are those of Kafka's clients.
+/// Builds a TLS client from the `ssl.*` options, which are the same as for Kafka clients.
 fn tls(url: &HttpUrl, options: &[(String, String)]) -> Result<TlsClient, String> {
     let server = format!("{}:{}", url.host, url.port);
     let own = options.iter().filter(|(name, _)| name.starts_with("ssl."));
@@ -249,10 +251,10 @@ fn tls(url: &HttpUrl, options: &[(String, String)]) -> Result<TlsClient, String>
     TlsClient::new(&settings, true).map_err(|error| error.0)
 }
 
-/// Returns the options of the other catalog.
+/// Parses and validates the external catalog's options.
 ///
 /// # Errors
-/// A sentence with the config key.
+/// An error message that names the invalid config key.
 pub(super) fn options(values: &ConfigValues) -> Result<Vec<(String, String)>, String> {
     let key = key::ICEBERG_REST_CATALOG_OPTIONS;
     let options = super::options(values, key)?;
@@ -289,7 +291,7 @@ pub(crate) fn check(values: &ConfigValues) -> Result<(), String> {
 }
 
 impl IcebergTables {
-    /// Sends a table to the other catalog, if there is one. Returns whether the copy there is up to date.
+    /// Sends a table to the external catalog, if one is configured. Returns `false` if that fails.
     pub(super) async fn send_to_external(&self, name: &str, own: &TableMetadata) -> bool {
         let sent = async {
             let Some(external) = self.external()? else { return Ok(()) };
@@ -301,7 +303,8 @@ impl IcebergTables {
         sent.await.inspect_err(warn).is_ok()
     }
 
-    /// Returns the other catalog with the current options, which change when a token expires.
+    /// Returns the external catalog client, rebuilding it if its options have changed (for example, to replace an
+    /// expired token).
     fn external(&self) -> Result<Option<Arc<ExternalCatalog>>, String> {
         let (values, mut external) = (self.node.values(), self.external.lock());
         if let Some(known) = &*external

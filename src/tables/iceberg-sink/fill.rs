@@ -1,4 +1,4 @@
-//! Converts the records after a table's offsets to data files, on a thread that may block.
+//! Converts the records after a table's offsets to data files, on a blocking thread.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -25,23 +25,23 @@ use super::folder::{Folder, Result, TableError};
 use super::source::Readable;
 use super::values::{Bad, Writing};
 
-/// The size from which on a data file is full.
+/// Target size of a data file, in bytes.
 pub(super) const FULL: usize = 64 << 20;
-/// The size of the data files from which on a commit takes no more records.
+/// A commit stops taking more records once its data files reach this size, in bytes.
 const MAX_COMMIT_BYTES: i64 = 512 << 20;
 
-/// What the columns of a table show of the records' values.
+/// How record values are mapped to table columns.
 #[derive(Debug, Clone)]
 pub(super) enum Values {
-    /// The bytes.
+    /// One binary column with the raw value.
     Bytes,
-    /// The fields of JSON objects.
+    /// One column per field of a JSON object.
     Json,
-    /// The fields of values with schemas.
+    /// One column per field of the value's registered schema.
     WithSchemas(Arc<ValueSchemas>),
 }
 
-/// The columns of a table while records are added.
+/// A table's schema, as it evolves while records are added.
 #[derive(Debug, Clone)]
 pub(super) struct Columns {
     pub(super) schema: Schema,
@@ -49,7 +49,7 @@ pub(super) struct Columns {
     pub(super) fields: FieldColumns,
 }
 
-/// Runs the uploads of the thread until a signal is sent. The store may not respond for minutes.
+/// Runs uploads from the blocking thread. They are cancelled by `stop`, because the store may hang for minutes.
 pub(super) struct Uploads {
     pub(super) runtime: Handle,
     pub(super) stop: Shutdown,
@@ -61,7 +61,7 @@ impl Uploads {
     }
 }
 
-/// The data files of one table in a commit.
+/// The data files being written to one table for one commit.
 #[derive(Debug)]
 pub(super) struct Files {
     pub(super) columns: Columns,
@@ -69,26 +69,26 @@ pub(super) struct Files {
     folder: Folder,
     name: String,
     by: Partitioning,
-    /// The writer, with the columns of its files.
+    /// The current writer, and the schema that it was created with.
     writer: Option<(Schema, DataWriter)>,
 }
 
 impl Files {
-    /// Creates none yet; the names of the files will begin with `name`.
+    /// Creates an empty set of files, whose names will start with `name`.
     pub(super) fn new(folder: Folder, name: String, columns: Columns, partitioning: Partitioning) -> Files {
         Files { columns, files: Vec::new(), folder, name, by: partitioning, writer: None }
     }
 
-    /// Returns the id of the column of a record's own part.
+    /// Returns the id of the top-level column `name`, such as `offset` or `key`.
     pub(super) fn own(&self, name: &str) -> Option<i32> {
         self.columns.schema.fields.iter().find(|field| field.name == name).map(|field| field.id)
     }
 
-    /// Writes rows, whose columns are given by their ids.
+    /// Writes rows, given as `(column id, array)` pairs.
     pub(super) fn write(&mut self, columns: Vec<(i32, ArrayRef)>, uploads: &Uploads) -> Result<()> {
         let rows = columns.first().map_or(0, |(_, column)| column.len());
         if self.writer.as_ref().is_some_and(|(schema, _)| *schema != self.columns.schema) {
-            // The files so far have the columns so far.
+            // The schema has changed, so close the files written with the old schema.
             self.finish(uploads)?;
         }
         let (Columns { schema, fields, .. }, by) = (&self.columns, self.by);
@@ -99,7 +99,7 @@ impl Files {
         self.upload(done, uploads)
     }
 
-    /// Completes all files.
+    /// Closes and uploads all open files.
     fn finish(&mut self, uploads: &Uploads) -> Result<()> {
         let done = self.writer.take().map(|(_, writer)| writer.finish()).transpose()?;
         self.upload(done.unwrap_or_default(), uploads)
@@ -120,28 +120,28 @@ impl Files {
     }
 }
 
-/// Converts records; see the module.
+/// Converts records to the data files of one commit.
 pub(super) struct Filling {
     pub(super) values: Values,
-    /// The table of the topic, and that of the records that cannot be read, with the next offset of each partition.
+    /// The main table's files. `bad` holds the dead-letter table's files and its next offset in each partition.
     pub(super) table: Files,
     pub(super) bad: Option<(Files, BTreeMap<i32, Offset>)>,
     pub(super) uploads: Uploads,
 }
 
-/// The files of a commit.
+/// The uploaded data files of one commit.
 #[derive(Debug)]
 pub(super) struct Filled {
     pub(super) table: Files,
     pub(super) bad: Option<Files>,
     /// The next offset of each partition.
     pub(super) offsets: BTreeMap<i32, Offset>,
-    /// Whether there are more records.
+    /// Whether the commit reached its size limit, so that more records may remain.
     pub(super) is_full: bool,
 }
 
 impl Filling {
-    /// Converts the records of these partitions until the commit is large enough.
+    /// Converts the records of `partitions` until they run out or the commit reaches its size limit.
     pub(super) fn fill(mut self, partitions: Vec<Readable>) -> Result<Filled> {
         let mut offsets = BTreeMap::new();
         let mut is_full = false;
@@ -161,7 +161,7 @@ impl Filling {
         Ok(Filled { table: self.table, bad, offsets, is_full })
     }
 
-    /// Converts the records of a partition. Returns the offset after the last one, and whether these were all.
+    /// Converts a partition's records. Returns the next offset to read, and whether the whole range was converted.
     fn fill_from(&mut self, partition: &Readable) -> Result<(Offset, bool)> {
         let range = partition.range;
         let options = ScanOptions {
@@ -188,14 +188,14 @@ impl Filling {
         Ok((range.end, true))
     }
 
-    /// Writes rows to the table of records that cannot be read.
+    /// Writes invalid rows to the dead-letter table.
     fn write_dead_letters(&mut self, batch: &RecordBatch, mut bad: Bad) -> Result<()> {
         let Some((files, next)) = &mut self.bad else { return Ok(()) };
         let (Some(partitions), Some(offsets)) = (batch.column_by_name("partition"), batch.column_by_name("offset"))
         else {
             return Ok(());
         };
-        // An earlier attempt may have added some of them already.
+        // Skip rows that an earlier attempt has already committed.
         let (partitions, offsets) = (partitions.as_primitive::<Int32Type>(), offsets.as_primitive::<Int64Type>());
         let is_new = |row: usize| next.get(&partitions.value(row)).is_none_or(|next| offsets.value(row) >= *next);
         bad.retain(|(row, _)| is_new(*row as usize));

@@ -1,16 +1,17 @@
-//! The folder of one table in the object store.
+//! A table's directory in the object store.
 //!
 //! ```text
 //! tables/<cluster id>/<topic>-<topic id>/metadata/v7.metadata.json       the table after its seventh commit
-//!                                        metadata/version-hint.text      7, or a little less: for readers without a catalog
+//!                                        metadata/version-hint.text      7 (may lag), for readers without a catalog
 //!                                        metadata/<commit>-list.avro     the manifests of a snapshot
 //!                                        metadata/<commit>-files.avro    a manifest
 //!                                        data/<commit>-<number>.parquet
 //! ```
-//! A fork or a restored cluster has another cluster id, and so tables of its own.
+//! A forked or restored cluster has a different cluster id, and therefore its own tables.
 //!
-//! Only "create if absent" is needed of a store: the broker that creates the next `v<number>.metadata.json` has committed. A
-//! `<commit>` is the number of that file, and a random number, because several brokers may try at the same time.
+//! The only atomic operation required of the store is create-if-absent: the broker that creates the next
+//! `v<number>.metadata.json` wins the commit. `<commit>` is that version number plus a random suffix, because several
+//! brokers may attempt the same commit concurrently.
 
 use bytes::Bytes;
 use futures_util::TryStreamExt;
@@ -20,20 +21,20 @@ use strandline_iceberg::IcebergError;
 use strandline_iceberg::metadata::TableMetadata;
 use strandline_store::{Store, TABLES, tables_folder};
 
-/// The size from which on an object is uploaded in parts, because a request may take 30 s in all.
+/// Multipart upload part size. Larger objects are uploaded in parts, because each request must complete within 30 s.
 const PART_BYTES: usize = 8 << 20;
-/// How many parts are uploaded at a time.
+/// Maximum number of parts uploaded concurrently.
 const MAX_CONCURRENT_PARTS: usize = 4;
-/// The object with the number of the newest metadata.
+/// The object that holds the latest metadata version number.
 const HINT: &str = "metadata/version-hint.text";
 
 /// Why a table cannot be read or changed.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum TableError {
-    /// The store has failed. If it was asked to commit, it may have done so.
+    /// An object store request failed. If the request was a commit, the commit may still have succeeded.
     #[error("the object store has failed: {0}")]
     Store(#[from] object_store::Error),
-    /// The store is not known to be the right one.
+    /// The broker could not confirm that this is the same object store that it used before.
     #[error(transparent)]
     Unconfirmed(#[from] strandline_tiered::RemoteStorageError),
     /// The table's files cannot be used.
@@ -48,20 +49,20 @@ pub(super) enum TableError {
     /// Another broker has committed since the table was read.
     #[error("another broker has changed the table")]
     Conflict,
-    /// The broker stops.
+    /// The broker is shutting down.
     #[error("the broker is stopping")]
     Stopping,
 }
 
 pub(super) type Result<T> = std::result::Result<T, TableError>;
 
-/// The folder; see the module.
+/// A table's directory in the object store. See the module docs for its layout.
 #[derive(Debug, Clone)]
 pub(super) struct Folder {
     store: Store,
     root: Path,
     url: String,
-    /// The name in the store of the folder with the table's versions.
+    /// The path of the table's `metadata` directory, relative to the store's root.
     versions: String,
 }
 
@@ -70,23 +71,24 @@ pub(super) fn metadata_name(version: u64) -> String {
     format!("metadata/v{version}.metadata.json")
 }
 
-/// Returns the beginning of the names of what is written for a commit.
+/// Returns the filename prefix of the objects written for a commit.
 pub(super) fn commit_prefix(version: u64) -> String {
     format!("{version:010}-")
 }
 
-/// Returns the name of an object in its table's folder, from its URL or from that name.
+/// Returns an object's path relative to its table's directory, given its URL or that relative path.
 pub(super) fn name_of(url: &str) -> &str {
     url.rmatch_indices('/').nth(1).map_or(url, |(at, _)| &url[at + 1..])
 }
 
-/// Returns the name that a table's folder has in a store. On a disk it is at most 255 bytes, and keeps the topic's id.
+/// Returns the directory name as stored. On a local filesystem, only the last 255 bytes are kept, which include the
+/// topic id.
 pub(super) fn stored_name<'a>(store: &Store, name: &'a str) -> &'a str {
     name.get(name.len().saturating_sub(255)..).filter(|_| store.is_folder()).unwrap_or(name)
 }
 
 impl Folder {
-    /// Returns the folder with this name among the tables of a cluster.
+    /// Returns the table directory `name` in the given cluster.
     pub(super) fn of(store: &Store, cluster_id: &str, name: &str) -> Folder {
         let (cluster, name) = (tables_folder(cluster_id), stored_name(store, name));
         Folder {
@@ -97,31 +99,32 @@ impl Folder {
         }
     }
 
-    /// Returns the folder of an existing table. One whose paths begin with the store's URL as it was given keeps that form.
+    /// Adapts the directory's URL to an existing table. If the table's location uses the store URL exactly as
+    /// configured, that form is kept.
     pub(super) fn of_existing(self, table: &TableMetadata) -> Folder {
         let name = self.versions.trim_end_matches("/metadata");
         let given = format!("{}/{name}", self.store.url.trim_end_matches('/'));
         if table.location == given { Folder { url: given, ..self } } else { self }
     }
 
-    /// Returns the name in the store of the folder with the table's versions.
+    /// Returns the path of the table's `metadata` directory, relative to the store's root.
     pub(super) fn versions(&self) -> &str {
         &self.versions
     }
 
-    /// Returns the names of all folders among the tables of a cluster.
+    /// Lists the names of a cluster's table directories.
     pub(super) async fn names(store: &Store, cluster_id: &str) -> Result<Vec<String>> {
         let folder = store.root.clone().join(TABLES).join(tables_folder(cluster_id));
         let found = store.objects().list_with_delimiter(Some(&folder)).await?;
         Ok(found.common_prefixes.iter().filter_map(|path| path.filename().map(str::to_owned)).collect())
     }
 
-    /// Returns its URL.
+    /// Returns the directory's URL.
     pub(super) fn url(&self) -> &str {
         &self.url
     }
 
-    /// Returns the URL of an object in it.
+    /// Returns the URL of an object in the directory.
     pub(super) fn url_of(&self, name: &str) -> String {
         format!("{}/{name}", self.url)
     }
@@ -142,7 +145,7 @@ impl Folder {
         let mut rest = bytes;
         while !rest.is_empty() {
             if let Err(error) = upload.wait_for_capacity(MAX_CONCURRENT_PARTS).await {
-                // Parts of an unfinished upload are invisible, but are paid for.
+                // The parts of an unfinished upload are invisible but still billed, so abort it.
                 let _ = upload.abort().await;
                 return Err(error.into());
             }
@@ -152,7 +155,7 @@ impl Folder {
         Ok(())
     }
 
-    /// Stores an object unless there is one with this name; returns whether it was stored.
+    /// Stores an object unless it already exists. Returns whether it was stored.
     async fn create(&self, name: &str, bytes: &[u8]) -> Result<bool> {
         let payload = PutPayload::from(Bytes::copy_from_slice(bytes));
         match self.store.objects().put_opts(&self.path(name), payload, PutMode::Create.into()).await {
@@ -162,12 +165,12 @@ impl Folder {
         }
     }
 
-    /// Returns the content of an object; its name may be a URL.
+    /// Returns an object's contents. `name` may be a relative path or a URL.
     pub(super) async fn get(&self, name: &str) -> Result<Bytes> {
         Ok(self.store.objects().get(&self.path(name_of(name))).await?.bytes().await?)
     }
 
-    /// Deletes objects. What cannot be deleted costs only space, so errors are logged.
+    /// Deletes objects. Errors are only logged, because a leftover object just wastes space.
     pub(super) async fn delete(&self, names: Vec<String>) {
         for name in names {
             match self.store.objects().delete(&self.path(name_of(&name))).await {
@@ -177,7 +180,7 @@ impl Folder {
         }
     }
 
-    /// Deletes everything that was written for the commit with this number.
+    /// Deletes the data files and manifests written by any attempt to commit `version`.
     pub(super) async fn delete_commit(&self, version: u64) -> Result<()> {
         let prefix = commit_prefix(version);
         for part in ["data", "metadata"] {
@@ -204,21 +207,22 @@ impl Folder {
         Ok(Some((newest, TableMetadata::parse(&bytes)?)))
     }
 
-    /// Makes `metadata` the table's version `version`.
+    /// Commits `metadata` as the given version of the table.
     ///
     /// # Errors
-    /// [`TableError::Conflict`] if there is such a version already. After [`TableError::Store`] it may be committed. That is
-    /// also the error if the store lacks the version before it, because its volume is gone.
+    /// [`TableError::Conflict`] if another committer has written that version. After [`TableError::Store`], the commit
+    /// may have succeeded. That error is also returned if the previous version is missing, as when the store's volume
+    /// has disappeared.
     pub(super) async fn commit(&self, version: u64, metadata: &TableMetadata) -> Result<()> {
         let (name, bytes) = (metadata_name(version), metadata.to_bytes());
         if version > 1 {
             self.store.objects().head(&self.path(&metadata_name(version - 1))).await?;
         }
-        // The answer to an earlier attempt may have been lost.
+        // If the object exists with identical contents, an earlier attempt succeeded but its response was lost.
         if !self.create(&name, &bytes).await? && self.get(&name).await? != bytes {
             return Err(TableError::Conflict);
         }
-        // Readers without a catalog begin here, and look for later versions.
+        // Readers without a catalog start from the hint and probe for later versions, so a stale hint is harmless.
         if let Err(error) = self.put(HINT, version.to_string().into_bytes()).await {
             tracing::warn!(table = self.url, %error, "could not write {HINT}");
         }

@@ -1,8 +1,8 @@
 //! Keeps compaction and `retention.ms` from removing records that are not in their topic's table yet.
 //!
-//! Every broker cleans its own replicas, and any of them may become the leader that the table is read from. So each
-//! broker reads the table's offsets from the store. If a table makes no progress for a day, they stop waiting, and
-//! `retention.bytes` never waits: the log would fill the disk.
+//! Every broker cleans its own replicas, and any replica may become the leader that feeds the table, so each broker
+//! reads the table's offsets from the store. To keep logs from filling the disk, the hold is released if a table makes
+//! no progress for a day, and `retention.bytes` is never held back.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
@@ -17,19 +17,21 @@ use strandline_replica::Partition;
 use super::folder::Folder;
 use super::{IcebergTables, folder_name};
 
-/// How often the offsets of tables that other brokers commit are read.
+/// How often to poll the offsets of tables that other brokers commit.
 const POLL_INTERVAL: Duration = Duration::from_secs(30);
-/// How long a partition waits for a table that makes no progress, besides `iceberg.target.lag.ms`, in milliseconds.
+/// How long records are held for a table that makes no progress, in addition to `iceberg.target.lag.ms`, in
+/// milliseconds.
 const MAX_HOLD_MS: Timestamp = 24 * 3_600_000;
-/// How long it waits after it has found the table overdue. The clock may have jumped, so that the table had no turn yet.
+/// Extra time granted once the hold has expired, in milliseconds. The clock may have jumped before the committer had a
+/// chance to run.
 const GRACE_MS: Timestamp = 60_000;
 
-/// How far the tables have read.
+/// How far each table has read its topic.
 #[derive(Debug, Default)]
 pub(super) struct Progress {
-    /// The next offset of each partition, by the id of the topic.
+    /// The next offset of each partition, by topic id.
     offsets: HashMap<Uuid, BTreeMap<i32, Offset>>,
-    /// The partitions with records that their table lacks.
+    /// The partitions that contain records not yet in their table.
     waits: HashMap<(Uuid, i32), Wait>,
 }
 
@@ -49,7 +51,7 @@ enum Stage {
 }
 
 impl Wait {
-    /// Moves on to the next stage if it is due. Returns whether that has ended the wait.
+    /// Advances to the next stage if the deadline has passed. Returns whether this ended the wait.
     fn advance(&mut self, now: Timestamp) -> bool {
         if now < self.until || self.stage == Stage::Over {
             return false;
@@ -61,14 +63,14 @@ impl Wait {
 }
 
 impl IcebergTables {
-    /// Makes compaction and retention wait for the tables.
+    /// Registers the removal limit that stops compaction and retention from overtaking the tables.
     pub(super) fn hold_records(self: &Arc<IcebergTables>) {
         let tables = Arc::downgrade(self);
         let limit = move |partition: &Partition| tables.upgrade().map_or(0, |tables| tables.removable(partition));
         self.broker.limit_removal(limit);
     }
 
-    /// Notes the offsets that a table has committed.
+    /// Records the offsets that a table has committed.
     pub(super) fn note_offsets(&self, topic: Uuid, offsets: BTreeMap<i32, Offset>) {
         self.progress.lock().offsets.insert(topic, offsets);
     }
@@ -107,7 +109,7 @@ impl IcebergTables {
         if wait.stage == Stage::Over { Offset::MAX } else { next }
     }
 
-    /// Reads the offsets of the tables that other brokers commit, until this one stops.
+    /// Polls the offsets of the tables that other brokers commit, until this broker stops.
     pub(super) async fn follow_offsets(self: Arc<IcebergTables>, mut turn: ClockWorkGuard) {
         let Some(store) = &self.store else { return };
         loop {

@@ -1,20 +1,20 @@
-//! Topics as Iceberg tables (`iceberg.mode`) in the object store (`object.store.url`).
+//! Materializes topics as Iceberg tables (`iceberg.mode`) in the object store (`object.store.url`).
 //!
 //! | file | what is in it |
 //! |---|---|
 //! | `committer` | commits a topic's new records |
-//! | `fill` | from records to data files |
-//! | `values`, `typed`, `router`, `classes` | from values to columns |
+//! | `fill` | converts records to data files |
+//! | `values`, `typed`, `router`, `classes` | convert record values to columns |
 //! | `holding` | makes compaction and retention wait for the tables |
-//! | `source` | the records, from this broker's logs or from other leaders |
-//! | `table` | one table, and how it changes |
+//! | `source` | reads records from this broker's logs or from other leaders |
+//! | `table` | one table's state and commits |
 //! | `upkeep` | merges small files, and deletes old ones |
-//! | `folder` | the objects of a table |
-//! | `catalog` | answers programs that look for tables |
-//! | `external_catalog` | sends tables to another catalog |
+//! | `folder` | a table's directory in the object store |
+//! | `catalog` | the built-in read-only REST catalog |
+//! | `external_catalog` | replicates commits to an external catalog |
 //!
-//! The leader of partition 0 of a topic commits its table, every `iceberg.target.lag.ms`. Any broker answers for the
-//! catalog, because it reads the store. Without an object store, nothing of this runs.
+//! The leader of a topic's partition 0 commits its table every `iceberg.target.lag.ms`. Any broker can serve the
+//! catalog, because the catalog reads from the store. None of this runs without an object store.
 
 #![cfg_attr(not(test), deny(clippy::disallowed_methods))]
 
@@ -67,47 +67,49 @@ use folder::{Folder, TableError};
 pub use catalog::CatalogResponse;
 use external_catalog::ExternalCatalog;
 
-/// Gives a broker its [`IcebergTables`].
+/// The factory that creates a broker's [`IcebergTables`] service.
 pub const PROVIDER: IcebergSinkServiceFactory =
     IcebergSinkServiceFactory { check: check_options, create: IcebergTables::create };
 
-/// How often the broker looks for topics that have become tables, or that it leads now.
+/// How often the broker checks for Iceberg-enabled topics that it leads but has no committer for.
 const DISCOVERY_INTERVAL: Duration = Duration::from_secs(1);
-/// The delay after a failure.
+/// The delay before retrying after a failure.
 const RETRY: Duration = Duration::from_secs(5);
-/// What follows the name of a topic's folder and table for the records that cannot be read. No topic has a `~`.
+/// The suffixes of the dead-letter directory and table names. Topic names cannot contain `~`, so table names cannot
+/// collide.
 const BAD_FOLDER: &str = "-dlq";
 const BAD_TABLE: &str = "~dlq";
-/// The mode of topics that are no tables, and that of values as bytes.
+/// The `iceberg.mode` values for a topic with no table, and for a table that stores values as raw bytes.
 const DISABLED: &str = "disabled";
 const KEY_VALUE: &str = "key_value";
 
-/// The tables of the cluster, as one broker serves them.
+/// One broker's Iceberg service: commits the tables of the topics that it leads, and serves the catalog.
 #[derive(Debug)]
 pub struct IcebergTables {
     node: Arc<LocalNode>,
     broker: BrokerHandle,
     store: Option<Store>,
-    /// The other catalog, if there is one. It is replaced when its options change.
+    /// The external catalog client, if configured. It is replaced when its options change.
     external: Mutex<Option<Arc<ExternalCatalog>>>,
     network: OnceLock<Arc<NetworkClient>>,
-    /// The topics whose tables this broker commits, each with the time when the table had all records.
+    /// The topics that have a committer on this broker, by id: the topic name, and the time when its table was last
+    /// caught up.
     running: Mutex<HashMap<Uuid, (String, Timestamp)>>,
     progress: Mutex<holding::Progress>,
-    /// Begins when each table should make its last commit.
+    /// Signals each committer to make one final commit and exit.
     draining: Shutdown,
     /// Notified when a table leaves `running`.
     finished: Notify,
-    /// One for each table that may be written at the same time.
+    /// Limits the number of tables that are written concurrently.
     slots: Semaphore,
 }
 
-/// A topic that is a table, and is committed by this broker.
+/// The settings of an Iceberg-enabled topic whose table this broker commits.
 #[derive(Debug)]
 struct Led {
     name: String,
     id: Uuid,
-    /// The leaders of its partitions.
+    /// The leader of each partition, by partition index.
     leaders: Vec<NodeId>,
     lag: Duration,
     mode: String,
@@ -116,28 +118,28 @@ struct Led {
     is_compacted: bool,
 }
 
-/// Checks the options for readers and for the other catalog.
+/// Validates the catalog client options and the external catalog's configs.
 ///
 /// # Errors
-/// A sentence with the config key.
+/// An error message that names the invalid config key.
 fn check_options(values: &ConfigValues) -> Result<(), String> {
     options(values, broker_key::ICEBERG_CATALOG_CLIENT_OPTIONS)?;
     external_catalog::check(values)
 }
 
-/// Returns the options in a config: `name=value`, separated by commas.
+/// Parses a config that holds comma-separated `name=value` options.
 fn options(values: &ConfigValues, key: Key<Option<Password>>) -> Result<Vec<(String, String)>, String> {
     let parsed = store::parse(&values.get(key).unwrap_or_default());
     parsed.map(ObjectStoreOptions::into_pairs).map_err(|error| format!("{}: {error}", key.name()))
 }
 
-/// Returns the name of a topic's folder. A topic that is created again has a table of its own.
+/// Returns the name of a topic's table directory. It includes the topic id, so a recreated topic gets a new table.
 fn folder_name(topic: &str, id: Uuid) -> String {
     format!("{topic}-{id}")
 }
 
 impl IcebergTables {
-    /// Returns the tables of a broker that was started with [`PROVIDER`].
+    /// Downcasts the service of a broker that was started with [`PROVIDER`].
     pub fn of(service: &dyn IcebergSinkService) -> Option<&IcebergTables> {
         (service as &dyn Any).downcast_ref()
     }
@@ -154,14 +156,14 @@ impl IcebergTables {
             progress: Mutex::default(),
             draining: Shutdown::new(),
             finished: Notify::new(),
-            // Clients come first.
+            // Use at most half of the cores, leaving the rest for client requests.
             slots: Semaphore::new(available_parallelism().map_or(1, |cores| cores.get().div_ceil(2))),
         });
         tables.hold_records();
         Ok(tables)
     }
 
-    /// Returns whether a topic is a table, with its configs.
+    /// Returns a topic's effective configs, or `None` if the topic is not Iceberg-enabled.
     fn values(&self, image: &MetadataImage, topic: &str) -> Option<ConfigValues> {
         image.configs(ResourceType::Topic, topic)?.get(key::ICEBERG_MODE.name())?;
         let (values, _) = plan::topic_values(image, &self.node.values(), topic);
@@ -193,7 +195,7 @@ impl IcebergTables {
     /// Returns the newest metadata of a topic's table with its version; `None` if there is no table.
     ///
     /// # Errors
-    /// Also if the store has less than this broker has seen there.
+    /// Fails if the store cannot be read, or if it holds an older version than this broker has already seen.
     async fn newest(&self, topic: Uuid, folder: &Folder) -> Result<Option<(u64, TableMetadata)>, TableError> {
         match self.broker.store_checkpoint() {
             Some(checkpoint) => checkpoint.checked(topic, folder.versions(), folder.newest()).await,
@@ -201,7 +203,7 @@ impl IcebergTables {
         }
     }
 
-    /// Notes that a table has all records from before `now`.
+    /// Records that a table contains all the records written before `now`.
     fn note_current(&self, topic: &str, id: Uuid, now: Timestamp) {
         self.running.lock().insert(id, (topic.to_owned(), now));
     }
@@ -216,7 +218,8 @@ impl IcebergTables {
         }
     }
 
-    /// Commits a table until another broker leads its topic, or it is no table any more.
+    /// Runs a table's commit loop until this broker stops leading partition 0, the table is disabled, or the broker
+    /// shuts down.
     async fn run_committer(self: Arc<IcebergTables>, name: String, id: Uuid, mut turn: ClockWorkGuard) {
         let mut table = None;
         loop {
@@ -224,7 +227,8 @@ impl IcebergTables {
             let Some(led) = led else { break };
             let began = self.node.clock.now();
             let is_last = self.draining.has_begun();
-            // The store may not respond for minutes. The next committer deletes what this one leaves.
+            // Abandon the commit on shutdown, because the store may hang for minutes. The next committer deletes any
+            // leftover files.
             let Some(advanced) = self.node.shutdown.unless_begun(self.advance(&led, &mut table)).await else { return };
             let next = match advanced {
                 Ok(true) => continue,
@@ -234,7 +238,7 @@ impl IcebergTables {
                 }
                 Err(TableError::Stopping) => return,
                 Err(error) => {
-                    // It may have changed, also by the attempt that failed.
+                    // Reopen the table next time: another broker, or the failed attempt itself, may have changed it.
                     table = None;
                     tracing::warn!(topic = name, %error, "could not add records to a table: trying again");
                     RETRY.min(led.lag)
@@ -256,12 +260,13 @@ impl IcebergTables {
         drop(turn);
     }
 
-    /// Adds the new records to the topic's tables; returns whether there are more.
+    /// Commits new records to the topic's tables. Returns whether more records remain.
     async fn advance(&self, led: &Led, tables: &mut Option<TopicTables>) -> Result<bool, TableError> {
         let Some(store) = &self.store else { return Ok(false) };
         let _slot = self.slots.acquire().await.map_err(|_| TableError::Stopping)?;
         let now = self.node.clock.now();
-        // Other brokers may not respond, and this one does not while it stops.
+        // Cancel remote reads when this future is dropped: other brokers may hang, and this broker stops responding
+        // during shutdown.
         let (stop, _guard) = Shutdown::scoped();
         let tables = match tables {
             Some(tables) if tables.drops_bad() == led.drops_bad => tables,
@@ -296,11 +301,12 @@ impl IcebergTables {
         let has_changed = partitions.iter().any(|source::Readable { range, lost_from, .. }| {
             lost_from.is_some() || reached.get(&range.partition).map_or(range.start, |(next, _)| *next) < range.end
         });
-        // If the right store came back after an upload to another one, the commit would name files that it lacks.
+        // Confirm the store's identity before uploading. If files went to a different store and the right one then came
+        // back, the commit would reference missing files.
         if let Some(checkpoint) = self.broker.store_checkpoint().filter(|_| has_changed) {
             checkpoint.confirm().await?;
         }
-        // After the ends of the partitions, so that the schema of each record before them is known.
+        // Load the schemas after reading the partitions' end offsets, so that every record in range has a known schema.
         let values = match led.mode.as_str() {
             "json" => ValueColumns::Json,
             "value_schema_id_prefix" => ValueColumns::WithSchemas(self.schemas(&stop).await?),

@@ -1,14 +1,14 @@
-//! Sends each value in a JSON object to the column of its own type, whatever other records have.
+//! Routes each value in a JSON object to a column that matches its type, regardless of what other records contain.
 //!
-//! An object is written again with the ids of the columns as the names of its fields, and the decoder of JSON reads that.
-//! If a value has no column, the columns grow first:
+//! Each object is rewritten with column ids as its field names, and then passed to the JSON decoder. If a value has no
+//! column yet, one is added first:
 //!
 //! | the value | its column |
 //! |---|---|
-//! | is the first of its field | has the field's name; integers and fractions of the same records share one of doubles |
-//! | has another type than the field's columns | is beside them, at its own depth: `delay_string` |
-//! | has no type: a mixed list, an object without values, or too deep | has it as JSON: `tags_json` |
-//! | is in an object with too many names, which is a map | `other_fields` has all such fields as one JSON object |
+//! | is the first value of its field | is named after the field; integers and floats in the same batch share a double column |
+//! | does not match the types of the field's columns | is a new sibling column at the same depth: `delay_string` |
+//! | has no usable type: a mixed list, an object without values, or nested too deeply | stores it as JSON: `tags_json` |
+//! | is in an object with too many distinct keys (a map) | is `other_fields`, which stores all such fields as one JSON object |
 
 use std::collections::{HashMap, HashSet};
 use std::io::Write;
@@ -21,12 +21,13 @@ use strandline_json::raw::{self, Member};
 use super::classes::{Class, JSON, Leaf, MAX_DEPTH, most_lists};
 use super::fill::Columns;
 
-/// How many fields of the values get columns in any case, and how many of an object within them. Beyond that, only the
-/// fields of an object that has at least a fourth of all names do.
+/// How many distinct fields always get columns, at the top level and in a nested object. Beyond that, a new field gets
+/// a column only if its object contains at least a quarter of all the field names seen, which excludes objects used as
+/// maps.
 const FREE_NAMES: [usize; 2] = [256, 128];
-/// How many columns a table has at most, with those within others.
+/// Maximum number of columns in a table, including nested columns.
 const MAX_COLUMNS: usize = 10_000;
-/// How many cells the lists of one record may have. Each item has one in every column of its struct.
+/// Maximum number of cells in one record's lists. Each list item takes one cell per column of its struct.
 const MAX_CELLS: usize = 1 << 22;
 const OTHERS: &str = "other_fields";
 
@@ -42,25 +43,25 @@ pub(super) enum Stuck {
 struct Object {
     slots: Vec<Slot>,
     by_name: HashMap<String, usize>,
-    /// The id of the column for the fields without one.
+    /// The id of the `other_fields` column, which collects the fields that have no column of their own.
     others: Option<i32>,
-    /// How many cells one object takes.
+    /// The number of cells that one object occupies.
     width: usize,
 }
 
-/// The columns of one field, the oldest first.
+/// The columns of one JSON field, one per type, oldest first.
 #[derive(Debug)]
 struct Slot {
     name: String,
     columns: Vec<Column>,
-    /// The number of the last object with this field.
+    /// The sequence number of the last object that contained this field, used to detect duplicate keys.
     stamp: u64,
 }
 
 #[derive(Debug)]
 struct Column {
     id: i32,
-    /// The id as the name of a field: `"12":`.
+    /// The column id formatted as a JSON key: `"12":`.
     key: Vec<u8>,
     class: Class,
     object: Object,
@@ -72,20 +73,20 @@ impl Column {
     }
 }
 
-/// What all objects share.
+/// State shared across all nesting levels.
 #[derive(Debug)]
 struct State {
     ids: FieldIdAllocator,
-    /// The id from which on columns are not in the table yet, so that their types may change.
+    /// The first column id that is not yet in the table. The types of these new columns may still change.
     first_new: i32,
     count: usize,
     stamp: u64,
     cells: usize,
-    /// How many more lists a new column may have within the object that grows.
+    /// The remaining list nesting depth available to a new column at the current level.
     lists_left: usize,
 }
 
-/// The columns of a table's values; see the module.
+/// Maps JSON values to a table's columns. See the module docs.
 #[derive(Debug)]
 pub(super) struct Router {
     root: Object,
@@ -93,7 +94,7 @@ pub(super) struct Router {
 }
 
 impl Router {
-    /// Creates it for a table.
+    /// Creates a router for a table's existing columns.
     pub(super) fn new(columns: &Columns) -> Router {
         let FieldColumns { top, notes } = &columns.fields;
         let names: HashMap<i32, &str> =
@@ -106,8 +107,8 @@ impl Router {
         Router { root, state }
     }
 
-    /// Appends an object with the ids of columns as its names; returns how many cells it takes. With `is_last`, a value
-    /// without a column of its type gets one for JSON.
+    /// Appends `json` to `out`, rewritten with column ids as keys, and returns its cell count. If `is_last` (the final
+    /// pass), a value with no matching column falls back to a JSON column.
     pub(super) fn write(&mut self, json: &[u8], is_last: bool, out: &mut Vec<u8>) -> Result<usize, Stuck> {
         let start = out.len();
         self.state.cells = self.root.width;
@@ -121,12 +122,12 @@ impl Router {
         self.root.finish(self.state.first_new);
     }
 
-    /// Returns the fields that the decoder reads.
+    /// Returns the Arrow fields that the JSON decoder should produce.
     pub(super) fn fields(&self) -> Fields {
         self.root.fields()
     }
 
-    /// Adds the new columns to the table's.
+    /// Adds the new columns to the table's schema.
     pub(super) fn store(mut self, columns: &mut Columns) {
         self.root.store(&mut columns.schema.fields, &mut columns.fields, true, &mut self.state.ids);
         columns.fields.notes.settle_names(&mut columns.schema, self.state.first_new);
@@ -135,7 +136,8 @@ impl Router {
 }
 
 impl Object {
-    /// Returns the columns of a struct, or with `top` those of a table that belong to fields of these names.
+    /// Builds the routing state for a struct's fields. For the top level, `top` maps each value column's id to its JSON
+    /// field name, and other columns are skipped.
     fn of(fields: &[Field], notes: &ColumnAnnotations, top: Option<&HashMap<i32, &str>>, count: &mut usize) -> Object {
         let mut object = Object::default();
         for field in fields {
@@ -168,7 +170,7 @@ impl Object {
         index
     }
 
-    /// Returns the index of a field, which is probably `guess`.
+    /// Returns the slot index of a field, trying `guess` first.
     #[inline]
     fn find(&self, name: &str, guess: usize) -> Option<usize> {
         if self.slots.get(guess).is_some_and(|slot| slot.name == name) {
@@ -247,7 +249,7 @@ impl Object {
         }
     }
 
-    /// Removes new structs without fields, which Parquet lacks, and counts the cells.
+    /// Removes new structs that have no fields, which Parquet does not support, and computes `width`.
     fn finish(&mut self, first_new: i32) {
         self.width = 1;
         for slot in &mut self.slots {
@@ -272,7 +274,7 @@ impl Object {
     fn store(&self, fields: &mut Vec<Field>, known: &mut FieldColumns, is_top: bool, ids: &mut FieldIdAllocator) {
         let mut positions: HashMap<i32, usize> = fields.iter().map(|field| field.id).zip(0..).collect();
         for slot in &self.slots {
-            // Whether a column has the name of the field itself.
+            // Whether one of the field's columns already uses the unsuffixed field name.
             let mut is_named = false;
             for Column { id, class, object, .. } in &slot.columns {
                 if !positions.contains_key(id) {
@@ -282,7 +284,7 @@ impl Object {
                         (_, true) => format!("{}_{}", slot.name, short_name(&kind)),
                         _ => slot.name.clone(),
                     };
-                    // The first lists with items take over the name of the empty ones.
+                    // The first typed list column takes over the name of the column created for empty lists.
                     let is_empty = |column: &&Column| known.notes.roles.get(&column.id) == Some(&ColumnRole::Empty);
                     let empty = slot.columns.iter().filter(|_| class.lists > 0).find(is_empty);
                     if let Some(old) = empty.and_then(|old| positions.get(&old.id)).map(|at| &mut fields[*at]) {
@@ -317,7 +319,8 @@ impl Object {
 }
 
 impl Slot {
-    /// Returns how well a column holds a value, 0 being the best; `None` if it does not.
+    /// Ranks how well a column type fits a value type, where 0 is best. Returns `None` if the column cannot hold the
+    /// value.
     #[inline]
     fn rank(column: Class, class: Class) -> Option<usize> {
         match column.leaf {
@@ -339,7 +342,8 @@ impl Slot {
         out: &mut Vec<u8>,
     ) -> Result<(), Stuck> {
         let start = out.len();
-        // Old tables may have several structs for one field: one that has all columns is better than the first.
+        // Older tables may have several struct columns for one field. Prefer a struct that has all the needed columns,
+        // and fall back to the first struct only on the final pass.
         for (rank, is_last) in [(0, false), (1, false)].into_iter().chain(is_last.then_some((0, true))) {
             for column in &mut self.columns {
                 if Slot::rank(column.class, class) != Some(rank) {
@@ -362,7 +366,7 @@ impl Slot {
         Ok(())
     }
 
-    /// Returns the index of the column of this type, which is added if there is none and the table has room.
+    /// Returns the index of the column of this type, adding the column if it is missing and the table has room.
     fn column_for(&mut self, class: Class, state: &mut State) -> Option<usize> {
         let known = self.columns.iter().position(|column| column.class == class);
         if known.is_none() && state.count < MAX_COLUMNS {
@@ -381,7 +385,8 @@ impl Slot {
         let (first_new, lists_left) = (state.first_new, state.lists_left);
         let wider = self.columns.iter_mut().enumerate().find_map(|(index, column)| {
             let wider = column.class.join(class)?;
-            // In the table, the items of empty lists are strings.
+            // A column created for empty lists is stored as a list of strings, so it can take strings without a schema
+            // change.
             let is_same = wider == column.class || wider == Class { leaf: Leaf::Text, ..column.class };
             let is_new = column.id >= first_new && depth + wider.lists < MAX_DEPTH && wider.lists <= lists_left;
             (is_same || is_new).then(|| column.class = wider).map(|()| index)
@@ -398,7 +403,7 @@ impl Slot {
 }
 
 impl Column {
-    /// Writes a value that is within this many more lists.
+    /// Writes a value that has `lists` more levels of list nesting.
     #[inline]
     fn write(
         &mut self,
@@ -441,7 +446,7 @@ impl Column {
     }
 }
 
-/// Returns the last field of each name: as for most parsers, only that one counts.
+/// Removes duplicate keys, keeping the last occurrence as most JSON parsers do.
 fn dedup_members<'a>(members: &[Member<'a>]) -> Vec<Member<'a>> {
     let mut names = HashSet::new();
     let mut last: Vec<Member<'a>> = members.iter().rev().filter(|(name, _)| names.insert(name)).cloned().collect();

@@ -1,4 +1,5 @@
-//! The records of a topic for its table: from the logs of this broker where it leads, otherwise from the other leaders.
+//! Reads a topic's records for its table: from the local log for partitions that this broker leads, otherwise from
+//! their leaders.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
@@ -17,32 +18,33 @@ use strandline_scan::{ColumnForm, KafkaFetchSource, LocalLogSource, ScanError, V
 use super::IcebergTables;
 use super::folder::{Result, TableError};
 
-/// The delays of the client for other brokers.
+/// Retry and reconnect backoff for requests to other brokers.
 const BACKOFF: Backoff = Backoff { first: Duration::from_millis(50), longest: Duration::from_secs(1) };
 
-/// A partition that can be read.
+/// A partition's record source and readable offset range.
 #[derive(Debug, Clone)]
 pub(super) struct Readable {
     pub(super) source: SharedScanSource,
-    /// Its committed records.
+    /// The range of committed records.
     pub(super) range: PartitionOffsetRange,
-    /// The leader epoch at their end; -1 if it is not known.
+    /// The leader epoch at the end of `range`; -1 if unknown.
     pub(super) epoch: LeaderEpoch,
-    /// The offset from which on the log lost records that the table has.
+    /// If the log lost records that the table already contains, the first lost offset.
     pub(super) lost_from: Option<Offset>,
 }
 
 impl Readable {
-    /// Creates it for these offsets of a source that may have other partitions too.
+    /// Wraps `source`, which may cover other partitions too, so that it exposes only `range`.
     pub(super) fn new(source: SharedScanSource, range: PartitionOffsetRange) -> Readable {
         Readable { source: Arc::new(OnePartition { source, range }), range, epoch: -1, lost_from: None }
     }
 }
 
-/// How far a table has read a partition: its next offset, and the leader epoch at it, which may be unknown (-1).
+/// A table's position in a partition: the next offset to read, and the leader epoch at that offset (-1 if unknown).
 pub(super) type Reached = (Offset, LeaderEpoch);
 
-/// A source with one partition, whose offsets are known. Other partitions may have no leader.
+/// Restricts a source to one partition with known offsets, so that leaderless partitions elsewhere in the topic do not
+/// matter.
 #[derive(Debug)]
 struct OnePartition {
     source: SharedScanSource,
@@ -80,8 +82,8 @@ impl ScanSource for OnePartition {
 }
 
 impl IcebergTables {
-    /// Returns the partitions of a topic, whose leaders are given in their order. Those without a leader are left out. The
-    /// next records to read are at the offsets in `next`. Reads from other brokers fail after `stop`.
+    /// Returns the readable partitions of a topic, skipping those without a leader. `leaders` is indexed by partition,
+    /// and `next` holds the table's current positions. Reads from other brokers fail once `stop` is signalled.
     pub(super) async fn partitions_of(
         &self,
         topic: &str,
@@ -104,7 +106,8 @@ impl IcebergTables {
             let lost_from = (epoch >= 0 && known >= 0 && end < reached).then_some(end);
             let start = lost_from.unwrap_or(reached).max(partition.log_start_offset());
             if partition.is_remote(start) {
-                // A fetch reads remote segments from the object store.
+                // The records are in tiered storage, so read them with a Fetch request even though this broker is the
+                // leader.
                 others.push(TopicPartition::new(topic, index));
                 continue;
             }
@@ -132,7 +135,7 @@ impl IcebergTables {
                 let (partition, epoch, end) = (name.partition, end.leader_epoch, end.offset);
                 let range = PartitionOffsetRange { partition, start: start.offset.min(end), end };
                 let mut lost_from = None;
-                // Records are only lost with a change of the leader.
+                // Records can only be lost in a leader change, so check only if the epoch differs.
                 if let Some((reached, epoch)) = next.get(&partition).filter(|(_, known)| *known >= 0 && *known != epoch)
                 {
                     let end = epoch_end(&network, name, *epoch, within).await.map_err(ScanError::from)?;
@@ -145,7 +148,7 @@ impl IcebergTables {
         Ok(readable)
     }
 
-    /// Returns the schemas in the topic of the registry.
+    /// Loads the schemas from the schema registry's topic.
     pub(super) async fn schemas(&self, stop: &Shutdown) -> Result<Arc<ValueSchemas>> {
         let topic = self.broker.read(|image| {
             let topic = image.topic(SCHEMAS_TOPIC)?;
@@ -165,7 +168,7 @@ impl IcebergTables {
         Ok(reading.await.ok_or(TableError::Stopping)??)
     }
 
-    /// Returns the connections to the other brokers, as a client of the listener between brokers.
+    /// Returns the lazily created client that connects to other brokers over the inter-broker listener.
     fn network(&self) -> Arc<NetworkClient> {
         let new = || {
             let connector = self.broker.connector().clone();

@@ -1,10 +1,10 @@
-//! One table as its committer knows it.
+//! The committer's in-memory state of one table, and the steps of a commit.
 //!
 //! ```text
 //! data files -> manifest -> manifest list -> v<next>.metadata.json
 //! ```
-//! **Crash:** before the last step, the files that were written are in no list, and the table is as before. With the
-//! last step, the rows and the offsets after them are in the table together.
+//! **Crash:** until the last step, no metadata references the new files, so the table is unchanged. The last step
+//! atomically commits the rows together with the offsets that follow them.
 
 use std::collections::BTreeMap;
 
@@ -15,11 +15,11 @@ use strandline_iceberg::metadata::{KEPT_VERSIONS, NewSnapshot, TableMetadata};
 use super::fill::{Columns, Files};
 use super::folder::{Folder, Result, TableError, commit_prefix, metadata_name};
 
-/// How many snapshots can be read, and how many more there are before some expire.
+/// The number of snapshots to retain, and how many more may accumulate before the oldest are expired.
 const RETAINED_SNAPSHOTS: usize = 100;
 const EXPIRY_SLACK: usize = 20;
 
-/// The table; see the module.
+/// An open Iceberg table. See the module docs.
 #[derive(Debug)]
 pub(super) struct Table {
     folder: Folder,
@@ -28,12 +28,12 @@ pub(super) struct Table {
     manifests: Vec<Manifest>,
 }
 
-/// What a commit changes.
+/// The changes made by one commit.
 #[derive(Debug)]
 pub(super) struct Change {
     /// The new data files.
     files: Vec<DataFile>,
-    /// The columns with them.
+    /// The schema after the commit.
     columns: Columns,
     /// The next offset of each partition that was read.
     offsets: BTreeMap<i32, Offset>,
@@ -48,7 +48,7 @@ impl Change {
     }
 }
 
-/// Returns the names of the objects of one commit.
+/// Returns a unique filename prefix for the objects of one commit attempt.
 pub(super) fn commit_name(version: u64) -> String {
     format!("{}{:08x}", commit_prefix(version), rand::random::<u32>())
 }
@@ -58,7 +58,7 @@ fn totals<'a>(files: impl Iterator<Item = &'a DataFile>) -> [i64; 3] {
 }
 
 impl Table {
-    /// Opens the table in a folder; if there is none, `new` returns the metadata of a new one.
+    /// Opens the table in `folder`, creating it with the metadata from `new` if it does not exist.
     pub(super) async fn open(folder: Folder, new: impl FnOnce(String) -> TableMetadata) -> Result<Table> {
         if let Some(table) = Table::open_if_exists(folder.clone()).await? {
             return Ok(table);
@@ -71,7 +71,7 @@ impl Table {
         }
     }
 
-    /// Opens the table in a folder; returns `None` if there is none.
+    /// Opens the table in `folder`. Returns `None` if it does not exist.
     pub(super) async fn open_if_exists(folder: Folder) -> Result<Option<Table>> {
         let Some((version, metadata)) = folder.newest().await? else { return Ok(None) };
         let manifests = match metadata.snapshot() {
@@ -81,22 +81,23 @@ impl Table {
         Ok(Some(Table { folder: folder.of_existing(&metadata), version, metadata, manifests }))
     }
 
-    /// Returns its current version and metadata.
+    /// Returns the table's current version and metadata.
     pub(super) fn read(self) -> (u64, TableMetadata) {
         (self.version, self.metadata)
     }
 
-    /// Returns its folder.
+    /// Returns the table's directory.
     pub(super) fn folder(&self) -> &Folder {
         &self.folder
     }
 
-    /// Returns the number of the next commit.
+    /// Returns the version number of the next commit.
     pub(super) fn next_version(&self) -> u64 {
         self.version + 1
     }
 
-    /// Returns the manifests that still list files. Those with files that the last snapshot has removed are only for it.
+    /// Returns the manifests that list live files. Manifests that only record deletions are not carried into later
+    /// snapshots.
     pub(super) fn manifests(&self) -> Vec<Manifest> {
         self.manifests.iter().filter(|manifest| manifest.files[0] + manifest.files[1] > 0).cloned().collect()
     }
@@ -104,8 +105,8 @@ impl Table {
     /// Commits a change.
     ///
     /// # Errors
-    /// [`TableError::Conflict`] if another broker has committed. After any other error the table must be opened again,
-    /// because the change may be committed.
+    /// [`TableError::Conflict`] if another broker committed first. After any other error, the table must be reopened,
+    /// because the commit may have succeeded.
     pub(super) async fn commit(&mut self, change: Change, now: Timestamp) -> Result<()> {
         let mut next = self.next_metadata(now);
         let mut offsets = next.offsets();
@@ -132,7 +133,8 @@ impl Table {
         self.finish(next, manifests, uploaded).await
     }
 
-    /// Commits other files with the same rows: `closed` and `kept` stay, `added` is there instead of `removed`.
+    /// Commits a rewrite that changes no rows: `added` replaces `removed`, while the `closed` manifests and `kept`
+    /// entries are carried over.
     ///
     /// # Errors
     /// The errors of [`Table::commit`].
@@ -168,7 +170,7 @@ impl Table {
         self.finish(next, manifests, uploaded).await
     }
 
-    /// Commits the table as it is.
+    /// Commits a new metadata version without adding a snapshot.
     ///
     /// # Errors
     /// The errors of [`Table::commit`].
@@ -182,7 +184,7 @@ impl Table {
         next
     }
 
-    /// Writes a manifest, and returns its row in the list of manifests.
+    /// Writes a manifest, and returns its manifest list entry.
     async fn write_files(
         &self,
         name: &str,
@@ -198,7 +200,7 @@ impl Table {
         Ok(Manifest { path: self.folder.url_of(&name), sequence, min_sequence, snapshot, ..manifest })
     }
 
-    /// Writes the list of manifests of a new snapshot, and adds the snapshot.
+    /// Writes a new snapshot's manifest list, and adds the snapshot to `next`.
     async fn write_list(
         &self,
         name: &str,
@@ -214,7 +216,7 @@ impl Table {
         Ok(())
     }
 
-    /// Makes `next` the table's metadata. If another broker has committed, the data files in `uploaded` are deleted.
+    /// Commits `next` as the table's metadata. If another broker committed first, deletes the data files in `uploaded`.
     async fn finish(&mut self, mut next: TableMetadata, manifests: Vec<Manifest>, uploaded: Vec<String>) -> Result<()> {
         let version = self.next_version();
         let expired = match next.snapshots.len() > RETAINED_SNAPSHOTS + EXPIRY_SLACK {

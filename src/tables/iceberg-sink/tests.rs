@@ -1,4 +1,4 @@
-//! Tables whose committers are killed at each step, and compete.
+//! Tests of committers that crash at each step or race with each other.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -35,13 +35,13 @@ use super::source::Readable;
 
 const NOW: i64 = 1_700_000_000_000;
 
-/// A store that fails after some writes, as if the broker were killed.
+/// A store that fails after a set number of writes, simulating a broker crash.
 #[derive(Debug)]
 struct Mortal {
     inner: Arc<InMemory>,
-    /// The number of writes that are still made.
+    /// The number of writes that will still succeed.
     writes: AtomicI64,
-    /// Whether the first write after them is made too, but its answer is lost.
+    /// Whether the first failing write is applied anyway, as if only its response had been lost.
     answer_is_lost: bool,
 }
 
@@ -95,7 +95,7 @@ impl ObjectStore for Mortal {
     }
 }
 
-/// Two partitions of a topic, and the store with its table.
+/// A two-partition topic and the store that holds its tables.
 struct Topic {
     logs: Vec<Log>,
     objects: Arc<InMemory>,
@@ -141,7 +141,7 @@ impl Topic {
         self.logs.iter().map(readable).collect()
     }
 
-    /// Returns the store, which fails after some writes.
+    /// Returns a view of the store that fails after `writes` writes.
     fn store(&self, writes: i64, answer_is_lost: bool) -> Store {
         let objects = Mortal { inner: self.objects.clone(), writes: writes.into(), answer_is_lost };
         Store::over(Arc::new(objects), Path::from("w"), "memory:///w")
@@ -192,10 +192,11 @@ impl Topic {
     }
 }
 
-/// Values of which every third one is no JSON, and whose field `n` changes its type.
+/// Test values. Every third is not a JSON object, and the field `n` changes type.
 const VALUES: [&str; 6] = [r#"{"n": 1}"#, r#"{"n": 2, "s": "x"}"#, "?", r#"{"n": 2.5}"#, r#"{"n": [1]}"#, "[]"];
 
-/// Returns the offsets of the values that are JSON objects, or of the others, among the first `count`.
+/// Returns the expected offsets among the first `count` records: those of valid values if `good`, otherwise those of
+/// invalid values.
 fn sent(count: i64, good: bool) -> BTreeMap<i32, Vec<Offset>> {
     let offsets: Vec<_> = (0..count).filter(|offset| (offset % 3 == 2) != good).collect();
     (0..2).filter(|_| !offsets.is_empty()).map(|partition| (partition, offsets.clone())).collect()
@@ -229,7 +230,7 @@ async fn committer_crash_at_any_step_loses_and_duplicates_no_rows() {
             let data = topic.objects.list(Some(&Path::from("w/tables/c/t-1/data")));
             let stored: Vec<_> = data.try_collect().await.unwrap();
             assert_eq!(stored.len(), topic.files("t-1").await.len(), "unused files: {when}");
-            // The last write is a hint for readers without a catalog.
+            // Stop once a run succeeds. Only the final write, the version hint, can fail without failing the commit.
             if ended.is_ok() {
                 assert!(writes > 15, "{writes}");
                 break;
@@ -288,7 +289,7 @@ async fn small_files_are_merged_and_old_snapshots_expire() {
     let summary = &metadata.snapshot().unwrap().summary;
     assert_eq!(summary["total-records"], "300");
     assert!(summary["total-data-files"].parse::<i32>().unwrap() < 30, "{summary:?}");
-    // Every snapshot that is left can be read.
+    // Every remaining snapshot is still readable.
     for snapshot in &metadata.snapshots {
         for manifest in read_list(&folder.get(&snapshot.manifest_list).await.unwrap()).unwrap() {
             for entry in read_manifest(&folder.get(&manifest.path).await.unwrap()).unwrap() {

@@ -1,14 +1,14 @@
-//! Finds the columns for values with a schema, and changes the columns with them.
+//! Maps the fields of values that have a schema to table columns, and evolves the columns as the schema changes.
 //!
 //! | the new values of a field | the column |
 //! |---|---|
-//! | fit its type | stays |
-//! | are longer integers or floats, have more digits, or have more fields within | gets the wider type |
-//! | are of another type | stays as it is, and they get a column of their own, such as `delay_double` |
+//! | match its type | is unchanged |
+//! | are wider integers or floats, have more digits, or have more nested fields | is widened |
+//! | have another type | is unchanged, and the values get a new column, such as `delay_double` |
 //!
-//! Columns are only added, never removed. A field that was null so far has no column yet. Lists without a type for
-//! their items are lists of strings, and records without a typed field are text. If the first values do not fit such a column,
-//! it is renamed, such as to `tags_empty`, and they get its name.
+//! Columns are only added, never removed. A field that has always been null has no column yet. A list with no item type
+//! becomes a list of strings, and a record with no typed field becomes a string. If the first real values do not match
+//! such a placeholder column, it is renamed (for example, to `tags_empty`) and a new column takes its name.
 
 use std::borrow::Cow;
 
@@ -21,8 +21,8 @@ use strandline_iceberg::schema::{Field, FieldIdAllocator, PrimitiveType, Type, i
 use super::fill::Columns;
 
 impl Columns {
-    /// Returns the column for values of type `kind` in the field `name`, and changes the schema if there is none; `None`
-    /// if all values are null.
+    /// Returns the id of the column for values of type `kind` in field `name`, widening or adding a column if
+    /// necessary. Returns `None` for the null type.
     pub(super) fn column(&mut self, name: &str, kind: &DataType) -> Option<i32> {
         if kind.is_null() {
             return None;
@@ -65,7 +65,7 @@ fn takes_values(column: &Field, notes: &ColumnAnnotations) -> bool {
     matches!(notes.roles.get(&column.id), None | Some(ColumnRole::Empty))
 }
 
-/// Renames a column that has had no typed values, if those of `kind` may be its first ones. Returns the name that it had.
+/// Renames a placeholder column if `kind` is a nested type that may replace it. Returns the name that this frees.
 fn replace(column: &mut Field, kind: &DataType, notes: &mut ColumnAnnotations) -> Option<String> {
     *notes.roles.get_mut(&column.id).filter(|role| **role == ColumnRole::Empty && kind.is_nested())? =
         ColumnRole::Replaced;
@@ -78,13 +78,13 @@ fn new_field(name: &str, kind: &DataType, notes: &mut ColumnAnnotations, ids: &m
     with_role(field, kind, notes)
 }
 
-/// Returns a field made from `kind` [`without_nulls`], and notes if it has no type yet.
+/// Applies [`without_nulls`] to a field built from `kind`, and marks the field as a placeholder if `kind` is untyped.
 fn with_role(field: Field, kind: &DataType, notes: &mut ColumnAnnotations) -> Field {
     notes.roles.extend(is_untyped(kind).then_some((field.id, ColumnRole::Empty)));
     without_nulls(field, kind, notes)
 }
 
-/// Returns a field made from `kind` without the fields in it that are always null.
+/// Removes the always-null nested fields from a field built from `kind`.
 fn without_nulls(field: Field, kind: &DataType, notes: &mut ColumnAnnotations) -> Field {
     let kind = match (field.kind, kind, pair_of(kind)) {
         (Type::Struct(_), ..) if is_untyped(kind) => Type::Plain(PrimitiveType::String),
@@ -101,7 +101,7 @@ fn without_nulls(field: Field, kind: &DataType, notes: &mut ColumnAnnotations) -
     Field { kind, ..field }
 }
 
-/// Calls [`widen`] for a column. With its first typed values it becomes an ordinary one.
+/// Applies [`widen`] to a column. A placeholder column becomes an ordinary column when it gets its first typed values.
 fn widen_field(
     column: &mut Field,
     kind: &DataType,
@@ -115,7 +115,8 @@ fn widen_field(
     Some(())
 }
 
-/// Changes a type so that it holds the values of `kind` too. Returns `None` if it cannot: the type is then partly changed.
+/// Widens `known` so that it can also hold values of `kind`. Returns `None` if that is impossible, in which case
+/// `known` may be partially modified.
 fn widen(
     known: &mut Type,
     kind: &DataType,
@@ -132,7 +133,8 @@ fn widen(
                         continue;
                     }
                     replace(field, kind, notes.to_mut())?;
-                    // Otherwise it would get the values of a field that has its new name.
+                    // Clear the source name, or the placeholder would receive the values of any field that happens to
+                    // match its new name.
                     notes.to_mut().sources.insert(field.id, String::new());
                 }
                 fields.push(new_field(name, kind, notes.to_mut(), ids));
@@ -141,12 +143,12 @@ fn widen(
         (Type::List(item), DataType::List(new)) => widen(&mut item.kind, new.data_type(), notes, ids)?,
         (Type::Map(key, value), DataType::Map(..)) => {
             let ((new_key, new_value), old_key) = (pair_of(kind)?, key.kind.clone());
-            // The keys must keep their type.
+            // Map keys cannot change type.
             widen(&mut key.kind, new_key, notes, ids).filter(|()| key.kind == old_key)?;
             widen(&mut value.kind, new_value, notes, ids)?;
         }
         (Type::Plain(_), kind) => {
-            // Plain types need no ids.
+            // Primitive types need no field ids.
             let new = Type::of_arrow(kind, &mut FieldIdAllocator { last: 0 });
             let (own, other) = (known.to_arrow(), new.to_arrow());
             if join(&own, &other).filter(|_| may_promote(&own, &other))? != own {
@@ -158,7 +160,7 @@ fn widen(
     Some(())
 }
 
-/// Returns whether Iceberg lets a column change between two types: its data files stay as they are.
+/// Returns whether Iceberg allows type promotion between the two types, which leaves existing data files valid.
 fn may_promote(left: &DataType, right: &DataType) -> bool {
     match (left, right) {
         (DataType::Decimal128(_, left), DataType::Decimal128(_, right)) => left == right,

@@ -1,10 +1,10 @@
-//! Keeps a table quick to read: merges small data files and their lists, and deletes what no snapshot needs.
+//! Table maintenance: compacts small data files and manifests, and deletes files that no snapshot references.
 //!
-//! A merge is a commit of its own, which changes no rows. The merged files stay until the snapshots before it have
-//! expired.
+//! Compaction is a separate commit that changes no rows. The replaced files are kept until the snapshots that reference
+//! them expire.
 //!
-//! **Crash:** what was written for a commit that was not made is deleted by the next committer. Files that were about to be
-//! deleted may be left. They cost only space.
+//! **Crash:** the next committer deletes the files written for an incomplete commit. Files that were about to be
+//! deleted may be left behind, which only wastes space.
 
 use strandline_common::ids::Timestamp;
 use strandline_common::shutdown::Shutdown;
@@ -17,11 +17,12 @@ use super::fill::FULL;
 use super::folder::{Result, TableError, name_of};
 use super::table::{Table, commit_name};
 
-/// The size from which on a manifest is left as it is.
+/// Manifests of at least this size, in bytes, are no longer rewritten.
 const CLOSED_MANIFEST_BYTES: i64 = 1 << 20;
 
 impl Table {
-    /// Takes the table over from an earlier committer: its next commit fails, and what it has written for that is deleted.
+    /// Takes over the table by committing a new version, which fences the previous committer. Then deletes any files
+    /// that the previous committer wrote for that version.
     ///
     /// # Errors
     /// The errors of [`Table::commit`].
@@ -47,7 +48,8 @@ impl Table {
         Ok(entries)
     }
 
-    /// Commits the URLs that the files have now, if the store is a folder that was moved. Earlier snapshots keep the old ones.
+    /// Commits updated file URLs if the store is a local directory that has been moved. Earlier snapshots keep the old
+    /// URLs.
     ///
     /// # Errors
     /// The errors of [`Table::commit`].
@@ -93,7 +95,7 @@ impl Table {
         self.replace(closed, entries, added, removed, &name, now).await
     }
 
-    /// Writes the rows of some files to new ones, which are numbered from `number` on.
+    /// Merges the rows of `files` into new data files, numbered starting at `number`.
     async fn merged(
         &self,
         files: impl Iterator<Item = &DataFile>,
@@ -115,7 +117,7 @@ impl Table {
         Ok(merged)
     }
 
-    /// Deletes the files that only these expired snapshots needed; `next` is the oldest one that is left.
+    /// Deletes the files that only the `expired` snapshots referenced. `next` is the oldest remaining snapshot.
     pub(super) async fn delete_expired(&self, expired: &[Snapshot], next: &Snapshot) -> Result<()> {
         let mut unused = Vec::new();
         let mut later = self.list(next).await?;
@@ -123,7 +125,7 @@ impl Table {
             let own = self.list(snapshot).await?;
             for manifest in own.iter().filter(|own| later.iter().all(|later| later.path != own.path)) {
                 if manifest.files[2] > 0 {
-                    // These were replaced by this snapshot, so only those before it needed them.
+                    // This snapshot replaced these files, so only earlier snapshots referenced them.
                     let entries = read_manifest(&self.folder().get(&manifest.path).await?)?;
                     let gone = entries.into_iter().filter(|entry| entry.status == Status::Deleted);
                     unused.extend(gone.map(|entry| entry.file.path));

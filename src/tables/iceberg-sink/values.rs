@@ -19,13 +19,13 @@ use super::fill::{Files, Uploads, Values};
 use super::folder::Result;
 use super::router::{Router, Stuck};
 
-/// How many cells are decoded at once.
+/// Maximum number of cells to decode in one chunk (a soft limit).
 const CELLS_PER_CHUNK: usize = 1 << 23;
 
-/// Rows that cannot be read, each with the reason.
+/// Invalid rows, as `(row index, reason)`.
 pub(super) type Bad = Vec<(u32, String)>;
 
-/// Writes the records of a batch with keys and values as bytes.
+/// Writes one record batch, whose keys and values are raw bytes, to a table's data files.
 pub(super) struct Writing<'a> {
     pub(super) files: &'a mut Files,
     pub(super) uploads: &'a Uploads,
@@ -33,7 +33,7 @@ pub(super) struct Writing<'a> {
 }
 
 impl Writing<'_> {
-    /// Writes the rows that can be read, and returns the others.
+    /// Writes the valid rows, and returns the invalid rows.
     pub(super) fn write(&mut self, kind: &Values) -> Result<Bad> {
         let column = |column: ScanColumn| self.batch.column_by_name(column.name());
         let (Some(values), Some(headers)) = (column(ScanColumn::Value), column(ScanColumn::Headers)) else {
@@ -72,7 +72,7 @@ impl Writing<'_> {
         Ok(bad)
     }
 
-    /// Returns the id of each field's column, which is added if there is none.
+    /// Returns the column id of each field, adding columns as necessary.
     fn columns_of(&mut self, fields: &Fields) -> Vec<Option<i32>> {
         fields.iter().map(|field| self.files.columns.column(field.name(), field.data_type())).collect()
     }
@@ -138,7 +138,7 @@ impl Writing<'_> {
         Ok(())
     }
 
-    /// Writes these rows of the batch, with the columns of their values.
+    /// Writes the given rows of the batch, combining their record metadata with the decoded value `columns`.
     fn rows(&mut self, rows: &[u32], mut columns: Vec<(i32, ArrayRef)>) -> Result<()> {
         if rows.is_empty() {
             return Ok(());
@@ -163,8 +163,8 @@ fn why_no_json(value: &[u8]) -> String {
     refused.map_or_else(|| "it is not valid JSON".to_owned(), |(_, reason)| reason)
 }
 
-/// Returns a struct whose times are in microseconds, which is Iceberg's unit. If one has more digits, they are in a field
-/// beside it, from 0 to 999.
+/// Converts a struct's nanosecond times to microseconds, Iceberg's unit. If any value has sub-microsecond digits, the
+/// remainders (0 to 999) go in a sibling `.nanos` field.
 fn with_nanos(all: &StructArray) -> std::result::Result<StructArray, ArrowError> {
     fn within(column: &ArrayRef) -> std::result::Result<ArrayRef, ArrowError> {
         Ok(match column.data_type() {

@@ -18,7 +18,7 @@ const NAMED_POSITIONALS: [(&str, &str, &[&str]); 4] = [
     ("groups", "group", &["group", "groups"]),
 ];
 
-/// Options that users guess: the subcommand, the guesses, and what to write instead.
+/// Options that users commonly guess, as `(subcommand, guessed options, hint)`.
 const HINTS: [(&str, &[&str], &str); 2] = [
     ("consume", &["-n", "--limit"], "to stop after N records, use '--count N'"),
     (

@@ -1,4 +1,4 @@
-//! `strandline cluster balance | drain`: moves replicas by a plan, with its progress on stderr.
+//! `strandline cluster balance | drain`: plans and executes replica moves, reporting progress on stderr.
 
 use std::time::Duration;
 
@@ -12,7 +12,7 @@ use super::Failure;
 use super::output::{Output, counted};
 use super::table::Table;
 
-/// The shortest time between two lines of progress.
+/// Minimum interval between progress lines.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 
 #[derive(Debug, Args)]
@@ -120,7 +120,7 @@ impl Drain {
     }
 }
 
-/// Waits for the moves, and prints their progress whenever it changes.
+/// Waits for the moves to complete, printing their progress as it changes.
 async fn with_progress(
     admin: &Admin,
     options: &ReassignmentOptions,

@@ -1,4 +1,4 @@
-//! `strandline cluster`: the brokers, the controllers and voters, the partitions with problems, and nodes that come and go.
+//! `strandline cluster`: shows brokers, voters and unhealthy partitions, and adds and removes nodes.
 
 use std::collections::{BTreeMap, HashMap};
 use std::time::Duration;
@@ -25,7 +25,7 @@ use super::output::{Output, counted};
 use super::table::Table;
 use super::voters::{AddVoter, RemoveVoter};
 
-/// How often `status --wait` asks the cluster.
+/// How often `status --wait` polls the cluster.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 #[derive(Debug, Args)]
@@ -85,7 +85,8 @@ impl Cluster {
         };
         connect::run(async |connector| {
             let mut admin = Admin::new(connector.clone(), &values)?;
-            // An unreachable cluster is reported at once, not after default.api.timeout.ms, unless it may be starting.
+            // Report an unreachable cluster immediately instead of after `default.api.timeout.ms`, except with
+            // `--wait`, where it may still be starting.
             if !matches!(self.action, Action::Status { wait: true }) {
                 admin.network().any().await?;
             }
@@ -142,7 +143,7 @@ struct Status {
     health: ClusterHealth,
 }
 
-/// A partition, and its problems.
+/// A partition's replication state.
 #[derive(Debug)]
 struct Partition {
     id: TopicPartition,
@@ -174,14 +175,14 @@ impl Partition {
         self.min_isr.is_some_and(|min| self.view.isr.len() == min)
     }
 
-    /// Returns whether it refuses writes with `acks=all`, because these brokers have full disks.
+    /// Returns whether the partition rejects `acks=all` writes because the brokers in `full` are out of disk space.
     fn is_blocked_by_full_disks(&self, full: &[NodeId]) -> bool {
         let with_room = self.view.isr.iter().filter(|id| !full.contains(id)).count();
         let needed = self.min_isr.unwrap_or(1).min(self.view.isr.len());
         !is_internal(&self.id.topic) && (with_room < needed || self.view.leader.is_some_and(|id| full.contains(&id)))
     }
 
-    /// Returns the problems as text; empty if there are none.
+    /// Returns a label for each of the partition's problems.
     fn troubles(&self) -> Vec<&'static str> {
         let troubles = [
             (self.view.leader.is_none(), "no leader"),
@@ -224,7 +225,7 @@ impl Status {
         let controller = match &quorum {
             Some(quorum) => Some(quorum.leader).filter(|leader| *leader >= 0),
             None if uses_zookeeper => cluster.controller,
-            // With KRaft, the controller in the metadata for clients may be any broker.
+            // With KRaft, the controller id in client metadata may be an arbitrary broker.
             None => health.controller(),
         };
         Ok(Status {
@@ -241,7 +242,8 @@ impl Status {
         })
     }
 
-    /// Waits until all brokers are active and all replicas are in sync, and prints what it waits for when that changes.
+    /// Waits until all brokers are active and all replicas are in sync, printing what it is waiting for whenever that
+    /// changes.
     async fn healthy(admin: &Admin) -> Result<Status, Failure> {
         let mut printed = String::new();
         loop {
@@ -271,7 +273,7 @@ impl Status {
         problems.filter(|problem| problem.cause == "disk-full").map(|problem| problem.node).collect()
     }
 
-    /// Fails if full disks make a partition refuse writes, or leave no broker for a new one.
+    /// Fails if full disks cause any partition to reject writes, or if every active broker is full.
     fn check_room(&self) -> Result<(), Failure> {
         let full = self.full_brokers();
         let has_no_room =
@@ -288,7 +290,7 @@ impl Status {
         self.partitions.iter().filter(|partition| predicate(partition)).count()
     }
 
-    /// Returns the number of partitions with each problem, with its label. The number is `None` if it could not be checked.
+    /// Returns each problem's label and the number of affected partitions, which is `None` if it could not be checked.
     fn counts(&self) -> [(&'static str, Option<usize>); 5] {
         let checked = |count: usize| (count > 0 || self.has_all_min_isrs).then_some(count);
         [
@@ -394,7 +396,8 @@ impl Status {
         voters.chain(quorum.observers.iter().map(|replica| row(replica, "observer"))).collect()
     }
 
-    /// Returns a row for each partition with a problem. Of an internal topic, those with the same problems share one row.
+    /// Returns one row per unhealthy partition. An internal topic's partitions share a row if they have the same
+    /// problems.
     fn trouble_rows(&self) -> Vec<Vec<Value>> {
         let mut rows = Vec::new();
         let mut internal: BTreeMap<(&str, Vec<&str>), Vec<&Partition>> = BTreeMap::new();
@@ -426,7 +429,7 @@ impl Status {
     }
 }
 
-/// Returns `None`, and records why, if the cluster denies or does not support a request.
+/// Converts a denied or unsupported request to `None`, and records the error in `omissions`.
 fn optional<T>(result: Result<T, ClientError>, omissions: &mut Vec<ClientError>) -> Result<Option<T>, ClientError> {
     match result {
         Err(error) if error.is_unavailable() => {
@@ -459,7 +462,7 @@ pub(super) fn write_table(output: &mut Output, columns: &[&str], rows: Vec<Vec<V
     table.write(output, false)
 }
 
-/// Returns `min.insync.replicas` of the topics with several replicas, and the first denial.
+/// Returns `min.insync.replicas` for each replicated topic, and the first authorization or unsupported-request error.
 async fn min_isrs<'a>(
     admin: &Admin,
     topics: impl Iterator<Item = &'a CachedTopicMetadata>,
@@ -470,7 +473,7 @@ async fn min_isrs<'a>(
     let mut mins = BTreeMap::new();
     let mut denials = Vec::new();
     for (resource, configs) in admin.describe_configs(&resources, false).await? {
-        // A topic that was deleted meanwhile has no configs.
+        // Skip topics whose configs are unavailable, such as a topic that was just deleted.
         let (ConfigResource::Topic(name), Ok(Some(configs))) = (resource, optional(configs, &mut denials)) else {
             continue;
         };

@@ -15,7 +15,7 @@ pub(super) struct Completions {
 
 impl Completions {
     pub(super) fn run(self) -> Result<(), Failure> {
-        // The generator panics on a write error, such as a closed pipe.
+        // Generate into a buffer, because the generator panics on a write error such as a closed pipe.
         let mut script = Vec::new();
         clap_complete::generate(self.shell, &mut super::aliases::command(), "strandline", &mut script);
         let mut output = Output::stdout();

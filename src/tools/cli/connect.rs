@@ -1,4 +1,4 @@
-//! The options of every command that connects to a cluster: its address, and the client's configs.
+//! Connection options shared by every command that talks to a cluster: bootstrap servers and client configs.
 
 use std::fmt::Display;
 use std::future::Future;
@@ -35,25 +35,25 @@ pub(super) struct Connect {
     /// Kafka client config, such as client.id=loader (may be repeated)
     #[arg(short = 'X', global = true, value_name = "KEY=VALUE")]
     client_configs: Vec<Secret>,
-    /// The option that has named the file, if it is another one.
+    /// The option to name in errors about the file, if it is not `--command-config`.
     #[arg(skip)]
     file_option: Option<&'static str>,
 }
 
 impl Connect {
-    /// Returns the options for a second cluster, which the command names by options of its own.
+    /// Returns connection options for a second cluster, which a command specifies with its own flags.
     pub(super) fn to(servers: &str, option: &'static str, file: Option<PathBuf>) -> Connect {
         let bootstrap_server = Some(servers.to_owned());
         Connect { bootstrap_server, command_config: file, client_configs: Vec::new(), file_option: Some(option) }
     }
 
-    /// Returns the configuration of a client of this scope. `own` has the values of the command's other options; -X
-    /// overrides them, and they override the file.
+    /// Builds the client configuration for `scope`. `own` holds configs derived from the command's other options. In
+    /// increasing precedence: the config file, `own`, then `-X`.
     pub(super) fn values(&self, scope: ConfigScope, own: &[(&str, &str)]) -> Result<ConfigValues, Failure> {
         self.collect(self.bootstrap_server.as_deref(), scope, own)
     }
 
-    /// Returns the configuration of a client that connects to other servers than the option's.
+    /// Builds a client configuration that uses `servers` instead of `--bootstrap-server`.
     pub(super) fn values_at(&self, servers: &str, scope: ConfigScope) -> Result<ConfigValues, Failure> {
         self.collect(Some(servers), scope, &[])
     }
@@ -66,7 +66,7 @@ impl Connect {
     ) -> Result<ConfigValues, Failure> {
         let file = self.file()?;
         let mut pairs = vec![("bootstrap.servers", "127.0.0.1:9092"), ("client.id", "strandline")];
-        // A file is often shared by producers, consumers and tools, and each has keys of its own.
+        // One file is often shared by producers, consumers and tools, so ignore keys that belong to other client types.
         let file_pairs = file.pairs.iter().filter(|(key, _)| find(scope, key).is_some());
         pairs.extend(file_pairs.map(|(key, value)| (*key, value.as_str())));
         pairs.extend(servers.map(|servers| ("bootstrap.servers", servers)));
@@ -75,7 +75,7 @@ impl Connect {
             self.client_configs.iter().map(|text| pair("-X", text.reveal())).collect::<Result<_, _>>()?;
         pairs.extend(given.iter().map(|(key, value)| (*key, value.as_str())));
         pairs.retain(|(key, _)| !is_for_registry(key));
-        // A later value replaces an earlier one, also if its key is written differently.
+        // Later values override earlier ones, even if the key is spelled differently.
         let (values, notices) = ConfigValues::client(scope, pairs)?;
         for notice in file.notices.into_iter().chain(notices) {
             eprintln!("strandline: {notice}");
@@ -83,7 +83,8 @@ impl Connect {
         Ok(values)
     }
 
-    /// Returns how to reach the schema registry at `url`, or the one in the client's configs; `None` if there is none.
+    /// Returns the schema registry settings, using `url` or else the client configs. Returns `None` if no registry is
+    /// configured.
     pub(super) fn registry(&self, url: Option<&str>) -> Result<Option<Settings>, Failure> {
         let file = self.file()?;
         let mut pairs: Vec<(String, String)> =
@@ -98,7 +99,7 @@ impl Connect {
         Ok(settings)
     }
 
-    /// Returns the schemas in the registry that [`Connect::registry`] finds.
+    /// Returns a schema lookup backed by the registry that [`Connect::registry`] resolves.
     pub(super) fn catalog(&self, url: Option<&str>, connector: &ConnectionFactory) -> Result<SchemaLookup, Failure> {
         let client =
             |settings| Arc::new(RegistryClient::new(settings, connector.transport.clone(), connector.clock.clone()));
@@ -106,7 +107,7 @@ impl Connect {
         Ok(Arc::new(move |form| Ok(registry.clone().map(|client| ValueSchemas::new(client, runtime.clone(), form)))))
     }
 
-    /// Returns the configs for a client in Python; a later one replaces an earlier one.
+    /// Returns the configs to pass to a Python client. Later entries override earlier ones.
     pub(super) fn pairs(&self) -> Result<Vec<(String, String)>, Failure> {
         let file = self.file()?;
         file.notices.iter().for_each(|notice| eprintln!("strandline: {notice}"));
@@ -122,7 +123,7 @@ impl Connect {
         Ok(pairs)
     }
 
-    /// Returns the configs in the file of --command-config.
+    /// Reads the configs from the `--command-config` file.
     fn file(&self) -> Result<NormalizedClientSettings, Failure> {
         let Some(path) = &self.command_config else { return Ok(NormalizedClientSettings::default()) };
         let option = self.file_option.unwrap_or("--command-config");
@@ -149,7 +150,8 @@ pub(super) fn throttle<const LEAST: i64>(text: &str) -> Result<u64, String> {
     bytes.map(i64::unsigned_abs).ok_or_else(|| format!("it must be at least {LEAST}"))
 }
 
-/// Splits the `KEY=VALUE` argument of `option`. A duration or a size with a unit becomes the number that its key takes.
+/// Splits the `KEY=VALUE` argument of `option`. A duration or size with a unit is converted to the plain number that
+/// the key expects.
 pub(super) fn pair<'a>(option: &str, text: &'a str) -> Result<(&'a str, String), Failure> {
     text.split_once('=')
         .filter(|(key, _)| !key.is_empty())
@@ -157,8 +159,7 @@ pub(super) fn pair<'a>(option: &str, text: &'a str) -> Result<(&'a str, String),
         .ok_or_else(|| Failure::Sentence(format!("{option} {text:?}: it must be KEY=VALUE")))
 }
 
-/// Runs a command that blocks on its requests to a cluster. It runs on this thread, which does not belong to the
-/// runtime.
+/// Runs a command that makes blocking calls to a cluster. It runs on the current thread, outside the Tokio runtime.
 pub(super) fn run_outside(command: impl FnOnce(ConnectionFactory) -> Result<(), Failure>) -> Result<(), Failure> {
     let runtime = runtime()?;
     let connector = ConnectionFactory {
@@ -178,7 +179,8 @@ fn runtime() -> std::io::Result<Runtime> {
     Builder::new_multi_thread().worker_threads(2).thread_name("strandline").enable_all().build()
 }
 
-/// Returns a future that ends at Ctrl-C or SIGTERM. From this call on, neither ends the process by itself.
+/// Returns a future that completes on Ctrl-C or SIGTERM. After this call, neither signal terminates the process
+/// automatically.
 pub(super) fn stop_signal() -> std::io::Result<impl Future<Output = ()> + Send> {
     let (mut interrupts, mut terminations) = (super::os::interrupts()?, super::os::terminations()?);
     Ok(async move {
@@ -196,7 +198,7 @@ pub(super) fn run_admin(
 ) -> Result<(), Failure> {
     run(async |connector| {
         let admin = Admin::new(connector, values)?;
-        // An unreachable cluster is reported at once, not after default.api.timeout.ms.
+        // Report an unreachable cluster immediately instead of after `default.api.timeout.ms`.
         admin.network().any().await?;
         let mut output = Output::stdout();
         let done = command(&admin, &mut output).await;
@@ -205,7 +207,7 @@ pub(super) fn run_admin(
     })
 }
 
-/// Runs a command that connects to a cluster, on a runtime that ends with it.
+/// Runs an async command on a new Tokio runtime, which is shut down when the command finishes.
 pub(super) fn run<F: Future<Output = Result<(), Failure>>>(
     command: impl FnOnce(ConnectionFactory) -> F,
 ) -> Result<(), Failure> {
@@ -221,7 +223,7 @@ pub(super) fn run<F: Future<Output = Result<(), Failure>>>(
         })
         .await
     });
-    // A thread that waits for the keyboard, or a broker that does not answer, must not delay the exit.
+    // Do not let a thread blocked on stdin, or an unresponsive broker, delay the exit.
     runtime.shutdown_background();
     done
 }

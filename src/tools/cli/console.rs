@@ -12,7 +12,7 @@ use strandline_registry::client::RegistryClient;
 use super::connect::{self, Connect};
 use super::{Failure, os};
 
-/// How long the console waits for a request to the cluster, so that the page can say what is wrong.
+/// A short request timeout, so that the page shows an error instead of hanging.
 const TIMEOUT: (&str, &str) = ("default.api.timeout.ms", "10000");
 
 #[derive(Debug, Args)]
@@ -53,7 +53,7 @@ impl Console {
             });
             let mut terminate = os::terminations()?;
             let admin = Admin::new(connector, &values)?;
-            // A wrong address is reported here, and not in the page.
+            // Report a wrong address on the command line rather than in the page.
             admin.network().any().await?;
             let options = Options { can_change: self.allow_changes, registry, ..Options::default() };
             let served = console::serve(admin, options, (host, port)).await;

@@ -1,9 +1,9 @@
 //! `strandline consume`: prints the records of topics, as lines, in a custom format, or as JSON.
 //!
-//! Without a group it reads the given partitions from the given start. With `-G` it is a member of a group: it reads
-//! its assigned partitions and commits their offsets. The records of each poll are written and flushed before the next
-//! poll, so the output is never delayed. It ends after Ctrl-C, SIGTERM, a given number of records, or the end of the log.
-//! It then commits only the records that it has written, and leaves its group.
+//! Without a group, it reads the given partitions from the given start position. With `-G`, it joins a group, reads the
+//! assigned partitions and commits their offsets. Output is flushed after every poll. It stops on Ctrl-C or SIGTERM,
+//! after a given number of records, or at the end of the log. It then commits only the records that it has written, and
+//! leaves the group.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -23,11 +23,11 @@ use super::connect::{self, Connect};
 use super::output::Output;
 use super::record_format::{Format, Message};
 
-/// The largest number of records per poll: enough that they are written in large pieces.
+/// Maximum number of records per poll, chosen so that output is written in large chunks.
 const MAX_POLL_RECORDS: usize = 20_000;
 /// How long a poll waits if there are no records.
 const POLL: Duration = Duration::from_millis(500);
-/// How long leaving a group may take.
+/// Timeout for closing the consumer and leaving its group.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
 
 #[derive(Debug, Args)]
@@ -174,11 +174,12 @@ impl Consume {
         } else if start == Some(Start::Stored) {
             return Err(Failure::Sentence("-o stored requires a consumer group: pass -G GROUP".to_owned()));
         }
-        // A misspelt topic name is an error; the topic must not be created.
+        // Fail on a misspelled topic name instead of creating the topic.
         own.push(("allow.auto.create.topics", "false"));
         let values = self.connect.values(ConfigScope::Consumer, &own)?;
         connect::run(async |connector: ConnectionFactory| {
-            // A write to a reader that does not read cannot be interrupted, and must not keep the process alive.
+            // A write to a blocked stdout cannot be interrupted, so force an exit if shutdown takes too long after a
+            // signal.
             let (stopped, clock) = (connect::stop_signal()?, connector.clock.clone());
             connector.spawn(async move {
                 stopped.await;
@@ -250,7 +251,7 @@ impl Consume {
             return Ok(reading.consumer.subscribe(&self.topics)?);
         }
         let starts = reading.starts(&partitions, start).await?;
-        // Nothing is awaited in between, so the first fetch starts at the right offset.
+        // Nothing is awaited between `assign` and `seek`, so the first fetch starts at the right offset.
         reading.consumer.assign(partitions.iter().cloned())?;
         for (partition, offset) in &starts {
             reading.consumer.seek(partition, *offset)?;
@@ -265,19 +266,20 @@ struct Reading<'a> {
     output: Output,
     scratch: Vec<u8>,
     format: Format,
-    /// The number of records that are still to be written.
+    /// The number of records left to write.
     left: u64,
-    /// Whether it stops at the end offsets.
+    /// Whether to stop at the end offsets.
     bounded: bool,
-    /// The timestamp for the lookup of the end offsets.
+    /// The timestamp used to look up the end offsets.
     until: Timestamp,
-    /// Whether the partitions are known.
+    /// Whether the assignment is known.
     joined: bool,
-    /// The end offsets that are not reached yet.
+    /// The end offsets that have not been reached yet.
     ends: HashMap<TopicPartition, Offset>,
-    /// Whether it prints no notes.
+    /// Whether to suppress informational messages.
     is_quiet: bool,
-    /// Whether `-o` names a start that the commits of the group would override, and no note has said so.
+    /// Whether `-o` specifies a start position that committed offsets would override, and the user has not been warned
+    /// yet.
     expects_no_commits: bool,
 }
 
@@ -304,7 +306,7 @@ impl Reading<'_> {
         }
         let written = polled.batches.iter().try_for_each(|batch| self.write(batch)).and_then(|()| self.output.flush());
         if written.is_err() {
-            // The last commit must not cover these records.
+            // Seek back so that the final commit does not include records that were not written.
             for batch in polled.batches.iter().rev() {
                 if let Some(first) = batch.records().next() {
                     self.consumer.seek(batch.partition(), first.offset)?;
@@ -314,7 +316,7 @@ impl Reading<'_> {
         written.map(|()| true)
     }
 
-    /// Says that `-o` has no effect, if the group has committed offsets for these partitions.
+    /// Warns that `-o` has no effect if the group has committed offsets for these partitions.
     async fn note_commits(&mut self, partitions: &[TopicPartition]) -> Result<(), Failure> {
         if self.expects_no_commits && !self.is_quiet && !self.consumer.committed(partitions).await?.is_empty() {
             self.expects_no_commits = false;
@@ -340,7 +342,7 @@ impl Reading<'_> {
         self.output.bytes(&self.scratch)
     }
 
-    /// Returns the start offset of each partition. An offset outside of the log is replaced by the nearest one in it.
+    /// Returns the start offset of each partition, clamped to the log's bounds.
     async fn starts(
         &self,
         partitions: &[TopicPartition],
@@ -373,20 +375,21 @@ impl Reading<'_> {
         Ok(starts.collect())
     }
 
-    /// Looks up the end offsets of these partitions, if it must stop there.
+    /// Looks up the end offsets of these partitions, if the read is bounded.
     async fn bound(&mut self, partitions: &[TopicPartition]) -> Result<(), Failure> {
         if !self.bounded {
             return Ok(());
         }
         let mut ends = self.list(partitions, self.until).await?;
-        // No record is that new.
+        // Partitions with no record at or after `until` stop at the end of the log.
         let open: Vec<_> = ends.iter().filter(|(_, end)| **end < 0).map(|(partition, _)| partition.clone()).collect();
         ends.extend(self.list(&open, LATEST).await?);
         self.ends.extend(ends);
         Ok(())
     }
 
-    /// Pauses the partitions whose end offsets are reached. Records after the end are left for the next consumer.
+    /// Pauses the partitions that have reached their end offsets. Any records fetched past the end are left for the
+    /// next consumer.
     async fn reach_ends(&mut self) -> Result<(), Failure> {
         let open: Vec<_> = self.ends.iter().map(|(partition, end)| (partition.clone(), *end)).collect();
         for (partition, end) in open {

@@ -1,4 +1,4 @@
-//! `strandline doctor`: finds out why a client reads or writes nothing.
+//! `strandline doctor`: diagnoses why a client cannot read or write.
 
 use clap::Args;
 use serde_json::json;

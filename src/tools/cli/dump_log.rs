@@ -1,8 +1,8 @@
-//! `strandline dump-log`: prints and checks the files of a partition, of Strandline or Apache Kafka.
+//! `strandline dump-log`: prints and verifies partition files written by Strandline or Apache Kafka.
 //!
-//! The lines have the format of Kafka's DumpLogSegments, so programs that read those can read these. Errors are printed
-//! to stderr, one sentence each, and make the exit code 1. Notes (such as offsets that compaction removed) are printed
-//! to stderr too, but do not change the exit code. `--verify` reads every record and prints one line per file.
+//! The output uses the format of Kafka's DumpLogSegments, so existing parsers can read it. Errors are printed to
+//! stderr, one per line, and set the exit code to 1. Notes (such as offsets removed by compaction) also go to stderr,
+//! but do not affect the exit code. `--verify` reads every record and prints one line per file.
 
 mod checkpoints;
 mod fields;
@@ -51,33 +51,33 @@ pub(super) struct DumpLog {
     json: bool,
 }
 
-/// How much to show of a file.
+/// How much of a file to print.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Depth {
-    /// Each record.
+    /// Whether to read individual records.
     records: bool,
-    /// Its offset, timestamp and sizes.
+    /// Whether to print each record's offset, timestamp and sizes.
     metadata: bool,
-    /// Its key and value.
+    /// Whether to print each record's key and value.
     data: bool,
-    /// Show nothing, but check everything.
+    /// Whether to verify everything without printing the contents.
     verify: bool,
-    /// The number of bytes of a segment to read.
+    /// Maximum number of bytes to read from a segment.
     max_bytes: Option<u64>,
 }
 
-/// The results of the checks of a file.
+/// The results of checking one file.
 #[derive(Debug, Default)]
 struct Findings {
     /// Errors.
     wrong: Vec<String>,
     /// Notes about valid but unusual contents.
     notes: Vec<String>,
-    /// The summary for the line of `--verify`.
+    /// The summary printed by `--verify`.
     summary: String,
 }
 
-/// The kinds of files, by their names.
+/// The file types, as identified by filename.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Kind {
     Segment,
@@ -92,7 +92,7 @@ enum Kind {
 }
 
 impl Kind {
-    /// A segment that was renamed before it is deleted or swapped in is still a segment.
+    /// Identifies a file by its name, ignoring the temporary suffixes `.deleted`, `.cleaned` and `.swap`.
     fn of(path: &Path) -> Option<Kind> {
         let name = path.file_name()?.to_str()?;
         let name = [".deleted", ".cleaned", ".swap"].iter().find_map(|end| name.strip_suffix(end)).unwrap_or(name);
@@ -157,7 +157,7 @@ impl DumpLog {
                 let verdict = if findings.wrong.is_empty() { "sound" } else { "DAMAGED" };
                 writeln!(output, "{}: {verdict}{}", path.display(), findings.summary)?;
             }
-            // The errors of a file follow its contents, even if both go to one terminal.
+            // Flush so that a file's errors appear after its contents when both go to the same terminal.
             output.flush()?;
             for sentence in findings.wrong.iter().chain(&findings.notes) {
                 eprintln!("strandline: {}: {sentence}", path.display());

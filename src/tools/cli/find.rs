@@ -1,6 +1,6 @@
-//! `strandline find`: searches topics for a text, and shows which groups have read each record.
+//! `strandline find`: searches topics for a string, and shows which groups have read each matching record.
 //!
-//! On a terminal, stderr shows how far the search is. After Ctrl-C it prints the hits so far, and ends with exit code 1.
+//! On a terminal, progress is shown on stderr. On Ctrl-C, it prints the matches found so far and exits with code 1.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -84,7 +84,7 @@ impl Find {
     ) -> Result<(), Failure> {
         let catalog = self.connect.catalog(self.schema_registry.as_deref(), connector)?;
         let topics = connector.runtime.block_on(async {
-            // An unreachable cluster is reported at once, not after default.api.timeout.ms.
+            // Report an unreachable cluster immediately instead of after `default.api.timeout.ms`.
             admin.network().any().await?;
             super::topics::known(admin, &self.topics).await
         })?;
@@ -147,7 +147,7 @@ impl Find {
         self.print(&finder.finish(), Some(groups.transpose()?.unwrap_or_default()), searched, &stop)
     }
 
-    /// Prints the hits, also those before an error or Ctrl-C.
+    /// Prints the matches, even if the search was cut short by an error or Ctrl-C.
     fn print(
         &self,
         found: &SearchResult,
@@ -168,7 +168,7 @@ impl Find {
     }
 }
 
-/// Returns a signal that begins at Ctrl-C or SIGTERM.
+/// Returns a `Shutdown` that is triggered by Ctrl-C or SIGTERM.
 fn stop_signal(connector: &ConnectionFactory) -> Result<Shutdown, Failure> {
     let _entered = connector.runtime.enter();
     let (signal, stop) = (connect::stop_signal()?, Shutdown::new());
@@ -180,7 +180,7 @@ fn stop_signal(connector: &ConnectionFactory) -> Result<Shutdown, Failure> {
     Ok(stop)
 }
 
-/// Searches until the end or the signal, and shows the progress on a terminal.
+/// Runs the search until it completes or `stop` is triggered, showing progress on a terminal.
 fn search(finder: &mut TopicSearcher, stop: &Shutdown) -> Result<(), ScanError> {
     let status = StatusLine::start();
     let mut step = Ok(true);

@@ -1,14 +1,15 @@
-//! `strandline format`: prepares the data dir of a node in a cluster, before the node first starts.
+//! `strandline format`: prepares a cluster node's data directory before the node's first start.
 //!
-//! A single broker does that by itself. Several nodes must first agree on the id of their cluster and on its voters.
-//! This command sets both for each node, with the options and messages of Kafka's `kafka-storage.sh format`.
+//! A standalone broker formats its directory automatically, but multiple nodes must first agree on the cluster id and
+//! the voters. This command sets both on each node, with the same options and messages as Kafka's `kafka-storage.sh
+//! format`.
 //!
 //! ```text
 //! --standalone               this node is the first and only voter
-//! --initial-controllers ...  the first voters, the same for all of them; the log dir gets its id from this list
+//! --initial-controllers ...  the initial voters, identical on every node; also sets each voter's directory id
 //! --no-initial-controllers   the node finds the voters through controller.quorum.bootstrap.servers
 //! ```
-//! Crash: meta.properties is written last, and a dir without it is not formatted.
+//! Crash: `meta.properties` is written last, and a directory without it counts as unformatted.
 
 use std::collections::BTreeSet;
 use std::num::NonZeroU32;
@@ -125,7 +126,7 @@ impl Format {
         Ok(())
     }
 
-    /// Accepts a formatted dir if the options allow it and it belongs to this node.
+    /// Accepts an already formatted directory only if it belongs to this node and `--ignore-formatted` is set.
     fn check_formatted(&self, dir: &str, meta: &MetaProperties, node_id: NodeId) -> Result<(), Failure> {
         let refuse = |key: &str, expected: &str, read: &str| {
             Err(Failure::Sentence(format!(
@@ -147,7 +148,7 @@ impl Format {
         Ok(())
     }
 
-    /// Returns the first voters to store in the dir; `None` if there are none.
+    /// Returns the initial voters to store in the data directory, if any.
     fn voters(&self, values: &ConfigValues) -> Result<Option<Vec<QuorumNode>>, Failure> {
         let names_voters = !values.get(key::CONTROLLER_QUORUM_VOTERS).is_empty();
         if names_voters && (self.standalone || self.initial_controllers.is_some()) {
@@ -167,7 +168,7 @@ impl Format {
         if let Some(text) = &self.initial_controllers {
             return Ok(Some(initial_controllers(text)?));
         }
-        // Without bootstrap servers this node is alone, and creates its cluster when it starts.
+        // Without bootstrap servers, this node is standalone and creates its own cluster at startup.
         let has_servers = !values.get(key::CONTROLLER_QUORUM_BOOTSTRAP_SERVERS).is_empty();
         if controls && has_servers && !names_voters && !self.no_initial_controllers {
             let sentence = "Because controller.quorum.voters is not set on this controller, you must specify one of the \
@@ -191,12 +192,12 @@ fn local_voter(values: &ConfigValues) -> Result<QuorumNode, Failure> {
     Ok(QuorumNode { id: rules::node_id(values), directory_id: Uuid::random(), host, port })
 }
 
-/// Parses MECHANISM=[name=USER,password=PASSWORD] with Kafka's other options: salt and saltedpassword in base64, and
-/// iterations.
+/// Parses `MECHANISM=[name=USER,password=PASSWORD]`. Also accepts Kafka's other options: `salt` and `saltedpassword`
+/// (both base64), and `iterations`.
 pub(super) fn scram_user(text: &str) -> Result<MetadataRecord, Failure> {
     let fail = |problem: &str| {
         let example = "SCRAM-SHA-256=[name=alice,password=alice-secret]";
-        // The text has a password.
+        // Do not echo the argument, because it contains a password.
         Failure::Sentence(format!("--add-scram: {problem}, as in {example}"))
     };
     let (mechanism, options) = text.split_once('=').ok_or_else(|| fail("it must be MECHANISM=[name=...]"))?;
@@ -229,7 +230,7 @@ pub(super) fn scram_user(text: &str) -> Result<MetadataRecord, Failure> {
     Ok(credential_record(&name, code, &credential))
 }
 
-/// Parses id@host:port:directory,...
+/// Parses a comma-separated list of `id@host:port:directory`.
 fn initial_controllers(text: &str) -> Result<Vec<QuorumNode>, Failure> {
     let mut ids = BTreeSet::new();
     let mut voters = Vec::new();

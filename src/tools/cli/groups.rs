@@ -1,4 +1,4 @@
-//! `strandline groups`: lists, describes, resets and deletes groups of all kinds, and sends dead-letter records back.
+//! `strandline groups`: lists, describes, resets and deletes groups of any type, and redrives dead-letter records.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
@@ -25,7 +25,7 @@ use super::output::{Output, counted};
 use super::table::Table;
 use super::topics::each;
 
-/// How long a leader may be silent while the records after the committed offsets are counted.
+/// How long to wait for an unresponsive leader while counting a group's unread records.
 const COUNT_TIMEOUT: Duration = Duration::from_secs(5);
 
 #[derive(Debug, Args)]
@@ -96,12 +96,12 @@ struct Reset {
     execute: bool,
 }
 
-/// The new offsets of a group.
+/// The position that a reset moves a group's offsets to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Target {
     /// The result of ListOffsets for this timestamp.
     Time(Timestamp),
-    /// This offset, or the nearest one in the log.
+    /// This offset, clamped to the log's bounds.
     At(Offset),
 }
 
@@ -127,7 +127,7 @@ impl Reset {
     }
 }
 
-/// Parses `flights:0,2`: the topic, and its partitions if there are any.
+/// Parses `flights:0,2` into a topic and an optional list of partitions.
 fn topic_and_partitions(text: &str) -> Result<(&str, Option<Vec<i32>>), String> {
     let Some((topic, list)) = text.split_once(':') else { return Ok((text, None)) };
     let partitions: Option<Vec<i32>> =
@@ -293,7 +293,7 @@ impl Groups {
     async fn reset(&self, admin: &Admin, reset: &Reset, output: &mut Output) -> Result<(), Failure> {
         let target = reset.target()?;
         let partitions = selected_partitions(admin, &reset.topics).await?;
-        // A group that does not exist is created by its first offsets.
+        // The group need not exist: committing offsets creates it.
         let found = admin.describe_groups(std::slice::from_ref(&reset.group)).await?.into_iter().next();
         let found = found.and_then(|(_, group)| group.ok());
         if let Some(group) = &found
@@ -348,7 +348,7 @@ async fn described(admin: &Admin, id: &str) -> Result<GroupDescription, Failure>
     let found = admin.describe_groups(&[id.to_owned()]).await?.into_iter().next();
     let (_, group) = found.ok_or_else(|| format!("group {id} is missing from the cluster's response"))?;
     let group = group?;
-    // Older brokers describe a group that does not exist as dead.
+    // Older brokers report a nonexistent group as `Dead`.
     if group.state == "Dead" && group.members.is_empty() {
         return Err(Failure::Sentence(format!("describe group {id}: GROUP_ID_NOT_FOUND: there is no such group")));
     }

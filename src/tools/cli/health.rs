@@ -1,4 +1,4 @@
-//! The health of the nodes in `strandline cluster status`: a row of facts for each broker, and a line for each problem.
+//! The node health section of `strandline cluster status`: one table row per broker, and one line per problem.
 
 use serde_json::{Value, json};
 use strandline_admin::health::{BrokerHealth, ClusterHealth, HealthProblem};
@@ -10,11 +10,11 @@ use super::output::Output;
 /// A day, in milliseconds.
 const DAY: i64 = 86_400_000;
 
-/// The columns of the facts.
+/// The columns of the health table.
 pub(super) const COLUMNS: [&str; 7] =
     ["node", "contact_age_ms", "metadata_age_ms", "metadata_lag", "free_bytes", "stray_folders", "certificate_days"];
 
-/// Returns the facts of each broker. Those of a broker that does not answer are null.
+/// Returns one health table row per broker. The values are null for a broker that did not report its health.
 pub(super) fn rows(health: &ClusterHealth) -> Vec<Vec<Value>> {
     let row = |broker: &BrokerHealth| {
         let report = broker.diagnostics();
@@ -43,7 +43,7 @@ fn severity(problem: &HealthProblem) -> &'static str {
     if problem.is_severe { "problem" } else { "warning" }
 }
 
-/// Writes the facts and the problems as text, if the cluster reports them.
+/// Writes the health table and the problems as text, if the cluster reports its health.
 pub(super) fn write(health: &ClusterHealth, output: &mut Output) -> Result<(), Failure> {
     if health.brokers.is_empty() {
         return Ok(());
@@ -53,7 +53,7 @@ pub(super) fn write(health: &ClusterHealth, output: &mut Output) -> Result<(), F
     health.problems().iter().try_for_each(|problem| writeln!(output, "{}: {}", severity(problem), problem.text))
 }
 
-/// Writes only the health and fails, if no broker that answers has current metadata.
+/// If every responding broker has stale metadata, writes only the health section and fails.
 pub(super) fn require_current(health: &ClusterHealth, output: &mut Output, as_json: bool) -> Result<(), Failure> {
     let Some(age) = health.outdated_for() else { return Ok(()) };
     match as_json {

@@ -1,4 +1,4 @@
-//! `strandline init`: writes the files of a new cluster with TLS, users and access control, or changes them.
+//! `strandline init`: creates or updates the files for a cluster with TLS, users and access control.
 
 use std::io::{ErrorKind, Write};
 use std::path::{Path, PathBuf};
@@ -162,7 +162,7 @@ fn write(path: &Path, file: &NewFile) -> std::io::Result<()> {
     os::create_file(path, file.is_secret)?.write_all(file.text.as_bytes())
 }
 
-/// Writes a file under another name first, because a running node may read it at any time.
+/// Replaces a file atomically through a temporary file, because a running node may read it at any time.
 fn replace(path: &Path, file: &NewFile) -> std::io::Result<()> {
     let fs = RealFs::shared();
     let beside = with_suffix(path, &format!(".{}.tmp", strandline_common::ids::Uuid::random()));

@@ -14,17 +14,18 @@ use super::connect::{self, Connect};
 use super::output::Output;
 use super::table::Table;
 
-/// Deletes a job together with its database objects. The Python package provides it, because it has the driver. The
-/// arguments are the client configuration, the job's name, whether to delete outputs, and the database URL.
+/// Deletes a job together with its database objects. The Python package implements this, because it includes the
+/// database driver. The arguments are the client configuration, the job's name, whether to delete outputs, and the
+/// database URL.
 pub type DeleteWithDatabase = fn(Vec<(String, String)>, &str, bool, &str) -> Result<(), String>;
 
 const COLUMNS: [&str; 9] = ["name", "kind", "state", "inputs", "outputs", "lag", "last_success", "error", "host"];
 const DETAIL_COLUMNS: [&str; 4] = ["waits_for", "counters", "details", "query"];
 /// The columns that a narrow terminal omits, least important first.
 const OPTIONAL_COLUMNS: [&str; 4] = ["host", "outputs", "inputs", "last_success"];
-/// The number of characters of an error that the text table shows.
+/// Maximum number of characters of an error shown in the text table.
 const ERROR_WIDTH: usize = 60;
-/// The time limit for reading statuses, and again for measuring lag.
+/// The timeout for reading statuses, and separately for measuring lag.
 const TIMEOUT: Duration = Duration::from_secs(15);
 
 #[derive(Debug, Args)]

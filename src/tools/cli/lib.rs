@@ -1,11 +1,12 @@
 //! The command line: `strandline serve | init | format | console | cluster | topics | groups | transactions | users | acls |
 //! quotas | tokens | produce | load | consume | scan | sql | find | jobs | mirror | snapshot | restore | verify | doctor | dump-log`.
 //!
-//! Each command has one file. [`run`] is the whole program: the binary calls it, and so does the Python package's
-//! `strandline` script. Results go to stdout, everything else to stderr. The exit code is 0 for success, 1 for a
-//! failure with an error message, and 2 for an invalid command line.
+//! Each command has its own file. [`run`] is the entry point for both the binary and the Python package's `strandline`
+//! script. Results go to stdout, and everything else to stderr. The exit code is 0 for success, 1 for a failure with an
+//! error message, and 2 for an invalid command line.
 
-/// Shadows the standard macro, because messages quote names that other users of a cluster have chosen.
+/// Shadows the standard macro to escape control characters, because messages quote names chosen by other users of the
+/// cluster.
 macro_rules! eprintln {
     () => { std::eprintln!() };
     ($($argument:tt)+) => { std::eprintln!("{}", $crate::output::printable(&format!($($argument)+))) };
@@ -144,7 +145,7 @@ enum Command {
     Completions(completions::Completions),
 }
 
-/// Why a command fails.
+/// Why a command failed.
 #[derive(Debug)]
 enum Failure {
     /// An error message for the user.
@@ -183,12 +184,12 @@ pub fn run_with(args: impl IntoIterator<Item = OsString>, python: Option<PythonC
     os::with_large_stack(|| parse_and_run(args, python))
 }
 
-/// Parses the path of a data dir or a snapshot, which must be no URL.
+/// Parses a local data directory or snapshot path, rejecting URLs.
 fn local_path() -> impl TypedValueParser<Value = PathBuf> {
     PathBufValueParser::new().try_map(|path| strandline_config::rules::check_folder("it", &path).map(|()| path))
 }
 
-/// Parses the data dir of a broker, which may be the URL of an object store.
+/// Parses a broker's data directory, which may be an object store URL.
 fn data_dir() -> impl TypedValueParser<Value = PathBuf> {
     PathBufValueParser::new().try_map(|path| strandline_config::rules::check_data_dir("it", &path).map(|()| path))
 }
@@ -205,7 +206,7 @@ fn parse_and_run(args: Vec<OsString>, python: Option<PythonCommands>) -> i32 {
     let cli = match aliases::parse(args) {
         Ok(cli) => cli,
         Err(error) => {
-            // If stdout or stderr is closed, the message cannot be printed.
+            // Ignore the error if stdout or stderr is closed.
             let _ = error.print();
             return error.exit_code();
         }

@@ -37,7 +37,7 @@ use super::progress::{ProgressReader, StatusLine, UPDATE_INTERVAL};
 use super::schema_file::SchemaFile;
 use super::timestamps::{warn_if_expired, with_timestamps};
 
-/// How long closing the producer may take.
+/// Timeout for closing the producer.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
 
 #[derive(Debug, Args)]
@@ -113,7 +113,7 @@ fn decimal(sign: &str) -> Result<DecimalSeparator, String> {
     }
 }
 
-/// The rows of a file, with the use of their columns.
+/// A file's rows, and the options that map their columns to record fields.
 type Rows<'a> = (Box<dyn RecordBatchReader + 'a>, ArrowProduceOptions);
 type Declaration = Option<Arc<DeclaredSchema>>;
 
@@ -125,7 +125,7 @@ impl Load {
         let handle = open(&self.file).map_err(|error| fail(error.to_string()))?;
         let mut file = InputFile::new(handle.try_clone()?).map_err(fail)?;
         let format = self.format(file.inner_name()).or_else(|error| {
-            // The content may say more than the name.
+            // If the content is not text, report that instead: it is more informative than an unknown extension.
             file.check_text().map_err(fail).and(Err(error))
         })?;
         if let Format::Jsonl | Format::Csv = format {
@@ -215,7 +215,7 @@ impl Load {
         self.send(rows, total, declared, oldest, status)
     }
 
-    /// Returns the format of the file, whose name before it was packed may be `inner_name`.
+    /// Determines the file's format. `inner_name` is the original filename stored in a compressed file, if any.
     fn format(&self, inner_name: Option<&str>) -> Result<Format, Failure> {
         let extension = |path: &Path| {
             path.extension().and_then(|extension| extension.to_str()).unwrap_or_default().to_ascii_lowercase()
@@ -250,7 +250,7 @@ impl Load {
         }
     }
 
-    /// Returns the rows of a table. The key is sent as text, unless its column has bytes.
+    /// Prepares the rows of an Arrow or Parquet file for sending. The key is sent as text unless its column is binary.
     fn table(&self, reader: Box<dyn RecordBatchReader>) -> Result<Rows<'static>, Failure> {
         let schema = reader.schema();
         let options = ArrowProduceOptions {
@@ -263,14 +263,15 @@ impl Load {
         let index = schema.index_of(key).map_err(|error| format!("{}: {error}", self.file.display()))?;
         let bytes = flat(schema.field(index).data_type()).is_binary() && !is_uuid(schema.field(index));
         let kind = if bytes { DataType::LargeBinary } else { DataType::LargeUtf8 };
-        // Column names do not contain a zero byte.
+        // Append a NUL byte so that the name cannot collide with a real column.
         let name = format!("{key}\0");
         let field = Field::new(&name, kind, true);
         let batches = with_key(reader, (index, !self.no_keep_key), field);
         Ok((Box::new(batches), ArrowProduceOptions { key: KeyOrValueColumnMapping::Column(name), ..options }))
     }
 
-    /// Returns the rows of keys and values. Under a schema, the values are read as JSON.
+    /// Prepares key-value batches from a text file for sending. Set `is_json` to parse the values as JSON for a
+    /// declared schema.
     fn pairs<'a>(&self, mut batches: RecordBatches<'a>, is_json: bool) -> Rows<'a> {
         let key = if self.key.is_some() {
             KeyOrValueColumnMapping::Column(files::KEY.to_owned())
@@ -278,7 +279,7 @@ impl Load {
             KeyOrValueColumnMapping::Null
         };
         let mut fields: Vec<Field> = files::schema().fields().iter().map(|field| Field::clone(field)).collect();
-        // The name of no field of a schema, so that the column is the value itself.
+        // Use a name that no schema field can have, so that the column is treated as the whole value.
         fields[1].set_name("\0");
         fields[1].metadata_mut().extend(is_json.then(|| ("ARROW:extension:name".to_owned(), JSON.to_owned())));
         let mut options = ArrowProduceOptions {
@@ -294,7 +295,7 @@ impl Load {
         (Box::new(RecordBatchIterator::new(batches, Arc::new(Schema::new(fields)))), options)
     }
 
-    /// Checks that all rows fit the schema.
+    /// Checks that all rows match the schema.
     fn check(&self, (batches, options): Rows<'_>, declared: &Declaration, status: &StatusLine) -> Result<(), Failure> {
         let plan = ArrowProducePlan::declared(&batches.schema(), &options, [None, declared.clone()])?;
         let mut batches = with_progress(batches, status, "checked the schema of");
@@ -411,7 +412,7 @@ fn arrow(mut file: File) -> Result<Box<dyn RecordBatchReader>, ArrowError> {
     })
 }
 
-/// Opens the file so that it can be read twice: stdin is copied first.
+/// Opens the input so that it can be read more than once. Stdin is first copied to a temporary file.
 fn open(path: &Path) -> io::Result<File> {
     let mut file = if path.as_os_str() == "-" { tempfile::tempfile()? } else { return File::open(path) };
     io::copy(&mut io::stdin().lock(), &mut file)?;
@@ -419,7 +420,7 @@ fn open(path: &Path) -> io::Result<File> {
     Ok(file)
 }
 
-/// Returns the message of an error, without the name of its kind.
+/// Returns an Arrow error's message without the error kind prefix.
 fn plain(error: &ArrowError) -> String {
     match error {
         ArrowError::JsonError(text) | ArrowError::CsvError(text) | ArrowError::ParseError(text) => text.clone(),

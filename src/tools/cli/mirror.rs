@@ -1,4 +1,4 @@
-//! `strandline mirror run | status | promote | failover`: a live copy of another cluster.
+//! `strandline mirror run | status | promote | failover`: continuously replicates another cluster.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -161,7 +161,7 @@ fn start_of(text: &str, connector: &ConnectionFactory) -> Result<Start, Failure>
     }
 }
 
-/// Prints a line for each failed topic.
+/// Converts a mirror error to a `Failure`, printing one line per failed topic.
 fn failure(error: MirrorError) -> Failure {
     let MirrorError::Topics(topics) = error else { return error.into() };
     topics.values().for_each(|sentence| eprintln!("strandline: {sentence}"));
@@ -225,13 +225,13 @@ fn show(status: &Status, json: bool) -> Result<(), Failure> {
     output.flush()
 }
 
-/// Returns an offset of each partition in the form that `--start` of `scan` takes.
+/// Formats per-partition offsets in the syntax that `scan --start` accepts.
 fn as_start(offsets: &[Offset]) -> String {
     let each: Vec<String> = offsets.iter().enumerate().map(|(index, offset)| format!("{index}:{offset}")).collect();
     each.join(",")
 }
 
-/// Returns the number of topics in each state, for a sentence.
+/// Formats the number of topics in each state, for the summary line.
 fn states(status: &Status) -> String {
     let mut counts: BTreeMap<&str, u64> = BTreeMap::new();
     for (state, _) in status.topics.values() {
@@ -242,7 +242,7 @@ fn states(status: &Status) -> String {
     if each.is_empty() { "no topics".to_owned() } else { each.join(", ") }
 }
 
-/// Prints what the target has and what it lacks. This goes to stderr, because programs read the rows on stdout.
+/// Prints a summary of what was and was not copied. It goes to stderr, because scripts parse the rows on stdout.
 fn summarize(topics: &str, summary: &MirrorSummary) {
     let here = summary.groups.values().filter(|is_here| **is_here).count();
     let groups = counted(summary.groups.len() as u64, "group", "groups");

@@ -1,4 +1,4 @@
-//! What differs between Unix and Windows for the commands: signals, the terminal, the browser and private files.
+//! Platform-specific code for Unix and Windows: signals, the terminal, the browser and private files.
 
 #[cfg(unix)]
 mod unix;

@@ -1,4 +1,4 @@
-//! The commands' output to stdout: buffered, and without an error if the reader exits.
+//! Buffered stdout for commands. A broken pipe is not treated as an error.
 
 use std::fmt;
 use std::io::{self, BufWriter, Write};
@@ -19,7 +19,7 @@ impl Output {
         Output { writer: BufWriter::with_capacity(BUFFER, Box::new(io::stdout().lock())) }
     }
 
-    /// Returns an output to another writer, for tests.
+    /// Creates an `Output` that writes to `writer`, for tests.
     #[cfg(test)]
     pub(super) fn to(writer: impl Write + 'static) -> Output {
         Output { writer: BufWriter::with_capacity(BUFFER, Box::new(writer)) }
@@ -54,7 +54,7 @@ pub(super) fn printable(text: &str) -> String {
     escaped
 }
 
-/// Returns a number with its noun: `1 entry`, `2 entries`.
+/// Formats a count with a singular or plural noun: `1 entry`, `2 entries`.
 pub(super) fn counted(count: u64, singular: &str, plural: &str) -> String {
     format!("{count} {}", if count == 1 { singular } else { plural })
 }
@@ -74,12 +74,12 @@ pub(super) mod tests {
 
     use super::*;
 
-    /// A writer whose bytes a test can read.
+    /// An in-memory writer whose contents a test can inspect.
     #[derive(Debug, Clone, Default)]
     pub(crate) struct Shared(Arc<Mutex<Vec<u8>>>);
 
     impl Shared {
-        /// Returns the bytes since the last call.
+        /// Returns the bytes written since the last call.
         pub(crate) fn taken(&self) -> Vec<u8> {
             std::mem::take(&mut self.0.lock())
         }

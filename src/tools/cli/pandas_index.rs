@@ -1,4 +1,5 @@
-//! The index of a frame that pandas has saved. Evenly spaced integers are only in the file's metadata, not in a column.
+//! Restores the `RangeIndex` of a DataFrame saved by pandas, which is stored in the file's metadata instead of in a
+//! column.
 
 use std::sync::Arc;
 
@@ -6,7 +7,7 @@ use arrow_array::{ArrayRef, Int64Array, RecordBatch, RecordBatchIterator, Record
 use arrow_schema::{DataType, Field, Schema};
 use serde_json::Value;
 
-/// Adds such an index as the last column, if it has a name. `rows` is the number of all rows.
+/// Appends the range index as the last column, if the index is named. `rows` is the total row count.
 pub(super) fn with_index(batches: Box<dyn RecordBatchReader>, rows: usize) -> Box<dyn RecordBatchReader> {
     let stored = batches.schema();
     let Some((name, mut next, step)) = named_range(&stored, rows) else { return batches };
@@ -26,8 +27,8 @@ pub(super) fn with_index(batches: Box<dyn RecordBatchReader>, rows: usize) -> Bo
     Box::new(RecordBatchIterator::new(batches, schema))
 }
 
-/// Returns the name, the start and the step of the index. Like pandas, it ignores a range of another length than the table,
-/// because the metadata outlives a filter.
+/// Returns the index's name, start and step. Like pandas, this ignores a range whose length differs from the table's,
+/// because the metadata goes stale when a table is filtered.
 fn named_range(schema: &Schema, rows: usize) -> Option<(String, i64, i64)> {
     let metadata: Value = serde_json::from_str(schema.metadata().get("pandas")?).ok()?;
     let range = &metadata["index_columns"][0];

@@ -1,7 +1,7 @@
 //! Parquet for `strandline load` and `strandline scan --format parquet`.
 //!
-//! A column is read with the type that pyarrow gives it, unless that changes its values: pyarrow reads an interval as bytes, and
-//! the timestamps of Spark and Hive (INT96) as nanoseconds, which overflow outside of the years 1677 to 2262.
+//! Columns are read with the same types as in pyarrow, except where that would corrupt values: pyarrow reads intervals
+//! as bytes, and Spark and Hive timestamps (INT96) as nanoseconds, which overflow outside the years 1677 to 2262.
 
 use std::fs::File;
 use std::sync::Arc;
@@ -27,12 +27,12 @@ use strandline_json::{raw, time};
 
 use super::Failure;
 
-/// The number of rows in a batch that is read.
+/// The number of rows per batch when reading.
 const ROWS: usize = 8192;
-/// A written row group ends at either limit.
+/// A row group is flushed when it reaches either of these limits.
 const GROUP_ROWS: usize = 1 << 16;
 const GROUP_BYTES: usize = 64 << 20;
-/// The Julian number of the first day of 1970.
+/// The Julian day number of 1970-01-01.
 const JULIAN_1970: i64 = 2_440_588;
 
 /// Returns the record batches of a file.
@@ -44,7 +44,7 @@ pub(super) fn read(file: File) -> Result<Box<dyn RecordBatchReader>, String> {
         let (reader, mut leaves) =
             (ParquetRecordBatchReaderBuilder::try_new_with_options(file, options)?, stored.columns().iter());
         let fields: Fields = reader.schema().fields().iter().map(|field| loaded_field(field, &mut leaves)).collect();
-        // In the metadata, pandas names its index.
+        // Keep the schema metadata, where pandas describes its index.
         let schema = Arc::new(Schema::new_with_metadata(fields, reader.schema().metadata().clone()));
         let own = schema.clone();
         let batches = reader.with_batch_size(ROWS).build()?.map(move |batch| converted_batch(&batch?, &own));
@@ -53,7 +53,8 @@ pub(super) fn read(file: File) -> Result<Box<dyn RecordBatchReader>, String> {
     open().map_err(|error| error.to_string())
 }
 
-/// Returns a type in which intervals and INT96 are their 12 bytes. The library would drop the months, and overflow.
+/// Rewrites a schema so that intervals and INT96 are read as their raw 12 bytes. The `parquet` crate would otherwise
+/// drop an interval's months and overflow on INT96.
 fn with_raw_times(kind: &TypePtr) -> Result<TypePtr, ParquetError> {
     Ok(match kind.as_ref() {
         Type::GroupType { basic_info, fields } => {
@@ -70,7 +71,8 @@ fn with_raw_times(kind: &TypePtr) -> Result<TypePtr, ParquetError> {
     })
 }
 
-/// Returns a field with the types in which its columns are loaded. It takes their descriptions from `leaves`.
+/// Returns `field` with the types that its columns are loaded as, consuming one descriptor from `leaves` per leaf
+/// column.
 fn loaded_field(field: &FieldRef, leaves: &mut std::slice::Iter<'_, ColumnDescPtr>) -> FieldRef {
     let mut is_leaf = true;
     let kind = with_children(field.data_type(), |child| {
@@ -93,7 +95,7 @@ fn loaded_field(field: &FieldRef, leaves: &mut std::slice::Iter<'_, ColumnDescPt
     })
 }
 
-/// Returns a type with `change` applied to the fields directly within it, in their order.
+/// Returns `kind` with `change` applied to each of its direct child fields, in order.
 fn with_children(kind: &DataType, mut change: impl FnMut(&FieldRef) -> FieldRef) -> DataType {
     match kind {
         DataType::Struct(fields) => DataType::Struct(fields.iter().map(change).collect()),
@@ -107,9 +109,9 @@ fn with_children(kind: &DataType, mut change: impl FnMut(&FieldRef) -> FieldRef)
     }
 }
 
-/// Turns batches into the bytes of a file.
+/// Encodes record batches as a Parquet file, returning the bytes incrementally.
 ///
-/// A file is valid as soon as it has a footer, so only [`Writer::finish`] returns that.
+/// Only [`Writer::finish`] emits the footer, so incomplete output is never a valid file.
 pub(super) struct Writer {
     schema: SchemaRef,
     file: ArrowWriter<Vec<u8>>,
@@ -140,7 +142,7 @@ impl Writer {
     }
 }
 
-/// Returns a field with text in place of structs without fields, which Parquet lacks.
+/// Replaces empty structs in `field` with strings, because Parquet does not support empty structs.
 fn storable_field(field: &FieldRef) -> FieldRef {
     let kind = match field.data_type() {
         DataType::Struct(fields) if fields.is_empty() => DataType::Utf8,
@@ -149,7 +151,7 @@ fn storable_field(field: &FieldRef) -> FieldRef {
     Arc::new(field.as_ref().clone().with_data_type(kind))
 }
 
-/// Converts a batch to the types that [`loaded_field`] or [`storable_field`] has given its columns.
+/// Converts a batch to a schema produced by [`loaded_field`] or [`storable_field`].
 fn converted_batch(batch: &RecordBatch, schema: &SchemaRef) -> Result<RecordBatch, ArrowError> {
     let columns =
         batch.columns().iter().zip(schema.fields()).map(|(column, field)| converted(column, field.data_type()));
@@ -183,7 +185,7 @@ fn converted(column: &ArrayRef, kind: &DataType) -> Result<ArrayRef, ArrowError>
     })
 }
 
-/// Returns the text that JSON has for an INT96, which is the nanoseconds of a day and its Julian number.
+/// Formats an INT96 timestamp (nanoseconds within the day, then the Julian day number) as it would appear in JSON.
 fn timestamp([low, high, day]: &[[u8; 4]; 3]) -> Result<String, ArrowError> {
     let nanos = i64::from(i32::from_le_bytes(*high)) << 32 | i64::from(u32::from_le_bytes(*low));
     let (day, mut json) = (i64::from(i32::from_le_bytes(*day)), Vec::new());

@@ -1,4 +1,5 @@
-//! Takes the place of `parquet.rs` in a build without that library, and says what the build lacks.
+//! A stub that replaces `parquet.rs` in builds without the `parquet` feature. Reading and writing fail with an
+//! explanation.
 
 use std::fs::File;
 

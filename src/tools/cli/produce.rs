@@ -1,13 +1,12 @@
 //! `strandline produce`: sends the lines of stdin, or of files, as records.
 //!
-//! A separate thread reads the input, because it may have to wait for the keyboard, and passes on blocks. The blocks
-//! are split at the ends of records, and each record's bytes are copied from the block into a batch. The results of the
-//! records are checked in order, so that an error message can have the number of the record. Ctrl-C or SIGTERM stops the
-//! reading; records that were read are still sent.
+//! A separate thread reads the input, because it may block on the keyboard, and passes it on in blocks. Each block is
+//! split into records, whose bytes are copied into producer batches. Delivery results are checked in input order, so
+//! that errors can report the record number. Ctrl-C or SIGTERM stops reading, but records already read are still sent.
 //!
-//! Lines are text, in the format of any system: a byte order mark and the CR of Windows are not part of a record,
-//! UTF-16 becomes UTF-8, and empty lines among JSON objects are skipped. With a custom separator the bytes are sent
-//! unchanged.
+//! By default, the input is lines of text from any platform: byte order marks and Windows carriage returns are
+//! stripped, UTF-16 is converted to UTF-8, and blank lines between JSON objects are skipped. With a custom separator,
+//! the bytes are sent unchanged.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::fs::File;
@@ -29,11 +28,11 @@ use super::connect::{self, Connect};
 use super::escape::unescape;
 use super::schema_file::SchemaFile;
 
-/// The number of bytes to read at once.
+/// The number of bytes per read.
 const BLOCK_BYTES: usize = 256 << 10;
-/// The number of blocks that may wait to be sent.
+/// Maximum number of blocks queued between the reader thread and the sender.
 const MAX_QUEUED_BLOCKS: usize = 4;
-/// How long sending may take after the input has ended or Ctrl-C was pressed twice.
+/// Timeout for closing the producer after the input ends or Ctrl-C is pressed twice.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
 
 #[derive(Debug, Args)]
@@ -87,7 +86,7 @@ pub(super) struct Produce {
 
 impl Produce {
     pub(super) fn run(mut self) -> Result<(), Failure> {
-        // After -t, the first argument is a file.
+        // If the topic was given with `-t`, the first positional argument is a file.
         let topic = self.kcat_topic.take().or_else(|| Some(self.topic.take()?.to_string_lossy().into_owned()));
         let topic = topic.unwrap_or_default();
         self.files.splice(..0, self.topic.take());
@@ -141,15 +140,15 @@ impl Produce {
     }
 }
 
-/// The output of the reading thread.
+/// A message from the reader thread.
 enum Input {
-    /// Bytes, split at any position.
+    /// A chunk of input, not aligned to record boundaries.
     Block(Vec<u8>),
-    /// The end of a file, and of its last record.
+    /// The end of a file, which also ends its last record.
     End,
 }
 
-/// Reads all files, one after the other, into `blocks`; ends early if the receiver is closed.
+/// Reads the files in order and sends their contents to `blocks`. Stops early if the receiver is closed.
 fn read(files: Vec<PathBuf>, text: bool, blocks: &mpsc::Sender<Result<Input, Failure>>) -> Result<(), Failure> {
     let stdin = [PathBuf::from("-")];
     for path in if files.is_empty() { &stdin[..] } else { &files[..] } {
@@ -181,22 +180,22 @@ fn read(files: Vec<PathBuf>, text: bool, blocks: &mpsc::Sender<Result<Input, Fai
     Ok(())
 }
 
-/// The records that are being sent.
+/// Splits the input into records, sends them, and tracks their delivery.
 struct RecordSender<'a> {
     producer: &'a Producer,
     /// The fields that all records share.
     template: ProducerRecord<'a>,
     /// The separator between records; `None` if each file is one record.
     delimiter: Option<&'a [u8]>,
-    /// The format of this file's lines, if records are lines.
+    /// The detected format of the current file's lines, if records are lines.
     lines: Option<Lines>,
     key_delimiter: Option<&'a [u8]>,
     null: bool,
-    /// The schema of the values, which are then read as JSON.
+    /// The schema for values. If set, each value is parsed as JSON and encoded with it.
     declared: Option<&'a DeclaredSchema>,
-    /// The fields that a warning has named.
+    /// The fields that have already been warned about.
     warned_fields: BTreeSet<String>,
-    /// Records whose result is not known yet, in the order of the input.
+    /// Records awaiting a delivery result, in input order.
     waiting: VecDeque<RecordDeliveryFuture>,
     written: u64,
 }
@@ -242,7 +241,7 @@ impl RecordSender<'_> {
         }
     }
 
-    /// Sends the complete records of `block`. The bytes after the last one go to `rest`, which precedes the next block.
+    /// Sends the complete records in `block`. Trailing bytes are saved in `rest` and prepended to the next block.
     async fn block(&mut self, rest: &mut Vec<u8>, mut block: Vec<u8>) -> Result<(), Failure> {
         if !rest.is_empty() {
             rest.append(&mut block);
@@ -315,14 +314,14 @@ impl RecordSender<'_> {
         Ok(())
     }
 
-    /// Fails with the reason why the next record is not sent. The earlier records are not affected.
+    /// Waits for the earlier records to be delivered, then fails with the reason that the next record was not sent.
     async fn refuse(&mut self, reason: String) -> Result<(), Failure> {
         let at = self.written + self.waiting.len() as u64 + 1;
         self.settle().await?;
         Err(Failure::Sentence(format!("record {at} was not sent: {reason}")))
     }
 
-    /// Checks the results of the oldest records.
+    /// Pops the completed deliveries from the front of the queue, and fails on the first delivery error.
     fn check_deliveries(&mut self) -> Result<(), Failure> {
         while let Some(result) = self.waiting.front().and_then(RecordDeliveryFuture::result) {
             if let Err(error) = result {
@@ -335,27 +334,27 @@ impl RecordSender<'_> {
         Ok(())
     }
 
-    /// Waits until the results of all records are known.
+    /// Flushes the producer and checks every record's delivery result.
     async fn settle(&mut self) -> Result<(), Failure> {
         self.producer.flush().await;
         self.check_deliveries()
     }
 }
 
-/// The format of a file's lines.
+/// The format of a file's lines, detected from its first lines.
 #[derive(Debug, Default)]
 struct Lines {
-    /// Whether the first line ended with CR, as all lines of Windows do.
+    /// Whether the first line ended with CR, which indicates Windows line endings.
     cr: Option<bool>,
     /// Whether the first non-empty line is a JSON object.
     json: Option<bool>,
 }
 
 impl Lines {
-    /// Returns the record of a line; `None` for an empty line among JSON objects.
+    /// Returns the record that a line contains, or `None` for a blank line between JSON objects.
     ///
     /// # Errors
-    /// The line consists of several JSON objects.
+    /// The line contains several JSON objects separated by bare CRs.
     fn record<'a>(&mut self, line: &'a [u8]) -> Result<Option<&'a [u8]>, &'static str> {
         let cr = *self.cr.get_or_insert(line.ends_with(b"\r"));
         let line = line.strip_suffix(b"\r").filter(|_| cr).unwrap_or(line);
@@ -364,7 +363,7 @@ impl Lines {
             [] => {}
             [first, ..] => drop(self.json.get_or_insert(*first == b'{')),
         }
-        // JSON has no CR inside of strings, so these are the ends of lines.
+        // JSON strings cannot contain a raw CR, so a CR before `{` is treated as a line ending.
         if self.json == Some(true) && find(line, b"\r{").is_some() {
             return Err("it contains multiple JSON objects with CR line endings: convert them with tr '\\r' '\\n'");
         }

@@ -1,4 +1,4 @@
-//! The progress of a long command: one line on stderr that appears after a second, in terminals only.
+//! A progress line on stderr for long-running commands. It appears after one second, and only on a terminal.
 
 use std::cell::Cell;
 use std::fs::File;

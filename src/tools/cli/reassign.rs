@@ -1,8 +1,7 @@
 //! `strandline topics reassign`: moves replicas to other brokers, cancels moves, and shows moves in progress.
 //!
-//! A throttle is not part of a move: it is set before, in the configs of topics and brokers, and remains until it is
-//! removed. It can be removed when no move is in progress any more. `--wait`, `--cancel` and `--verify` do that, as
-//! Kafka's tool does.
+//! A throttle is separate from a reassignment: it is set beforehand in topic and broker configs, and stays until it is
+//! removed. As with Kafka's tool, `--wait`, `--cancel` and `--verify` remove it once no reassignment is in progress.
 
 use std::time::Duration;
 
@@ -99,7 +98,7 @@ impl Reassign {
         done
     }
 
-    /// Removes the throttle, if an option implies it and no move is in progress.
+    /// Removes the throttle if the options call for it and no reassignment is in progress.
     async fn lift(&self, admin: &Admin, name: &str) -> Result<(), Failure> {
         let lifts = match self.cancel {
             // The cancelled move may have had no throttle.

@@ -1,4 +1,4 @@
-//! The output formats of `consume` for a record: kcat's format strings, or its JSON.
+//! Record output formats for `consume`: kcat-style format strings and kcat-style JSON.
 //!
 //! | | | | |
 //! |---|---|---|---|
@@ -8,7 +8,7 @@
 //! | `%o` | offset | `%T` | timestamp, in milliseconds |
 //! | `%h` | headers, `name=value,..` | `%%` | a percent sign |
 //!
-//! The escape sequences are those of [`super::escape`]. A null is empty, or `NULL` if the user wants that.
+//! See [`super::escape`] for the escape sequences. A null is printed as nothing, or as `NULL` with `-Z`.
 
 use std::io::Write;
 
@@ -33,7 +33,7 @@ pub(super) struct Message<'a> {
 /// A format for records.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Format {
-    /// These parts, one after the other.
+    /// A parsed format string, and the text to print for a null.
     Parts { parts: Vec<Part>, null: &'static [u8] },
     /// One object per line, with kcat's keys.
     Json,
@@ -42,15 +42,15 @@ pub(super) enum Format {
 /// A piece of a format string.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Part {
-    /// These bytes.
+    /// Literal bytes.
     Text(Vec<u8>),
     /// The value.
     Value,
-    /// Its length.
+    /// The value's length.
     ValueLen,
     /// The key.
     Key,
-    /// Its length.
+    /// The key's length.
     KeyLen,
     /// The topic.
     Topic,
@@ -68,7 +68,7 @@ impl Format {
     /// Parses a format string; with `show_null`, nulls are written as `NULL`.
     ///
     /// # Errors
-    /// An error message for an unknown part.
+    /// An error message for an unknown placeholder or escape sequence.
     pub(super) fn parse(text: &str, show_null: bool) -> Result<Format, String> {
         let mut parts = Vec::new();
         let mut rest = text;
@@ -112,7 +112,7 @@ impl Format {
     }
 }
 
-/// Writing to a vector cannot fail.
+/// Like `write!`, but ignores the result, because writing to a vector cannot fail.
 macro_rules! put {
     ($out:expr, $($text:tt)*) => { let _ = write!($out, $($text)*); };
 }

@@ -1,4 +1,5 @@
-//! `strandline restore` and `strandline verify`: make a data dir of a snapshot, and check a snapshot.
+//! `strandline restore` creates a data directory from a snapshot, and `strandline verify` checks a snapshot or data
+//! directory.
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -83,7 +84,7 @@ impl Restore {
         Ok(())
     }
 
-    /// Returns what the operator must do for the new cluster to be like its origin.
+    /// Returns the manual steps needed for the restored cluster to match the original.
     fn next_steps(&self, RestoreResult { manifest, nodes, tables, .. }: &RestoreResult) -> Vec<String> {
         let (dir, ids) = (self.data_dir.display(), joined(nodes));
         let mut steps = vec![match nodes.len() {
@@ -117,7 +118,7 @@ impl Restore {
     }
 }
 
-/// Returns node ids as `--node-ids` takes them.
+/// Formats node ids as a comma-separated list for `--node-ids`.
 fn joined<'a>(ids: impl IntoIterator<Item = &'a NodeId>) -> String {
     ids.into_iter().map(ToString::to_string).collect::<Vec<_>>().join(",")
 }
@@ -168,7 +169,7 @@ impl Verify {
         }
 
         let fs = RealFs::shared();
-        // The folder of an archive may be read-only.
+        // The archive's directory may be read-only, so fall back to the temporary directory.
         let elsewhere = |_| Workspace::beside(&fs, &std::env::temp_dir().join("verify"));
         let workspace = || Workspace::beside(&fs, &self.snapshot).or_else(elsewhere);
         let unpacked = (is_archive(&self.snapshot) && self.snapshot.exists()).then(workspace).transpose()?;

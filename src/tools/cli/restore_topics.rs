@@ -1,7 +1,8 @@
-//! `strandline topics restore`: creates topics again from their remote segments in an object store.
+//! `strandline topics restore`: recreates topics from their remote segments in an object store.
 //!
-//! A restored topic continues the old one: it has its offsets, its configs, and all records that were copied. Its brokers
-//! read them from the store, so nothing is transferred. It is a new incarnation of the topic, with an id and a folder of its own.
+//! A restored topic keeps the original's offsets and configs, and all the records that were uploaded. Brokers read
+//! those records from the store, so no data is copied. The topic is a new incarnation, with its own id and its own
+//! directory in the store.
 
 use std::collections::{BTreeMap, HashMap};
 
@@ -39,7 +40,7 @@ pub(super) struct StoreArgs {
 }
 
 impl StoreArgs {
-    /// Returns the options by the names of Python's `open_log`.
+    /// Returns the options under the names used by Python's `open_log`.
     pub(super) fn pairs(&self) -> Result<Vec<(String, String)>, Failure> {
         let id = self.cluster_id.clone().map(|id| ("cluster_id".to_owned(), id));
         let given = self
@@ -49,7 +50,8 @@ impl StoreArgs {
         given.chain(id.map(Ok)).collect()
     }
 
-    /// Opens the data dir at `url`; `None` if there is none, or the remote segments of a cluster are wanted.
+    /// Opens the data directory at `url`. Returns `None` if there is none, or if `--cluster-id` selects a cluster's
+    /// remote segments instead.
     pub(super) fn data_dir(&self, url: &str) -> Result<Option<ReadOnlyDataDir>, Failure> {
         if self.cluster_id.is_some() {
             return Ok(None);
@@ -62,7 +64,7 @@ impl StoreArgs {
         store_options(&self.options)
     }
 
-    /// Like [`StoreArgs::list`], after [`StoreArgs::data_dir`] has found nothing.
+    /// Like [`StoreArgs::list`], but for use after [`StoreArgs::data_dir`] found nothing, so that the error can say so.
     pub(super) async fn list_for_scan(&self, url: &str) -> Result<RemoteTopicCatalog, Failure> {
         let listed = RemoteTopicCatalog::list(url, &self.options()?, self.cluster_id.as_deref()).await;
         Ok(listed.map_err(|error| if self.cluster_id.is_none() { error.without_data_dir() } else { error })?)
@@ -80,7 +82,7 @@ pub(super) fn store_options(given: &[String]) -> Result<ObjectStoreOptions, Fail
     pairs.map(|pair| pair.map(|(name, value)| (name.to_owned(), value))).collect()
 }
 
-/// Returns the limits of retention that a new topic gets from a broker; `None` if they cannot be read.
+/// Returns the broker's default retention limits for new topics, or `None` if they cannot be read.
 async fn default_retention(admin: &Admin) -> Option<BTreeMap<&'static str, i64>> {
     let broker = admin.describe_cluster().await.ok()?.brokers.first()?.id;
     let (_, configs) = admin.describe_configs(&[ConfigResource::Broker(Some(broker))], false).await.ok()?.pop()?;
@@ -91,7 +93,8 @@ async fn default_retention(admin: &Admin) -> Option<BTreeMap<&'static str, i64>>
     Some([(key::RETENTION_MS.name(), ms), (key::RETENTION_BYTES.name(), number("log.retention.bytes")?)].into())
 }
 
-/// Sets the limits that a topic had from its brokers, unless the new defaults keep as much. Returns a sentence for each.
+/// Pins the retention limits that the topic inherited from its original brokers, unless the new defaults retain at
+/// least as much. Returns a note for each pinned limit.
 fn keep_retention(new: &mut NewTopic, topic: &RemoteStorageTopic, defaults: &BTreeMap<&str, i64>) -> Vec<String> {
     let mut notes = Vec::new();
     for name in [key::RETENTION_MS.name(), key::RETENTION_BYTES.name()] {
@@ -115,7 +118,7 @@ fn keep_retention(new: &mut NewTopic, topic: &RemoteStorageTopic, defaults: &BTr
     notes
 }
 
-/// Returns a sentence if the retention of a restored topic deletes records at once.
+/// Returns a warning if retention would immediately delete some of the restored topic's records.
 fn expired(new: &NewTopic, topic: &RemoteStorageTopic, defaults: &BTreeMap<&str, i64>) -> Option<String> {
     let name = key::RETENTION_MS.name();
     let limit = new.configs.get(name).map_or(defaults.get(name).copied(), |own| own.parse().ok())?;
@@ -177,7 +180,7 @@ impl Restore {
                  have schema ids, first restore a snapshot of the _schemas topic, or new schemas will reuse those ids"
             );
         }
-        // A leader responds when it has recorded in the store that it uses the segments.
+        // Wait for the leaders: each responds only after recording in the store that it uses the segments.
         admin.list_offsets(&restored).await?;
         done
     }

@@ -1,4 +1,4 @@
-//! Writes Arrow rows to stdout: as a table for people, as JSON or CSV for programs, or as Arrow or Parquet.
+//! Writes Arrow record batches to stdout as a human-readable table, JSON, CSV, Arrow or Parquet.
 //!
 //! In the text formats, bytes are shown as text, with replacement characters for invalid UTF-8. Timestamps are in UTC,
 //! with milliseconds. All text formats are derived from the JSON of a row, so that nested values look the same
@@ -25,18 +25,19 @@ use strandline_common::text::escape_controls;
 use strandline_json::write::Style;
 use strandline_load::render;
 
-/// The largest number of characters in a table's cell.
+/// Maximum number of characters in a table cell.
 const MAX_CELL_CHARS: usize = 60;
-/// The columns of a record. A table with only these shows their names in capitals, as the tables of other commands do.
+/// The standard record columns. A table with only these columns gets uppercase headings, like the other commands'
+/// tables.
 const RECORD_COLUMNS: [&str; 6] = ["partition", "offset", "timestamp", "key", "value", "headers"];
 
-/// Writes rows; see the module.
+/// Writes record batches in one of the output formats.
 pub(super) struct RowWriter {
     format: Format,
     schema: SchemaRef,
-    /// The rows of a table, which are written at the end.
+    /// Buffered rows for the table format, which is written at the end.
     table: Table,
-    /// The largest number of rows in a table; `None` for all.
+    /// Maximum number of rows in a table; `None` for no limit.
     most: Option<u64>,
     rows: u64,
     stream: Option<StreamWriter<Vec<u8>>>,
@@ -87,7 +88,7 @@ impl RowWriter {
         output.flush()
     }
 
-    /// Writes the rest, and returns whether a table was full.
+    /// Finishes the output, and returns whether the table was truncated at its row limit.
     pub(super) fn finish(mut self, output: &mut Output) -> Result<bool, Failure> {
         match self.format {
             Format::Arrow => {
@@ -106,7 +107,7 @@ impl RowWriter {
         Ok(self.most.is_some_and(|most| self.rows > most))
     }
 
-    /// Returns the stream, which is created on first use and begins with the schema.
+    /// Returns the Arrow IPC stream writer, creating it (which writes the schema) on first use.
     fn stream(&mut self) -> Result<&mut StreamWriter<Vec<u8>>, ArrowError> {
         match &mut self.stream {
             Some(stream) => Ok(stream),
@@ -138,7 +139,7 @@ fn retyped((field, column): (&Arc<Field>, &ArrayRef)) -> Field {
     field.as_ref().clone().with_data_type(column.data_type().clone())
 }
 
-/// Returns the column with text instead of bytes and timestamps, at any depth.
+/// Converts binary values and millisecond timestamps to strings, at any nesting depth.
 fn readable(column: &ArrayRef) -> Result<ArrayRef, ArrowError> {
     Ok(match column.data_type() {
         DataType::Binary | DataType::LargeBinary | DataType::BinaryView => {
@@ -167,7 +168,7 @@ fn readable(column: &ArrayRef) -> Result<ArrayRef, ArrowError> {
     })
 }
 
-/// Shortens a value to the width of a table's cell, on one line.
+/// Truncates a value to the maximum cell width, and escapes control characters so that it fits on one line.
 fn clipped(value: Value) -> Value {
     let text = match &value {
         Value::String(text) => text.clone(),

@@ -1,8 +1,8 @@
 //! `strandline scan`: prints a topic as a table.
 //!
-//! The end is fixed at the start, so it always ends. It reads whole record batches, one partition after the other. The
-//! result is the same as that of the Python package's `Topic.scan`, with the same names. It reads from a cluster, or
-//! with `--data-dir` from the files of a stopped broker.
+//! The end offsets are fixed when the scan starts, so it always terminates. It reads whole record batches, one
+//! partition at a time. The result and its column names match the Python package's `Topic.scan`. It reads from a
+//! cluster or, with `--data-dir`, from a stopped broker's files.
 
 use std::collections::BTreeMap;
 use std::io::IsTerminal;
@@ -39,7 +39,7 @@ use super::output::Output;
 use super::restore_topics::StoreArgs;
 use super::rows::RowWriter;
 
-/// The default of the number of rows in a table: it is made for people, and its column widths depend on all rows.
+/// The default row limit for table output, which is meant for humans and must be buffered to compute column widths.
 pub(super) const TABLE_ROWS: u64 = 100;
 
 #[derive(Debug, Args)]
@@ -116,7 +116,7 @@ enum Isolation {
 /// An output format for rows.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Format {
-    /// A table for people.
+    /// A human-readable table.
     Table,
     /// One object per line.
     Json,
@@ -129,7 +129,7 @@ pub(super) enum Format {
 }
 
 impl Format {
-    /// Checks that stdout can take it.
+    /// Checks that this format can be written to stdout.
     pub(super) fn check(self) -> Result<(), Failure> {
         if self == Format::Arrow && std::io::stdout().is_terminal() {
             let sentence = "--format arrow cannot be written to a terminal: redirect it to a file or a pipe";
@@ -216,7 +216,7 @@ impl ScanTopic {
             .map(for_reading)
     }
 
-    /// Returns the schemas of keys and values, if they have any.
+    /// Returns the key and value schemas for the formats that need them, loading each with `lookup`.
     fn schemas(&self, lookup: impl Fn(ColumnForm) -> Result<Arc<ValueSchemas>, Failure>) -> Result<Schemas, Failure> {
         let [key, value] = self.formats();
         let value = match value {
@@ -243,7 +243,7 @@ impl ScanTopic {
         }
     }
 
-    /// Opens the topic in a data dir.
+    /// Opens the topic in a data directory.
     fn topic_in(&self, dir: &ReadOnlyDataDir, connector: &ConnectionFactory) -> Result<SharedScanSource, Failure> {
         let Some(topic) = DataDirTopicSource::open(dir, &self.topic, &self.store.options()?, &connector.runtime)?
         else {
@@ -265,7 +265,7 @@ impl ScanTopic {
                 "auto" | "json" | "schema" | "debezium" => PrimitiveSerdeFormat::Binary,
                 value => PrimitiveSerdeFormat::parse("--value-format", value)?,
             },
-            // Most programs that read Arrow's files can process this layout, but not views.
+            // Most readers of Arrow files support large binary arrays, but not binary views.
             binary: if matches!(self.format, Format::Arrow | Format::Parquet) { Binary::Large } else { Binary::View },
             on_error: self.errors,
             date_fields: self.parse_dates.into(),
@@ -307,10 +307,10 @@ impl ScanTopic {
                 "strandline: rows may be missing if timestamps are not sorted: pass --read-to-end to include them"
             );
         }
-        // One additional row is read, to find out whether there are more.
+        // Read one extra row to detect whether the output is truncated.
         let max_rows = (self.format == Format::Table && self.limit.is_none()).then_some(TABLE_ROWS);
         let scan = max_rows.map_or(scan.clone(), |max_rows| scan.with_limit(max_rows + 1));
-        // Rows that were written cannot be changed, so the columns are inferred from all records.
+        // The schema cannot change once output has started, so infer the columns from all records.
         let [key, value] = self.formats();
         let json = match (value, &schemas.value) {
             (_, Some(schemas)) => Some(Arc::new(scan.infer_schemas(schemas, None)?)),
@@ -338,7 +338,7 @@ impl ScanTopic {
                 Err(error @ (ScanError::Registry(_) | ScanError::Invalid(_))) => {
                     eprintln!("strandline: showing raw bytes because decoding failed: {error}");
                 }
-                // The reader reports it after the rows before it.
+                // Ignore other errors here: the reader reports them after printing the preceding rows.
                 Err(_) => {}
             }
         }
@@ -348,7 +348,7 @@ impl ScanTopic {
     }
 }
 
-/// Writes rows to stdout; a table has at most `max_rows` of them.
+/// Writes rows to stdout. Table output is limited to `max_rows` rows.
 pub(super) fn print<E: std::fmt::Display>(
     format: Format,
     schema: &SchemaRef,
@@ -364,7 +364,8 @@ pub(super) fn print<E: std::fmt::Display>(
             Some(Err(error)) => break Err(error),
         }
     };
-    // The rows before a record that cannot be read are still written. With its footer, Parquet would look complete.
+    // After a read error, still write the preceding rows, but omit the Parquet footer, which would make the file look
+    // complete.
     let more = (done.is_ok() || format != Format::Parquet) && rows.finish(&mut output)?;
     output.flush()?;
     done?;
@@ -374,7 +375,7 @@ pub(super) fn print<E: std::fmt::Display>(
     Ok(())
 }
 
-/// Returns the schemas in a data dir.
+/// Returns a schema lookup backed by a data directory's schemas topic.
 pub(super) fn catalog_in(dir: &ReadOnlyDataDir) -> SchemaLookup {
     let log = LocalLogSource::in_dir(dir, SCHEMAS_TOPIC).map_err(|error| error.to_string());
     Arc::new(move |form| {
@@ -389,7 +390,7 @@ struct Schemas {
     value: Option<Arc<ValueSchemas>>,
 }
 
-/// Returns the schemas in a data dir.
+/// Loads the schemas stored in a data directory.
 fn in_dir(dir: &ReadOnlyDataDir, form: ColumnForm) -> Result<Arc<ValueSchemas>, Failure> {
     match LocalLogSource::in_dir(dir, SCHEMAS_TOPIC)? {
         Some((source, _)) => Ok(strandline_scan::stored_schemas(Arc::new(source), form)?),
@@ -401,7 +402,7 @@ fn in_dir(dir: &ReadOnlyDataDir, form: ColumnForm) -> Result<Arc<ValueSchemas>, 
     }
 }
 
-/// Returns a column's new name, and its content.
+/// Parses a `--columns` entry into its output name and source column.
 fn named(text: &str) -> (String, String) {
     match text.split_once('=') {
         Some((name, column)) => (name.to_owned(), column.to_owned()),

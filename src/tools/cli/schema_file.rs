@@ -36,7 +36,7 @@ impl SchemaFile {
         Ok(Some(Arc::new(declared.map_err(|problem| format!("{}: {problem}", path.display()))?)))
     }
 
-    /// Registers the schema for the values of a topic, unless they are plain JSON.
+    /// Registers the schema for a topic's values, unless they are sent as plain JSON.
     pub(super) async fn register(
         &self,
         declared: Option<&DeclaredSchema>,

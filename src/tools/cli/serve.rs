@@ -13,7 +13,7 @@ use tokio::runtime::Runtime;
 
 use super::{Failure, os, wrapped};
 
-/// The default address: only this machine can connect, because there is no authentication yet.
+/// The default listen address. It is loopback-only because authentication is off by default.
 const LISTEN: &str = "127.0.0.1:9092";
 /// How long the process waits for its threads after the broker has stopped.
 const RUNTIME_SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(2);
@@ -58,7 +58,7 @@ pub(super) struct Serve {
 
 impl Serve {
     pub(super) fn run(mut self) -> Result<(), Failure> {
-        // `--` may also be what separates the options from the file.
+        // A lone `.properties` argument after `--` is the config file, not a command.
         if let ([word], None) = (self.command.as_slice(), &self.file)
             && word.as_encoded_bytes().ends_with(b".properties")
         {
@@ -92,7 +92,7 @@ impl Serve {
             None => BrokerSettings::new(),
         };
         if self.file.is_none() && !self.from_env {
-            // For a developer's broker: the first record of a new group takes 0.2 s instead of 3.
+            // For local development: a new group then gets its first record in 0.2 s instead of 3 s.
             settings.set("group.initial.rebalance.delay.ms", "0");
         }
         if self.from_env {
@@ -165,7 +165,7 @@ impl Serve {
     }
 }
 
-/// Returns whether the log has colours: only on a terminal, and not if `NO_COLOR` has any value.
+/// Returns whether to colour the log: only on a terminal, and only if `NO_COLOR` is unset or empty.
 fn colours(no_color: Option<&OsStr>) -> bool {
     std::io::stderr().is_terminal() && no_color.is_none_or(OsStr::is_empty) && os::enable_colours()
 }

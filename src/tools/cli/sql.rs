@@ -20,7 +20,7 @@ use super::scan::{self, Format, TABLE_ROWS};
 
 /// The result of a query.
 pub type Rows = Box<dyn RecordBatchReader + Send>;
-/// The one result of a query, or each new result of a query that is watched. An error is a sentence.
+/// A query's single result, or each successive result with `--watch`. Errors are user-facing messages.
 pub type QueryResults = Box<dyn Iterator<Item = Result<Rows, String>>>;
 /// Runs a query.
 pub type QueryEngine = fn(Query) -> Result<QueryResults, String>;
@@ -28,17 +28,17 @@ pub type QueryEngine = fn(Query) -> Result<QueryResults, String>;
 /// Moves the cursor of a terminal to its first line, and clears the screen.
 const CLEAR_SCREEN: &[u8] = b"\x1b[H\x1b[2J";
 
-/// A query, and where its topics are.
+/// A SQL query and the location of its topics.
 pub struct Query {
     /// The SQL.
     pub text: String,
-    /// The keywords of `sql` in Python, as a JSON object.
+    /// The keyword arguments for Python's `sql`, as a JSON object.
     pub keywords: String,
-    /// The data dir or the object store, unless the topics are those of a cluster.
+    /// The data directory or object store to read from; `None` to read from a cluster.
     pub data_dir: Option<PathBuf>,
-    /// The options of that store, or the configs of the client.
+    /// The object store options if `data_dir` is set, otherwise the client configs.
     pub options: Vec<(String, String)>,
-    /// The largest number of rows.
+    /// Maximum number of rows to return.
     pub limit: Option<u64>,
 }
 
@@ -117,7 +117,7 @@ impl Sql {
                 self.connect.pairs()?.into_iter().chain(registry).collect()
             }
         };
-        // One additional row is read, to find out whether there are more.
+        // Read one extra row to detect whether the output is truncated.
         let max_rows = (self.format == Format::Table && self.limit.is_none()).then_some(TABLE_ROWS);
         let limit = self.limit.or(max_rows.map(|max_rows| max_rows + 1));
         let query = Query { text: self.query, keywords, data_dir: self.data_dir, options, limit };
@@ -133,13 +133,13 @@ impl Sql {
         Ok(())
     }
 
-    /// Returns the options for reading, by their names in Python.
+    /// Returns the read options as Python keyword arguments.
     fn keywords(&self) -> Result<Value, Failure> {
         let now = SystemClock::shared().now();
         let start = Some(scan::position("--start", &self.start, now)?).filter(|bound| *bound != ScanBound::Earliest);
         let end = Some(scan::position("--end", &self.end, now)?).filter(|bound| *bound != ScanBound::Latest);
         let params: Map<_, _> = self.param.iter().map(|(name, text)| (name.clone(), text.as_str().into())).collect();
-        // A watched query counts a duration back from each of its runs.
+        // With `--watch`, pass a relative start through unresolved, so that it is re-evaluated on every refresh.
         let is_moving = self.watch && ScanBound::ago(&self.start, now).is_some();
         let start = if is_moving { Some(self.start.as_str().into()) } else { start.map(json) };
         Ok(serde_json::json!({
@@ -162,7 +162,7 @@ fn param(text: &str) -> Result<(String, String), String> {
     Ok((name.to_owned(), value.to_owned()))
 }
 
-/// Returns a position as JSON whose value Python's scans take.
+/// Converts a position to the JSON value that Python's scan functions accept.
 fn json(position: ScanBound) -> Value {
     match position {
         ScanBound::Earliest => "earliest".into(),

@@ -1,4 +1,4 @@
-//! Results in rows: a table for people, or one JSON object per row for programs.
+//! Tabular output: an aligned text table, or one JSON object per row.
 
 use serde_json::Value;
 use strandline_common::text::escape_controls;
@@ -15,7 +15,7 @@ const ELLIPSIS: &str = "...";
 #[derive(Debug)]
 pub(super) struct Table {
     columns: Vec<String>,
-    /// The names of the columns in the table for people.
+    /// The column headings of the text table.
     heads: Vec<String>,
     rows: Vec<Vec<Value>>,
 }
@@ -27,7 +27,7 @@ impl Table {
         Table { heads, ..Table::verbatim(columns) }
     }
 
-    /// Creates a table that shows the names of its columns as they are, because a user has chosen them.
+    /// Creates a table whose headings are the column names as given, for names that the user chose.
     pub(super) fn verbatim(columns: &[&str]) -> Table {
         let columns: Vec<String> = columns.iter().map(|column| (*column).to_owned()).collect();
         let heads = columns.iter().map(|column| escape_controls(column, &[])).collect();

@@ -1,7 +1,7 @@
 //! `strandline tokens`: creates, lists, renews and expires delegation tokens.
 //!
-//! Tokens are named by their ids. The HMACs are passwords, which do not belong on a command line: the command looks them
-//! up.
+//! Commands identify a token by its id and look up its HMAC, because an HMAC is a password and must not appear on a
+//! command line.
 
 use std::time::Duration;
 
@@ -79,7 +79,7 @@ enum Action {
 /// Parses a duration such as `12h`.
 pub(super) fn duration(text: &str) -> Result<Duration, String> {
     let millis = units::millis(text).ok_or("it must be a duration like 90s, 15m, 12h or 7d")?;
-    // A number that is too large becomes the largest one.
+    // The cast saturates if the duration is too large.
     Ok(Duration::from_millis(millis as u64))
 }
 

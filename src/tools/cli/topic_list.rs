@@ -17,10 +17,12 @@ use super::Failure;
 use super::table::Table;
 use super::topics::replication;
 
-/// How long offsets and counts may take. After that, offsets that were not counted yet count as records.
+/// Timeout for looking up offsets, and again for counting records. Offsets still uncounted are then assumed to be
+/// records.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Returns the table. What cannot be read is null, and stderr has the reason. With `is_json`, sizes are numbers of bytes.
+/// Builds the long topic listing. Values that cannot be read are null, with the reason on stderr. With `is_json`, sizes
+/// are plain byte counts.
 pub(super) async fn long(
     admin: &Admin,
     internal: bool,
@@ -62,7 +64,7 @@ pub(super) async fn long(
     Ok(table)
 }
 
-/// Returns the size of each partition in bytes: that of its largest replica, and its remote records.
+/// Returns each partition's size in bytes: its largest replica, including remote records.
 async fn sizes(admin: &Admin) -> HashMap<TopicPartition, i64> {
     let brokers = admin.describe_log_dirs(&[]).await.unwrap_or_else(|error| vec![(0, Err(error))]);
     let dirs =

@@ -197,7 +197,7 @@ impl Topics {
                 configs => Some(configs?),
             };
             let has_configs = configs.is_some();
-            // The configs that are set for this topic; the others are defaults of the broker or of Kafka.
+            // Show only the topic's own overrides, not broker or built-in defaults.
             let set = configs.into_iter().flatten().filter(|config| config.source == SET_FOR_TOPIC);
             let set: Vec<_> = set.map(|config| (config.name, config.value.unwrap_or_default())).collect();
             let columns = &["partition", "leader", "leader_epoch", "replicas", "isr"];
@@ -297,8 +297,8 @@ async fn alter(
     Ok(())
 }
 
-/// Returns the current state of these topics, or of all except Kafka's internal ones, by name. An unknown name is an
-/// error at once: waiting for the topic, as a producer does, would not help with a misspelt name.
+/// Returns fresh metadata for `names`, or for all non-internal topics if it is empty. An unknown topic fails
+/// immediately, because waiting for it, as a producer does, would not help with a misspelled name.
 pub(super) async fn known(admin: &Admin, names: &[String]) -> Result<Vec<Arc<CachedTopicMetadata>>, Failure> {
     if names.is_empty() {
         return Ok(admin.list_topics(false).await?);

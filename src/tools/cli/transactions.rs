@@ -1,4 +1,4 @@
-//! `strandline transactions`: lists, describes and aborts transactions, and finds those that nothing will end.
+//! `strandline transactions`: lists, describes and aborts transactions, and finds hanging transactions.
 
 use clap::{Args, Subcommand};
 use serde_json::json;

@@ -1,4 +1,4 @@
-//! `strandline users`: lists users that log in by SCRAM, sets their passwords and deletes them.
+//! `strandline users`: lists SCRAM users, sets their passwords, and deletes them.
 
 use std::io::{BufRead, IsTerminal, Write};
 use std::num::NonZeroU32;
@@ -97,7 +97,7 @@ impl Users {
     }
 }
 
-/// Waits for Ctrl-C, and ends the process with a terminal that shows what is typed.
+/// Waits for Ctrl-C, then restores terminal echo and exits the process.
 fn end_on_interrupt(original_mode: &os::InputMode) -> std::io::Result<()> {
     let runtime = Builder::new_current_thread().enable_io().build()?;
     runtime.block_on(async {
@@ -109,7 +109,7 @@ fn end_on_interrupt(original_mode: &os::InputMode) -> std::io::Result<()> {
     std::process::exit(130)
 }
 
-/// Reads a password from stdin, which shows nothing of it in a terminal.
+/// Reads a password from stdin, with echo disabled if stdin is a terminal.
 fn read_password(user: &str) -> Result<Secret, Failure> {
     let stdin = std::io::stdin();
     let hidden = stdin.is_terminal().then(os::InputMode::current).transpose()?;

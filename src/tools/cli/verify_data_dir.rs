@@ -29,7 +29,8 @@ pub(super) struct SalvageOptions {
     pub(super) force: bool,
 }
 
-/// Returns the data directories at `path`: itself, or one for each broker of an embedded cluster. Returns none for a snapshot.
+/// Returns the data directories at `path`: `path` itself, or one per broker of an embedded cluster. A snapshot has
+/// none.
 pub(super) fn find(path: &Path) -> Vec<PathBuf> {
     let fs = RealFs::shared();
     if path.join(strandline_snapshot::MANIFEST).exists() {
@@ -49,7 +50,8 @@ pub(super) fn find(path: &Path) -> Vec<PathBuf> {
     roots
 }
 
-/// An incomplete snapshot resembles a data directory, but its shutdown marker shows that no broker has used it.
+/// Returns whether `path` is an incomplete snapshot, which resembles a data directory but whose shutdown marker shows
+/// that no broker has used it.
 fn is_unused_copy(path: &Path) -> bool {
     let is_one_of_several = path.file_name().is_some_and(|name| name.as_encoded_bytes().starts_with(b"broker-"));
     let marker = std::fs::read(path.join(CLEAN_SHUTDOWN)).unwrap_or_default();
@@ -94,7 +96,7 @@ pub(super) fn run(dir: ReadOnlyDataDir, options: SalvageOptions) -> Result<(), F
             root.join(&entry.name).display()
         );
     }
-    // No broker may start between the scan and the rewrite.
+    // Hold the lock so that no broker can start between the scan and the rewrite.
     let _lock = options.drop_damaged.then(|| fs.lock(&root.join(LOCK))).transpose()?;
     let partitions = counted(logs.len() as u64, "partition", "partitions");
     let bytes = scan(&logs, &mut problems);
@@ -186,7 +188,7 @@ fn open_logs(dir: &ReadOnlyDataDir) -> Result<(Logs, Vec<String>), StorageError>
     Ok((logs, problems))
 }
 
-/// Returns why a node could not load its topics from this directory.
+/// Returns the reason, if any, that a node could not load its metadata from this directory.
 fn metadata_problem(dir: &ReadOnlyDataDir) -> Result<Option<String>, StorageError> {
     // Kafka has no metadata log with ZooKeeper, or may keep it elsewhere. Only Strandline writes manifests.
     let has_manifest =

@@ -1,4 +1,4 @@
-//! The command of `strandline serve -- COMMAND`: it gets the broker's address and this process's signals.
+//! Runs the command in `strandline serve -- COMMAND`, passing it the broker's address and forwarding signals to it.
 
 use std::ffi::{OsStr, OsString};
 use std::io::ErrorKind;
@@ -8,7 +8,7 @@ use strandline_cluster::RunningBroker;
 
 use super::{Failure, os};
 
-/// Runs a command until it ends. If the broker dies first, the command is asked to end.
+/// Runs a command to completion. If the broker dies first, the command is terminated.
 ///
 /// # Errors
 /// [`Failure::Code`] with the command's exit code unless that is 0. As in a shell, the code is 127 for a missing
@@ -16,7 +16,7 @@ use super::{Failure, os};
 pub(super) async fn run(program: &OsStr, arguments: &[OsString], broker: &RunningBroker) -> Result<(), Failure> {
     let mut command = Command::new(program);
     command.args(arguments).env("KAFKA_BOOTSTRAP_SERVERS", broker.bootstrap_servers());
-    // By this one, the pytest plugin knows that the address in the other one is that of a broker for this run.
+    // Tells the pytest plugin that `KAFKA_BOOTSTRAP_SERVERS` points to a broker started for this run.
     command.env("STRANDLINE_SERVED", broker.bootstrap_servers());
     command.envs(broker.schema_registry_url().map(|url| ("SCHEMA_REGISTRY_URL", url)));
     let mut signals = os::Forwarded::listen()?;

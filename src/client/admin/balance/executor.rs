@@ -1,6 +1,7 @@
-//! Executes a plan: starts its moves some at a time, waits for them, and elects the preferred leaders.
+//! Executes a reassignment plan: starts the moves in batches, waits for them, and elects the preferred leaders.
 //!
-//! A move that needs a broker that is down waits for it, because the old replicas keep the partition safe meanwhile.
+//! If a move needs a broker that is down, the executor waits for the broker. The old replicas keep the partition safe
+//! until then.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -15,16 +16,17 @@ use super::{PartitionMove, ReassignmentOptions, ReassignmentProgress};
 use crate::configs::ConfigResource;
 use crate::{Admin, PerItemResults, outcome};
 
-/// How many partitions are copied at once. Until its move ends, a partition uses the disks of its old and new brokers.
+/// Maximum number of partitions copied concurrently. A moving partition uses disk space on both its old and new
+/// brokers.
 const MAX_CONCURRENT_MOVES: usize = 100;
-/// How many partitions one request changes at most.
+/// Maximum number of partitions per request.
 const MAX_PARTITIONS_PER_REQUEST: usize = 1_000;
 /// How often to check whether moves are complete.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// How long a broker's metadata may be behind the controller's.
+/// How long to wait for a broker's metadata to catch up with the controller.
 const METADATA_LAG_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Executes the plans of one call.
+/// Executes the plans of one balance, drain or reassign call, and tracks their combined progress.
 #[derive(Debug)]
 pub(super) struct ReassignmentExecutor<'a> {
     admin: &'a Admin,
@@ -37,8 +39,11 @@ impl<'a> ReassignmentExecutor<'a> {
         ReassignmentExecutor { admin, options, progress: ReassignmentProgress::default() }
     }
 
-    /// Executes `moves`, which begin with those that the survey found in progress. Returns whether all were started:
-    /// a partition whose topic was deleted is skipped, and unless the factor may change, one that has another factor by now.
+    /// Executes `moves`, whose first entries are the moves already in progress in `survey`. Returns `false` if any move
+    /// was skipped.
+    ///
+    /// A move is skipped if its topic was deleted, or if the partition's replication factor has changed since planning
+    /// and `may_change_factor` is not set.
     pub(super) async fn run(
         &mut self,
         survey: &BalancerClusterModel,
@@ -100,7 +105,7 @@ impl<'a> ReassignmentExecutor<'a> {
         skipped_items(results, &[ErrorCode::UNKNOWN_TOPIC_OR_PARTITION]).map(drop)
     }
 
-    /// Waits until at most `max_in_progress` of the started moves are in progress, and keeps only these.
+    /// Waits until at most `max_in_progress` moves are still running, and removes the completed moves from `started`.
     async fn wait_for_moves(&mut self, max_in_progress: usize, started: &mut Vec<&PartitionMove>) -> Result<()> {
         loop {
             let moving = self.admin.list_reassignments(None).await?;
@@ -113,7 +118,8 @@ impl<'a> ReassignmentExecutor<'a> {
                 is_moving
             });
             let running = self.admin.running_brokers().await?;
-            // A move needs its new replicas, and those that stay too if it leaves fewer.
+            // A move needs its new replicas to be running. If it lowers the replication factor, it needs the retained
+            // replicas too.
             let is_needed = |partition_move: &PartitionMove, id: &NodeId| {
                 partition_move.after.len() < partition_move.before.len() || !partition_move.before.contains(id)
             };
@@ -136,7 +142,8 @@ impl<'a> ReassignmentExecutor<'a> {
         }
     }
 
-    /// Waits until the metadata has the targets of these moves. A move that another client has cancelled never gets there.
+    /// Waits until the metadata shows the target replicas of all `moves`. Fails on timeout, as when another client has
+    /// cancelled a move.
     async fn confirm(&self, survey: &BalancerClusterModel, moves: &[&PartitionMove]) -> Result<()> {
         let clock = &self.admin.network.connector().clock;
         let deadline = clock.monotonic() + METADATA_LAG_TIMEOUT;
@@ -158,7 +165,8 @@ impl<'a> ReassignmentExecutor<'a> {
         }
     }
 
-    /// Makes the preferred replicas leaders if they are in sync: of the partitions that have moved, or of all.
+    /// Elects each preferred replica that is in sync but not the leader, for the partitions in `among` (all partitions
+    /// if `None`).
     pub(super) async fn elect_preferred(&self, among: Option<&[PartitionMove]>) -> Result<()> {
         let among: Option<BTreeSet<&TopicPartition>> =
             among.map(|moves| moves.iter().map(|partition_move| &partition_move.partition).collect());
@@ -191,7 +199,7 @@ impl<'a> ReassignmentExecutor<'a> {
         };
         let response = self.admin.ask_until(&request, |response| Some(response.error_code)).await?;
         outcome(ApiKey::ElectLeaders, response.error_code, None, || "elect preferred leaders".to_owned(), ())?;
-        // The partition has changed since the metadata was read.
+        // These errors are harmless: they mean that the partition changed after the metadata was read.
         let outdated = [
             ErrorCode::ELECTION_NOT_NEEDED,
             ErrorCode::PREFERRED_LEADER_NOT_AVAILABLE,
@@ -206,8 +214,11 @@ impl<'a> ReassignmentExecutor<'a> {
         Ok(())
     }
 
-    /// Removes the throttle, also that of an interrupted call. Without a throttle of its own, the call keeps one that it
-    /// finds, which an operator may have set for other reasons, and returns a note about it.
+    /// Removes the replication throttle, including one left by an interrupted call. Returns a note if a throttle stays
+    /// in place.
+    ///
+    /// If this call set no throttle, an existing throttle is kept, because an operator may have set it for another
+    /// reason.
     pub(super) async fn finish(self) -> Result<Option<String>> {
         let admin = self.admin;
         if self.options.throttle.is_none() {
@@ -230,17 +241,17 @@ impl<'a> ReassignmentExecutor<'a> {
     }
 }
 
-/// Returns whether a running broker limits the rate of moves.
+/// Returns whether any running broker has a replication throttle rate set.
 async fn has_throttle_rate(admin: &Admin) -> Result<bool> {
     let brokers: Vec<ConfigResource> =
         admin.running_brokers().await?.into_iter().map(|id| ConfigResource::Broker(Some(id))).collect();
     let described = admin.describe_configs(&brokers, false).await?;
-    // Moves need no permission to describe configs.
+    // Ignore per-broker errors: moving partitions must not require permission to describe configs.
     let mut configs = described.into_iter().filter_map(|(_, configs)| configs.ok()).flatten();
     Ok(configs.any(|config| config.name.ends_with(".replication.throttled.rate") && !config.is_default()))
 }
 
-/// Returns the items that were refused with one of these codes, or the first other error.
+/// Returns the items that failed with one of the `harmless` codes. Fails on the first error with any other code.
 fn skipped_items<K>(results: PerItemResults<K, ()>, harmless: &[ErrorCode]) -> Result<Vec<K>> {
     let mut items = Vec::new();
     for (item, result) in results {

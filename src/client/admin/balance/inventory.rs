@@ -1,4 +1,4 @@
-//! The input of the planner, read from a cluster, and its output as a report.
+//! Reads the planner's input from a cluster, and turns the planner's output into a report.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
@@ -11,33 +11,33 @@ use super::plan::{self, BalancerBroker, BalancerPartition, ReplicaPlacementEligi
 use super::{BalanceReport, BrokerLoad, PartitionMove};
 use crate::Admin;
 
-/// The brokers and partitions of a cluster, as they will be after the moves in progress.
+/// The cluster's brokers and partitions, as they will be once the moves in progress complete.
 #[derive(Debug, Default)]
 pub(super) struct BalancerClusterModel {
     pub(super) brokers: Vec<BalancerBroker>,
-    /// The partitions in the order of their names, and these names.
+    /// The partitions, sorted by name. `names` holds their names at the same indexes.
     pub(super) partitions: Vec<BalancerPartition>,
     pub(super) names: Vec<TopicPartition>,
     /// The id of each topic; zero before Kafka 2.8.
     pub(super) ids: HashMap<String, Uuid>,
-    /// The moves in progress that go on.
+    /// The moves in progress that are allowed to continue.
     pub(super) moving: Vec<PartitionMove>,
-    /// The moves in progress that must be cancelled, because their target has a leaving broker.
+    /// The moves in progress that must be cancelled because their target includes a broker being drained.
     pub(super) misdirected: Vec<TopicPartition>,
-    /// For each closed broker, why it is closed.
+    /// One note per broker that cannot accept replicas, giving the reason.
     pub(super) closed: Vec<String>,
-    /// The brokers that run and are cordoned.
+    /// The running brokers that are cordoned.
     pub(super) cordoned: Vec<NodeId>,
-    /// The partitions without a leader.
+    /// Indexes of the partitions that have no leader.
     leaderless: Vec<usize>,
-    /// The topics that have logs, and that the metadata lacks.
+    /// Topics that appear in a log directory but not in the metadata.
     hidden: BTreeSet<String>,
-    /// The topics in the log dirs of each leaving broker that has returned them.
+    /// The topics stored on each broker being drained, if the broker reported its log directories.
     stored: BTreeMap<NodeId, BTreeSet<String>>,
 }
 
 impl BalancerClusterModel {
-    /// Reads the cluster. A broker that dies meanwhile counts as down.
+    /// Builds the model from the live cluster. A broker that fails during the read is treated as down.
     pub(super) async fn of(admin: &Admin, leaving: &[NodeId]) -> Result<BalancerClusterModel> {
         admin.with_running_brokers(|| BalancerClusterModel::read(admin, leaving)).await
     }
@@ -45,7 +45,8 @@ impl BalancerClusterModel {
     async fn read(admin: &Admin, leaving: &[NodeId]) -> Result<BalancerClusterModel> {
         let mut survey = BalancerClusterModel::default();
         let mut sizes = survey.read_brokers(admin, leaving).await?;
-        // The metadata of a partition that is moving has both its old and its new replicas.
+        // The metadata of a moving partition lists both its old and its new replicas, so it must be read together with
+        // the reassignments.
         let mut moving = admin.list_reassignments(None).await?;
         let topics = loop {
             let topics = admin.list_topics(true).await?;
@@ -94,7 +95,7 @@ impl BalancerClusterModel {
         Ok(survey)
     }
 
-    /// Fails if a leaving broker has, or may have, replicas of topics that this user may not describe.
+    /// Fails if broker `id` hosts, or may host, replicas of topics that the user is not authorized to describe.
     async fn require_visible(&self, admin: &Admin, id: NodeId) -> Result<()> {
         let context = format!("drain broker {id}");
         let Some(stored) = self.stored.get(&id) else { return admin.require_all_topics(&context).await };
@@ -146,12 +147,13 @@ impl BalancerClusterModel {
         Ok(sizes)
     }
 
-    /// Returns whether a partition of the survey belongs to the same topic in `view`. A topic with a new id is another one.
+    /// Returns whether the partition's topic has the same id in `view` as in this model, meaning that it was not
+    /// deleted or recreated.
     pub(super) fn is_same(&self, partition: &TopicPartition, view: &MetadataSnapshot) -> bool {
         view.topics.get(partition.topic.as_str()).map(|topic| &topic.id) == self.ids.get(&partition.topic)
     }
 
-    /// Returns the plan of a drain.
+    /// Plans the drain of the leaving brokers.
     pub(super) fn drained(&self) -> Result<BalanceReport> {
         let with_role = |role| -> Vec<NodeId> {
             self.brokers.iter().filter(|broker| broker.role == role).map(|broker| broker.id).collect()
@@ -198,7 +200,7 @@ impl BalancerClusterModel {
         Ok(report)
     }
 
-    /// Returns the moves in progress and these new ones, with their effect on each broker.
+    /// Builds a report of the moves in progress and the `planned` moves, with each broker's load before and after.
     pub(super) fn report(&self, planned: &[(usize, Vec<NodeId>)]) -> BalanceReport {
         let mut loads: BTreeMap<NodeId, [BrokerLoad; 2]> =
             self.brokers.iter().map(|broker| (broker.id, Default::default())).collect();

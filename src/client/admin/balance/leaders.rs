@@ -1,18 +1,19 @@
-//! The planner's step that evens out preferred leaders. It changes only the order of replicas, so no record is copied.
+//! The planner step that balances preferred leaders. It only reorders replicas, so no records are copied.
 //!
-//! A broker with too many may share no partition with one that has too few. The lead is then passed along a chain of
-//! brokers, each of which gets one partition and gives another.
+//! A broker that leads too many partitions may share none with a broker that leads too few. Leadership is then passed
+//! along a chain of brokers, where each intermediate broker gains one partition and gives up another.
 
 use std::collections::{BTreeMap, VecDeque};
 
 use super::plan::{AIM, PlannedReplicaPlacement, ReplicaPlacementEligibility};
 
-/// For each broker and each other one, the partitions that the first leads and the second could lead. An entry is outdated
-/// if the partition has got another leader since.
+/// `candidates[leader][follower]` lists the partitions whose preferred leadership could pass from `leader` to
+/// `follower`. An entry is stale if the partition's preferred leader has changed since it was added.
 type PreferredLeaderCandidates = Vec<BTreeMap<usize, Vec<usize>>>;
 
 impl PlannedReplicaPlacement {
-    /// Evens out the preferred leaders, if they are uneven. Only partitions for which `may_change` is set get another one.
+    /// Balances the preferred leaders if they are uneven. Only partitions whose `may_change` flag is set get a new
+    /// leader.
     pub(super) fn even_leaders(&mut self, may_change: &[bool]) {
         let mut led = vec![0; self.roles.len()];
         for leader in (0..may_change.len()).filter_map(|partition| self.replicas(partition).first()) {
@@ -62,7 +63,7 @@ impl PlannedReplicaPlacement {
         }
     }
 
-    /// Returns the last of these partitions that `leader` still leads, and removes the outdated ones after it.
+    /// Returns the last entry of `partitions` that `leader` still leads, popping any stale entries that follow it.
     fn last_led(&self, leader: usize, partitions: &mut Vec<usize>) -> Option<usize> {
         while partitions.last().is_some_and(|partition| self.replicas(*partition).first() != Some(&leader)) {
             partitions.pop();
@@ -70,7 +71,8 @@ impl PlannedReplicaPlacement {
         partitions.last().copied()
     }
 
-    /// Returns the brokers to which `from` can pass a lead, each with the broker before it and the length of the chain.
+    /// Searches breadth-first for the brokers to which `from` can pass leadership. Maps each broker to its predecessor
+    /// in the chain and the chain's length.
     fn reach(&self, from: usize, offers: &mut PreferredLeaderCandidates) -> BTreeMap<usize, (usize, usize)> {
         let (mut reached, mut next) = (BTreeMap::new(), VecDeque::from([(from, 1)]));
         while let Some((giver, steps)) = next.pop_front().filter(|_| reached.len() + 1 < self.open.len()) {

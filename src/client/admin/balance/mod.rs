@@ -1,4 +1,5 @@
-//! Balance and drain: plans which replicas move, moves them, and waits. It needs only Kafka's own requests.
+//! Cluster balancing and broker draining: plans replica moves, starts them, and waits for them, using only standard
+//! Kafka APIs.
 //!
 //! | file | what is in it |
 //! |---|---|
@@ -6,8 +7,8 @@
 //! | [`plan`], `transfers`, `leaders` | the planner, without I/O |
 //! | `executor` | starts moves, throttles them, and waits for them |
 //!
-//! The cluster has all state. A call that is interrupted leaves its moves running and its throttle set. The next call waits
-//! for these moves, plans from their targets, and removes the throttle.
+//! All state lives in the cluster. An interrupted call leaves its moves running and its throttle set. The next call
+//! waits for those moves, plans from their target assignments, and removes the throttle.
 
 mod executor;
 mod inventory;
@@ -27,32 +28,33 @@ use super::nodes::VoterChange;
 use executor::ReassignmentExecutor;
 use inventory::BalancerClusterModel;
 
-/// How often a drain plans at most. It plans again if partitions have changed meanwhile.
+/// Maximum number of planning rounds in a drain. A drain replans if the leaving brokers still have replicas after a
+/// round.
 const MAX_DRAIN_ROUNDS: usize = 10;
 
 /// The options of a balance, a drain or a reassignment.
 #[derive(Debug, Clone, Default)]
 pub struct ReassignmentOptions {
-    /// Whether to return the plan, and change nothing.
+    /// Whether to return the plan without executing it.
     pub dry_run: bool,
-    /// The limit at each broker, in bytes per second. It is removed at the end.
+    /// Replication rate limit per broker, in bytes per second. The throttle is removed on completion.
     pub throttle: Option<u64>,
-    /// Gets each change of the progress.
+    /// Channel on which progress updates are published.
     pub progress: watch::Sender<ReassignmentProgress>,
 }
 
-/// How far the moves have come. A partition counts when its move is complete.
+/// Progress of a reassignment. A partition and its bytes count as done only when its move is complete.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct ReassignmentProgress {
-    /// The partitions that have moved.
+    /// The number of partitions moved so far.
     pub partitions_done: usize,
-    /// All partitions that move.
+    /// The total number of partitions to move.
     pub partitions: usize,
-    /// The bytes that were copied.
+    /// The number of bytes copied so far.
     pub bytes_done: u64,
-    /// All bytes that are copied.
+    /// The total number of bytes to copy.
     pub bytes: u64,
-    /// The brokers that are down, and without which a move cannot end.
+    /// Brokers that are down and are blocking a move.
     pub waiting_for: Vec<NodeId>,
 }
 
@@ -66,16 +68,16 @@ impl std::fmt::Display for ReassignmentProgress {
     }
 }
 
-/// The change of one partition.
+/// A change to one partition's replica assignment.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PartitionMove {
     /// The partition.
     pub partition: TopicPartition,
-    /// Its replicas before, the preferred leader first.
+    /// The replicas before the move, preferred leader first.
     pub before: Vec<NodeId>,
-    /// Its replicas afterwards.
+    /// The replicas after the move.
     pub after: Vec<NodeId>,
-    /// The bytes that its new replicas copy.
+    /// The total number of bytes that the new replicas must copy.
     pub bytes: u64,
 }
 
@@ -86,36 +88,36 @@ impl PartitionMove {
     }
 }
 
-/// What a broker stores and leads.
+/// A broker's storage and leadership load.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct BrokerLoad {
-    /// The bytes of its replicas.
+    /// The total size of the broker's replicas.
     pub bytes: u64,
-    /// The number of its replicas.
+    /// The number of replicas on the broker.
     pub replicas: usize,
-    /// The number of partitions that have it as their preferred leader.
+    /// The number of partitions for which the broker is the preferred leader.
     pub leaders: usize,
 }
 
-/// A plan, or what was done.
+/// The result of a balance, drain or reassignment. For a dry run, this is the plan.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct BalanceReport {
-    /// The moves: first those that were in progress, then the new ones.
+    /// The moves that were already in progress, followed by the new moves.
     pub moves: Vec<PartitionMove>,
-    /// Each broker with its load before and afterwards, by id.
+    /// Each broker's id, load before the moves, and load after the moves, sorted by id.
     pub brokers: Vec<(NodeId, BrokerLoad, BrokerLoad)>,
-    /// What could not be done, and what remains to do.
+    /// Messages for the operator about goals that were not met and any follow-up work.
     pub notes: Vec<String>,
-    /// The drained brokers whose vote the metadata quorum cannot do without.
+    /// Drained brokers that remain voters because the metadata quorum needs them.
     pub voters: Vec<NodeId>,
 }
 
 impl Admin {
-    /// Evens out bytes, replicas and leaders over the brokers that run and are not cordoned. Returns when all moves are
+    /// Balances bytes, replicas and leaders across the running, uncordoned brokers. Returns when all moves are
     /// complete.
     ///
     /// # Errors
-    /// The errors of the requests.
+    /// Fails if a request fails.
     pub async fn balance(&self, options: &ReassignmentOptions) -> Result<BalanceReport> {
         let survey = BalancerClusterModel::of(self, &[]).await?;
         let plan = plan::balance(&survey.brokers, &survey.partitions);
@@ -136,13 +138,15 @@ impl Admin {
         Ok(report)
     }
 
-    /// Cordons these brokers, and moves all their replicas to others. The brokers may be down. At the end each loses its
-    /// vote in the metadata quorum, unless `keeps_vote` is set.
+    /// Cordons the `leaving` brokers, which may be down, and moves all their replicas to other brokers. Then removes
+    /// them from the metadata quorum's voters, unless `keeps_vote` is set.
     ///
     /// # Errors
-    /// INVALID_REPLICATION_FACTOR if too few brokers remain, LEADER_NOT_AVAILABLE if a partition has no leader to copy
-    /// from, TOPIC_AUTHORIZATION_FAILED if a broker may have replicas that this user cannot see, BROKER_ID_NOT_REGISTERED;
-    /// nothing has changed then. The errors of the requests.
+    /// Fails if a request fails. These errors are detected before anything is changed:
+    /// - INVALID_REPLICATION_FACTOR if too few brokers would remain.
+    /// - LEADER_NOT_AVAILABLE if a partition has no leader to copy from.
+    /// - TOPIC_AUTHORIZATION_FAILED if a broker may host replicas that the user cannot see.
+    /// - BROKER_ID_NOT_REGISTERED if a broker is unknown.
     pub async fn drain(
         &self,
         leaving: &[NodeId],
@@ -191,11 +195,12 @@ impl Admin {
         Ok(report)
     }
 
-    /// Moves partitions to these brokers, with the preferred leader first. Returns when these moves, and those that were
-    /// in progress, are complete.
+    /// Moves each partition to its target brokers, listed with the preferred leader first. Returns when these moves and
+    /// any already in progress are complete.
     ///
     /// # Errors
-    /// UNKNOWN_TOPIC_OR_PARTITION before anything moves. The errors of the requests.
+    /// UNKNOWN_TOPIC_OR_PARTITION, before anything is moved, if a partition does not exist. Also fails if a request
+    /// fails.
     pub async fn reassign(
         &self,
         targets: &[(TopicPartition, Vec<NodeId>)],

@@ -1,49 +1,50 @@
-//! The planner: which replicas move to which brokers. A pure function.
+//! The planner: pure functions that decide which replicas move to which brokers.
 //!
 //! ```text
-//! drain      each replica of a leaving broker goes to another broker, in a rack that the partition lacks if there is one
+//! drain      moves each replica off a leaving broker, preferring a rack that the partition does not use yet
 //! balance    evens out bytes, then replicas (`transfers`), then preferred leaders (`leaders`)
 //! ```
-//! A partition keeps its number of replicas. Its number of racks falls only if a drain leaves no other choice.
+//! The replication factor never changes. A partition spans fewer racks only if a drain leaves no other choice.
 //!
-//! A quantity is uneven if a broker is more than 10 % from the mean. The planner then aims at 5 %, so that a little traffic
-//! does not cause the next plan. It ends only when no step helps any more, so the plan for its own result is empty.
+//! A quantity is uneven if any broker deviates from the mean by more than 10%. The planner then aims for 5%, so that a
+//! little new traffic does not trigger another plan. It runs until no step helps, so replanning its result yields an
+//! empty plan.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 use strandline_common::ids::NodeId;
 
-/// The distance from the mean that is still even, and the distance that a plan aims at, in percent.
+/// Deviations from the mean, in percent: the largest that counts as even, and the target that a plan aims for.
 pub(super) const EVEN: i128 = 10;
 pub(super) const AIM: i128 = 5;
 
-/// What may happen to the replicas of a broker.
+/// Whether the planner may move replicas to or from a broker.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ReplicaPlacementEligibility {
-    /// It gives and gets replicas.
+    /// Replicas may move to and from the broker.
     Open,
-    /// It keeps its replicas and gets none, because it is down or cordoned.
+    /// The broker is down or cordoned, so it keeps its replicas and receives no new ones.
     Closed,
-    /// It loses all its replicas.
+    /// The broker is being drained of all its replicas.
     Leaving,
 }
 
-/// A broker.
+/// A broker in the planner's input.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct BalancerBroker {
-    /// Its node id.
+    /// The node id.
     pub id: NodeId,
-    /// Its rack. Brokers without one count as one rack.
+    /// The broker's rack. All brokers without a rack are treated as being in the same rack.
     pub rack: Option<String>,
-    /// What may happen to its replicas.
+    /// Whether replicas may move to or from the broker.
     pub role: ReplicaPlacementEligibility,
 }
 
-/// A partition.
+/// A partition in the planner's input.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct BalancerPartition {
-    /// Its replicas, the preferred leader first. A broker that the planner was not given counts as closed.
+    /// The replicas, preferred leader first. A broker missing from the planner's input is treated as closed.
     pub replicas: Vec<NodeId>,
     /// The size of one replica.
     pub bytes: u64,
@@ -54,23 +55,24 @@ pub struct BalancerPartition {
 pub struct BalancePlan {
     /// The partitions that change, by their index in the input, with their new replicas.
     pub moves: Vec<(usize, Vec<NodeId>)>,
-    /// The number of partitions that end in fewer racks.
+    /// The number of partitions that will span fewer racks than before.
     pub fewer_racks: usize,
-    /// Whether the bytes of the open brokers end within 10 % of their mean.
+    /// Whether every open broker's disk usage will be within 10% of the mean.
     pub is_even: bool,
 }
 
-/// Why there is no plan: a partition has more replicas than brokers remain for it.
+/// A drain is impossible because a partition has more replicas than there are remaining brokers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct TooFewBrokers {
-    /// Its index in the input.
+    /// The partition's index in the input.
     pub partition: usize,
 }
 
-/// Plans the moves that even out the open brokers. Partitions with a replica on another broker stay as they are.
+/// Plans the moves that balance the open brokers. A partition with a replica on a broker that is not open is left
+/// unchanged.
 pub fn balance(brokers: &[BalancerBroker], partitions: &[BalancerPartition]) -> BalancePlan {
     let mut layout = PlannedReplicaPlacement::new(brokers, partitions);
-    // The later step never undoes the earlier one, but may make room for it.
+    // Balancing replica counts never undoes the byte balance, but may allow further byte transfers.
     while layout.even_bytes() | layout.even_replicas() {}
     let movable = layout.is_movable.clone();
     layout.even_leaders(&movable);
@@ -114,18 +116,19 @@ impl MeanBrokerLoad {
         i64::try_from(self.total / self.brokers).unwrap_or(i64::MAX)
     }
 
-    /// Returns the distance from the mean that a plan aims at.
+    /// Returns the target deviation from the mean, as an absolute amount.
     pub(super) fn slack(&self) -> i64 {
         i64::try_from(self.total * AIM / 100 / self.brokers).unwrap_or(i64::MAX)
     }
 
-    /// Returns by how much a value is more than `percent` from the mean, in a unit that serves only comparisons.
+    /// Returns how far `value` lies outside the band of `percent` around the mean. The result is scaled, so use it only
+    /// for comparisons.
     pub(super) fn excess(&self, value: i64, percent: i128) -> i128 {
         (((i128::from(value) * self.brokers - self.total) * 100).abs() - self.total * percent).max(0)
     }
 
-    /// Returns whether a transfer from the value `high` to the value `low` serves a broker that is more than `percent`
-    /// from the mean, and the two differ by enough.
+    /// Returns whether a transfer from a broker with load `high` to one with load `low` is worthwhile: `high` is more
+    /// than `percent` above the mean or `low` is that far below it, and they differ by more than the slack.
     pub(super) fn calls_for(&self, high: i64, low: i64, percent: i128) -> bool {
         let scaled = |value: i64| i128::from(value) * self.brokers * 100;
         let is_outside = scaled(high) > self.total * (100 + percent) || scaled(low) < self.total * (100 - percent);
@@ -133,17 +136,18 @@ impl MeanBrokerLoad {
     }
 }
 
-/// A replica in the order of sizes. The middle part mixes equal partitions, so that a broker does not get one topic's only.
+/// A replica as `(size, hash, partition)`, which sorts by size. The hash shuffles equally sized partitions, so that a
+/// broker does not receive partitions from only one topic.
 pub(super) type BalancerReplica = (i64, u32, usize);
 
-/// The replicas of all brokers while they are planned. Brokers and partitions are indexes.
+/// The planner's working replica assignment. Brokers and partitions are identified by index.
 #[derive(Debug)]
 pub(super) struct PlannedReplicaPlacement {
     ids: Vec<NodeId>,
     racks: Vec<usize>,
     pub(super) roles: Vec<ReplicaPlacementEligibility>,
     pub(super) open: Vec<usize>,
-    /// The replicas of all partitions in a row, and where those of each partition begin.
+    /// The replica lists of all partitions, concatenated. `starts` holds each partition's offset into this vector.
     slots: Vec<usize>,
     starts: Vec<usize>,
     sizes: Vec<i64>,
@@ -151,7 +155,7 @@ pub(super) struct PlannedReplicaPlacement {
     is_movable: Vec<bool>,
     /// The movable replicas of each broker.
     pub(super) held: Vec<BTreeSet<BalancerReplica>>,
-    /// The pairs of a broker and a rack to which none of its replicas can move, as far as they are known.
+    /// Cache of `(broker, rack)` pairs for which none of the broker's replicas can move to the rack.
     blocked: BTreeSet<(usize, usize)>,
     pub(super) bytes: Vec<i64>,
     pub(super) counts: Vec<i64>,
@@ -172,7 +176,7 @@ impl PlannedReplicaPlacement {
             open: (0..roles.len()).filter(|broker| roles[*broker] == ReplicaPlacementEligibility::Open).collect(),
             slots: Vec::new(),
             starts: vec![0],
-            // The sizes come from brokers. With this limit their sums cannot overflow.
+            // Sizes are reported by brokers, so cap them to keep their sums from overflowing.
             sizes: {
                 let replicas: usize = partitions.iter().map(|partition| partition.replicas.len()).sum();
                 let max_size = i64::MAX as u64 / 4 / (replicas as u64 + 1);
@@ -227,7 +231,8 @@ impl PlannedReplicaPlacement {
         self.open.iter().all(|broker| band.excess(values[*broker], EVEN) == 0)
     }
 
-    /// Returns whether a replica can move, and the partition stays in as many racks.
+    /// Returns whether the replica can move to `to` without duplicating a replica or reducing the partition's rack
+    /// count.
     pub(super) fn may_shift(&self, partition: usize, from: usize, to: usize) -> bool {
         !self.replicas(partition).contains(&to) && self.keeps_racks(partition, from, self.racks[to])
     }
@@ -238,7 +243,8 @@ impl PlannedReplicaPlacement {
         !has_other_in(rack) || has_other_in(self.racks[from])
     }
 
-    /// Returns whether the racks let no replica of `from` move to `to`. That takes a pass over all of them, so it is kept.
+    /// Returns whether rack constraints prevent every replica on `from` from moving to `to`. The check scans all the
+    /// replicas, so a positive result is cached.
     pub(super) fn is_blocked(&mut self, from: usize, to: usize) -> bool {
         let rack = self.racks[to];
         let is_blocked = self.blocked.contains(&(from, rack))
@@ -249,7 +255,7 @@ impl PlannedReplicaPlacement {
         is_blocked
     }
 
-    /// Moves a replica. It keeps its position in the list.
+    /// Moves a replica, keeping its position in the partition's replica list.
     pub(super) fn shift(&mut self, partition: usize, from: usize, to: usize) {
         let sized = self.sized(partition);
         if let Some(slot) = self.replicas_mut(partition).iter_mut().find(|slot| **slot == from) {
@@ -266,8 +272,9 @@ impl PlannedReplicaPlacement {
         self.counts[to] += 1;
     }
 
-    /// Returns the broker for a replica of a leaving broker. After the rack, it prefers a broker that lacks bytes, then
-    /// the one with the fewest replicas among those with room, then the one with the fewest bytes.
+    /// Chooses the destination for a replica on a leaving broker. Rack diversity comes first. Ties go to a broker below
+    /// the target disk usage, then to the broker with the fewest replicas among those with room, then to the broker
+    /// with the fewest bytes.
     fn successor(&self, partition: usize, band: &MeanBrokerLoad) -> Option<usize> {
         let (replicas, size) = (self.replicas(partition), self.sizes[partition]);
         let (min_bytes, max_bytes) = (band.mean() - band.slack(), band.mean() + band.slack());

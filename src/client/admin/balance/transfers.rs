@@ -1,23 +1,24 @@
-//! The planner's steps that even out bytes and replicas, between two brokers at a time.
+//! The planner steps that balance bytes and replica counts, one pair of brokers at a time.
 //!
-//! A step for bytes brings two brokers closer, of which one is outside the band around the mean. A step for replicas does
-//! the same for their counts, and takes no broker further outside the band of bytes. So the steps cannot form a cycle.
+//! A byte transfer narrows the gap between two brokers, at least one of which is outside the band around the mean. A
+//! replica transfer does the same for replica counts, and never pushes a broker further outside the byte band. The
+//! steps therefore cannot cycle.
 
 use std::collections::BTreeSet;
 
 use super::plan::{AIM, BalancerReplica, EVEN, MeanBrokerLoad, PlannedReplicaPlacement};
 
-/// How far a transfer may go.
+/// The point at which a transfer between two brokers stops.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum ReplicaTransferLimit {
-    /// Until one of the two brokers is at the mean. No replica then passes through a third broker.
+    /// Stop when either broker reaches the mean, so that no replica is moved via a third broker.
     ToMean,
-    /// Until both are equal, if racks or large partitions leave no other way.
+    /// Stop when both brokers are equal. This is the fallback when racks or large partitions prevent `ToMean`.
     ToEachOther,
 }
 
 impl ReplicaTransferLimit {
-    /// Returns the amount that a broker with `high` should give to one with `low`.
+    /// Returns the amount to transfer from a broker with load `high` to a broker with load `low`.
     fn amount(self, band: &MeanBrokerLoad, high: i64, low: i64) -> i64 {
         match self {
             ReplicaTransferLimit::ToMean => (high - band.mean()).min(band.mean() - low),
@@ -27,7 +28,7 @@ impl ReplicaTransferLimit {
 }
 
 impl PlannedReplicaPlacement {
-    /// Evens out the bytes, if they are uneven. Returns whether a replica has moved.
+    /// Balances disk usage if it is uneven. Returns whether any replica moved.
     pub(super) fn even_bytes(&mut self) -> bool {
         if self.is_even(&self.bytes) {
             return false;
@@ -48,7 +49,7 @@ impl PlannedReplicaPlacement {
         }
     }
 
-    /// Evens out the numbers of replicas, if they are uneven. Returns whether a replica has moved.
+    /// Balances replica counts if they are uneven. Returns whether any replica moved.
     pub(super) fn even_replicas(&mut self) -> bool {
         if self.is_even(&self.counts) {
             return false;
@@ -64,7 +65,7 @@ impl PlannedReplicaPlacement {
         }
     }
 
-    /// Returns all pairs of a broker and one with less, those with the largest difference first.
+    /// Returns all `(from, to)` pairs of open brokers where `from` has the higher load, largest difference first.
     fn pairs(&self, values: &[i64]) -> Vec<(usize, usize)> {
         let all = self.open.iter().flat_map(|from| self.open.iter().map(|to| (*from, *to)));
         let mut pairs: Vec<(usize, usize)> = all.filter(|(from, to)| values[*from] > values[*to]).collect();
@@ -72,7 +73,7 @@ impl PlannedReplicaPlacement {
         pairs
     }
 
-    /// Returns the replicas with `min_size` to `max_size` bytes that can move between two brokers, the smallest first.
+    /// Returns the replicas sized `min_size..=max_size` that can move from `from` to `to`, smallest first.
     fn candidates(&mut self, from: usize, to: usize, min_size: i64, max_size: i64) -> Vec<BalancerReplica> {
         if self.is_blocked(from, to) {
             return Vec::new();
@@ -82,7 +83,7 @@ impl PlannedReplicaPlacement {
     }
 
     fn give_bytes(&mut self, from: usize, to: usize, band: &MeanBrokerLoad, limit: ReplicaTransferLimit) -> bool {
-        // The bytes to give, and the largest replica that is worth its move.
+        // Computes the number of bytes to transfer and the largest replica size worth moving.
         let wanted = |layout: &PlannedReplicaPlacement| {
             let (high, low) = (layout.bytes[from], layout.bytes[to]);
             let (amount, max_size) = (limit.amount(band, high, low), high - low - band.slack().max(1));
@@ -94,7 +95,7 @@ impl PlannedReplicaPlacement {
         let mut candidates = BTreeSet::from_iter(self.candidates(from, to, 1, max_size));
         let (counts, mut has_moved) = (self.band(&self.counts), false);
         while let Some((amount, max_size)) = wanted(self) {
-            // With replicas of this size, the counts become even together with the bytes.
+            // Moving replicas of this size balances the replica counts along with the bytes.
             let ideal = amount / limit.amount(&counts, self.counts[from], self.counts[to]).max(1);
             let at_least = candidates.range((ideal, 0, 0)..).next().filter(|(size, ..)| *size <= max_size);
             let Some(&best) = at_least.or_else(|| candidates.range(..(max_size + 1, 0, 0)).next_back()) else { break };
@@ -105,7 +106,7 @@ impl PlannedReplicaPlacement {
         has_moved
     }
 
-    /// Exchanges a larger replica for a smaller one, if no single replica fits.
+    /// Swaps a larger replica for a smaller one. Used when no single move narrows the gap.
     fn exchange(&mut self, from: usize, to: usize, band: &MeanBrokerLoad) -> bool {
         if !band.calls_for(self.bytes[from], self.bytes[to], EVEN) {
             return false;
@@ -131,14 +132,14 @@ impl PlannedReplicaPlacement {
         true
     }
 
-    /// Moves the smallest replicas, which cost least.
+    /// Balances two brokers' replica counts by moving the smallest replicas, which are the cheapest to copy.
     fn give_replicas(&mut self, from: usize, to: usize, limit: ReplicaTransferLimit) -> bool {
         let (counts, bytes) = (self.band(&self.counts), self.band(&self.bytes));
         let is_wanted = |layout: &PlannedReplicaPlacement| {
             let (high, low) = (layout.counts[from], layout.counts[to]);
             limit.amount(&counts, high, low) > 0 && counts.calls_for(high, low, AIM)
         };
-        // A broker may end anywhere in the band, but not further from it than before.
+        // Finds the largest replica size that leaves neither broker further outside the byte band than it was.
         let room = |layout: &PlannedReplicaPlacement| {
             let keeps = |broker: usize, change: i64| {
                 bytes.excess(layout.bytes[broker] + change, AIM) <= bytes.excess(layout.bytes[broker], AIM)

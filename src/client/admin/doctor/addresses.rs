@@ -1,4 +1,4 @@
-//! Judges the bootstrap servers and the addresses that the brokers advertise.
+//! Checks the bootstrap servers and the brokers' advertised addresses.
 
 use strandline_common::ids::NodeId;
 use strandline_connection::ClientError;
@@ -7,14 +7,14 @@ use strandline_connection::ConnectStage;
 use super::diagnostics::{ClusterDiagnostics, ConnectivityCheck, ConnectivityFailure};
 use super::report::{DiagnosticCode, DiagnosticReport, counted, some};
 
-/// Adds the findings about addresses, TLS and authentication. Returns whether a broker has described the cluster: otherwise
-/// nothing else is known.
+/// Adds findings about addresses, TLS and authentication. Returns whether any broker returned cluster metadata, which
+/// all the other checks require.
 pub(super) fn judge(diagnostics: &ClusterDiagnostics, report: &mut DiagnosticReport) -> bool {
     let reached = diagnostics.bootstrap.iter().find(|tried| tried.failure.is_none());
     for tried in &diagnostics.bootstrap {
         let Some(failure) = &tried.failure else { continue };
         let (code, text) = bootstrap(tried, failure);
-        // The other servers are sufficient.
+        // One reachable bootstrap server is enough, so the failure is then only a warning.
         match reached {
             Some(_) => report.warning(code, text),
             None => report.problem(code, text),
@@ -23,7 +23,7 @@ pub(super) fn judge(diagnostics: &ClusterDiagnostics, report: &mut DiagnosticRep
     let Some(reached) = reached else { return false };
     if let Some(error) = &diagnostics.no_metadata {
         let (code, advice) = match error {
-            // A listener with a login answers ApiVersions and closes the connection at any other request.
+            // A SASL listener responds to ApiVersions, but closes an unauthenticated connection on any other request.
             ClientError::Disconnected { .. } if !diagnostics.logs_in => (
                 DiagnosticCode::LoginFailed,
                 "if it requires authentication, set security.protocol to SASL_PLAINTEXT or SASL_SSL",
@@ -54,7 +54,7 @@ fn bootstrap(tried: &ConnectivityCheck, failure: &ConnectivityFailure) -> (Diagn
     }
 }
 
-/// Returns why an address cannot be reached, and what to do.
+/// Returns the reason that an address is unreachable, and advice for fixing it.
 fn explain_failure(tried: &ConnectivityCheck, failure: &ConnectivityFailure) -> (String, &'static str) {
     match failure {
         ConnectivityFailure::Unresolved => {
@@ -72,7 +72,8 @@ fn explain_failure(tried: &ConnectivityCheck, failure: &ConnectivityFailure) -> 
     }
 }
 
-/// Adds a finding for each kind of failure at advertised addresses, with all its brokers.
+/// Reports failures at advertised addresses: one finding per TLS or login failure, and one covering all unreachable
+/// brokers.
 fn advertised(diagnostics: &ClusterDiagnostics, reached: &ConnectivityCheck, report: &mut DiagnosticReport) {
     let failed: Vec<(NodeId, &ConnectivityCheck, &ConnectivityFailure)> =
         diagnostics.brokers.iter().filter_map(|(id, tried)| Some((*id, tried, tried.failure.as_ref()?))).collect();
@@ -83,9 +84,8 @@ fn advertised(diagnostics: &ClusterDiagnostics, reached: &ConnectivityCheck, rep
         let (code, text) = bootstrap(tried, failure);
         report.problem(code, format!("Broker {id}: {text}"));
     }
-    // A client that has reached the bootstrap server continues at the advertised addresses, so these must be reachable
-    // from its host.
-    // If the address of another broker works, the configuration is the less likely cause.
+    // After bootstrapping, a client connects to the advertised addresses, so they must be reachable from its host. If
+    // another broker's address works, a misconfiguration is less likely than an outage.
     let first = match failed.len() < diagnostics.brokers.len() {
         true => "check for a broker that is down or hung, and for a network partition; otherwise ",
         false => "",

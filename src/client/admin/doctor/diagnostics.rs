@@ -1,4 +1,4 @@
-//! What an examination has learnt from a cluster: plain data, from which the findings follow without I/O.
+//! The data that the doctor collects from a cluster. Findings are derived from it without further I/O.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::io;
@@ -20,38 +20,38 @@ use crate::jobs::StreamingJobListing;
 use crate::quorum::QuorumDescription;
 use crate::share_groups::SharePartitionBacklog;
 
-/// Everything that one examination has learnt.
+/// All the data collected in one doctor run.
 #[derive(Debug, Clone, Default)]
 pub(super) struct ClusterDiagnostics {
     /// The time on this host.
     pub(super) now: Timestamp,
-    /// Whether the client's configuration has a login.
+    /// Whether the client is configured to authenticate.
     pub(super) logs_in: bool,
-    /// The bootstrap servers.
+    /// The connectivity check of each bootstrap server.
     pub(super) bootstrap: Vec<ConnectivityCheck>,
-    /// The brokers at their advertised addresses, by id.
+    /// The connectivity check of each broker's advertised address, sorted by broker id.
     pub(super) brokers: Vec<(NodeId, ConnectivityCheck)>,
-    /// Why no broker described the cluster.
+    /// The error, if no broker returned cluster metadata.
     pub(super) no_metadata: Option<ClientError>,
-    /// What the brokers say about themselves.
+    /// The brokers' self-reported health.
     pub(super) health: ClusterHealth,
     /// The state of the metadata quorum; `None` if it was not requested.
     pub(super) quorum: Option<Result<QuorumDiagnostics>>,
-    /// Whether the user has named the topics in question.
+    /// Whether the user specified which topics to examine.
     pub(super) names_topics: bool,
-    /// The topics, sorted by name: those in question, or all.
+    /// The topics in scope, or all topics if there is no scope, sorted by name.
     pub(super) topics: Vec<TopicDiagnostics>,
-    /// The open transactions that hold back records of these topics.
+    /// The open transactions that hold back the last stable offset in these topics.
     pub(super) transactions: Vec<OpenTransaction>,
-    /// The group in question.
+    /// The group being examined, if any.
     pub(super) group: Option<GroupDiagnostics>,
     /// The jobs; `None` if they were not requested.
     pub(super) jobs: Option<Result<StreamingJobListing>>,
-    /// The consumer that receives nothing.
+    /// The idle consumer being diagnosed, if any.
     pub(super) reader: Option<IdleConsumer>,
 }
 
-/// An address, and why it cannot be used, if it cannot.
+/// The result of trying to connect to an address.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct ConnectivityCheck {
     pub(super) host: String,
@@ -66,17 +66,17 @@ pub(super) enum ConnectivityFailure {
     Unresolved,
     /// Nothing listens on the port.
     Refused,
-    /// No answer came in time. The attempt had come this far.
+    /// The attempt timed out at the given stage.
     Silent(ConnectStage),
-    /// TLS is not possible, for this reason.
+    /// The TLS handshake failed for the given reason.
     Tls(Arc<str>),
-    /// The broker refuses the login: which login, the reason, and what to do.
+    /// The broker rejected the login. The message names the login, the reason and the remedy.
     Login(String),
-    /// Another error.
+    /// Any other error.
     Other(Arc<str>),
 }
 
-/// The quorum, and the time on this host when its leader described it.
+/// The quorum leader's description of the quorum, and the local time at which it was obtained.
 #[derive(Debug, Clone)]
 pub(super) struct QuorumDiagnostics {
     pub(super) quorum: QuorumDescription,
@@ -85,33 +85,33 @@ pub(super) struct QuorumDiagnostics {
     pub(super) within: Duration,
 }
 
-/// A topic.
+/// The data collected about one topic.
 #[derive(Debug, Clone)]
 pub(super) struct TopicDiagnostics {
     pub(super) name: String,
-    /// Whether the examination is about this topic in particular.
+    /// Whether the topic is in scope, as opposed to being included in a cluster-wide check.
     pub(super) is_in_question: bool,
     pub(super) found: std::result::Result<Arc<CachedTopicMetadata>, ErrorCode>,
     /// An existing topic with a similar name, if this one does not exist.
     pub(super) similar: Option<String>,
-    /// Whether the user may read and write it; `None` if the broker does not say.
+    /// Whether the user may read and write the topic; `None` if the broker did not report it.
     pub(super) rights: Option<TopicPermissions>,
-    /// `min.insync.replicas`, if it matters.
+    /// `min.insync.replicas`, if it was fetched.
     pub(super) min_isr: Option<usize>,
-    /// The cluster id of its source and its state, if it is a mirror topic whose configs were read.
+    /// The source cluster id and the mirror state, if this is a mirror topic and its configs were fetched.
     pub(super) mirror: Option<(String, String)>,
     /// The offsets of each partition whose leader returned them.
     pub(super) offsets: BTreeMap<i32, PartitionOffsets>,
 }
 
-/// What a user may do with a topic.
+/// The user's permissions on a topic.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct TopicPermissions {
     pub(super) read: bool,
     pub(super) write: bool,
 }
 
-/// Where a partition begins and ends.
+/// A partition's start and end offsets.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(super) struct PartitionOffsets {
     /// The log start offset.
@@ -122,11 +122,11 @@ pub(super) struct PartitionOffsets {
     pub(super) stable: Offset,
 }
 
-/// A transaction that holds back records of a partition.
+/// An open transaction that holds back a partition's last stable offset.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct OpenTransaction {
     pub(super) partition: TopicPartition,
-    /// The offset of its first record.
+    /// The offset of the transaction's first record.
     pub(super) first_offset: Offset,
     pub(super) producer: ProducerId,
     /// The timestamp of the producer's last record.
@@ -134,18 +134,19 @@ pub(super) struct OpenTransaction {
     pub(super) owner: TransactionalIdLookupResult,
 }
 
-/// The transactional id of an open transaction.
+/// The result of looking up an open transaction's transactional id.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum TransactionalIdLookupResult {
-    /// This one, which began its transaction at this time.
+    /// The transactional id, and the transaction's start time if known.
     Id(String, Option<Timestamp>),
-    /// No coordinator knows the transaction, so nothing will end it.
+    /// No coordinator is tracking the transaction, so it will never complete.
     Gone,
-    /// The coordinators did not say.
+    /// The lookup failed.
     Unknown,
 }
 
-/// A group, as its coordinator described it, and a second later if it was active.
+/// The data collected about a group: one sample, plus a second sample a second later if the group is lagging or
+/// rebalancing.
 #[derive(Debug, Clone)]
 pub(super) struct GroupDiagnostics {
     pub(super) id: String,
@@ -157,25 +158,25 @@ pub(super) struct GroupDiagnostics {
     pub(super) second: Option<GroupStateSample>,
 }
 
-/// A group at one moment.
+/// A snapshot of a group's state and offsets.
 #[derive(Debug, Clone)]
 pub(super) struct GroupStateSample {
     pub(super) described: Result<GroupDescription>,
     pub(super) committed: Result<HashMap<TopicPartition, CommittedOffset>>,
-    /// The jobs of a share group, whose committed offsets are its start offsets.
+    /// The per-partition backlog of a share group. For a share group, `committed` holds the start offsets.
     pub(super) jobs: HashMap<TopicPartition, SharePartitionBacklog>,
-    /// The end of each partition with a committed offset.
+    /// The end offset of each partition that has a committed offset.
     pub(super) ends: HashMap<TopicPartition, Offset>,
 }
 
-/// A consumer that has received nothing: its state when the examination began.
+/// The state, at the start of the diagnosis, of a consumer that has received no records.
 #[derive(Debug, Clone, Default)]
 pub struct IdleConsumer {
-    /// Its partitions, each with its position.
+    /// The assigned partitions and the consumer's position in each.
     pub positions: BTreeMap<TopicPartition, Option<Offset>>,
-    /// The partitions that it has paused before the first record.
+    /// The partitions that were paused before the first record arrived.
     pub paused: BTreeSet<TopicPartition>,
-    /// The partitions that it reads from their end on, because `auto.offset.reset` is not set.
+    /// The partitions that started at the end of the log because `auto.offset.reset` is not set.
     pub began_at_end: BTreeSet<TopicPartition>,
     /// Whether `isolation.level` is `read_committed`.
     pub read_committed: bool,
@@ -215,12 +216,12 @@ impl ConnectivityCheck {
 }
 
 impl ConnectivityFailure {
-    /// Returns the failure for the error of an attempt that had come to `stage`.
+    /// Classifies the error of a connection attempt that failed at `stage`.
     pub(super) fn new(error: &ClientError, stage: ConnectStage) -> ConnectivityFailure {
         match error {
             ClientError::Timeout { .. } => ConnectivityFailure::Silent(stage),
             ClientError::Tls { cause, .. } => ConnectivityFailure::Tls(cause.clone()),
-            // The system has no kind of its own for this error.
+            // There is no `io::ErrorKind` for DNS failures, so match on the message.
             ClientError::Disconnected { cause, .. } if cause.contains("lookup address") => ConnectivityFailure::Unresolved,
             ClientError::Disconnected { kind: Some(io::ErrorKind::ConnectionRefused), .. } => ConnectivityFailure::Refused,
             ClientError::Disconnected { cause, .. } if stage == ConnectStage::Handshaking => ConnectivityFailure::Tls(cause.clone()),
@@ -243,7 +244,7 @@ impl ConnectivityFailure {
 }
 
 impl TopicDiagnostics {
-    /// Returns its partitions, if it exists.
+    /// Returns the topic's partitions, or an empty iterator if the topic was not found.
     pub(super) fn partitions(&self) -> impl Iterator<Item = (TopicPartition, &CachedPartitionMetadata)> {
         let partitions = self.found.as_ref().map(|found| found.partitions.as_slice()).unwrap_or_default();
         (0..).zip(partitions).map(|(index, partition)| (TopicPartition::new(&self.name, index), partition))

@@ -1,7 +1,7 @@
-//! Collects the facts: connects to every address, and requests the rest from the brokers that answer.
+//! Collects diagnostics: connects to every address, then queries the brokers that respond.
 //!
-//! Addresses are tried in parallel. Each step has a time limit, and so has the whole examination. A step that fails or is
-//! late leaves its facts unknown, and the judgement says so.
+//! Addresses are tried in parallel. Each step has a timeout, as does the whole run. If a step fails or times out, its
+//! data is left unknown and the report says so.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::sync::Arc;
@@ -35,28 +35,28 @@ use crate::jobs::StreamingJobListing;
 use crate::record_counts::OffsetRange;
 use crate::transactions::HangingTransaction;
 
-/// The time limit of the whole examination: a later step ends at once.
+/// Timeout for the whole run. Once it expires, every remaining step times out immediately.
 const TOTAL_TIMEOUT: Duration = Duration::from_secs(16);
-/// The time limit of an attempt to connect, with TLS and authentication.
+/// Timeout for one connection attempt, including TLS and authentication.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(4);
-/// The time limit of each other step.
+/// Timeout for every other step.
 const STEP_TIMEOUT: Duration = Duration::from_secs(3);
-/// The time between the two looks at an active group.
+/// Interval between the two samples of an active group.
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
-/// The number of topics whose configs are requested if no topic is in question.
+/// Maximum number of topics whose configs are fetched.
 const MAX_CONFIG_TOPICS: usize = 20;
-/// The first version of Metadata that can leave missing topics missing.
+/// The first Metadata version that can disable automatic topic creation.
 const NO_AUTO_CREATE_MIN_VERSION: i16 = 4;
-/// The first version of Metadata that returns what the user may do.
+/// The first Metadata version that returns authorized operations.
 const AUTHORIZED_OPERATIONS_MIN_VERSION: i16 = 8;
 
-/// An examination in progress, with connections of its own, which are closed when it is dropped.
+/// Collects diagnostics over its own connections, which are closed on drop.
 #[derive(Debug)]
 pub(super) struct DiagnosticsCollector<'a> {
     question: &'a DiagnosisScope,
     network: Arc<NetworkClient>,
     admin: Admin,
-    /// When the examination ends, on the monotonic clock.
+    /// The deadline for the whole run, on the monotonic clock.
     deadline: Duration,
 }
 
@@ -67,7 +67,7 @@ impl Drop for DiagnosticsCollector<'_> {
 }
 
 impl<'a> DiagnosticsCollector<'a> {
-    /// Creates an examination that uses this configuration with short timeouts.
+    /// Creates a collector that uses `config` with shortened timeouts.
     pub(super) fn new(
         connector: &ConnectionFactory,
         config: &NetworkConfig,
@@ -87,13 +87,13 @@ impl<'a> DiagnosticsCollector<'a> {
         &self.network.connector().clock
     }
 
-    /// Waits for `limit`, but not beyond the end of the examination.
+    /// Sleeps for `limit` or until the overall deadline, whichever comes first.
     async fn wait(&self, limit: Duration) {
         let left = self.deadline.saturating_sub(self.clock().monotonic());
         self.clock().sleep(limit.min(left)).await;
     }
 
-    /// Returns the result of `work`, or a timeout after the time limit.
+    /// Runs `work`, failing with a timeout error if it exceeds the step timeout or the overall deadline.
     async fn with_timeout<T>(&self, what: &str, work: impl Future<Output = Result<T>>) -> Result<T> {
         tokio::select! {
             result = work => result,
@@ -101,7 +101,7 @@ impl<'a> DiagnosticsCollector<'a> {
         }
     }
 
-    /// Collects the facts.
+    /// Runs all the steps and returns the collected data.
     pub(super) async fn diagnostics(&self) -> ClusterDiagnostics {
         let config = self.network.config();
         let bootstrap = config.bootstrap.iter().map(|(host, port)| self.try_address(host, *port));
@@ -136,16 +136,16 @@ impl<'a> DiagnosticsCollector<'a> {
         }
     }
 
-    /// Returns the health of the brokers, as far as they report it in time.
+    /// Returns the brokers' health, or an empty result if the request fails or times out.
     async fn health(&self) -> ClusterHealth {
         tokio::select! {
-            // If the brokers do not answer, the other steps report that.
+            // Ignore errors: the other steps report unresponsive brokers.
             health = self.admin.health() => health.unwrap_or_default(),
             () = self.wait(2 * STEP_TIMEOUT) => ClusterHealth::default(),
         }
     }
 
-    /// Adds the facts about the quorum, the topics and the group.
+    /// Adds the data about the quorum, jobs, group, topics and transactions.
     async fn with_details(&self, view: &MetadataSnapshot, mut diagnostics: ClusterDiagnostics) -> ClusterDiagnostics {
         let group = async {
             match &self.question.group {
@@ -156,7 +156,8 @@ impl<'a> DiagnosticsCollector<'a> {
         let (quorum, group, jobs) = tokio::join!(self.quorum(), group, self.jobs(view));
         diagnostics.jobs = jobs;
         (diagnostics.quorum, diagnostics.group) = (Some(quorum), group);
-        // The committed offsets were requested before the ends of the partitions, and so cannot be beyond them.
+        // Committed offsets are fetched before end offsets, so that a healthy group never appears to be past the end of
+        // the log.
         diagnostics.topics = self.topics(view, diagnostics.group.as_ref()).await;
         self.add_offsets(view, &mut diagnostics).await;
         diagnostics.transactions = self.transactions(&diagnostics).await;
@@ -249,7 +250,8 @@ impl<'a> DiagnosticsCollector<'a> {
         GroupStateSample { described, committed, jobs, ends: HashMap::new() }
     }
 
-    /// Returns the topics in question: the named ones, or those that the group reads, or else all topics.
+    /// Returns the topics to examine: the named topics, otherwise the topics that the group reads, otherwise all
+    /// topics.
     async fn topics(&self, view: &MetadataSnapshot, group: Option<&GroupDiagnostics>) -> Vec<TopicDiagnostics> {
         let mut names: BTreeSet<String> = self.question.topics.iter().cloned().collect();
         if let (true, Some(group)) = (names.is_empty(), group) {
@@ -292,7 +294,7 @@ impl<'a> DiagnosticsCollector<'a> {
         topics
     }
 
-    /// Requests each topic by its name, which returns why it is not described, and what the user may do with it.
+    /// Requests metadata for the topics by name, to get each topic's error code and the user's permissions on it.
     async fn details(
         &self,
         names: &BTreeSet<String>,
@@ -312,7 +314,8 @@ impl<'a> DiagnosticsCollector<'a> {
         let response = connection.call(&request).await?;
         let details = response.topics.into_iter().filter_map(|topic| {
             let may = |operation: Operation| topic.topic_authorized_operations & (1 << operation as i8) != 0;
-            // A user who sees a topic may describe it. Otherwise the broker did not compute the operations.
+            // Any visible topic grants Describe, so a missing Describe bit means that the broker did not compute the
+            // operations.
             let is_known = topic.topic_authorized_operations > 0 && may(Operation::Describe);
             let rights =
                 is_known.then(|| TopicPermissions { read: may(Operation::Read), write: may(Operation::Write) });
@@ -321,7 +324,7 @@ impl<'a> DiagnosticsCollector<'a> {
         Ok(details.collect())
     }
 
-    /// Requests `min.insync.replicas` and the state of a mirror, of the topics where they matter.
+    /// Fetches `min.insync.replicas` and the mirror state for topics that are in scope or under-replicated.
     async fn add_min_isr(&self, topics: &mut [TopicDiagnostics]) {
         let matters = |topic: &&TopicDiagnostics| {
             topic.found.is_ok()
@@ -350,7 +353,7 @@ impl<'a> DiagnosticsCollector<'a> {
         }
     }
 
-    /// Requests the offsets of the topics in question from the leaders that this host can reach.
+    /// Fetches the offsets of the topics in scope from the leaders that this host can reach.
     async fn add_offsets(&self, view: &MetadataSnapshot, diagnostics: &mut ClusterDiagnostics) {
         let reached: HashSet<i32> =
             diagnostics.brokers.iter().filter(|(_, tried)| tried.failure.is_none()).map(|(id, _)| *id).collect();
@@ -361,7 +364,7 @@ impl<'a> DiagnosticsCollector<'a> {
         });
         let wanted: Vec<TopicPartition> = partitions.collect();
         let (starts, ends) = tokio::join!(self.list(&wanted, EARLIEST, false), self.list(&wanted, LATEST, false));
-        // Requested after the ends: a last stable offset that is still before the end is held back by a transaction.
+        // Fetch last stable offsets after end offsets, so that only an open transaction can make the former lower.
         let stable = match ends.is_empty() {
             true => HashMap::new(),
             false => self.list(&wanted, LATEST, true).await,
@@ -388,7 +391,7 @@ impl<'a> DiagnosticsCollector<'a> {
         }
     }
 
-    /// Returns the offset of each partition whose leader answers in time.
+    /// Returns the offset of each partition whose leader responds in time.
     async fn list(
         &self,
         partitions: &[TopicPartition],
@@ -408,7 +411,7 @@ impl<'a> DiagnosticsCollector<'a> {
         found
     }
 
-    /// Returns the transactions that hold back records of the topics in question.
+    /// Returns the open transactions that hold back the last stable offset in the topics in scope.
     async fn transactions(&self, diagnostics: &ClusterDiagnostics) -> Vec<OpenTransaction> {
         let mut blocked: BTreeMap<TopicPartition, Offset> = BTreeMap::new();
         for topic in &diagnostics.topics {
@@ -422,7 +425,7 @@ impl<'a> DiagnosticsCollector<'a> {
         let topics = Vec::from_iter(topics);
         let Ok(mut open) = self.with_timeout("the open transactions", self.admin.open_transactions(&topics)).await
         else {
-            // The broker cannot name the producers.
+            // The producers could not be identified, so report only the blocked partitions.
             let unnamed = blocked.into_iter().map(|(partition, first_offset)| OpenTransaction {
                 partition,
                 first_offset,
@@ -436,7 +439,7 @@ impl<'a> DiagnosticsCollector<'a> {
         let owners = self.with_timeout("their transactional ids", self.owners(&topics, &open)).await.ok();
         let open = open.into_iter().filter_map(|transaction| {
             let owner = match &owners {
-                // A transaction without an owner has ended meanwhile.
+                // A transaction with no owner has completed since it was listed.
                 Some(owners) => owners.get(&transaction.producer_id)?.clone(),
                 None => TransactionalIdLookupResult::Unknown,
             };
@@ -481,7 +484,7 @@ impl<'a> DiagnosticsCollector<'a> {
         Ok(owners)
     }
 
-    /// Looks at the group again after a second, if it has members that should make progress.
+    /// Samples the group again after a second, if it has members and is lagging or not stable.
     async fn resample_group(&self, diagnostics: &mut ClusterDiagnostics) {
         let Some(group) = &diagnostics.group else { return };
         let Ok(described) = &group.first.described else { return };

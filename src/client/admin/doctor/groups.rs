@@ -1,4 +1,4 @@
-//! Judges a consumer group: its coordinator, its members, who owns the partitions, its committed offsets and its lag.
+//! Checks a consumer group's coordinator, members, partition assignment, committed offsets and lag.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,10 +10,10 @@ use super::diagnostics::{ClusterDiagnostics, GroupDiagnostics, GroupStateSample}
 use super::report::{DiagnosticCode, DiagnosticReport, counted, some};
 use crate::groups::{GroupDescription, GroupMember};
 
-/// The states in which members wait for their partitions.
+/// The group states in which members are waiting for an assignment.
 const REBALANCING: [&str; 4] = ["PreparingRebalance", "CompletingRebalance", "Assigning", "Reconciling"];
 
-/// Adds the findings about the group in question.
+/// Adds findings about the group being examined.
 pub(super) fn judge(diagnostics: &ClusterDiagnostics, report: &mut DiagnosticReport) {
     let Some(group) = &diagnostics.group else { return };
     let described = match &group.first.described {
@@ -49,7 +49,7 @@ fn refused(
                 format!("This user is not authorized to use group {id}: grant access (`{command}`)."),
             );
         }
-        // The unreachable address is a finding of its own.
+        // The unreachable address is already reported as a separate finding.
         None if error.retriable() && diagnostics.brokers.iter().any(|(_, tried)| tried.failure.is_some()) => {
             report.not_checked(&format!("group {id}"), "this host cannot reach its coordinator");
         }
@@ -109,7 +109,7 @@ fn members(
         let names: Vec<_> = topic.partitions().map(|(name, _)| name).collect();
         let free: Vec<_> = names.iter().filter(|name| !owned.contains(name)).collect();
         if free.len() == names.len() {
-            // The group may still have offsets of a topic that it used to read.
+            // The group may still have committed offsets for a topic that it used to read.
             if !diagnostics.names_topics {
                 continue;
             }
@@ -148,7 +148,7 @@ fn members(
     }
 }
 
-/// Returns a member by its client id and host.
+/// Formats a member as its client id and host.
 fn member_label(member: &GroupMember) -> String {
     let name = if member.client_id.is_empty() { &member.id } else { &member.client_id };
     match member.host.trim_start_matches('/') {
@@ -157,7 +157,7 @@ fn member_label(member: &GroupMember) -> String {
     }
 }
 
-/// The committed offset and the log of a partition.
+/// A partition's committed offset and log bounds.
 struct GroupPartitionProgress {
     partition: TopicPartition,
     committed: Option<Offset>,
@@ -234,7 +234,7 @@ fn offsets(
             ),
         );
     }
-    // An offset beyond the log has no lag.
+    // Lag is meaningless if a committed offset is past the end of the log.
     if beyond.is_empty() {
         lag(group, described, &places, report);
     }
@@ -290,7 +290,7 @@ fn lag(
     }
 }
 
-/// Returns how many records arrived between the two moments in partitions where the group committed no progress.
+/// Returns the number of records that arrived between the two samples, or 0 if any committed offset advanced.
 fn lag_growth(group: &GroupDiagnostics) -> Offset {
     let Some(second) = &group.second else { return 0 };
     let (Ok(before), Ok(after)) = (&group.first.committed, &second.committed) else { return 0 };
@@ -344,7 +344,7 @@ mod tests {
         }
     }
 
-    /// Returns the facts of a group that reads `t`, whose two partitions have the offsets 10 to 100.
+    /// Returns diagnostics for a group that reads topic `t`, whose two partitions span offsets 10 to 100.
     fn with(first: GroupStateSample) -> ClusterDiagnostics {
         let mut topic = topic("t", &[partition(Some(1), &[1], &[1]), partition(Some(1), &[1], &[1])]);
         topic.offsets = (0..2).map(|index| (index, PartitionOffsets { start: 10, end: 100, stable: 100 })).collect();

@@ -30,7 +30,7 @@ pub(super) fn judge(diagnostics: &ClusterDiagnostics, report: &mut DiagnosticRep
     }
 }
 
-/// Returns whether a job writes a topic in question, or has the name of the group in question.
+/// Returns whether a job writes to a topic in scope or has the same name as the group being examined.
 fn is_in_question(diagnostics: &ClusterDiagnostics, job: &StreamingJobDescription) -> bool {
     let writes_topic = diagnostics.topics.iter().any(|topic| job.report.outputs.contains(&topic.name));
     writes_topic || diagnostics.group.as_ref().is_some_and(|group| group.id == job.name)

@@ -1,13 +1,13 @@
-//! The doctor: finds out why a client of a cluster reads or writes nothing.
+//! The doctor diagnoses why a client cannot read from or write to a cluster.
 //!
-//! An examination connects to every address that the brokers advertise, requests what clients depend on, and returns a
-//! [`DiagnosticReport`]. It changes nothing, and ends within seconds even if an address never answers.
+//! A run connects to every address that the brokers advertise, queries the state that clients depend on, and returns a
+//! [`DiagnosticReport`]. It is read-only, and finishes within seconds even if an address never responds.
 //!
 //! | file | what is in it |
 //! |---|---|
-//! | `examination` | the requests, which collect the facts |
-//! | `diagnostics` | the facts: plain data |
-//! | `addresses`, `nodes`, `quorum`, `topics`, `transactions`, `groups`, `share_groups`, `jobs`, `reader` | the judgement of the facts, without I/O |
+//! | `examination` | the requests that collect the data |
+//! | `diagnostics` | the collected data |
+//! | `addresses`, `nodes`, `quorum`, `topics`, `transactions`, `groups`, `share_groups`, `jobs`, `reader` | the checks, which do no I/O |
 //! | `report` | the findings and their codes |
 
 mod addresses;
@@ -35,10 +35,11 @@ pub use report::{DiagnosticCode, DiagnosticFinding, DiagnosticReport, Diagnostic
 use strandline_connection::ConnectionFactory;
 use strandline_network::config::NetworkConfig;
 
-/// The subject of an examination, besides the cluster itself.
+/// What to examine in addition to the cluster itself.
 #[derive(Debug, Clone, Default)]
 pub struct DiagnosisScope {
-    /// The topics to examine; if there are none, those of the group, or else the replicas of all topics.
+    /// The topics to examine. If empty, the group's topics are examined; with no group either, the replicas of all
+    /// topics are checked.
     pub topics: Vec<String>,
     /// The group to examine.
     pub group: Option<String>,
@@ -46,7 +47,7 @@ pub struct DiagnosisScope {
     pub reader: Option<IdleConsumer>,
 }
 
-/// Examines a cluster with the connections of a client's configuration, and returns the findings.
+/// Examines the cluster that `config` connects to, and returns the findings.
 pub fn examine<'a>(
     connector: &'a ConnectionFactory,
     config: &'a NetworkConfig,
@@ -54,7 +55,7 @@ pub fn examine<'a>(
 ) -> BoxFuture<'a, DiagnosticReport> {
     Box::pin(async move {
         let examination = DiagnosticsCollector::new(connector, config, question);
-        // The clients would log the same failures that the report contains.
+        // Disable logging: the clients would only repeat the failures that the report contains.
         examination.diagnostics().with_subscriber(Dispatch::none()).await.report()
     })
 }

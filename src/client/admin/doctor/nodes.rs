@@ -1,4 +1,4 @@
-//! Reports the problems that the nodes have found in their own health.
+//! Reports the problems found by the nodes' own health checks.
 
 use super::diagnostics::ClusterDiagnostics;
 use super::report::{DiagnosticCode, DiagnosticReport, span};
@@ -8,7 +8,7 @@ use crate::health::{HealthProblem, NO_ANSWER};
 pub(super) fn judge(diagnostics: &ClusterDiagnostics, report: &mut DiagnosticReport) -> bool {
     let outdated_for = diagnostics.health.outdated_for();
     for HealthProblem { node, cause, is_severe, text } in diagnostics.health.problems() {
-        // The judgement of the addresses has that one.
+        // The address check already reports this broker.
         if cause == NO_ANSWER && diagnostics.brokers.iter().any(|(id, tried)| *id == node && tried.failure.is_some()) {
             continue;
         }
@@ -32,7 +32,7 @@ pub(super) fn judge(diagnostics: &ClusterDiagnostics, report: &mut DiagnosticRep
         let mut letters = text.chars();
         let first: String = letters.next().into_iter().flat_map(char::to_uppercase).collect();
         let text = format!("{first}{}.", letters.as_str());
-        // Other brokers take over from one that is fenced, so clients do not notice it.
+        // A broker that is not serving is only a warning: other brokers take over, so clients do not notice.
         if is_severe && code != DiagnosticCode::NodeNotServing
             || matches!(code, DiagnosticCode::LogDamaged | DiagnosticCode::LogLost)
         {

@@ -1,7 +1,7 @@
-//! Judges the metadata quorum, and compares its leader's clock with that of this host.
+//! Checks the metadata quorum, and compares its leader's clock with this host's clock.
 //!
-//! A response to DescribeQuorum has the times of the replicas' last fetches by the leader's clock. For the leader itself
-//! this is the current time, which no other API returns.
+//! A DescribeQuorum response contains each replica's last fetch time, measured by the leader's clock. The leader's own
+//! entry is its current time, which no other API exposes.
 
 use strandline_common::ids::Timestamp;
 use strandline_connection::ClientError;
@@ -10,9 +10,9 @@ use strandline_protocol::ErrorCode;
 use super::diagnostics::{ClusterDiagnostics, QuorumDiagnostics};
 use super::report::{DiagnosticCode, DiagnosticReport, counted, some, span};
 
-/// How long a voter may not have fetched before it is reported, in milliseconds.
+/// How long a voter may go without fetching before it is reported, in milliseconds.
 const MAX_FETCH_AGE_MS: i64 = 10_000;
-/// The clock difference that is reported, in milliseconds.
+/// Clock skew above which a warning is reported, in milliseconds.
 const MAX_CLOCK_SKEW_MS: i64 = 5_000;
 
 /// Adds the findings about the metadata quorum and the clocks.
@@ -27,7 +27,8 @@ pub(super) fn judge(diagnostics: &ClusterDiagnostics, report: &mut DiagnosticRep
         Some(Err(error)) if error.code() == Some(ErrorCode::CLUSTER_AUTHORIZATION_FAILED) => {
             report.not_checked(SUBJECT, "this user is not authorized to describe the cluster");
         }
-        // The brokers answer and pass this request on to the active controller.
+        // The brokers are reachable and forward this request to the active controller, so a retriable error points to
+        // the controller.
         Some(Err(error)) if error.retriable() => report.problem(
             DiagnosticCode::NoController,
             format!(

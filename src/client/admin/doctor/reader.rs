@@ -1,4 +1,4 @@
-//! Judges the state of a consumer in this process that receives nothing.
+//! Checks the state of an in-process consumer that is receiving no records.
 
 use super::diagnostics::ClusterDiagnostics;
 use super::report::{DiagnosticCode, DiagnosticReport, some};

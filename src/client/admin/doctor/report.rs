@@ -1,20 +1,20 @@
-//! Findings: their codes, their severity, and how they are printed.
+//! The doctor's findings: codes, severities and formatting.
 
 use std::fmt::{self, Display};
 
-/// The number of examples in a finding about many partitions or brokers.
+/// Maximum number of partitions or brokers that a finding lists by name.
 const MAX_EXAMPLES: usize = 3;
 
 /// How severe a finding is.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum DiagnosticSeverity {
-    /// It keeps clients from reading or writing.
+    /// Clients cannot read or write.
     Problem,
-    /// It may become a problem, or explains why a client reads less than expected.
+    /// The condition may become a problem, or explains why a client reads less than expected.
     Warning,
-    /// It could not be checked.
+    /// The check could not run.
     Unknown,
-    /// It was checked, and nothing is wrong.
+    /// The check passed.
     Fine,
 }
 
@@ -32,7 +32,7 @@ impl DiagnosticSeverity {
 
 macro_rules! codes {
     ($($code:ident $name:literal $meaning:literal)*) => {
-        /// The subject of a finding. The names do not change between releases.
+        /// Identifies the kind of a finding. The names are stable across releases.
         #[derive(Debug, Clone, Copy, PartialEq, Eq)]
         pub enum DiagnosticCode {
             $(#[doc = $meaning] $code,)*
@@ -111,14 +111,14 @@ codes! {
     NotChecked "not-checked" "A check could not run, for example because the broker does not support a required API."
 }
 
-/// One result of an examination.
+/// The result of one check.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct DiagnosticFinding {
-    /// How severe it is.
+    /// The finding's severity.
     pub severity: DiagnosticSeverity,
-    /// Its subject.
+    /// The kind of finding.
     pub code: DiagnosticCode,
-    /// A sentence that names the subject and says what to do.
+    /// A message that names the affected resource and says what to do.
     pub text: String,
 }
 
@@ -158,7 +158,7 @@ impl DiagnosticReport {
         self.add(DiagnosticSeverity::Fine, code, text);
     }
 
-    /// Adds that `what` could not be checked, and why.
+    /// Records that `what` could not be checked, and why.
     pub(super) fn not_checked(&mut self, what: &str, why: impl Display) {
         let text = format!("Could not check {what} ({}).", why.to_string().trim_end_matches('.'));
         self.add(DiagnosticSeverity::Unknown, DiagnosticCode::NotChecked, text);
@@ -172,7 +172,7 @@ impl DiagnosticReport {
         });
     }
 
-    /// Sorts the findings by severity, and keeps the order of the checks otherwise.
+    /// Sorts the findings by severity. Findings of equal severity stay in check order.
     pub(super) fn sorted(mut self) -> DiagnosticReport {
         self.findings.sort_by_key(|finding| finding.severity);
         self
@@ -189,12 +189,12 @@ impl Display for DiagnosticReport {
     }
 }
 
-/// Returns a number with its noun: `1 partition`, `2 partitions`.
+/// Formats a count with a singular or plural noun: `1 partition`, `2 partitions`.
 pub(super) fn counted(count: usize, noun: &str) -> String {
     format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
 }
 
-/// Returns the items as a list with a few examples: `t-0, t-1, t-2 and 997 more`.
+/// Formats the items as a truncated list: `t-0, t-1, t-2 and 997 more`.
 pub(super) fn some<T: Display>(items: impl IntoIterator<Item = T>) -> String {
     let mut items = items.into_iter();
     let examples: Vec<String> = items.by_ref().take(MAX_EXAMPLES).map(|item| item.to_string()).collect();
@@ -204,7 +204,7 @@ pub(super) fn some<T: Display>(items: impl IntoIterator<Item = T>) -> String {
     }
 }
 
-/// Returns a time span in words, with its two largest units: `2 h 5 min`.
+/// Formats a duration using its two largest units: `2 h 5 min`.
 pub(super) fn span(millis: i64) -> String {
     let seconds = millis.unsigned_abs() / 1000;
     let parts = [(seconds / 86_400, "d"), (seconds / 3600 % 24, "h"), (seconds / 60 % 60, "min"), (seconds % 60, "s")];

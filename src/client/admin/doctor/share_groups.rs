@@ -1,4 +1,4 @@
-//! Judges a share group: whether it reads the topics, whether jobs wait, and whether it has given some up.
+//! Checks whether a share group reads the topics in scope, has a backlog, or has discarded records.
 
 use super::diagnostics::{ClusterDiagnostics, GroupDiagnostics};
 use super::report::{DiagnosticCode, DiagnosticReport, counted, some};

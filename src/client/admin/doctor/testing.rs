@@ -1,4 +1,4 @@
-//! Facts of healthy clusters, for unit tests of the judgement.
+//! Diagnostics fixtures for unit tests of the doctor's checks.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -26,7 +26,7 @@ pub(super) fn tried(host: &str, failure: Option<ConnectivityFailure>) -> Connect
     ConnectivityCheck { host: host.to_owned(), port: 9092, failure }
 }
 
-/// Returns the facts of a cluster with one broker.
+/// Returns diagnostics for a healthy single-broker cluster.
 pub(super) fn healthy() -> ClusterDiagnostics {
     ClusterDiagnostics {
         bootstrap: vec![tried("kafka", None)],
@@ -45,7 +45,7 @@ pub(super) fn partition(leader: Option<NodeId>, replicas: &[NodeId], isr: &[Node
     }
 }
 
-/// Returns a topic in question, without offsets.
+/// Returns an in-scope topic with no offsets.
 pub(super) fn topic(name: &str, partitions: &[CachedPartitionMetadata]) -> TopicDiagnostics {
     let view =
         CachedTopicMetadata { name: name.into(), id: Uuid::ZERO, internal: false, partitions: partitions.to_vec() };
@@ -61,7 +61,7 @@ pub(super) fn topic(name: &str, partitions: &[CachedPartitionMetadata]) -> Topic
     }
 }
 
-/// Returns a quorum led by node 1 whose voters fetched last at these times.
+/// Returns a quorum led by node 1, with one voter per entry of `last_fetches`.
 pub(super) fn quorum(at: Timestamp, last_fetches: &[Timestamp]) -> QuorumDiagnostics {
     let voter = |(id, last_fetch): (NodeId, &Timestamp)| QuorumReplica {
         id,

@@ -1,4 +1,4 @@
-//! Judges topics: whether they exist, have leaders and in-sync replicas, may be read, and have records.
+//! Checks that topics exist, have leaders and in-sync replicas, are readable, and contain records.
 
 use strandline_common::ids::{NodeId, TopicPartition};
 use strandline_config::mirror;
@@ -60,7 +60,7 @@ fn missing(topic: &TopicDiagnostics, code: ErrorCode, report: &mut DiagnosticRep
     }
 }
 
-/// Returns the advice that allows an operation on a topic.
+/// Returns advice on granting `operation` on `topic`.
 fn allow(operation: &str, topic: &str) -> String {
     format!("grant access (`strandline acls create --allow User:NAME --operation {operation} --topic {topic}`)")
 }
@@ -70,7 +70,8 @@ fn rights(diagnostics: &ClusterDiagnostics, topic: &TopicDiagnostics, report: &m
     match topic.rights {
         Some(rights) if !rights.read => {
             let text = format!("This user is not authorized to read topic {name}: {}.", allow("read", name));
-            // It may be the user of a producer.
+            // A user with only write permission may be a producer, so warn unless a consumer or group is being
+            // diagnosed.
             match rights.write && diagnostics.reader.is_none() && diagnostics.group.is_none() {
                 true => report.warning(DiagnosticCode::TopicDenied, text),
                 false => report.problem(DiagnosticCode::TopicDenied, text),
@@ -107,7 +108,7 @@ fn records(topic: &TopicDiagnostics, report: &mut DiagnosticReport) {
     report.fine(DiagnosticCode::TopicEmpty, text.replace("{}", name));
 }
 
-/// Adds one finding for each problem of replicas, with the number of its partitions.
+/// Adds one finding per kind of replication problem, with the number of affected partitions.
 fn replicas(diagnostics: &ClusterDiagnostics, report: &mut DiagnosticReport) {
     let partitions: Vec<_> = diagnostics
         .topics
@@ -172,11 +173,11 @@ fn brokers<'a>(ids: impl Iterator<Item = &'a NodeId>) -> String {
     format!("{} {}", if ids.len() == 1 { "broker" } else { "brokers" }, some(ids))
 }
 
-/// Returns the most similar name, if one is so similar that it may have been meant.
+/// Returns the closest name in `known`, if `name` could be a misspelling of it.
 pub(super) fn similar<'a>(name: &str, known: impl Iterator<Item = &'a str>) -> Option<String> {
     let plain = |name: &str| name.to_lowercase().replace(['_', '.'], "-");
     let (name, max_edits) = (plain(name), (name.len() / 3).clamp(1, 4));
-    // The length is compared first, because a cluster may have many thousand topics.
+    // Compare lengths first as a cheap filter, because a cluster may have many thousands of topics.
     let near = known.filter(|known| known.len().abs_diff(name.len()) <= max_edits);
     let near =
         near.map(|known| (strsim::levenshtein(&name, &plain(known)), known)).filter(|(edits, _)| *edits <= max_edits);

@@ -1,11 +1,12 @@
-//! Judges open transactions: consumers of committed records read nothing after the first record of one.
+//! Checks for open transactions, which block `read_committed` consumers at the transaction's first record.
 
 use std::collections::BTreeMap;
 
 use super::diagnostics::{ClusterDiagnostics, OpenTransaction, TransactionalIdLookupResult};
 use super::report::{DiagnosticCode, DiagnosticReport, some, span};
 
-/// The age of a transaction from which it is a problem, in milliseconds. Most transactions last for less than a second.
+/// The age at which an open transaction is reported as a problem, in milliseconds. Most transactions last less than a
+/// second.
 const PROBLEM_AGE_MS: i64 = 10_000;
 
 /// Adds a finding for each producer with an open transaction.

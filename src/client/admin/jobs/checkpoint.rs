@@ -17,7 +17,7 @@ pub(super) struct StreamingJobCheckpoint {
     pub(super) kind: &'static str,
     /// The run that wrote the checkpoint; `None` for a reset.
     pub(super) run: Option<String>,
-    /// Whether it comes from a release that publishes no status.
+    /// Whether the checkpoint was written by an older release that did not publish status records.
     pub(super) is_legacy: bool,
     pub(super) positions: JobSourceOffsets,
     pub(super) owned: StreamingJobOwnedTopics,

@@ -43,11 +43,12 @@ pub struct StreamingJobDeletionPlan {
     /// The job.
     pub job: StreamingJobDescription,
     topics: Vec<String>,
-    /// Outputs that are kept although their deletion was requested, because they may hold other programs' records.
+    /// Outputs that are kept even though their deletion was requested, because they may hold records from other
+    /// applications.
     spared: Vec<String>,
     /// Watermark topics that other jobs still use. Their readers must stop waiting for this pipeline.
     shared_watermarks: Vec<String>,
-    /// The topic of rejected rows, if it is deleted only when empty.
+    /// The rejected-rows topic, if it should be deleted only when empty.
     rejected: Option<String>,
 }
 
@@ -124,7 +125,7 @@ fn unless_missing<T>(result: Result<T, ClientError>, code: ErrorCode) -> Result<
 }
 
 impl Admin {
-    /// Checks that a job can be deleted, and changes nothing. Returns `None` if there is no such job.
+    /// Checks that a job can be deleted, without changing anything. Returns `None` if the job does not exist.
     ///
     /// # Errors
     /// [`StreamingJobDeletionError::Rejected`] if the job is active, or shares an output that would be deleted.
@@ -154,7 +155,7 @@ impl Admin {
     /// Deletes a job's topics and its consumer group.
     ///
     /// # Errors
-    /// The errors of the requests.
+    /// Fails if a request fails.
     pub fn delete_job(&self, deletion: StreamingJobDeletionPlan) -> BoxFuture<'_, Result<(), ClientError>> {
         Box::pin(async move {
             let StreamingJobDeletionPlan { job, mut topics, spared, shared_watermarks, rejected } = deletion;

@@ -1,4 +1,4 @@
-//! Whether the consumer group with a job's name belongs to the job.
+//! Determines whether the consumer group named after a job belongs to that job.
 //!
 //! A job commits offsets only so that Kafka tools show its lag. It never joins the group, and tags each commit with the
 //! metadata `strandline-KIND`. A group with a member or with any other commit belongs to someone else.
@@ -15,7 +15,7 @@ impl Admin {
     /// left its commits untagged.
     ///
     /// # Errors
-    /// The errors of the requests.
+    /// Fails if a request fails.
     pub fn is_job_group<'a>(&'a self, name: &'a str, kind: &'a str, is_legacy: bool) -> BoxFuture<'a, Result<bool>> {
         Box::pin(async move {
             let group = match self.describe_groups(&[name.to_owned()]).await?.pop() {

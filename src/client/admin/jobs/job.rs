@@ -23,9 +23,10 @@ pub struct StreamingJobDescription {
     pub report: StreamingJobRunReport,
     /// When the job last committed a micro-batch or found itself caught up.
     pub last_success: Option<Timestamp>,
-    /// The milliseconds since then, by the cluster's clock.
+    /// Milliseconds since `last_success`, by the cluster's clock.
     pub success_age_ms: Option<i64>,
-    /// The milliseconds since the service that last reported was started. The newer of two services keeps a job.
+    /// Milliseconds since the service that published the last status started. If two services run the same job, the
+    /// newer service keeps it.
     pub service_age_ms: Option<i64>,
     /// The run that last took over the job.
     pub owner: Option<String>,

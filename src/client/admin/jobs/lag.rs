@@ -17,7 +17,7 @@ use crate::record_counts::OffsetRange;
 
 type TopicsByName = HashMap<String, Arc<CachedTopicMetadata>>;
 
-/// Returns the unread ranges of a job's inputs, or `None` if one is unknown.
+/// Returns the unread offset ranges of a job's inputs, or `None` if any range is unknown.
 fn unread(
     report: &StreamingJobRunReport,
     topics: &TopicsByName,
@@ -40,14 +40,14 @@ fn unread(
 }
 
 impl Admin {
-    /// Measures the lag of these jobs. A lag that cannot be measured `within` the limit stays absent.
+    /// Fills in the lag of each job. A lag that cannot be measured before `within` elapses is left unset.
     pub fn add_job_lags<'a>(&'a self, jobs: &'a mut [StreamingJobDescription], within: Duration) -> BoxFuture<'a, ()> {
         Box::pin(async move {
             let measuring = async {
                 self.measure_lags(jobs, within / 3).await;
                 Ok(())
             };
-            // A timeout leaves the lags absent.
+            // A timeout is not an error: it leaves the lags unset.
             let _ = self.limited("the lag of jobs", within, measuring).await;
         })
     }

@@ -1,4 +1,4 @@
-//! Job status: the one implementation behind Python, the command line, the console and the doctor.
+//! Job status, shared by the Python API, the CLI, the console and the doctor.
 //!
 //! A job (a pipeline, view, export, capture or sink) runs in Python. Partition 0 of its compacted topic `NAME-state` holds
 //! two kinds of JSON record:
@@ -41,7 +41,7 @@ pub use status::{StreamingJobRunReport, StreamingJobState};
 
 use crate::Admin;
 
-/// The offsets before which a job's output reflects every record, by topic and partition.
+/// A job's input positions, by topic and partition. The job's output reflects every record before these offsets.
 pub type JobSourceOffsets = BTreeMap<String, BTreeMap<i32, Offset>>;
 
 impl Admin {

@@ -1,4 +1,4 @@
-//! Publishes a job's status. Every write follows a read, which decides whether the run may still speak for the job.
+//! Publishes a job's status. Each write is preceded by a read that checks whether this run is still allowed to publish.
 
 use std::time::Duration;
 
@@ -27,7 +27,8 @@ pub struct JobStatusUpdate {
     service_age_ms: Option<i64>,
     /// Whether the run has saved its id in the job's checkpoint.
     is_owner: bool,
-    /// Whether it has done so since its last status. This decides for sinks, whose checkpoint is in a database.
+    /// Whether the run has taken ownership since its last status. For sinks, whose checkpoint is in a database, this is
+    /// the only evidence of a takeover.
     takes_over: bool,
 }
 
@@ -55,7 +56,7 @@ pub struct JobStatusPublishResult {
     owner: Option<String>,
 }
 
-/// Returns the status that follows `tail`, or the reason not to write one.
+/// Builds the next status record from the state topic's `tail`, or returns the reason that none should be written.
 fn next_status(
     tail: &LatestJobStateRecords,
     job: Option<&StreamingJobDescription>,
@@ -90,7 +91,7 @@ fn next_status(
         status.owner.clone_from(&job.owner);
         report.positions.clone_from(&job.report.positions);
         if job.owner.is_some() {
-            // This run may not have resolved its topics, so the owner's description stays.
+            // This run may not have resolved its topics yet, so keep the owner's description of them.
             report.inputs.clone_from(&job.report.inputs);
             report.outputs.clone_from(&job.report.outputs);
             report.partitions.clone_from(&job.report.partitions);
@@ -110,16 +111,18 @@ fn next_status(
 }
 
 impl Admin {
-    /// Starts to open the connections that a job's status needs. The state topic's metadata must be known.
+    /// Starts opening the connections needed to read and publish a job's status. The state topic's metadata must be
+    /// cached.
     pub fn preconnect_job_status(&self, name: &str) {
         let purposes = [BrokerConnectionPurpose::Fetch, BrokerConnectionPurpose::Join];
         preconnect::to_leader(&self.network, &TopicPartition::new(state_topic(name), 0), &purposes);
     }
 
-    /// Publishes a run's status, unless the run may not speak for the job. This never creates a topic.
+    /// Publishes a run's status, unless the state topic is unusable or another run is in charge of the job. Never
+    /// creates a topic.
     ///
     /// # Errors
-    /// The errors of the requests, or a timeout after `within`.
+    /// Fails if a request fails or `within` elapses.
     pub fn publish_job_status<'a>(
         &'a self,
         name: &'a str,
@@ -147,7 +150,7 @@ impl Admin {
             Ok(status) => status,
             Err(outcome) => return Ok(JobStatusPublishResult { outcome, owner }),
         };
-        // A failing job may be failing because its input was recreated, so it keeps the earlier ids.
+        // A job may be failing because its input was recreated, so only a running or stopped job updates the topic ids.
         if update.is_owner && matches!(update.report.state, StreamingJobState::Running | StreamingJobState::Stopped) {
             let ids = described.into_iter().filter_map(|(input, found)| Some((input, found.ok()?.id.to_string())));
             status.topic_ids = ids.collect();
@@ -157,7 +160,7 @@ impl Admin {
         Ok(JobStatusPublishResult { outcome: JobStatusPublishOutcome::Written, owner })
     }
 
-    /// Appends one record to partition 0 of a topic whose metadata is known.
+    /// Appends one record to partition 0 of a topic whose metadata is cached.
     pub(super) async fn append(&self, topic: &str, key: &str, value: &str) -> Result<(), ClientError> {
         let context = || format!("write to topic {topic}");
         let view = self.network.view();
@@ -170,7 +173,8 @@ impl Admin {
         let partition_data = vec![PartitionProduceData { records: Some(Records(batch)), ..Default::default() }];
         let topic_data = vec![TopicProduceData { name: topic.into(), topic_id: view.topic_id(topic), partition_data }];
         let request = ProduceRequest { transactional_id: None, acks: -1, timeout_ms: self.timeout_ms(), topic_data };
-        // The write waits for replicas. An admin client joins no group, so this connection delays nothing else.
+        // The write blocks its connection until it is replicated, so use the join connection, which an admin client
+        // does not otherwise need.
         let response = self.network.connection_for(leader, BrokerConnectionPurpose::Join).await?.call(&request).await?;
         let answer = response.responses.into_iter().flat_map(|topic| topic.partition_responses).next();
         let answer = answer.ok_or_else(|| unanswered(context()))?;

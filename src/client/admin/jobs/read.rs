@@ -19,9 +19,9 @@ use crate::Admin;
 
 /// The number of state topics that are read concurrently.
 const CONCURRENCY: usize = 32;
-/// The fetch size per wanted offset, in bytes.
+/// The number of bytes to fetch per requested offset.
 const BYTES_PER_OFFSET: i32 = 2 << 10;
-/// How long to wait for the controller's clock.
+/// Timeout for reading the controller's clock.
 const CLOCK_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The jobs of a cluster.
@@ -37,7 +37,8 @@ impl Admin {
     /// Lists the jobs with these names, or all jobs. Call [`Admin::add_job_lags`] to measure their lag.
     ///
     /// # Errors
-    /// The errors of the metadata request. State topics that cannot be read `within` the limit are part of the result.
+    /// Fails if the metadata request fails. State topics that cannot be read before `within` elapses are listed in the
+    /// result.
     pub fn list_jobs<'a>(
         &'a self,
         names: Option<&'a [String]>,
@@ -74,7 +75,7 @@ impl Admin {
         })
     }
 
-    /// Returns the names that may have a state topic.
+    /// Returns the candidate job names: those that may have a state topic.
     async fn candidates(&self, names: Option<&[String]>) -> Result<Vec<String>> {
         let mut topics = Vec::new();
         if let Some(names) = names {
@@ -174,7 +175,7 @@ impl Admin {
                         return time;
                     }
                 }
-                // Asking again would fill the broker's audit log with denials.
+                // Do not retry a permanent error: repeated attempts would fill the broker's audit log with denials.
                 Err(error) => self.is_quorum_hidden.store(!error.retriable(), Ordering::Relaxed),
             }
         }

@@ -89,13 +89,13 @@ pub struct StreamingJobRunReport {
     pub host: Option<String>,
     /// The SQL text or function name.
     pub query: Option<String>,
-    /// Facts specific to the kind of job.
+    /// Details specific to the kind of job.
     pub details: BTreeMap<String, String>,
     /// Row and error counts for this run.
     pub counters: BTreeMap<String, i64>,
     /// The input positions.
     pub positions: JobSourceOffsets,
-    /// The lag, if only the job can measure it: a capture's WAL bytes.
+    /// The lag, when only the job itself can measure it, such as a capture's WAL backlog in bytes.
     pub lag: Option<i64>,
     /// The heartbeat interval.
     pub heartbeat_ms: i64,
@@ -118,7 +118,7 @@ pub(super) struct JobStatusRecord {
     pub(super) checkpoint: Option<Offset>,
     /// The ids of the topics that the positions refer to.
     pub(super) topic_ids: BTreeMap<String, String>,
-    /// Kept here because a reset erases them from the checkpoint.
+    /// The job's topics. They are also stored here because a reset erases them from the checkpoint.
     pub(super) owned: StreamingJobOwnedTopics,
 }
 

@@ -12,10 +12,10 @@ use strandline_record::{Batch, BatchError, EndTxnMarker, RecordView};
 use super::checkpoint::StreamingJobCheckpoint;
 use super::status::{JobStatusRecord, KEY_PREFIX, StreamingJobOwnedTopics};
 
-/// The number of offsets in the first and in the largest range.
+/// The initial and maximum number of offsets read per step.
 const FIRST_RANGE: Offset = 2;
 const MAX_RANGE: Offset = 256;
-/// The largest decompressed batch, in bytes.
+/// Maximum size of a decompressed batch, in bytes.
 const MAX_DECOMPRESSED_BYTES: usize = 64 << 20;
 
 /// The current contents of a state topic.
@@ -58,10 +58,10 @@ impl LatestJobStateRecords {
 pub(super) struct JobStateTopicReverseScanner<'a> {
     name: &'a str,
     log_start: Offset,
-    /// Everything from this offset on has been read or skipped.
+    /// All records at or after this offset have been read or skipped.
     position: Offset,
     range_size: Offset,
-    /// Whether the next marker of each producer is a commit.
+    /// For each producer, whether its earliest transaction marker read so far is a commit.
     outcomes: HashMap<ProducerId, bool>,
     pub(super) tail: LatestJobStateRecords,
 }

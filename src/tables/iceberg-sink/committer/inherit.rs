@@ -1,16 +1,18 @@
-//! The tables of a forked or restored topic begin with copies of their origin's rows, up to the offsets at which the two lives
-//! of the topic part. So they have the rows whose records retention or compaction has removed, and none of the later ones.
+//! Seeds the tables of a forked or restored topic with copies of its origin's rows, up to the offsets at which the two
+//! topics diverge. The new tables therefore keep the rows whose records were removed by retention or compaction, and
+//! get no rows from after the divergence.
 //!
-//! A row is inherited only if the new life would have written it too. It reads the other records from its own log.
+//! A row is inherited only if the new topic would have written it too. All other records are read from the new topic's
+//! own log.
 //!
-//! | the origin's table has | the new one inherits |
+//! | rows in the origin's table | rows inherited |
 //! |---|---|
-//! | rows of a transaction that the new life has aborted | the rows before the first record of this transaction |
-//! | rows whose records were gone at a restore as of a time | those with an older timestamp |
-//! | last rows in another `iceberg.mode` | those whose records the log may lack |
+//! | from a transaction that the new topic aborted | rows before the transaction's first record |
+//! | whose records were already deleted at a point-in-time restore | rows older than the restore time |
+//! | most recently written in a different `iceberg.mode` | rows whose records may be missing from the log |
 //!
-//! **Crash:** a table without offsets has inherited nothing yet. The second table is committed first, and its offsets then
-//! limit what the first one inherits.
+//! **Crash:** a table without offsets has not inherited anything yet. The dead-letter table is committed first, and
+//! after a crash its offsets limit what the main table inherits.
 
 use std::collections::BTreeMap;
 
@@ -29,23 +31,23 @@ use super::super::table::{Change, Table, commit_name};
 use super::super::{BAD_FOLDER, folder_name};
 use super::{Modes, TopicTables, columns, new_bad_table};
 
-/// The new life of a topic, whose tables inherit rows.
+/// A forked or restored topic whose tables inherit rows from its origin.
 #[derive(Debug)]
 pub(crate) struct Heir<'a> {
     pub(crate) origin: TopicOrigin,
-    /// Its `iceberg.mode`.
+    /// The new topic's `iceberg.mode`.
     pub(crate) mode: &'a str,
-    /// By partition, the offset from which its log has every record, if that is known.
+    /// For each partition where it is known, the offset from which the new topic's log contains every record.
     pub(crate) complete_from: BTreeMap<i32, Offset>,
 }
 
 impl TopicTables {
-    /// Returns whether these tables have neither read nor inherited anything.
+    /// Returns whether these tables have not yet read or inherited any rows.
     pub(crate) fn are_new(&self) -> bool {
         self.table.metadata.offsets().is_empty()
     }
 
-    /// Adds the rows of the origin's tables to new ones.
+    /// Copies the rows of the origin's tables into these new tables.
     ///
     /// # Errors
     /// After an error the tables must be opened again.
@@ -102,7 +104,7 @@ fn folder_of(store: &Store, origin_dir: &RemotePartitionDir, suffix: &str) -> Fo
     )
 }
 
-/// Returns the newest life before this one whose table has read or inherited anything, and that table.
+/// Finds the most recent ancestor topic whose table has read or inherited any rows, and returns it with that table.
 async fn newest_table(store: &Store, origin: TopicOrigin) -> Result<Option<(TopicOrigin, RemotePartitionDir, Table)>> {
     for origin in std::iter::successors(Some(origin), TopicOrigin::skipped) {
         let Some(origin_dir) = RemotePartitionDir::in_folder(&origin.folder, 0) else { break };
@@ -115,7 +117,8 @@ async fn newest_table(store: &Store, origin: TopicOrigin) -> Result<Option<(Topi
 }
 
 impl Table {
-    /// Commits copies of another table's rows within these limits, with its columns.
+    /// Copies the rows of `from` that are within `limits` into this table, and commits them along with the schema of
+    /// `from`.
     async fn copy_rows(&mut self, from: &Table, limits: &RowLimits, shutdown: &Shutdown, now: Timestamp) -> Result<()> {
         let (name, partitioning) = (commit_name(self.next_version()), self.metadata.partitioning());
         let mut files = Files::new(self.folder().clone(), name.clone(), columns(&from.metadata), partitioning);

@@ -1,16 +1,16 @@
-//! In which `iceberg.mode` a table has read which offsets. A table keeps this in a property, so that the table of a fork or a
-//! restored topic does not inherit rows that its origin has read in another mode.
+//! Tracks which `iceberg.mode` was used for which offsets. The history is stored in a table property, so that a forked
+//! or restored topic does not inherit rows that its origin read in a different mode.
 
 use std::collections::BTreeMap;
 
 use strandline_common::ids::Offset;
 use strandline_iceberg::metadata::TableMetadata;
 
-/// The table's property: the JSON of [`Modes`].
+/// The table property that stores [`Modes`] as JSON.
 const MODES: &str = "strandline.modes";
 
-/// The modes of a table, the latest one last, each with the offsets at which it began. A partition without one began at 0.
-/// The mode of earlier rows is not known.
+/// A table's mode history, oldest first, with the offsets at which each mode took effect. A missing partition means
+/// offset 0. The mode of rows before the first entry is unknown.
 #[derive(Debug, Default)]
 pub(super) struct Modes(Vec<(String, BTreeMap<i32, Offset>)>);
 
@@ -20,18 +20,18 @@ impl Modes {
     }
 
     pub(super) fn store(&self, table: &mut TableMetadata) {
-        // Texts, numbers and lists are always valid JSON.
+        // Serializing strings, numbers and lists cannot fail.
         table.properties.insert(MODES.to_owned(), serde_json::to_string(&self.0).unwrap_or_default());
     }
 
-    /// Notes that the records from these offsets on are read in `mode`.
+    /// Records that `mode` applies starting at `offsets`.
     pub(super) fn continue_in(&mut self, mode: &str, offsets: BTreeMap<i32, Offset>) {
         if self.0.last().is_none_or(|(last, _)| last != mode) {
             self.0.push((mode.to_owned(), offsets));
         }
     }
 
-    /// Returns the offset after the last row before `end` that was read in `mode`, or in an unknown one.
+    /// Returns the offset after the last row before `end` that was read in `mode` or in an unknown mode.
     pub(super) fn end_in(&self, mode: &str, partition: i32, mut end: Offset) -> Offset {
         for (other, starts) in self.0.iter().rev() {
             let start = starts.get(&partition).copied().unwrap_or(0);
@@ -43,7 +43,7 @@ impl Modes {
         end
     }
 
-    /// Returns the modes of the rows before these offsets.
+    /// Truncates the history to the rows before `ends`.
     pub(super) fn before(mut self, ends: &BTreeMap<i32, Offset>) -> Modes {
         for (index, start) in self.0.iter_mut().flat_map(|(_, starts)| starts) {
             *start = ends.get(index).map_or(0, |end| *end.min(start));

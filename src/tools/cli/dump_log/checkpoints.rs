@@ -1,4 +1,4 @@
-//! The small files: transaction indexes, producer snapshots, checkpoints, and a partition's topic id.
+//! Dumps a partition's auxiliary files: transaction indexes, producer snapshots, checkpoints and the topic id.
 
 use std::fs;
 use std::path::Path;
@@ -29,7 +29,7 @@ pub(super) fn dump_transactions(path: &Path, fields: &mut Fields<'_>, findings: 
     Ok(())
 }
 
-/// Prints the producers of a partition as of an offset.
+/// Prints a producer snapshot: the state of each producer at the snapshot's offset.
 pub(super) fn dump_producers(path: &Path, fields: &mut Fields<'_>, findings: &mut Findings) -> Result<(), Failure> {
     let states = producer_snapshot::decode(&fs::read(path)?)?;
     let producers = states.describe();
@@ -49,7 +49,7 @@ pub(super) fn dump_producers(path: &Path, fields: &mut Fields<'_>, findings: &mu
     Ok(())
 }
 
-/// Prints the last batches of the producers as of an offset.
+/// Prints a producer history file: each producer's most recent batches at the file's offset.
 pub(super) fn dump_history(path: &Path, fields: &mut Fields<'_>, findings: &mut Findings) -> Result<(), Failure> {
     let states = producer_history::decode(&fs::read(path)?)?;
     let producers = states.describe();
@@ -88,9 +88,9 @@ pub(super) fn dump_epochs(path: &Path, fields: &mut Fields<'_>, findings: &mut F
     Ok(())
 }
 
-/// Prints the offsets of a checkpoint in a data dir's root.
+/// Prints an offset checkpoint file from the root of a data directory.
 pub(super) fn dump_offsets(path: &Path, fields: &mut Fields<'_>, findings: &mut Findings) -> Result<(), Failure> {
-    // Kafka creates these files empty, and writes them when there are offsets.
+    // Kafka creates these files empty, and fills them only once there are offsets to record.
     let offsets = match fs::read(path)? {
         bytes if bytes.is_empty() => checkpoint::CheckpointOffsets::new(),
         bytes => checkpoint::decode(&bytes)?,
@@ -106,7 +106,7 @@ pub(super) fn dump_offsets(path: &Path, fields: &mut Fields<'_>, findings: &mut 
     Ok(())
 }
 
-/// Prints the id of the topic that the folder belongs to.
+/// Prints the topic id in a `partition.metadata` file.
 pub(super) fn dump_topic_id(path: &Path, fields: &mut Fields<'_>, findings: &mut Findings) -> Result<(), Failure> {
     let topic_id = partition_metadata::decode(&fs::read(path)?)?.to_string();
     fields.begin("metadata", "")?;

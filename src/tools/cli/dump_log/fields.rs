@@ -1,16 +1,16 @@
-//! One line of a dump: named values, in the format of Kafka's tool or as JSON.
+//! Formats the lines of a dump as named values, in the style of Kafka's DumpLogSegments or as JSON.
 
 use super::super::Failure;
 use super::super::output::Output;
 
-/// A named value.
+/// The value of a field.
 #[derive(Debug, Clone, Copy)]
 pub(super) enum Value<'a> {
     /// A number.
     Int(i64),
-    /// Yes or no.
+    /// A boolean.
     Bool(bool),
-    /// A word.
+    /// A string.
     Word(&'a str),
     /// Bytes that are usually text; invalid UTF-8 is shown as U+FFFD.
     Bytes(&'a [u8]),
@@ -20,12 +20,12 @@ pub(super) enum Value<'a> {
     Optional(Option<i64>),
 }
 
-/// Writes lines of named values, or nothing if it is silent.
+/// Writes lines of named values. Writes nothing if `silent` is set.
 pub(super) struct Fields<'o> {
     output: &'o mut Output,
     json: bool,
     silent: bool,
-    /// Whether the line has a value already.
+    /// Whether the current line already contains a value.
     begun: bool,
 }
 
@@ -40,7 +40,7 @@ impl<'o> Fields<'o> {
         self.json
     }
 
-    /// Begins a line; `kind` is written in JSON, `mark` in text.
+    /// Starts a line. JSON output begins with a `kind` field, and text output with the prefix `mark`.
     pub(super) fn begin(&mut self, kind: &str, mark: &str) -> Result<(), Failure> {
         self.begun = false;
         match (self.silent, self.json) {

@@ -1,6 +1,6 @@
-//! Offset and time indexes, compared with the segment in the same folder.
+//! Dumps offset and time indexes, and checks them against the segment in the same directory.
 //!
-//! An index that a broker has open may end in zeros, which reserve space for further entries: they are not shown.
+//! An index that a broker has open may end in preallocated zeros, which are not shown.
 
 use std::fs;
 use std::io;
@@ -29,7 +29,7 @@ fn read(path: &Path, entry_len: usize, findings: &mut Findings) -> Result<(Offse
     Ok((base, bytes))
 }
 
-/// Opens the segment of an index, if it exists.
+/// Opens the segment that an index belongs to, if it exists.
 fn segment_beside(path: &Path, base: Offset, findings: &mut Findings) -> Result<Option<Segment>, Failure> {
     let beside = path.with_file_name(format!("{base:020}.log"));
     match fs::exists(&beside) {

@@ -15,13 +15,13 @@ use super::super::output::counted;
 use super::fields::{Fields, Value};
 use super::{Depth, Findings, offset_in_name};
 
-/// The largest decompressed size of the records of one batch.
+/// Maximum decompressed size of one batch's records, in bytes.
 const MAX_BODY: usize = 256 << 20;
 
-/// The position of a batch, and the batch.
+/// A batch's byte position in the file, and the parsed batch.
 pub(super) type PositionedBatch<'a> = (u64, Result<Batch<'a>, BatchError>);
 
-/// Reads the batches of a segment one after the other; the file may be larger than memory.
+/// Reads a segment one batch at a time, because the file may be larger than memory.
 pub(super) struct Segment {
     reader: BufReader<File>,
     position: u64,
@@ -53,7 +53,8 @@ impl Segment {
         }
         let (position, left) = (self.position, self.len - self.position);
         let batch = match Batch::parse(&self.buffer) {
-            // For an invalid batch, only the bytes that show the error were read.
+            // Only a prefix of a truncated batch was read, so report the bytes left in the file instead of the buffer's
+            // size.
             Err(BatchError::Incomplete { needed, .. }) => {
                 Err(BatchError::Incomplete { needed, available: usize::try_from(left).unwrap_or(usize::MAX) })
             }
@@ -69,8 +70,8 @@ impl Segment {
         Ok(Some((position, batch)))
     }
 
-    /// Returns the first batch that matches `wanted`, starting with the batch that was read last; `None` if the
-    /// segment, or its valid part, has none.
+    /// Scans forward from the most recently read batch, inclusive, for the first batch that matches `wanted`. Returns
+    /// `None` on reaching the end of the segment or an invalid batch.
     pub(super) fn find(
         &mut self,
         wanted: impl Fn(u64, &Batch<'_>) -> bool,
@@ -87,7 +88,8 @@ impl Segment {
         }
     }
 
-    /// Reads the bytes of the next batch, or as many as show why it is invalid; returns `false` at the end.
+    /// Reads the next batch into the buffer, or only its header if the batch is truncated. Returns `false` at the end
+    /// of the file.
     fn read(&mut self) -> Result<bool, Failure> {
         let left = self.len - self.position;
         if left == 0 {
@@ -96,7 +98,7 @@ impl Segment {
         }
         self.buffer.resize(LOG_OVERHEAD.min(left as usize), 0);
         self.reader.read_exact(&mut self.buffer)?;
-        // A length that is larger than the file is never allocated.
+        // Never allocate for a declared length that exceeds the rest of the file.
         let length = self.buffer.get(LOG_OVERHEAD - 4..).and_then(|bytes| bytes.first_chunk());
         let length = length.map_or(0, |bytes| i32::from_be_bytes(*bytes));
         let size = LOG_OVERHEAD as u64 + u64::from(length.max(0).unsigned_abs());
@@ -163,7 +165,7 @@ pub(super) fn dump(path: &Path, depth: Depth, fields: &mut Fields<'_>, findings:
     Ok(())
 }
 
-/// Prints and checks the records of a batch, and returns their number.
+/// Prints and checks a batch's records, and returns the record count.
 fn dump_records(
     body: &DecompressedBatch<'_>,
     position: u64,
@@ -286,9 +288,9 @@ fn timestamp_name(batch: &Batch<'_>) -> &'static str {
 
 /// Checks the order of batches and records: offsets must ascend, but may have gaps.
 struct OffsetOrderCheck {
-    /// The last offset of the previous batch, or the offset before the segment.
+    /// The last offset of the previous batch; initially the segment's base offset minus one.
     end: Offset,
-    /// The last offset that was checked, of a record or of a whole batch.
+    /// The most recently checked offset, from either a record or a whole batch.
     last: Option<Offset>,
     first: Option<Offset>,
     gaps: u64,
@@ -300,7 +302,7 @@ impl OffsetOrderCheck {
         OffsetOrderCheck { end: base.unwrap_or(0) - 1, last: None, first: None, gaps: 0, first_gap: None }
     }
 
-    /// Checks a batch; with `records`, its records are checked one by one afterwards.
+    /// Checks a batch's offsets. Set `records` if its records will then be checked individually.
     fn batch(&mut self, batch: &Batch<'_>, records: bool, position: u64, findings: &mut Findings) {
         let (base, last) = (batch.base_offset(), batch.last_offset());
         if base <= self.end {

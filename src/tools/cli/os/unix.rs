@@ -1,4 +1,4 @@
-//! Linux and macOS.
+//! The platform layer for Linux and macOS.
 
 use std::convert::Infallible;
 use std::fs::{DirBuilder, File, OpenOptions};
@@ -14,12 +14,12 @@ use rustix::process::{self, Pid};
 use rustix::termios::{LocalModes, OptionalActions, Termios, tcgetattr, tcgetpgrp, tcsetattr};
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
-/// The program that opens a URL, and its first arguments.
+/// The program that opens a URL in the browser, and the arguments that precede the URL.
 pub(crate) const BROWSER: (&str, &[&str]) = (if cfg!(target_os = "macos") { "open" } else { "xdg-open" }, &[]);
-/// Whether other users are kept out of private folders and files.
+/// Whether private directories and files are protected from other users on this platform.
 pub(crate) const HAS_PRIVATE_FILES: bool = true;
 
-/// Runs a command.
+/// Runs `command` on the current thread, whose stack is already large enough on Unix.
 pub(crate) fn with_large_stack(command: impl FnOnce() -> i32 + Send) -> i32 {
     command()
 }
@@ -34,7 +34,7 @@ pub(crate) fn terminations() -> io::Result<Signal> {
     signal(SignalKind::terminate())
 }
 
-/// The signals that a child process gets in place of this one.
+/// Listeners for the signals that are forwarded to a child process.
 pub(crate) struct Forwarded(Vec<(process::Signal, Signal)>);
 
 impl Forwarded {
@@ -45,7 +45,8 @@ impl Forwarded {
         all.map(Forwarded)
     }
 
-    /// Sends each signal to a child, except those of the keyboard: the terminal sends these to the child itself.
+    /// Forwards each signal to the child. SIGINT and SIGQUIT are skipped in the foreground, where the terminal already
+    /// sends them to the child.
     pub(crate) async fn pass_on(&mut self, pid: u32) -> Infallible {
         poll_fn(|context| {
             for (number, arrivals) in &mut self.0 {
@@ -67,12 +68,12 @@ fn is_in_foreground() -> bool {
 
 fn send(pid: u32, number: process::Signal) {
     if let Some(pid) = i32::try_from(pid).ok().and_then(Pid::from_raw) {
-        // The child may have ended already.
+        // Ignore the error: the child may have exited already.
         let _ = process::kill_process(pid, number);
     }
 }
 
-/// Asks a child process to end.
+/// Sends SIGTERM to a child process.
 pub(crate) fn terminate(pid: u32) {
     send(pid, process::Signal::TERM);
 }
@@ -82,12 +83,12 @@ pub(crate) fn exit_code(status: ExitStatus) -> i32 {
     status.code().unwrap_or_else(|| 128 + status.signal().unwrap_or(0))
 }
 
-/// Returns whether the terminal of stderr shows colours.
+/// Returns whether stderr's terminal supports colours, which is assumed on Unix.
 pub(crate) fn enable_colours() -> bool {
     true
 }
 
-/// The settings of the terminal of stdin.
+/// The terminal settings of stdin.
 #[derive(Clone)]
 pub(crate) struct InputMode(Termios);
 
@@ -107,12 +108,12 @@ impl InputMode {
     }
 }
 
-/// Creates a folder that only its owner may use.
+/// Creates a directory that only its owner can access.
 pub(crate) fn create_private_folder(path: &Path) -> io::Result<()> {
     DirBuilder::new().mode(0o700).create(path)
 }
 
-/// Creates a file, which must not exist. Only its owner may read a private one.
+/// Creates a new file, failing if it exists. If `is_private`, only its owner can read it.
 pub(crate) fn create_file(path: &Path, is_private: bool) -> io::Result<File> {
     OpenOptions::new().write(true).create_new(true).mode(if is_private { 0o600 } else { 0o644 }).open(path)
 }

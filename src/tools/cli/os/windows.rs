@@ -1,4 +1,4 @@
-//! Windows.
+//! The platform layer for Windows.
 #![allow(unsafe_code)]
 
 use std::convert::Infallible;
@@ -15,12 +15,13 @@ use windows_sys::Win32::System::Console::{
     ENABLE_ECHO_INPUT, ENABLE_VIRTUAL_TERMINAL_PROCESSING, GetConsoleMode, SetConsoleMode,
 };
 
-/// The program that opens a URL, and its first arguments.
+/// The program that opens a URL in the browser, and the arguments that precede the URL.
 pub(crate) const BROWSER: (&str, &[&str]) = ("rundll32", &["url.dll,FileProtocolHandler"]);
-/// Whether other users are kept out of private folders and files.
+/// Whether private directories and files are protected from other users on this platform.
 pub(crate) const HAS_PRIVATE_FILES: bool = false;
 
-/// Runs a command with the stack of a main thread on Linux. Here that thread has an eighth of it.
+/// Runs `command` on a thread with an 8 MiB stack, like the main thread on Linux. On Windows, the main thread has only
+/// 1 MiB.
 pub(crate) fn with_large_stack(command: impl FnOnce() -> i32 + Send) -> i32 {
     std::thread::scope(|scope| match std::thread::Builder::new().stack_size(8 << 20).spawn_scoped(scope, command) {
         Ok(thread) => thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)),
@@ -36,7 +37,7 @@ pub(crate) fn interrupts() -> io::Result<CtrlC> {
     ctrl_c()
 }
 
-/// Listens for Ctrl-Break, the closing of the console and the shutdown of the machine.
+/// Listens for Ctrl-Break, console close and system shutdown events.
 pub(crate) fn terminations() -> io::Result<Terminations> {
     Ok(Terminations(ctrl_break()?, ctrl_close()?, ctrl_shutdown()?))
 }
@@ -44,7 +45,7 @@ pub(crate) fn terminations() -> io::Result<Terminations> {
 pub(crate) struct Terminations(CtrlBreak, CtrlClose, CtrlShutdown);
 
 impl Terminations {
-    /// Waits for the next one.
+    /// Waits for the next termination event.
     pub(crate) async fn recv(&mut self) -> Option<()> {
         tokio::select! {
             event = self.0.recv() => event,
@@ -54,7 +55,7 @@ impl Terminations {
     }
 }
 
-/// The signals that a child process gets in place of this one. The console sends them to the child itself.
+/// A no-op counterpart of Unix signal forwarding: the console delivers its events to the child directly.
 pub(crate) struct Forwarded;
 
 impl Forwarded {
@@ -67,9 +68,9 @@ impl Forwarded {
     }
 }
 
-/// Ends a child process.
+/// Forcibly terminates a child process.
 pub(crate) fn terminate(pid: u32) {
-    // The child may have ended already.
+    // Ignore the error: the child may have exited already.
     let _ = Command::new("taskkill").args(["/F", "/PID", &pid.to_string()]).output();
 }
 
@@ -78,13 +79,13 @@ pub(crate) fn exit_code(status: ExitStatus) -> i32 {
     status.code().unwrap_or(1)
 }
 
-/// Turns on the colours of the console of stderr, and returns whether it has them.
+/// Enables ANSI colours on stderr's console, and returns whether that succeeded.
 pub(crate) fn enable_colours() -> bool {
     let stderr = io::stderr();
     mode(&stderr).and_then(|mode| set_mode(&stderr, mode | ENABLE_VIRTUAL_TERMINAL_PROCESSING)).is_ok()
 }
 
-/// The settings of the console of stdin.
+/// The console mode of stdin.
 #[derive(Clone)]
 pub(crate) struct InputMode(u32);
 
@@ -104,23 +105,23 @@ impl InputMode {
 
 fn mode(console: &impl AsRawHandle) -> io::Result<u32> {
     let mut mode = 0;
-    // SAFETY: `mode` may be written, and the call fails for a handle that is no console.
+    // SAFETY: `mode` is valid for writes, and the call fails cleanly if the handle is not a console.
     let result = unsafe { GetConsoleMode(console.as_raw_handle(), &mut mode) };
     if result == 0 { Err(io::Error::last_os_error()) } else { Ok(mode) }
 }
 
 fn set_mode(console: &impl AsRawHandle, mode: u32) -> io::Result<()> {
-    // SAFETY: the call uses no memory of this process, and fails for a handle that is no console.
+    // SAFETY: the call does not access this process's memory, and fails cleanly if the handle is not a console.
     let result = unsafe { SetConsoleMode(console.as_raw_handle(), mode) };
     if result == 0 { Err(io::Error::last_os_error()) } else { Ok(()) }
 }
 
-/// Creates a folder with the permissions that its parent passes on.
+/// Creates a directory that inherits its parent's permissions.
 pub(crate) fn create_private_folder(path: &Path) -> io::Result<()> {
     std::fs::create_dir(path)
 }
 
-/// Creates a file, which must not exist, with the permissions that its folder passes on.
+/// Creates a new file that inherits its directory's permissions, failing if it exists.
 pub(crate) fn create_file(path: &Path, _is_private: bool) -> io::Result<File> {
     File::create_new(path)
 }

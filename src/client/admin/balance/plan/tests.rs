@@ -1,4 +1,4 @@
-//! The properties of plans.
+//! Property tests and examples for the planner.
 
 use proptest::prelude::*;
 use rand::rngs::StdRng;
@@ -8,7 +8,7 @@ use strandline_common::clock::SystemClock;
 
 use super::*;
 
-/// Returns open brokers from id 0, with these racks.
+/// Returns one open broker per entry of `racks`, with ids starting at 0.
 fn brokers(racks: impl IntoIterator<Item = usize>) -> Vec<BalancerBroker> {
     (0..)
         .zip(racks)
@@ -61,7 +61,7 @@ fn racks(brokers: &[BalancerBroker], replicas: &[NodeId]) -> usize {
     replicas.iter().map(|id| &brokers[*id as usize].rack).collect::<BTreeSet<_>>().len()
 }
 
-/// Returns the sum of `measure` over all new replicas.
+/// Returns the sum of `measure` over all newly placed replicas.
 fn copied(before: &[BalancerPartition], plan: &BalancePlan, measure: impl Fn(&BalancerPartition) -> u64) -> u64 {
     let new = |(index, target): &(usize, Vec<NodeId>)| {
         measure(&before[*index]) * target.iter().filter(|id| !before[*index].replicas.contains(id)).count() as u64
@@ -69,7 +69,7 @@ fn copied(before: &[BalancerPartition], plan: &BalancePlan, measure: impl Fn(&Ba
     plan.moves.iter().map(new).sum()
 }
 
-/// Any cluster with at most this many racks, whose last brokers may be empty.
+/// Generates clusters with at most `racks` racks. The last brokers may have no replicas.
 fn clusters(racks: usize) -> impl Strategy<Value = (Vec<BalancerBroker>, Vec<BalancerPartition>)> {
     let size = prop_oneof![Just(0), 1..1_000_u64, 900..1_000_u64, 1..20_000_u64];
     let partitions = prop::collection::vec((size, 1..4_usize), 0..120);
@@ -185,7 +185,8 @@ fn absurd_sizes_do_not_overflow() {
     assert_eq!(sums(&brokers, &applied(&before, &balance(&brokers, &before)), replicas), [9; 4]);
 }
 
-/// Only an optimized build is held to the time: `cargo test --release -p strandline-client large_cluster -- --nocapture`.
+/// The time limit applies only to optimized builds: `cargo test --release -p strandline-admin large_cluster --
+/// --nocapture`.
 #[test]
 fn a_large_cluster_is_planned_in_a_second() {
     let (mut random, clock) = (StdRng::seed_from_u64(1), SystemClock::shared());
