@@ -81,7 +81,7 @@ impl Admin {
     /// # Errors
     /// Fails if any broker fails, because a partial list would be mistaken for a complete one.
     pub async fn list_groups(&self) -> Result<Vec<GroupListing>> {
-        let listed = self.of_all_brokers(|node| async move {
+        let listed = self.collect_from_all_brokers(|node| async move {
             let response = self.network.call(node, &ListGroupsRequest::default()).await?;
             outcome(
                 ApiKey::ListGroups,

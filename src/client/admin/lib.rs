@@ -200,7 +200,10 @@ impl Admin {
 
     /// Calls `ask` for every broker and concatenates the results. Each retry refreshes the broker list, because other
     /// brokers take over from a failed broker.
-    async fn of_all_brokers<T, F: Future<Output = Result<Vec<T>>>>(&self, ask: impl Fn(NodeId) -> F) -> Result<Vec<T>> {
+    async fn collect_from_all_brokers<T, F: Future<Output = Result<Vec<T>>>>(
+        &self,
+        ask: impl Fn(NodeId) -> F,
+    ) -> Result<Vec<T>> {
         offsets::retrying(&self.network, self.timeout, || async {
             let view = self.network.refresh(strandline_network::MetadataRequestScope::Topics(&[]), false).await?;
             let mut all = Vec::new();

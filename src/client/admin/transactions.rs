@@ -89,7 +89,7 @@ impl Admin {
             producer_id_filters: producers.to_vec(),
             ..Default::default()
         };
-        let listed = self.of_all_brokers(|node| async move {
+        let listed = self.collect_from_all_brokers(|node| async move {
             let response = self.network.call(node, request).await?;
             let context = || format!("transactions of broker {node}");
             if let Some(state) = response.unknown_state_filters.first() {

@@ -21,7 +21,7 @@ use strandline_protocol::acl::Operation;
 use strandline_registry::percent;
 
 use super::committer::open_table;
-use super::folder::{Folder, Result, TableError, metadata_name, stored_name};
+use super::folder::{Result, TableDir, TableError, metadata_name, stored_name};
 use super::{BAD_FOLDER, BAD_TABLE, IcebergTables, folder_name, options};
 
 /// The namespace of all tables.
@@ -109,7 +109,7 @@ impl IcebergTables {
         });
         topics.retain(|(name, _)| self.broker.allows(client, Operation::Describe, name));
         topics.sort_unstable();
-        let folders = Folder::names(store, &self.node.cluster_id).await?;
+        let folders = TableDir::names(store, &self.node.cluster_id).await?;
         let mut names = Vec::new();
         for (topic, id) in topics {
             for suffix in ["", BAD_TABLE] {
@@ -139,7 +139,7 @@ impl IcebergTables {
                 Some(_) => "this topic is not a table: set its iceberg.mode",
             });
         };
-        let folder = Folder::of(store, &self.node.cluster_id, &folder_of(name, *id));
+        let folder = TableDir::new(store, &self.node.cluster_id, &folder_of(name, *id));
         let mut newest = self.newest(*id, &folder).await;
         if let (Ok(None), true) = (&newest, name == topic) {
             // The topic is new and has no table yet. Create the table here; the topic's leader will open the same one.

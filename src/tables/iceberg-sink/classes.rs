@@ -14,7 +14,7 @@ const MAX_LISTS: usize = 12;
 
 /// Returns the list and map nesting limit for new columns. A table that already exceeds [`MAX_LISTS`] keeps its own
 /// depth as the limit, so that values continue to go to their existing columns.
-pub(super) fn most_lists(columns: &[Field]) -> usize {
+pub(super) fn list_depth_limit(columns: &[Field]) -> usize {
     fn lists(kind: &Type) -> usize {
         match kind {
             Type::Plain(_) => 0,
@@ -37,13 +37,13 @@ pub(super) const JSON: Class = Class { lists: 0, leaf: Leaf::Json };
 impl Class {
     /// Returns the type of a value that is nested in `lists` lists, or `None` if the value is not valid JSON.
     #[inline]
-    pub(super) fn of(value: &[u8], lists: usize) -> Option<Class> {
+    pub(super) fn of_value(value: &[u8], lists: usize) -> Option<Class> {
         match Leaf::of(value)? {
             Leaf::Json => Some(JSON),
             Leaf::List if lists >= MAX_DEPTH => Some(JSON),
             Leaf::List => {
                 let empty = Class { lists: lists + 1, leaf: Leaf::Unknown };
-                let add = |all: Class, item| Some(all.join(Class::of(item, lists + 1)?).unwrap_or(JSON));
+                let add = |all: Class, item| Some(all.join(Class::of_value(item, lists + 1)?).unwrap_or(JSON));
                 raw::items(value)?.into_iter().try_fold(empty, add)
             }
             leaf => Some(Class { lists, leaf }),

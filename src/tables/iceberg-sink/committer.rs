@@ -19,13 +19,13 @@ use strandline_iceberg::metadata::{Partitioning, TableMetadata};
 use strandline_iceberg::schema::{Field, PrimitiveType, Schema, Type};
 use tokio::runtime::Handle;
 
-use super::fill::{Columns, Files, Filled, Filling, Uploads, Values};
-use super::folder::{Folder, Result, TableError};
-use super::source::{Reached, Readable};
+use super::fill::{Columns, ConvertedFiles, DataFileSet, RecordConverter, Uploads, ValueColumns};
+use super::folder::{Result, TableDir, TableError};
+use super::source::{ReadPosition, ReadablePartition};
 use super::table::{Change, Table, commit_name};
 use super::{BAD_TABLE, IcebergTables, KEY_VALUE};
 
-pub(super) use inherit::Heir;
+pub(super) use inherit::InheritingTopic;
 use modes::Modes;
 
 /// A topic's main table and dead-letter table.
@@ -34,14 +34,14 @@ pub(super) struct TopicTables {
     table: Table,
     /// The dead-letter directory, and its table once an invalid record has been seen; `None` if invalid records are
     /// dropped.
-    bad: Option<(Folder, Option<Table>)>,
+    bad: Option<(TableDir, Option<Table>)>,
     /// For each table name, the table's `next_version` when it was last sent to the external catalog.
     sent: BTreeMap<String, u64>,
 }
 
 /// Opens the table of a topic, and creates it if it does not exist.
 pub(super) async fn open_table(
-    folder: Folder,
+    folder: TableDir,
     mode: &str,
     partitioning: Partitioning,
     now: Timestamp,
@@ -81,7 +81,7 @@ fn new_table(
 
 impl TopicTables {
     /// Takes over a topic's main `table`, and opens its dead-letter table if one exists in the directory `bad`.
-    pub(super) async fn new(mut table: Table, bad: Option<Folder>, now: Timestamp) -> Result<TopicTables> {
+    pub(super) async fn new(mut table: Table, bad: Option<TableDir>, now: Timestamp) -> Result<TopicTables> {
         table.take_over(now).await?;
         table.follow_move(now).await?;
         let mut bad = match bad {
@@ -95,14 +95,14 @@ impl TopicTables {
     }
 
     /// Returns the next offset to read in each partition, with its leader epoch.
-    pub(super) fn reached(&self) -> BTreeMap<i32, Reached> {
+    pub(super) fn reached(&self) -> BTreeMap<i32, ReadPosition> {
         let epochs = self.table.metadata.epochs();
         let epoch = |partition: &i32| epochs.get(partition).copied().unwrap_or(-1);
         self.table.metadata.offsets().into_iter().map(|(index, next)| (index, (next, epoch(&index)))).collect()
     }
 
     /// Returns the main table's directory and current version.
-    pub(super) fn version(&self) -> (&Folder, u64) {
+    pub(super) fn version(&self) -> (&TableDir, u64) {
         (self.table.folder(), self.table.next_version() - 1)
     }
 
@@ -118,7 +118,7 @@ impl TopicTables {
 
     /// Records the mode in which subsequent records are read. It is persisted with the next commit.
     pub(super) fn continue_in(&mut self, mode: &str) {
-        let mut modes = Modes::of(&self.table.metadata);
+        let mut modes = Modes::load(&self.table.metadata);
         modes.continue_in(&self.full_mode(mode), self.table.metadata.offsets());
         modes.store(&mut self.table.metadata);
     }
@@ -136,8 +136,8 @@ impl TopicTables {
     /// After an error the tables must be opened again.
     pub(super) async fn advance(
         &mut self,
-        partitions: Vec<Readable>,
-        values: Values,
+        partitions: Vec<ReadablePartition>,
+        values: ValueColumns,
         shutdown: &Shutdown,
         now: Timestamp,
     ) -> Result<bool> {
@@ -148,13 +148,14 @@ impl TopicTables {
         }
         let files = |table: &Table| {
             let name = commit_name(table.next_version());
-            Files::new(table.folder().clone(), name, columns(&table.metadata), table.metadata.partitioning())
+            DataFileSet::new(table.folder().clone(), name, columns(&table.metadata), table.metadata.partitioning())
         };
         let bad = self.bad.as_ref().map(|(folder, table)| match table {
             Some(table) => (files(table), self.dead_letter_offsets(&table.metadata, &waiting)),
             None => {
                 let metadata = new_bad_table(folder.url().to_owned(), now);
-                let files = Files::new(folder.clone(), commit_name(2), columns(&metadata), metadata.partitioning());
+                let files =
+                    DataFileSet::new(folder.clone(), commit_name(2), columns(&metadata), metadata.partitioning());
                 (files, BTreeMap::new())
             }
         });
@@ -162,9 +163,9 @@ impl TopicTables {
             waiting.iter().map(|partition| (partition.range.partition, partition.epoch)).collect();
         let (stop, _guard) = Shutdown::scoped();
         let uploads = Uploads { runtime: Handle::current(), stop };
-        let filling = Filling { values, table: files(&self.table), bad, uploads };
+        let filling = RecordConverter { values, table: files(&self.table), bad, uploads };
         let filled = shutdown.blocking(move || filling.fill(waiting)).await.ok_or(TableError::Stopping)??;
-        let Filled { table: files, bad: bad_files, offsets, is_full } = filled;
+        let ConvertedFiles { table: files, bad: bad_files, offsets, is_full } = filled;
         let epochs: BTreeMap<_, _> = epochs.into_iter().filter(|(index, _)| offsets.contains_key(index)).collect();
         if let (Some((folder, table)), Some(files)) = (&mut self.bad, bad_files.filter(|files| !files.files.is_empty()))
         {
@@ -180,17 +181,17 @@ impl TopicTables {
                     table.insert(opened)
                 }
             };
-            table.commit(Change::of(files, offsets.clone(), epochs.clone()), now).await?;
+            table.commit(Change::new(files, offsets.clone(), epochs.clone()), now).await?;
             table.tidy(shutdown, now).await?;
         }
-        self.table.commit(Change::of(files, offsets, epochs), now).await?;
+        self.table.commit(Change::new(files, offsets, epochs), now).await?;
         self.table.tidy(shutdown, now).await?;
         Ok(is_full)
     }
 
     /// Commits lower offsets for partitions that lost records and have no new ones yet. This must happen right away: if
     /// the leader epoch is unchanged, the loss becomes undetectable once the log grows again.
-    async fn rewind(&mut self, partitions: &[Readable], now: Timestamp) -> Result<()> {
+    async fn rewind(&mut self, partitions: &[ReadablePartition], now: Timestamp) -> Result<()> {
         let lost = partitions.iter().filter_map(|partition| {
             let from = partition.lost_from.filter(|from| *from >= partition.range.end)?;
             Some((partition.range.partition, from))
@@ -206,10 +207,11 @@ impl TopicTables {
         );
         let dead_letters = self.bad.as_mut().and_then(|(_, table)| table.as_mut());
         for table in dead_letters.into_iter().chain([&mut self.table]) {
-            let files = Files::new(table.folder().clone(), String::new(), columns(&table.metadata), Partitioning::None);
+            let files =
+                DataFileSet::new(table.folder().clone(), String::new(), columns(&table.metadata), Partitioning::None);
             let known = table.metadata.offsets();
             let offsets = lost.iter().filter_map(|(index, from)| Some((*index, *known.get(index)?.min(from))));
-            table.commit(Change::of(files, offsets.collect(), BTreeMap::new()), now).await?;
+            table.commit(Change::new(files, offsets.collect(), BTreeMap::new()), now).await?;
         }
         Ok(())
     }
@@ -228,10 +230,14 @@ impl TopicTables {
     }
 
     /// Returns, for each partition, the first offset that the dead-letter table does not cover yet.
-    fn dead_letter_offsets(&self, dead_letters: &TableMetadata, partitions: &[Readable]) -> BTreeMap<i32, Offset> {
+    fn dead_letter_offsets(
+        &self,
+        dead_letters: &TableMetadata,
+        partitions: &[ReadablePartition],
+    ) -> BTreeMap<i32, Offset> {
         let (mut next, epochs, main_epochs) =
             (dead_letters.offsets(), dead_letters.epochs(), self.table.metadata.epochs());
-        for Readable { range, lost_from, .. } in partitions {
+        for ReadablePartition { range, lost_from, .. } in partitions {
             // Rewind to where the log lost records, unless the dead-letter table has a newer epoch: then a failed
             // attempt has already added some of the replacement records.
             if let (Some(from), Some(next)) = (lost_from, next.get_mut(&range.partition))
@@ -244,7 +250,7 @@ impl TopicTables {
     }
 
     /// Returns the partitions with records after the table's offsets.
-    fn unread(&self, partitions: Vec<Readable>) -> Vec<Readable> {
+    fn unread(&self, partitions: Vec<ReadablePartition>) -> Vec<ReadablePartition> {
         let known = self.table.metadata.offsets();
         let unread = partitions.into_iter().filter_map(|mut partition| {
             let range = &mut partition.range;
@@ -262,8 +268,8 @@ impl TopicTables {
             }
             (range.start < range.end).then_some(partition)
         });
-        let unread: Vec<Readable> = unread.collect();
-        for Readable { range, lost_from, .. } in &unread {
+        let unread: Vec<ReadablePartition> = unread.collect();
+        for ReadablePartition { range, lost_from, .. } in &unread {
             if let (Some(from), Some(to)) = (lost_from, known.get(&range.partition)) {
                 tracing::warn!(
                     table = self.table.folder().url(),

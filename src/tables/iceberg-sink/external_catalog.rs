@@ -62,7 +62,10 @@ impl ExternalCatalog {
     ///
     /// # Errors
     /// An error message that names the invalid config key.
-    pub(crate) fn of(values: &ConfigValues, connector: &ConnectionFactory) -> Result<Option<ExternalCatalog>, String> {
+    pub(crate) fn from_config(
+        values: &ConfigValues,
+        connector: &ConnectionFactory,
+    ) -> Result<Option<ExternalCatalog>, String> {
         let Some(url) = url(values)? else { return Ok(None) };
         let options = options(values)?;
         let tls = if url.is_secure { Some(tls(&url, &options)?) } else { None };
@@ -310,7 +313,7 @@ impl IcebergTables {
         if let Some(known) = &*external
             && known.options != options(&values)?
         {
-            *external = ExternalCatalog::of(&values, &known.connector)?.map(Arc::new);
+            *external = ExternalCatalog::from_config(&values, &known.connector)?.map(Arc::new);
         }
         Ok(external.clone())
     }

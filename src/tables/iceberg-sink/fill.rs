@@ -21,9 +21,9 @@ use strandline_scan::scan::{ScanBound, ScanOptions, TopicScan};
 use strandline_scan::schema::{Binary, ScanColumn, ScanSchema};
 use tokio::runtime::Handle;
 
-use super::folder::{Folder, Result, TableError};
-use super::source::Readable;
-use super::values::{Bad, Writing};
+use super::folder::{Result, TableDir, TableError};
+use super::source::ReadablePartition;
+use super::values::{BatchWriter, InvalidRows};
 
 /// Target size of a data file, in bytes.
 pub(super) const FULL: usize = 64 << 20;
@@ -32,7 +32,7 @@ const MAX_COMMIT_BYTES: i64 = 512 << 20;
 
 /// How record values are mapped to table columns.
 #[derive(Debug, Clone)]
-pub(super) enum Values {
+pub(super) enum ValueColumns {
     /// One binary column with the raw value.
     Bytes,
     /// One column per field of a JSON object.
@@ -63,20 +63,20 @@ impl Uploads {
 
 /// The data files being written to one table for one commit.
 #[derive(Debug)]
-pub(super) struct Files {
+pub(super) struct DataFileSet {
     pub(super) columns: Columns,
     pub(super) files: Vec<DataFile>,
-    folder: Folder,
+    folder: TableDir,
     name: String,
     by: Partitioning,
     /// The current writer, and the schema that it was created with.
     writer: Option<(Schema, DataWriter)>,
 }
 
-impl Files {
+impl DataFileSet {
     /// Creates an empty set of files, whose names will start with `name`.
-    pub(super) fn new(folder: Folder, name: String, columns: Columns, partitioning: Partitioning) -> Files {
-        Files { columns, files: Vec::new(), folder, name, by: partitioning, writer: None }
+    pub(super) fn new(folder: TableDir, name: String, columns: Columns, partitioning: Partitioning) -> DataFileSet {
+        DataFileSet { columns, files: Vec::new(), folder, name, by: partitioning, writer: None }
     }
 
     /// Returns the id of the top-level column `name`, such as `offset` or `key`.
@@ -121,28 +121,28 @@ impl Files {
 }
 
 /// Converts records to the data files of one commit.
-pub(super) struct Filling {
-    pub(super) values: Values,
+pub(super) struct RecordConverter {
+    pub(super) values: ValueColumns,
     /// The main table's files. `bad` holds the dead-letter table's files and its next offset in each partition.
-    pub(super) table: Files,
-    pub(super) bad: Option<(Files, BTreeMap<i32, Offset>)>,
+    pub(super) table: DataFileSet,
+    pub(super) bad: Option<(DataFileSet, BTreeMap<i32, Offset>)>,
     pub(super) uploads: Uploads,
 }
 
 /// The uploaded data files of one commit.
 #[derive(Debug)]
-pub(super) struct Filled {
-    pub(super) table: Files,
-    pub(super) bad: Option<Files>,
+pub(super) struct ConvertedFiles {
+    pub(super) table: DataFileSet,
+    pub(super) bad: Option<DataFileSet>,
     /// The next offset of each partition.
     pub(super) offsets: BTreeMap<i32, Offset>,
     /// Whether the commit reached its size limit, so that more records may remain.
     pub(super) is_full: bool,
 }
 
-impl Filling {
+impl RecordConverter {
     /// Converts the records of `partitions` until they run out or the commit reaches its size limit.
-    pub(super) fn fill(mut self, partitions: Vec<Readable>) -> Result<Filled> {
+    pub(super) fn fill(mut self, partitions: Vec<ReadablePartition>) -> Result<ConvertedFiles> {
         let mut offsets = BTreeMap::new();
         let mut is_full = false;
         for partition in partitions {
@@ -158,11 +158,11 @@ impl Filling {
         if let Some(bad) = &mut bad {
             bad.finish(&self.uploads)?;
         }
-        Ok(Filled { table: self.table, bad, offsets, is_full })
+        Ok(ConvertedFiles { table: self.table, bad, offsets, is_full })
     }
 
     /// Converts a partition's records. Returns the next offset to read, and whether the whole range was converted.
-    fn fill_from(&mut self, partition: &Readable) -> Result<(Offset, bool)> {
+    fn fill_from(&mut self, partition: &ReadablePartition) -> Result<(Offset, bool)> {
         let range = partition.range;
         let options = ScanOptions {
             start: ScanBound::Offset(range.start),
@@ -171,7 +171,7 @@ impl Filling {
             scan_schema: ScanSchema { binary: Binary::Small, ..ScanSchema::default() },
             ..ScanOptions::default()
         };
-        if let Values::WithSchemas(schemas) = &self.values {
+        if let ValueColumns::WithSchemas(schemas) = &self.values {
             schemas.set_topic(partition.source.topic());
         }
         let mut reader = TopicScan::new(partition.source.clone(), options)?.reader();
@@ -179,7 +179,8 @@ impl Filling {
             if self.uploads.stop.has_begun() {
                 return Err(TableError::Stopping);
             }
-            let bad = Writing { files: &mut self.table, uploads: &self.uploads, batch: &batch }.write(&self.values)?;
+            let bad =
+                BatchWriter { files: &mut self.table, uploads: &self.uploads, batch: &batch }.write(&self.values)?;
             self.write_dead_letters(&batch, bad)?;
             if let Some(last) = last_offset(&batch).filter(|_| self.table.bytes() >= MAX_COMMIT_BYTES) {
                 return Ok((last + 1, false));
@@ -189,7 +190,7 @@ impl Filling {
     }
 
     /// Writes invalid rows to the dead-letter table.
-    fn write_dead_letters(&mut self, batch: &RecordBatch, mut bad: Bad) -> Result<()> {
+    fn write_dead_letters(&mut self, batch: &RecordBatch, mut bad: InvalidRows) -> Result<()> {
         let Some((files, next)) = &mut self.bad else { return Ok(()) };
         let (Some(partitions), Some(offsets)) = (batch.column_by_name("partition"), batch.column_by_name("offset"))
         else {

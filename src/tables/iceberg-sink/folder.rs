@@ -58,7 +58,7 @@ pub(super) type Result<T> = std::result::Result<T, TableError>;
 
 /// A table's directory in the object store. See the module docs for its layout.
 #[derive(Debug, Clone)]
-pub(super) struct Folder {
+pub(super) struct TableDir {
     store: Store,
     root: Path,
     url: String,
@@ -87,11 +87,11 @@ pub(super) fn stored_name<'a>(store: &Store, name: &'a str) -> &'a str {
     name.get(name.len().saturating_sub(255)..).filter(|_| store.is_folder()).unwrap_or(name)
 }
 
-impl Folder {
+impl TableDir {
     /// Returns the table directory `name` in the given cluster.
-    pub(super) fn of(store: &Store, cluster_id: &str, name: &str) -> Folder {
+    pub(super) fn new(store: &Store, cluster_id: &str, name: &str) -> TableDir {
         let (cluster, name) = (tables_folder(cluster_id), stored_name(store, name));
-        Folder {
+        TableDir {
             store: store.clone(),
             root: store.root.clone().join(TABLES).join(cluster.as_str()).join(name),
             url: format!("{}/{TABLES}/{cluster}/{name}", store.url_in_tables.trim_end_matches('/')),
@@ -101,10 +101,10 @@ impl Folder {
 
     /// Adapts the directory's URL to an existing table. If the table's location uses the store URL exactly as
     /// configured, that form is kept.
-    pub(super) fn of_existing(self, table: &TableMetadata) -> Folder {
+    pub(super) fn of_existing(self, table: &TableMetadata) -> TableDir {
         let name = self.versions.trim_end_matches("/metadata");
         let given = format!("{}/{name}", self.store.url.trim_end_matches('/'));
-        if table.location == given { Folder { url: given, ..self } } else { self }
+        if table.location == given { TableDir { url: given, ..self } } else { self }
     }
 
     /// Returns the path of the table's `metadata` directory, relative to the store's root.
@@ -245,7 +245,7 @@ mod tests {
         for (store, name, expected) in
             [(&given, "old", "az://lake"), (&readable, "old", "az://lake"), (&readable, "new", "abfss://lake@shop")]
         {
-            let table = open_table(Folder::of(store, "c", name), KEY_VALUE, Default::default(), 0).await.unwrap();
+            let table = open_table(TableDir::new(store, "c", name), KEY_VALUE, Default::default(), 0).await.unwrap();
             assert_eq!(table.folder().url_of("x"), format!("{expected}/tables/c/{name}/x"));
         }
     }

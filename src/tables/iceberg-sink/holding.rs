@@ -14,7 +14,7 @@ use strandline_config::topic as key;
 use strandline_metadata::image::TopicImage;
 use strandline_replica::Partition;
 
-use super::folder::Folder;
+use super::folder::TableDir;
 use super::{IcebergTables, folder_name};
 
 /// How often to poll the offsets of tables that other brokers commit.
@@ -45,7 +45,7 @@ struct Wait {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Stage {
-    Patience,
+    Holding,
     Grace,
     Over,
 }
@@ -57,7 +57,7 @@ impl Wait {
             return false;
         }
         self.until = now.saturating_add(GRACE_MS);
-        self.stage = if self.stage == Stage::Patience { Stage::Grace } else { Stage::Over };
+        self.stage = if self.stage == Stage::Holding { Stage::Grace } else { Stage::Over };
         self.stage == Stage::Over
     }
 }
@@ -87,7 +87,7 @@ impl IcebergTables {
             return next.max(start);
         }
         let until = now.saturating_add(MAX_HOLD_MS).saturating_add(values.get(key::ICEBERG_TARGET_LAG_MS));
-        let new = Wait { next, until, stage: Stage::Patience };
+        let new = Wait { next, until, stage: Stage::Holding };
         if self.store.is_none() && !progress.waits.contains_key(&(id, name.partition)) {
             tracing::warn!(
                 partition = %name,
@@ -132,7 +132,7 @@ impl IcebergTables {
                 if self.running.lock().contains_key(&id) {
                     continue;
                 }
-                let folder = Folder::of(store, &self.node.cluster_id, &folder_name(&name, id));
+                let folder = TableDir::new(store, &self.node.cluster_id, &folder_name(&name, id));
                 match self.node.shutdown.unless_begun(self.newest(id, &folder)).await {
                     None => return,
                     Some(Ok(newest)) => {

@@ -60,9 +60,9 @@ use strandline_network::NetworkClient;
 use strandline_store::{self as store, ObjectStoreOptions, Store};
 use tokio::sync::{Notify, Semaphore};
 
-use committer::{Heir, TopicTables, open_table};
-use fill::Values as ValueColumns;
-use folder::{Folder, TableError};
+use committer::{InheritingTopic, TopicTables, open_table};
+use fill::ValueColumns;
+use folder::{TableDir, TableError};
 
 pub use catalog::CatalogResponse;
 use external_catalog::ExternalCatalog;
@@ -106,7 +106,7 @@ pub struct IcebergTables {
 
 /// The settings of an Iceberg-enabled topic whose table this broker commits.
 #[derive(Debug)]
-struct Led {
+struct LedTopic {
     name: String,
     id: Uuid,
     /// The leader of each partition, by partition index.
@@ -145,7 +145,7 @@ impl IcebergTables {
     }
 
     fn create(broker: BrokerHandle, store: Option<Store>) -> Result<Arc<dyn IcebergSinkService>, String> {
-        let external = ExternalCatalog::of(&broker.node().values(), broker.connector())?;
+        let external = ExternalCatalog::from_config(&broker.node().values(), broker.connector())?;
         let tables = Arc::new(IcebergTables {
             node: broker.node().clone(),
             broker,
@@ -170,12 +170,12 @@ impl IcebergTables {
         (values.get(key::ICEBERG_MODE) != DISABLED).then_some(values)
     }
 
-    fn led_in(&self, image: &MetadataImage, topic: &TopicImage) -> Option<Led> {
+    fn led_in(&self, image: &MetadataImage, topic: &TopicImage) -> Option<LedTopic> {
         topic.partitions.first().filter(|first| first.leader == self.node.id)?;
         let values = self.values(image, &topic.name)?;
         let lag = u64::try_from(values.get(key::ICEBERG_TARGET_LAG_MS)).unwrap_or_default();
         let leaders = topic.partitions.iter().map(|partition| partition.leader).collect();
-        Some(Led {
+        Some(LedTopic {
             name: topic.name.clone(),
             id: topic.id,
             leaders,
@@ -188,7 +188,7 @@ impl IcebergTables {
     }
 
     /// Returns the topics whose tables this broker commits.
-    fn led(&self) -> Vec<Led> {
+    fn led(&self) -> Vec<LedTopic> {
         self.broker.read(|image| image.topics().filter_map(|topic| self.led_in(image, topic)).collect())
     }
 
@@ -196,7 +196,7 @@ impl IcebergTables {
     ///
     /// # Errors
     /// Fails if the store cannot be read, or if it holds an older version than this broker has already seen.
-    async fn newest(&self, topic: Uuid, folder: &Folder) -> Result<Option<(u64, TableMetadata)>, TableError> {
+    async fn newest(&self, topic: Uuid, folder: &TableDir) -> Result<Option<(u64, TableMetadata)>, TableError> {
         match self.broker.store_checkpoint() {
             Some(checkpoint) => checkpoint.checked(topic, folder.versions(), folder.newest()).await,
             None => Ok(None),
@@ -261,7 +261,7 @@ impl IcebergTables {
     }
 
     /// Commits new records to the topic's tables. Returns whether more records remain.
-    async fn advance(&self, led: &Led, tables: &mut Option<TopicTables>) -> Result<bool, TableError> {
+    async fn advance(&self, led: &LedTopic, tables: &mut Option<TopicTables>) -> Result<bool, TableError> {
         let Some(store) = &self.store else { return Ok(false) };
         let _slot = self.slots.acquire().await.map_err(|_| TableError::Stopping)?;
         let now = self.node.clock.now();
@@ -272,9 +272,9 @@ impl IcebergTables {
             Some(tables) if tables.drops_bad() == led.drops_bad => tables,
             _ => {
                 let name = folder_name(&led.name, led.id);
-                let bad =
-                    (!led.drops_bad).then(|| Folder::of(store, &self.node.cluster_id, &format!("{name}{BAD_FOLDER}")));
-                let folder = Folder::of(store, &self.node.cluster_id, &name);
+                let bad = (!led.drops_bad)
+                    .then(|| TableDir::new(store, &self.node.cluster_id, &format!("{name}{BAD_FOLDER}")));
+                let folder = TableDir::new(store, &self.node.cluster_id, &name);
                 self.newest(led.id, &folder).await?;
                 let table = open_table(folder, &led.mode, led.by, now).await?;
                 let mut opened = TopicTables::new(table, bad, now).await?;
@@ -284,7 +284,7 @@ impl IcebergTables {
                         self.partitions_of(&led.name, led.id, &led.leaders, &BTreeMap::new(), &stop).await?;
                     let ranges = partitions.iter().filter(|_| !led.is_compacted).map(|partition| partition.range);
                     let complete_from = ranges.map(|range| (range.partition, range.start)).collect();
-                    let heir = Heir { origin, mode: &led.mode, complete_from };
+                    let heir = InheritingTopic { origin, mode: &led.mode, complete_from };
                     opened.inherit(store, heir, &self.node.shutdown, now).await.inspect_err(|_| {
                         tracing::warn!(
                             topic = led.name,
@@ -298,7 +298,7 @@ impl IcebergTables {
         };
         let reached = tables.reached();
         let partitions = self.partitions_of(&led.name, led.id, &led.leaders, &reached, &stop).await?;
-        let has_changed = partitions.iter().any(|source::Readable { range, lost_from, .. }| {
+        let has_changed = partitions.iter().any(|source::ReadablePartition { range, lost_from, .. }| {
             lost_from.is_some() || reached.get(&range.partition).map_or(range.start, |(next, _)| *next) < range.end
         });
         // Confirm the store's identity before uploading. If files went to a different store and the right one then came

@@ -18,7 +18,7 @@ use strandline_iceberg::fields::{ColumnAnnotations, ColumnRole, FieldColumns, sh
 use strandline_iceberg::schema::{FIELD_ID, Field, FieldIdAllocator};
 use strandline_json::raw::{self, Member};
 
-use super::classes::{Class, JSON, Leaf, MAX_DEPTH, most_lists};
+use super::classes::{Class, JSON, Leaf, MAX_DEPTH, list_depth_limit};
 use super::fill::Columns;
 
 /// How many distinct fields always get columns, at the top level and in a nested object. Beyond that, a new field gets
@@ -33,8 +33,8 @@ const OTHERS: &str = "other_fields";
 
 /// Why an object cannot be written.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Stuck {
-    NoJson,
+pub(super) enum RouteError {
+    InvalidJson,
     NoColumn,
 }
 
@@ -100,16 +100,16 @@ impl Router {
         let names: HashMap<i32, &str> =
             top.iter().flat_map(|(name, ids)| ids.iter().map(|id| (*id, name.as_str()))).collect();
         let (ids, first_new) = (FieldIdAllocator { last: columns.ids }, columns.ids + 1);
-        let lists_left = most_lists(&columns.schema.fields);
+        let lists_left = list_depth_limit(&columns.schema.fields);
         let mut state = State { ids, first_new, count: 0, stamp: 0, cells: 0, lists_left };
-        let mut root = Object::of(&columns.schema.fields, notes, Some(&names), &mut state.count);
+        let mut root = Object::from_fields(&columns.schema.fields, notes, Some(&names), &mut state.count);
         root.finish(first_new);
         Router { root, state }
     }
 
     /// Appends `json` to `out`, rewritten with column ids as keys, and returns its cell count. If `is_last` (the final
     /// pass), a value with no matching column falls back to a JSON column.
-    pub(super) fn write(&mut self, json: &[u8], is_last: bool, out: &mut Vec<u8>) -> Result<usize, Stuck> {
+    pub(super) fn write(&mut self, json: &[u8], is_last: bool, out: &mut Vec<u8>) -> Result<usize, RouteError> {
         let start = out.len();
         self.state.cells = self.root.width;
         let written = self.root.write(json, 0, is_last, &mut self.state, out);
@@ -138,7 +138,12 @@ impl Router {
 impl Object {
     /// Builds the routing state for a struct's fields. For the top level, `top` maps each value column's id to its JSON
     /// field name, and other columns are skipped.
-    fn of(fields: &[Field], notes: &ColumnAnnotations, top: Option<&HashMap<i32, &str>>, count: &mut usize) -> Object {
+    fn from_fields(
+        fields: &[Field],
+        notes: &ColumnAnnotations,
+        top: Option<&HashMap<i32, &str>>,
+        count: &mut usize,
+    ) -> Object {
         let mut object = Object::default();
         for field in fields {
             let (class, inner) = Class::of_column(&field.kind);
@@ -156,7 +161,7 @@ impl Object {
                 continue;
             };
             *count += 1;
-            let (slot, inner) = (object.slot(name), Object::of(inner, notes, None, count));
+            let (slot, inner) = (object.slot(name), Object::from_fields(inner, notes, None, count));
             object.slots[slot].columns.push(Column::new(field.id, class, inner));
         }
         object
@@ -187,8 +192,8 @@ impl Object {
         is_last: bool,
         state: &mut State,
         out: &mut Vec<u8>,
-    ) -> Result<(), Stuck> {
-        self.write_members(raw::members(json).ok_or(Stuck::NoJson)?, depth, is_last, state, out)
+    ) -> Result<(), RouteError> {
+        self.write_members(raw::members(json).ok_or(RouteError::InvalidJson)?, depth, is_last, state, out)
     }
 
     fn write_members(
@@ -198,7 +203,7 @@ impl Object {
         is_last: bool,
         state: &mut State,
         out: &mut Vec<u8>,
-    ) -> Result<(), Stuck> {
+    ) -> Result<(), RouteError> {
         state.stamp += 1;
         let (start, stamp, mut guess, mut others) = (out.len(), state.stamp, 0, Vec::new());
         out.push(b'{');
@@ -214,11 +219,11 @@ impl Object {
             if *value == b"null" {
                 continue;
             }
-            let class = Class::of(value, 0).ok_or(Stuck::NoJson)?;
-            match slot
-                .map_or(Err(Stuck::NoColumn), |slot| self.slots[slot].write(value, class, depth, is_last, state, out))
-            {
-                Err(Stuck::NoColumn) if is_last => {
+            let class = Class::of_value(value, 0).ok_or(RouteError::InvalidJson)?;
+            match slot.map_or(Err(RouteError::NoColumn), |slot| {
+                self.slots[slot].write(value, class, depth, is_last, state, out)
+            }) {
+                Err(RouteError::NoColumn) if is_last => {
                     others.extend(others.is_empty().then_some(b'{'));
                     raw::put_name(&mut others, name);
                     others.extend_from_slice(value);
@@ -243,7 +248,7 @@ impl Object {
         for (name, value) in members.iter().filter(|(_, value)| *value != b"null") {
             let has_room = self.slots.len() < max_fields && state.count < MAX_COLUMNS;
             let slot = self.by_name.get(&**name).copied().or_else(|| has_room.then(|| self.slot(name)));
-            if let (Some(slot), Some(class)) = (slot, Class::of(value, 0)) {
+            if let (Some(slot), Some(class)) = (slot, Class::of_value(value, 0)) {
                 self.slots[slot].grow(value, class, depth, state);
             }
         }
@@ -340,7 +345,7 @@ impl Slot {
         is_last: bool,
         state: &mut State,
         out: &mut Vec<u8>,
-    ) -> Result<(), Stuck> {
+    ) -> Result<(), RouteError> {
         let start = out.len();
         // Older tables may have several struct columns for one field. Prefer a struct that has all the needed columns,
         // and fall back to the first struct only on the final pass.
@@ -352,7 +357,7 @@ impl Slot {
                 out.extend_from_slice(&column.key);
                 let cells = state.cells;
                 match column.write(value, column.class.lists, depth, is_last, state, out) {
-                    Err(Stuck::NoColumn) => {
+                    Err(RouteError::NoColumn) => {
                         out.truncate(start);
                         state.cells = cells;
                     }
@@ -360,7 +365,7 @@ impl Slot {
                 }
             }
         }
-        let column = is_last.then(|| self.column_for(JSON, state)).flatten().ok_or(Stuck::NoColumn)?;
+        let column = is_last.then(|| self.column_for(JSON, state)).flatten().ok_or(RouteError::NoColumn)?;
         out.extend_from_slice(&self.columns[column].key);
         out.extend_from_slice(value);
         Ok(())
@@ -413,7 +418,7 @@ impl Column {
         is_last: bool,
         state: &mut State,
         out: &mut Vec<u8>,
-    ) -> Result<(), Stuck> {
+    ) -> Result<(), RouteError> {
         if self.class.leaf != Leaf::Object || value == b"null" {
             out.extend_from_slice(value);
             return Ok(());
@@ -421,10 +426,10 @@ impl Column {
         if lists == 0 {
             return self.object.write(value, depth + 1, is_last, state, out);
         }
-        let items = raw::items(value).ok_or(Stuck::NoJson)?;
+        let items = raw::items(value).ok_or(RouteError::InvalidJson)?;
         state.cells += items.len() * self.object.width;
         if state.cells > MAX_CELLS {
-            return Err(Stuck::NoColumn);
+            return Err(RouteError::NoColumn);
         }
         out.push(b'[');
         for (index, item) in items.into_iter().enumerate() {

@@ -23,7 +23,7 @@ const BACKOFF: Backoff = Backoff { first: Duration::from_millis(50), longest: Du
 
 /// A partition's record source and readable offset range.
 #[derive(Debug, Clone)]
-pub(super) struct Readable {
+pub(super) struct ReadablePartition {
     pub(super) source: SharedScanSource,
     /// The range of committed records.
     pub(super) range: PartitionOffsetRange,
@@ -33,15 +33,15 @@ pub(super) struct Readable {
     pub(super) lost_from: Option<Offset>,
 }
 
-impl Readable {
+impl ReadablePartition {
     /// Wraps `source`, which may cover other partitions too, so that it exposes only `range`.
-    pub(super) fn new(source: SharedScanSource, range: PartitionOffsetRange) -> Readable {
-        Readable { source: Arc::new(OnePartition { source, range }), range, epoch: -1, lost_from: None }
+    pub(super) fn new(source: SharedScanSource, range: PartitionOffsetRange) -> ReadablePartition {
+        ReadablePartition { source: Arc::new(OnePartition { source, range }), range, epoch: -1, lost_from: None }
     }
 }
 
 /// A table's position in a partition: the next offset to read, and the leader epoch at that offset (-1 if unknown).
-pub(super) type Reached = (Offset, LeaderEpoch);
+pub(super) type ReadPosition = (Offset, LeaderEpoch);
 
 /// Restricts a source to one partition with known offsets, so that leaderless partitions elsewhere in the topic do not
 /// matter.
@@ -89,9 +89,9 @@ impl IcebergTables {
         topic: &str,
         id: Uuid,
         leaders: &[NodeId],
-        next: &BTreeMap<i32, Reached>,
+        next: &BTreeMap<i32, ReadPosition>,
         stop: &Shutdown,
-    ) -> Result<Vec<Readable>> {
+    ) -> Result<Vec<ReadablePartition>> {
         let mut readable = Vec::with_capacity(leaders.len());
         let mut others = Vec::new();
         for (index, leader) in (0..).zip(leaders).filter(|(_, leader)| **leader >= 0) {
@@ -116,7 +116,7 @@ impl IcebergTables {
             let range = source.bounds(true)?.into_iter().next();
             let range = range.ok_or(TableError::Partition(index, "it has no log"))?;
             let epoch = partition.epoch_of(range.end);
-            readable.push(Readable { epoch, lost_from, ..Readable::new(Arc::new(source), range) });
+            readable.push(ReadablePartition { epoch, lost_from, ..ReadablePartition::new(Arc::new(source), range) });
         }
         if others.is_empty() {
             return Ok(readable);
@@ -141,7 +141,7 @@ impl IcebergTables {
                     let end = epoch_end(&network, name, *epoch, within).await.map_err(ScanError::from)?;
                     lost_from = end.filter(|end| end < reached);
                 }
-                readable.push(Readable { epoch, lost_from, ..Readable::new(remote.clone(), range) });
+                readable.push(ReadablePartition { epoch, lost_from, ..ReadablePartition::new(remote.clone(), range) });
             }
         }
         readable.sort_by_key(|partition| partition.range.partition);

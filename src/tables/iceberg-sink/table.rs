@@ -12,8 +12,8 @@ use strandline_common::ids::{LeaderEpoch, Offset, Timestamp};
 use strandline_iceberg::manifest::{DataFile, Entry, Manifest, Status, read_list, write_list, write_manifest};
 use strandline_iceberg::metadata::{KEPT_VERSIONS, NewSnapshot, TableMetadata};
 
-use super::fill::{Columns, Files};
-use super::folder::{Folder, Result, TableError, commit_prefix, metadata_name};
+use super::fill::{Columns, DataFileSet};
+use super::folder::{Result, TableDir, TableError, commit_prefix, metadata_name};
 
 /// The number of snapshots to retain, and how many more may accumulate before the oldest are expired.
 const RETAINED_SNAPSHOTS: usize = 100;
@@ -22,7 +22,7 @@ const EXPIRY_SLACK: usize = 20;
 /// An open Iceberg table. See the module docs.
 #[derive(Debug)]
 pub(super) struct Table {
-    folder: Folder,
+    folder: TableDir,
     version: u64,
     pub(super) metadata: TableMetadata,
     manifests: Vec<Manifest>,
@@ -43,7 +43,11 @@ pub(super) struct Change {
 
 impl Change {
     /// Returns the change that adds these files.
-    pub(super) fn of(files: Files, offsets: BTreeMap<i32, Offset>, epochs: BTreeMap<i32, LeaderEpoch>) -> Change {
+    pub(super) fn new(
+        files: DataFileSet,
+        offsets: BTreeMap<i32, Offset>,
+        epochs: BTreeMap<i32, LeaderEpoch>,
+    ) -> Change {
         Change { files: files.files, columns: files.columns, offsets, epochs }
     }
 }
@@ -59,7 +63,7 @@ fn totals<'a>(files: impl Iterator<Item = &'a DataFile>) -> [i64; 3] {
 
 impl Table {
     /// Opens the table in `folder`, creating it with the metadata from `new` if it does not exist.
-    pub(super) async fn open(folder: Folder, new: impl FnOnce(String) -> TableMetadata) -> Result<Table> {
+    pub(super) async fn open(folder: TableDir, new: impl FnOnce(String) -> TableMetadata) -> Result<Table> {
         if let Some(table) = Table::open_if_exists(folder.clone()).await? {
             return Ok(table);
         }
@@ -72,7 +76,7 @@ impl Table {
     }
 
     /// Opens the table in `folder`. Returns `None` if it does not exist.
-    pub(super) async fn open_if_exists(folder: Folder) -> Result<Option<Table>> {
+    pub(super) async fn open_if_exists(folder: TableDir) -> Result<Option<Table>> {
         let Some((version, metadata)) = folder.newest().await? else { return Ok(None) };
         let manifests = match metadata.snapshot() {
             Some(snapshot) => read_list(&folder.get(&snapshot.manifest_list).await?)?,
@@ -87,7 +91,7 @@ impl Table {
     }
 
     /// Returns the table's directory.
-    pub(super) fn folder(&self) -> &Folder {
+    pub(super) fn folder(&self) -> &TableDir {
         &self.folder
     }
 

@@ -29,15 +29,15 @@ use strandline_scan::source::{LocalPartition, ScanSource};
 use strandline_store::Store;
 
 use super::committer::{TopicTables, open_table};
-use super::fill::Values;
-use super::folder::{Folder, Result, TableError};
-use super::source::Readable;
+use super::fill::ValueColumns;
+use super::folder::{Result, TableDir, TableError};
+use super::source::ReadablePartition;
 
 const NOW: i64 = 1_700_000_000_000;
 
 /// A store that fails after a set number of writes, simulating a broker crash.
 #[derive(Debug)]
-struct Mortal {
+struct CrashingStore {
     inner: Arc<InMemory>,
     /// The number of writes that will still succeed.
     writes: AtomicI64,
@@ -45,7 +45,7 @@ struct Mortal {
     answer_is_lost: bool,
 }
 
-impl fmt::Display for Mortal {
+impl fmt::Display for CrashingStore {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("a store that fails")
     }
@@ -55,11 +55,11 @@ fn killed_error() -> object_store::Error {
     object_store::Error::Generic { store: "test", source: "the broker was killed".into() }
 }
 
-type Answer<T> = std::result::Result<T, object_store::Error>;
+type StoreResult<T> = std::result::Result<T, object_store::Error>;
 
 #[async_trait]
-impl ObjectStore for Mortal {
-    async fn put_opts(&self, location: &Path, payload: PutPayload, options: PutOptions) -> Answer<PutResult> {
+impl ObjectStore for CrashingStore {
+    async fn put_opts(&self, location: &Path, payload: PutPayload, options: PutOptions) -> StoreResult<PutResult> {
         match self.writes.fetch_sub(1, Ordering::Relaxed) {
             1.. => self.inner.put_opts(location, payload, options).await,
             0 if self.answer_is_lost => {
@@ -70,27 +70,27 @@ impl ObjectStore for Mortal {
         }
     }
 
-    async fn put_multipart_opts(&self, _: &Path, _: PutMultipartOptions) -> Answer<Box<dyn MultipartUpload>> {
+    async fn put_multipart_opts(&self, _: &Path, _: PutMultipartOptions) -> StoreResult<Box<dyn MultipartUpload>> {
         Err(killed_error())
     }
 
-    async fn get_opts(&self, location: &Path, options: GetOptions) -> Answer<GetResult> {
+    async fn get_opts(&self, location: &Path, options: GetOptions) -> StoreResult<GetResult> {
         self.inner.get_opts(location, options).await
     }
 
-    fn delete_stream(&self, locations: BoxStream<'static, Answer<Path>>) -> BoxStream<'static, Answer<Path>> {
+    fn delete_stream(&self, locations: BoxStream<'static, StoreResult<Path>>) -> BoxStream<'static, StoreResult<Path>> {
         self.inner.delete_stream(locations)
     }
 
-    fn list(&self, prefix: Option<&Path>) -> BoxStream<'static, Answer<ObjectMeta>> {
+    fn list(&self, prefix: Option<&Path>) -> BoxStream<'static, StoreResult<ObjectMeta>> {
         self.inner.list(prefix)
     }
 
-    async fn list_with_delimiter(&self, prefix: Option<&Path>) -> Answer<ListResult> {
+    async fn list_with_delimiter(&self, prefix: Option<&Path>) -> StoreResult<ListResult> {
         self.inner.list_with_delimiter(prefix).await
     }
 
-    async fn copy_opts(&self, from: &Path, to: &Path, options: CopyOptions) -> Answer<()> {
+    async fn copy_opts(&self, from: &Path, to: &Path, options: CopyOptions) -> StoreResult<()> {
         self.inner.copy_opts(from, to, options).await
     }
 }
@@ -131,36 +131,36 @@ impl Topic {
         }
     }
 
-    fn readable(&self) -> Vec<Readable> {
+    fn readable(&self) -> Vec<ReadablePartition> {
         let readable = |log: &Log| {
             let local = LocalPartition { reader: log.reader(), end: log.log_end_offset() };
             let source = LocalLogSource::new("t", [(log.partition().partition, local)].into());
             let range = source.bounds(true).unwrap()[0];
-            Readable::new(Arc::new(source), range)
+            ReadablePartition::new(Arc::new(source), range)
         };
         self.logs.iter().map(readable).collect()
     }
 
     /// Returns a view of the store that fails after `writes` writes.
     fn store(&self, writes: i64, answer_is_lost: bool) -> Store {
-        let objects = Mortal { inner: self.objects.clone(), writes: writes.into(), answer_is_lost };
+        let objects = CrashingStore { inner: self.objects.clone(), writes: writes.into(), answer_is_lost };
         Store::over(Arc::new(objects), Path::from("w"), "memory:///w")
     }
 
     async fn open(&self, writes: i64, answer_is_lost: bool) -> Result<TopicTables> {
         let store = self.store(writes, answer_is_lost);
-        let [folder, bad] = ["t-1", "t-1-dlq"].map(|name| Folder::of(&store, "c", name));
+        let [folder, bad] = ["t-1", "t-1-dlq"].map(|name| TableDir::new(&store, "c", name));
         TopicTables::new(open_table(folder, "json", Partitioning::Day, NOW).await?, Some(bad), NOW).await
     }
 
     async fn advance(&self, tables: &mut TopicTables) -> Result<()> {
-        while tables.advance(self.readable(), Values::Json, &Shutdown::new(), NOW).await? {}
+        while tables.advance(self.readable(), ValueColumns::Json, &Shutdown::new(), NOW).await? {}
         Ok(())
     }
 
     /// Returns the data files of a table.
     async fn files(&self, name: &str) -> Vec<String> {
-        let folder = Folder::of(&self.store(0, false), "c", name);
+        let folder = TableDir::new(&self.store(0, false), "c", name);
         let metadata = folder.newest().await.unwrap().map(|(_, metadata)| metadata);
         let Some(snapshot) = metadata.as_ref().and_then(TableMetadata::snapshot) else { return Vec::new() };
         let mut files = Vec::new();
@@ -174,7 +174,7 @@ impl Topic {
 
     /// Returns the offsets in a table, by partition.
     async fn rows(&self, name: &str) -> BTreeMap<i32, Vec<Offset>> {
-        let folder = Folder::of(&self.store(0, false), "c", name);
+        let folder = TableDir::new(&self.store(0, false), "c", name);
         let mut rows: BTreeMap<i32, Vec<Offset>> = BTreeMap::new();
         for path in self.files(name).await {
             let bytes = folder.get(&path).await.unwrap();
@@ -266,8 +266,9 @@ async fn table_gets_replacement_records_after_an_unclean_election() {
         log.truncate_to(2, NOW).unwrap();
     }
     topic.send(&VALUES[..3]);
-    let cut = topic.readable().into_iter().map(|partition| Readable { epoch: 1, lost_from: Some(2), ..partition });
-    tables.advance(cut.collect(), Values::Json, &Shutdown::new(), NOW).await.unwrap();
+    let cut =
+        topic.readable().into_iter().map(|partition| ReadablePartition { epoch: 1, lost_from: Some(2), ..partition });
+    tables.advance(cut.collect(), ValueColumns::Json, &Shutdown::new(), NOW).await.unwrap();
     assert_eq!(topic.rows("t-1").await[&0], [0, 1, 2, 3, 3, 4]);
     assert_eq!(topic.rows("t-1-dlq").await[&0], [2, 4, 5]);
     assert_eq!(tables.reached(), [(0, (5, 1)), (1, (5, 1))].into());
@@ -283,7 +284,7 @@ async fn small_files_are_merged_and_old_snapshots_expire() {
     }
     let every = (0..2).map(|partition| (partition, (0..150).collect())).collect();
     assert_eq!(topic.rows("t-1").await, every);
-    let folder = Folder::of(&topic.store(0, false), "c", "t-1");
+    let folder = TableDir::new(&topic.store(0, false), "c", "t-1");
     let (_, metadata) = folder.newest().await.unwrap().unwrap();
     assert!(metadata.snapshots.len() <= 120, "{} snapshots", metadata.snapshots.len());
     let summary = &metadata.snapshot().unwrap().summary;

@@ -127,8 +127,12 @@ fn widen(
         (_, DataType::Null) => {}
         (Type::Plain(PrimitiveType::String), _) if is_untyped(kind) => {}
         (Type::Struct(fields), DataType::Struct(kinds)) => {
-            for (name, kind) in kinds.iter().map(|it| (it.name(), it.data_type())).filter(|(_, it)| !it.is_null()) {
-                if let Some(field) = fields.iter_mut().find(|it| notes.source(it) == name && takes_values(it, notes)) {
+            for (name, kind) in
+                kinds.iter().map(|field| (field.name(), field.data_type())).filter(|(_, kind)| !kind.is_null())
+            {
+                if let Some(field) =
+                    fields.iter_mut().find(|field| notes.source(field) == name && takes_values(field, notes))
+                {
                     if widen_field(field, kind, notes, ids).is_some() {
                         continue;
                     }

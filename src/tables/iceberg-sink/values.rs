@@ -14,44 +14,44 @@ use strandline_columns as json;
 use strandline_scan::ScanError;
 use strandline_scan::schema::ScanColumn;
 
-use super::classes::{MAX_DEPTH, most_lists};
-use super::fill::{Files, Uploads, Values};
+use super::classes::{MAX_DEPTH, list_depth_limit};
+use super::fill::{DataFileSet, Uploads, ValueColumns};
 use super::folder::Result;
-use super::router::{Router, Stuck};
+use super::router::{RouteError, Router};
 
 /// Maximum number of cells to decode in one chunk (a soft limit).
 const CELLS_PER_CHUNK: usize = 1 << 23;
 
 /// Invalid rows, as `(row index, reason)`.
-pub(super) type Bad = Vec<(u32, String)>;
+pub(super) type InvalidRows = Vec<(u32, String)>;
 
 /// Writes one record batch, whose keys and values are raw bytes, to a table's data files.
-pub(super) struct Writing<'a> {
-    pub(super) files: &'a mut Files,
+pub(super) struct BatchWriter<'a> {
+    pub(super) files: &'a mut DataFileSet,
     pub(super) uploads: &'a Uploads,
     pub(super) batch: &'a RecordBatch,
 }
 
-impl Writing<'_> {
+impl BatchWriter<'_> {
     /// Writes the valid rows, and returns the invalid rows.
-    pub(super) fn write(&mut self, kind: &Values) -> Result<Bad> {
+    pub(super) fn write(&mut self, kind: &ValueColumns) -> Result<InvalidRows> {
         let column = |column: ScanColumn| self.batch.column_by_name(column.name());
         let (Some(values), Some(headers)) = (column(ScanColumn::Value), column(ScanColumn::Headers)) else {
             return Err(ScanError::Invalid("the scan of a table lacks the values".to_owned()).into());
         };
-        let (bytes, mut bad) = (values.as_binary::<i32>(), Bad::new());
+        let (bytes, mut bad) = (values.as_binary::<i32>(), InvalidRows::new());
         match kind {
-            Values::Bytes => {
+            ValueColumns::Bytes => {
                 let field = Field::new(ScanColumn::Value.name(), DataType::Binary, true);
                 self.typed(&(0..bytes.len() as u32).collect::<Vec<_>>(), &vec![field].into(), vec![values.clone()])?;
             }
-            Values::Json => {
+            ValueColumns::Json => {
                 let objects: Vec<_> =
                     (0..).zip(bytes.iter().map(|value| value.map_or(&b"{}"[..], json::data))).collect();
                 self.objects(&objects, &mut bad)?;
             }
-            Values::WithSchemas(schemas) => {
-                let lists = most_lists(&self.files.columns.schema.fields);
+            ValueColumns::WithSchemas(schemas) => {
+                let lists = list_depth_limit(&self.files.columns.schema.fields);
                 for group in
                     by_schema(schemas, (bytes, headers.as_list()), MAX_DEPTH, lists).map_err(ScanError::from)?
                 {
@@ -87,7 +87,7 @@ impl Writing<'_> {
         self.rows(rows, found.filter_map(|(id, column)| Some((id?, column))).collect())
     }
 
-    fn objects(&mut self, objects: &[(u32, &[u8])], bad: &mut Bad) -> Result<()> {
+    fn objects(&mut self, objects: &[(u32, &[u8])], bad: &mut InvalidRows) -> Result<()> {
         let (mut router, mut out) = (Router::new(&self.files.columns), Vec::new());
         let mut write_all = |router: &mut Router, is_last: bool| -> Vec<_> {
             out.clear();
@@ -98,9 +98,14 @@ impl Writing<'_> {
             objects.iter().map(write).collect()
         };
         let mut written = write_all(&mut router, false);
-        if written.contains(&Err(Stuck::NoColumn)) {
-            router
-                .grow(objects.iter().zip(&written).filter(|(_, it)| **it == Err(Stuck::NoColumn)).map(|(it, _)| it.1));
+        if written.contains(&Err(RouteError::NoColumn)) {
+            router.grow(
+                objects
+                    .iter()
+                    .zip(&written)
+                    .filter(|(_, result)| **result == Err(RouteError::NoColumn))
+                    .map(|(object, _)| object.1),
+            );
             written = write_all(&mut router, true);
         }
         let schema = Arc::new(Schema::new(router.fields()));

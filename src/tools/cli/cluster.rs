@@ -102,7 +102,7 @@ impl Cluster {
                 Action::Status { wait: false } => {
                     let health = admin.health().await?;
                     health::require_current(&health, &mut output, self.json)?;
-                    let status = Status::of(&admin, health).await?;
+                    let status = Status::load(&admin, health).await?;
                     status.write(&mut output, self.json)?;
                     output.flush()?;
                     status.check_room()?;
@@ -196,7 +196,7 @@ impl Partition {
 }
 
 impl Status {
-    async fn of(admin: &Admin, health: ClusterHealth) -> Result<Status, Failure> {
+    async fn load(admin: &Admin, health: ClusterHealth) -> Result<Status, Failure> {
         let source = health.source(admin);
         let admin = source.as_ref().unwrap_or(admin);
         let cluster = admin.describe_cluster().await?;
@@ -247,7 +247,7 @@ impl Status {
     async fn healthy(admin: &Admin) -> Result<Status, Failure> {
         let mut printed = String::new();
         loop {
-            let status = Status::of(admin, admin.health().await?).await?;
+            let status = Status::load(admin, admin.health().await?).await?;
             let outdated =
                 status.health.brokers.iter().filter(|entry| entry.diagnostics().is_some_and(|facts| !facts.is_current));
             let outdated: Vec<NodeId> = outdated.map(|entry| entry.id).collect();

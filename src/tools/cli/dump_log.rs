@@ -93,7 +93,7 @@ enum Kind {
 
 impl Kind {
     /// Identifies a file by its name, ignoring the temporary suffixes `.deleted`, `.cleaned` and `.swap`.
-    fn of(path: &Path) -> Option<Kind> {
+    fn from_path(path: &Path) -> Option<Kind> {
         let name = path.file_name()?.to_str()?;
         let name = [".deleted", ".cleaned", ".swap"].iter().find_map(|end| name.strip_suffix(end)).unwrap_or(name);
         match name {
@@ -125,7 +125,7 @@ impl DumpLog {
         let mut output = Output::stdout();
         let mut all_ok = true;
         for path in self.files.iter().chain(&self.listed) {
-            let Some(kind) = Kind::of(path) else {
+            let Some(kind) = Kind::from_path(path) else {
                 eprintln!("strandline: {}: its name is not one of a file that this command can read", path.display());
                 all_ok &= depth.verify;
                 continue;
@@ -180,7 +180,7 @@ mod tests {
 
     #[test]
     fn file_kind_is_detected_from_the_file_name() {
-        let kind = |name: &str| Kind::of(Path::new(name));
+        let kind = |name: &str| Kind::from_path(Path::new(name));
         assert_eq!(kind("a/00000000000000000000.log"), Some(Kind::Segment));
         assert_eq!(kind("a/00000000000000000000.log.deleted"), Some(Kind::Segment));
         assert_eq!(kind("00000000000000000000-0000000000.checkpoint"), Some(Kind::Segment));

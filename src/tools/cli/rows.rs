@@ -38,7 +38,7 @@ pub(super) struct RowWriter {
     /// Buffered rows for the table format, which is written at the end.
     table: Table,
     /// Maximum number of rows in a table; `None` for no limit.
-    most: Option<u64>,
+    max_rows: Option<u64>,
     rows: u64,
     stream: Option<StreamWriter<Vec<u8>>>,
     parquet: Option<parquet::Writer>,
@@ -50,7 +50,7 @@ impl RowWriter {
         let names: Vec<&str> = schema.fields().iter().map(|field| field.name().as_str()).collect();
         let is_record = names.iter().all(|name| RECORD_COLUMNS.contains(name));
         let table = if is_record { Table::new(&names) } else { Table::verbatim(&names) };
-        RowWriter { format, schema: schema.clone(), table, most: max_rows, rows: 0, stream: None, parquet: None }
+        RowWriter { format, schema: schema.clone(), table, max_rows, rows: 0, stream: None, parquet: None }
     }
 
     /// Writes the rows of a `RecordBatch`.
@@ -76,7 +76,7 @@ impl RowWriter {
             Format::Table => {
                 for row in render::parse_rows(&lines(batch)?) {
                     let values = row.into_iter().map(clipped);
-                    if self.most.is_none_or(|most| self.rows < most) {
+                    if self.max_rows.is_none_or(|max_rows| self.rows < max_rows) {
                         self.table.row(values);
                     }
                     self.rows += 1;
@@ -104,7 +104,7 @@ impl RowWriter {
             Format::Table => self.table.write(output, false)?,
             Format::Csv | Format::Json => {}
         }
-        Ok(self.most.is_some_and(|most| self.rows > most))
+        Ok(self.max_rows.is_some_and(|max_rows| self.rows > max_rows))
     }
 
     /// Returns the Arrow IPC stream writer, creating it (which writes the schema) on first use.

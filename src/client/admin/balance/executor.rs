@@ -74,7 +74,7 @@ impl<'a> ReassignmentExecutor<'a> {
             }
             self.admin.list_topics(true).await?;
             let view = self.admin.network.view();
-            batch.retain(|partition_move| survey.is_same(&partition_move.partition, &view));
+            batch.retain(|partition_move| survey.is_same_topic(&partition_move.partition, &view));
             let skipped = self.start(&batch, may_change_factor).await?;
             batch.retain(|partition_move| !skipped.contains(&partition_move.partition));
             started.extend_from_slice(&batch);
@@ -150,7 +150,8 @@ impl<'a> ReassignmentExecutor<'a> {
         loop {
             self.admin.list_topics(true).await?;
             let view = self.admin.network.view();
-            let mismatch = moves.iter().filter(|partition_move| survey.is_same(&partition_move.partition, &view)).find_map(|partition_move| {
+            let surviving = moves.iter().filter(|planned| survey.is_same_topic(&planned.partition, &view));
+            let mismatch = surviving.find_map(|partition_move| {
                 let replicas = &view.partition(&partition_move.partition.topic, partition_move.partition.partition)?.replicas;
                 (*replicas != partition_move.after).then(|| {
                     let (name, after) = (&partition_move.partition, &partition_move.after);

@@ -38,7 +38,7 @@ pub(super) struct BalancerClusterModel {
 
 impl BalancerClusterModel {
     /// Builds the model from the live cluster. A broker that fails during the read is treated as down.
-    pub(super) async fn of(admin: &Admin, leaving: &[NodeId]) -> Result<BalancerClusterModel> {
+    pub(super) async fn load(admin: &Admin, leaving: &[NodeId]) -> Result<BalancerClusterModel> {
         admin.with_running_brokers(|| BalancerClusterModel::read(admin, leaving)).await
     }
 
@@ -149,12 +149,12 @@ impl BalancerClusterModel {
 
     /// Returns whether the partition's topic has the same id in `view` as in this model, meaning that it was not
     /// deleted or recreated.
-    pub(super) fn is_same(&self, partition: &TopicPartition, view: &MetadataSnapshot) -> bool {
+    pub(super) fn is_same_topic(&self, partition: &TopicPartition, view: &MetadataSnapshot) -> bool {
         view.topics.get(partition.topic.as_str()).map(|topic| &topic.id) == self.ids.get(&partition.topic)
     }
 
     /// Plans the drain of the leaving brokers.
-    pub(super) fn drained(&self) -> Result<BalanceReport> {
+    pub(super) fn plan_drain(&self) -> Result<BalanceReport> {
         let with_role = |role| -> Vec<NodeId> {
             self.brokers.iter().filter(|broker| broker.role == role).map(|broker| broker.id).collect()
         };

@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use super::plan::{AIM, PlannedReplicaPlacement, ReplicaPlacementEligibility};
+use super::plan::{PlannedReplicaPlacement, ReplicaPlacementEligibility, TARGET_PERCENT};
 
 /// `candidates[leader][follower]` lists the partitions whose preferred leadership could pass from `leader` to
 /// `follower`. An entry is stale if the partition's preferred leader has changed since it was added.
@@ -31,7 +31,8 @@ impl PlannedReplicaPlacement {
             givers.sort_by_key(|broker| -led[*broker]);
             let chain = givers.iter().find_map(|from| {
                 let reached = self.reach(*from, &mut offers);
-                let takers = reached.iter().filter(|(to, _)| band.calls_for(led[*from], led[**to], AIM));
+                let takers =
+                    reached.iter().filter(|(to, _)| band.warrants_transfer(led[*from], led[**to], TARGET_PERCENT));
                 let (to, _) = takers.min_by_key(|(to, (_, steps))| (led[**to] > band.mean(), *steps, led[**to]))?;
                 let mut chain: Vec<usize> =
                     std::iter::successors(Some(*to), |broker| reached.get(broker).map(|(before, _)| *before)).collect();

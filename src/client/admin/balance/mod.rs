@@ -119,7 +119,7 @@ impl Admin {
     /// # Errors
     /// Fails if a request fails.
     pub async fn balance(&self, options: &ReassignmentOptions) -> Result<BalanceReport> {
-        let survey = BalancerClusterModel::of(self, &[]).await?;
+        let survey = BalancerClusterModel::load(self, &[]).await?;
         let plan = plan::balance(&survey.brokers, &survey.partitions);
         let mut report = survey.report(&plan.moves);
         report.notes.extend(survey.closed.iter().cloned());
@@ -156,8 +156,8 @@ impl Admin {
         if leaving.is_empty() {
             return Err(ClientError::invalid("specify at least one broker to drain"));
         }
-        let mut survey = BalancerClusterModel::of(self, leaving).await?;
-        let mut report = survey.drained()?;
+        let mut survey = BalancerClusterModel::load(self, leaving).await?;
+        let mut report = survey.plan_drain()?;
         if !options.dry_run {
             for id in leaving {
                 report.notes.extend(self.cordon_if_possible(*id).await?);
@@ -166,8 +166,8 @@ impl Admin {
             for round in 1.. {
                 mover.run(&survey, &moves, false).await?;
                 // A topic may have been created before the cordon took effect.
-                survey = BalancerClusterModel::of(self, leaving).await?;
-                moves = survey.drained()?.moves;
+                survey = BalancerClusterModel::load(self, leaving).await?;
+                moves = survey.plan_drain()?.moves;
                 let is_from_leaving =
                     |partition_move: &PartitionMove| partition_move.before.iter().any(|id| leaving.contains(id));
                 if survey.misdirected.is_empty() && !moves.iter().any(is_from_leaving) {
@@ -206,7 +206,7 @@ impl Admin {
         targets: &[(TopicPartition, Vec<NodeId>)],
         options: &ReassignmentOptions,
     ) -> Result<BalanceReport> {
-        let survey = BalancerClusterModel::of(self, &[]).await?;
+        let survey = BalancerClusterModel::load(self, &[]).await?;
         let mut planned = Vec::new();
         for (partition, target) in targets {
             let unknown =

@@ -16,8 +16,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use strandline_common::ids::NodeId;
 
 /// Deviations from the mean, in percent: the largest that counts as even, and the target that a plan aims for.
-pub(super) const EVEN: i128 = 10;
-pub(super) const AIM: i128 = 5;
+pub(super) const EVEN_PERCENT: i128 = 10;
+pub(super) const TARGET_PERCENT: i128 = 5;
 
 /// Whether the planner may move replicas to or from a broker.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -118,7 +118,7 @@ impl MeanBrokerLoad {
 
     /// Returns the target deviation from the mean, as an absolute amount.
     pub(super) fn slack(&self) -> i64 {
-        i64::try_from(self.total * AIM / 100 / self.brokers).unwrap_or(i64::MAX)
+        i64::try_from(self.total * TARGET_PERCENT / 100 / self.brokers).unwrap_or(i64::MAX)
     }
 
     /// Returns how far `value` lies outside the band of `percent` around the mean. The result is scaled, so use it only
@@ -129,7 +129,7 @@ impl MeanBrokerLoad {
 
     /// Returns whether a transfer from a broker with load `high` to one with load `low` is worthwhile: `high` is more
     /// than `percent` above the mean or `low` is that far below it, and they differ by more than the slack.
-    pub(super) fn calls_for(&self, high: i64, low: i64, percent: i128) -> bool {
+    pub(super) fn warrants_transfer(&self, high: i64, low: i64, percent: i128) -> bool {
         let scaled = |value: i64| i128::from(value) * self.brokers * 100;
         let is_outside = scaled(high) > self.total * (100 + percent) || scaled(low) < self.total * (100 - percent);
         is_outside && high - low > self.slack().max(1)
@@ -228,7 +228,7 @@ impl PlannedReplicaPlacement {
     /// Returns whether all open brokers are within 10 % of the mean.
     pub(super) fn is_even(&self, values: &[i64]) -> bool {
         let band = self.band(values);
-        self.open.iter().all(|broker| band.excess(values[*broker], EVEN) == 0)
+        self.open.iter().all(|broker| band.excess(values[*broker], EVEN_PERCENT) == 0)
     }
 
     /// Returns whether the replica can move to `to` without duplicating a replica or reducing the partition's rack

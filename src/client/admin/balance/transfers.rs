@@ -6,7 +6,7 @@
 
 use std::collections::BTreeSet;
 
-use super::plan::{AIM, BalancerReplica, EVEN, MeanBrokerLoad, PlannedReplicaPlacement};
+use super::plan::{BalancerReplica, EVEN_PERCENT, MeanBrokerLoad, PlannedReplicaPlacement, TARGET_PERCENT};
 
 /// The point at which a transfer between two brokers stops.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -89,7 +89,7 @@ impl PlannedReplicaPlacement {
             let (amount, max_size) = (limit.amount(band, high, low), high - low - band.slack().max(1));
             let max_size =
                 if limit == ReplicaTransferLimit::ToMean { max_size.min(amount + band.slack()) } else { max_size };
-            (amount > 0 && band.calls_for(high, low, AIM)).then_some((amount, max_size))
+            (amount > 0 && band.warrants_transfer(high, low, TARGET_PERCENT)).then_some((amount, max_size))
         };
         let Some((_, max_size)) = wanted(self) else { return false };
         let mut candidates = BTreeSet::from_iter(self.candidates(from, to, 1, max_size));
@@ -108,7 +108,7 @@ impl PlannedReplicaPlacement {
 
     /// Swaps a larger replica for a smaller one. Used when no single move narrows the gap.
     fn exchange(&mut self, from: usize, to: usize, band: &MeanBrokerLoad) -> bool {
-        if !band.calls_for(self.bytes[from], self.bytes[to], EVEN) {
+        if !band.warrants_transfer(self.bytes[from], self.bytes[to], EVEN_PERCENT) {
             return false;
         }
         let gap = self.bytes[from] - self.bytes[to];
@@ -137,12 +137,13 @@ impl PlannedReplicaPlacement {
         let (counts, bytes) = (self.band(&self.counts), self.band(&self.bytes));
         let is_wanted = |layout: &PlannedReplicaPlacement| {
             let (high, low) = (layout.counts[from], layout.counts[to]);
-            limit.amount(&counts, high, low) > 0 && counts.calls_for(high, low, AIM)
+            limit.amount(&counts, high, low) > 0 && counts.warrants_transfer(high, low, TARGET_PERCENT)
         };
         // Finds the largest replica size that leaves neither broker further outside the byte band than it was.
         let room = |layout: &PlannedReplicaPlacement| {
             let keeps = |broker: usize, change: i64| {
-                bytes.excess(layout.bytes[broker] + change, AIM) <= bytes.excess(layout.bytes[broker], AIM)
+                bytes.excess(layout.bytes[broker] + change, TARGET_PERCENT)
+                    <= bytes.excess(layout.bytes[broker], TARGET_PERCENT)
             };
             let (mut fits, mut too_much) = (0, layout.bytes[from] + 1);
             while too_much - fits > 1 {

@@ -5,11 +5,11 @@ use strandline_connection::ClientError;
 use strandline_connection::ConnectStage;
 
 use super::diagnostics::{ClusterDiagnostics, ConnectivityCheck, ConnectivityFailure};
-use super::report::{DiagnosticCode, DiagnosticReport, counted, some};
+use super::report::{DiagnosticCode, DiagnosticReport, counted, truncated_list};
 
 /// Adds findings about addresses, TLS and authentication. Returns whether any broker returned cluster metadata, which
 /// all the other checks require.
-pub(super) fn judge(diagnostics: &ClusterDiagnostics, report: &mut DiagnosticReport) -> bool {
+pub(super) fn add_findings(diagnostics: &ClusterDiagnostics, report: &mut DiagnosticReport) -> bool {
     let reached = diagnostics.bootstrap.iter().find(|tried| tried.failure.is_none());
     for tried in &diagnostics.bootstrap {
         let Some(failure) = &tried.failure else { continue };
@@ -118,13 +118,13 @@ fn advertised(diagnostics: &ClusterDiagnostics, reached: &ConnectivityCheck, rep
                      on each broker to an address that its clients can reach.",
                     unreachable.len(),
                     counted(diagnostics.brokers.len(), "broker"),
-                    some(each),
+                    truncated_list(each),
                 ),
             );
         }
     }
     if failed.is_empty() && !diagnostics.brokers.is_empty() {
-        let addresses = some(diagnostics.brokers.iter().map(|(_, tried)| tried.address()));
+        let addresses = truncated_list(diagnostics.brokers.iter().map(|(_, tried)| tried.address()));
         let text = match diagnostics.brokers.len() {
             1 => format!("The broker is reachable at its advertised address, {addresses}."),
             many => format!("All {many} brokers are reachable at their advertised addresses: {addresses}."),
@@ -137,7 +137,7 @@ fn advertised(diagnostics: &ClusterDiagnostics, reached: &ConnectivityCheck, rep
 mod tests {
     use super::*;
     use crate::doctor::report::DiagnosticSeverity;
-    use crate::doctor::testing::{found, tried};
+    use crate::doctor::testing::{finding_text, tried};
 
     fn bootstrap_only(failure: ConnectivityFailure) -> ClusterDiagnostics {
         ClusterDiagnostics { bootstrap: vec![tried("kafka", Some(failure))], ..ClusterDiagnostics::default() }
@@ -150,21 +150,25 @@ mod tests {
 
     #[test]
     fn unreachable_bootstrap_server_is_reported_with_the_reason() {
-        let text = found(&bootstrap_only(ConnectivityFailure::Unresolved), DiagnosticCode::BootstrapUnreachable);
+        let text = finding_text(&bootstrap_only(ConnectivityFailure::Unresolved), DiagnosticCode::BootstrapUnreachable);
         assert!(text.contains("kafka:9092") && text.contains("cannot resolve the name kafka"), "{text}");
-        let text = found(&bootstrap_only(ConnectivityFailure::Refused), DiagnosticCode::BootstrapUnreachable);
+        let text = finding_text(&bootstrap_only(ConnectivityFailure::Refused), DiagnosticCode::BootstrapUnreachable);
         assert!(text.contains("nothing is listening on this port"), "{text}");
-        let text = found(
+        let text = finding_text(
             &bootstrap_only(ConnectivityFailure::Silent(ConnectStage::Asking)),
             DiagnosticCode::BootstrapUnreachable,
         );
         assert!(text.contains("whether it requires TLS"), "{text}");
         assert!(
-            found(&bootstrap_only(ConnectivityFailure::Tls("why".into())), DiagnosticCode::TlsFailed).contains("why")
+            finding_text(&bootstrap_only(ConnectivityFailure::Tls("why".into())), DiagnosticCode::TlsFailed)
+                .contains("why")
         );
         assert!(
-            found(&bootstrap_only(ConnectivityFailure::Login("login as bob".into())), DiagnosticCode::LoginFailed)
-                .contains("bob")
+            finding_text(
+                &bootstrap_only(ConnectivityFailure::Login("login as bob".into())),
+                DiagnosticCode::LoginFailed
+            )
+            .contains("bob")
         );
     }
 
@@ -177,7 +181,7 @@ mod tests {
 
     #[test]
     fn unreachable_advertised_address_is_a_problem() {
-        let text = found(
+        let text = finding_text(
             &diagnostics(&[(1, "localhost", Some(ConnectivityFailure::Refused))]),
             DiagnosticCode::AdvertisedUnreachable,
         );
@@ -188,7 +192,7 @@ mod tests {
     fn one_unresponsive_broker_is_reported_as_possibly_hung() {
         let diagnostics =
             diagnostics(&[(1, "a", None), (2, "b", Some(ConnectivityFailure::Silent(ConnectStage::Handshaking)))]);
-        let text = found(&diagnostics, DiagnosticCode::AdvertisedUnreachable);
+        let text = finding_text(&diagnostics, DiagnosticCode::AdvertisedUnreachable);
         assert!(text.contains("): check for a broker that is down or hung"), "{text}");
     }
 
@@ -196,7 +200,7 @@ mod tests {
     fn many_unreachable_brokers_produce_one_finding() {
         let brokers: Vec<_> = (0..100).map(|id| (id, "pod", Some(ConnectivityFailure::Unresolved))).collect();
         let diagnostics = diagnostics(&brokers);
-        assert!(found(&diagnostics, DiagnosticCode::AdvertisedUnreachable).contains("100 of 100 brokers"));
+        assert!(finding_text(&diagnostics, DiagnosticCode::AdvertisedUnreachable).contains("100 of 100 brokers"));
         assert_eq!(
             diagnostics
                 .report()
@@ -211,7 +215,7 @@ mod tests {
     #[test]
     fn reachable_brokers_are_fine() {
         assert!(
-            found(&diagnostics(&[(1, "a", None), (2, "b", None)]), DiagnosticCode::Reachable)
+            finding_text(&diagnostics(&[(1, "a", None), (2, "b", None)]), DiagnosticCode::Reachable)
                 .contains("a:9092, b:9092")
         );
     }
@@ -220,8 +224,8 @@ mod tests {
     fn disconnect_on_metadata_request_suggests_enabling_sasl() {
         let error = ClientError::disconnected(&"kafka:9092".into(), "it closed the connection");
         let mut diagnostics = ClusterDiagnostics { no_metadata: Some(error), ..diagnostics(&[]) };
-        assert!(found(&diagnostics, DiagnosticCode::LoginFailed).contains("SASL_PLAINTEXT"));
+        assert!(finding_text(&diagnostics, DiagnosticCode::LoginFailed).contains("SASL_PLAINTEXT"));
         diagnostics.no_metadata = Some(ClientError::timeout("the metadata", std::time::Duration::ZERO));
-        found(&diagnostics, DiagnosticCode::NoMetadata);
+        finding_text(&diagnostics, DiagnosticCode::NoMetadata);
     }
 }

@@ -186,13 +186,13 @@ impl ClusterDiagnostics {
     /// Returns the findings, the most severe first.
     pub(super) fn report(&self) -> DiagnosticReport {
         let mut report = DiagnosticReport::default();
-        if addresses::judge(self, &mut report) && nodes::judge(self, &mut report) {
-            quorum::judge(self, &mut report);
-            topics::judge(self, &mut report);
-            transactions::judge(self, &mut report);
-            groups::judge(self, &mut report);
-            jobs::judge(self, &mut report);
-            reader::judge(self, &mut report);
+        if addresses::add_findings(self, &mut report) && nodes::add_findings(self, &mut report) {
+            quorum::add_findings(self, &mut report);
+            topics::add_findings(self, &mut report);
+            transactions::add_findings(self, &mut report);
+            groups::add_findings(self, &mut report);
+            jobs::add_findings(self, &mut report);
+            reader::add_findings(self, &mut report);
         }
         report.sorted()
     }

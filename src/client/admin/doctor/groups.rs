@@ -7,14 +7,14 @@ use strandline_connection::ClientError;
 use strandline_protocol::ErrorCode;
 
 use super::diagnostics::{ClusterDiagnostics, GroupDiagnostics, GroupStateSample};
-use super::report::{DiagnosticCode, DiagnosticReport, counted, some};
+use super::report::{DiagnosticCode, DiagnosticReport, counted, truncated_list};
 use crate::groups::{GroupDescription, GroupMember};
 
 /// The group states in which members are waiting for an assignment.
 const REBALANCING: [&str; 4] = ["PreparingRebalance", "CompletingRebalance", "Assigning", "Reconciling"];
 
 /// Adds findings about the group being examined.
-pub(super) fn judge(diagnostics: &ClusterDiagnostics, report: &mut DiagnosticReport) {
+pub(super) fn add_findings(diagnostics: &ClusterDiagnostics, report: &mut DiagnosticReport) {
     let Some(group) = &diagnostics.group else { return };
     let described = match &group.first.described {
         Ok(described) if described.state == "Dead" && described.members.is_empty() => return missing(group, report),
@@ -22,7 +22,7 @@ pub(super) fn judge(diagnostics: &ClusterDiagnostics, report: &mut DiagnosticRep
         Err(error) => return refused(diagnostics, group, error, report),
     };
     if described.is_share_group() {
-        return super::share_groups::judge(diagnostics, group, described, report);
+        return super::share_groups::add_findings(diagnostics, group, described, report);
     }
     if !described.members.is_empty() {
         members(diagnostics, group, described, report);
@@ -84,7 +84,7 @@ fn members(
     let is_rebalancing = |described: &GroupDescription| REBALANCING.contains(&described.state.as_str());
     let latest = later.unwrap_or(first);
     if is_rebalancing(first) || is_rebalancing(latest) {
-        let who = some(latest.members.iter().map(member_label));
+        let who = truncated_list(latest.members.iter().map(member_label));
         if is_rebalancing(first) && later.is_some_and(is_rebalancing) {
             report.problem(
                 DiagnosticCode::Rebalancing,
@@ -114,7 +114,7 @@ fn members(
                 continue;
             }
             let read: BTreeSet<&str> = owned.iter().map(|partition| partition.topic.as_str()).collect();
-            let read = if read.is_empty() { "nothing".to_owned() } else { some(read) };
+            let read = if read.is_empty() { "nothing".to_owned() } else { truncated_list(read) };
             report.problem(
                 DiagnosticCode::NotSubscribed,
                 format!(
@@ -127,7 +127,7 @@ fn members(
             let text = format!(
                 "No member of group {id} reads {}: members discover new partitions within metadata.max.age.ms, or \
                  after a restart.",
-                some(free)
+                truncated_list(free)
             );
             report.warning(DiagnosticCode::NotSubscribed, text);
         }
@@ -141,7 +141,7 @@ fn members(
                  these members.",
                 idle.len(),
                 counted(latest.members.len(), "member"),
-                some(&idle),
+                truncated_list(&idle),
                 counted(owned.len(), "partition"),
             ),
         );
@@ -202,7 +202,7 @@ fn offsets(
             format!(
                 "Group {id} has committed offsets after the end of the log ({}): the topic was probably deleted and \
                  recreated, so stop the consumers and reset the offsets with {}.",
-                some(each),
+                truncated_list(each),
                 reset(&beyond)
             ),
         );
@@ -217,7 +217,7 @@ fn offsets(
             format!(
                 "Records were deleted before group {id} read them ({}): auto.offset.reset determines where it \
                  resumes, unless you reset the offsets with {}.",
-                some(each),
+                truncated_list(each),
                 reset(&before)
             ),
         );
@@ -230,7 +230,7 @@ fn offsets(
                 "Group {id} has no committed offset in {} with records ({}): a consumer reads these records only with \
                  auto.offset.reset=earliest.",
                 counted(fresh.len(), "partition"),
-                some(fresh.iter().map(|place| &place.partition)),
+                truncated_list(fresh.iter().map(|place| &place.partition)),
             ),
         );
     }
@@ -262,7 +262,7 @@ fn lag(
                 "Group {id} has no members and {} to read ({}): start a consumer with this group.id, or find out why it \
                  stopped.",
                 counted(records as usize, "record"),
-                some(behind)
+                truncated_list(behind)
             ),
         );
     } else if records > 0 {
@@ -274,17 +274,18 @@ fn lag(
                     "Group {id} is {} behind, and committed nothing while {grown} more arrived within a second: if this \
                      continues, its members are stuck, paused or too slow ({}).",
                     counted(records as usize, "record"),
-                    some(described.members.iter().map(member_label)),
+                    truncated_list(described.members.iter().map(member_label)),
                 ),
             );
         } else {
             let count = counted(records as usize, "record");
-            report.fine(DiagnosticCode::GroupLag, format!("Group {id} is {count} behind ({}).", some(behind)));
+            report
+                .fine(DiagnosticCode::GroupLag, format!("Group {id} is {count} behind ({}).", truncated_list(behind)));
         }
     } else if !topics.is_empty() {
         let text = format!(
             "Group {id} has read every record of {}: it receives nothing until new ones arrive.",
-            some(topics.keys())
+            truncated_list(topics.keys())
         );
         report.fine(DiagnosticCode::GroupLag, text);
     }
@@ -307,7 +308,7 @@ mod tests {
 
     use super::*;
     use crate::doctor::diagnostics::{ConnectivityFailure, PartitionOffsets};
-    use crate::doctor::testing::{found, healthy, partition, topic, tried};
+    use crate::doctor::testing::{finding_text, healthy, partition, topic, tried};
     use strandline_network::offsets::CommittedOffset;
 
     fn member(name: &str, partitions: &[i32]) -> GroupMember {
@@ -364,7 +365,7 @@ mod tests {
     #[test]
     fn a_group_that_has_read_everything_is_fine() {
         let diagnostics = with(group_sample("Stable", vec![member("a", &[0, 1])], &[(0, 100), (1, 100)], &[]));
-        assert!(found(&diagnostics, DiagnosticCode::GroupLag).contains("has read every record of t"));
+        assert!(finding_text(&diagnostics, DiagnosticCode::GroupLag).contains("has read every record of t"));
         assert!(reads(&diagnostics));
         assert!(reads(&with(group_sample("Empty", Vec::new(), &[(0, 100), (1, 100)], &[]))));
     }
@@ -372,20 +373,24 @@ mod tests {
     #[test]
     fn a_missing_group_is_a_problem_in_old_and_new_clusters() {
         let mut diagnostics = refused(ErrorCode::GROUP_ID_NOT_FOUND);
-        found(&diagnostics, DiagnosticCode::GroupMissing);
+        finding_text(&diagnostics, DiagnosticCode::GroupMissing);
         if let Some(group) = &mut diagnostics.group {
             group.similar = Some("gg".to_owned());
         }
-        assert_eq!(found(&diagnostics, DiagnosticCode::GroupMissing), "Group g does not exist: did you mean gg?");
-        found(&with(group_sample("Dead", Vec::new(), &[], &[])), DiagnosticCode::GroupMissing);
+        assert_eq!(
+            finding_text(&diagnostics, DiagnosticCode::GroupMissing),
+            "Group g does not exist: did you mean gg?"
+        );
+        finding_text(&with(group_sample("Dead", Vec::new(), &[], &[])), DiagnosticCode::GroupMissing);
     }
 
     #[test]
     fn a_denied_group_and_a_missing_coordinator_are_problems() {
         assert!(
-            found(&refused(ErrorCode::GROUP_AUTHORIZATION_FAILED), DiagnosticCode::GroupDenied).contains("--group g")
+            finding_text(&refused(ErrorCode::GROUP_AUTHORIZATION_FAILED), DiagnosticCode::GroupDenied)
+                .contains("--group g")
         );
-        found(&refused(ErrorCode::COORDINATOR_NOT_AVAILABLE), DiagnosticCode::NoCoordinator);
+        finding_text(&refused(ErrorCode::COORDINATOR_NOT_AVAILABLE), DiagnosticCode::NoCoordinator);
     }
 
     #[test]
@@ -397,10 +402,10 @@ mod tests {
             jobs: HashMap::new(),
             ends: HashMap::new(),
         });
-        found(&diagnostics, DiagnosticCode::NoCoordinator);
+        finding_text(&diagnostics, DiagnosticCode::NoCoordinator);
         diagnostics.brokers = vec![(1, tried("kafka", Some(ConnectivityFailure::Refused)))];
         assert!(
-            found(&diagnostics, DiagnosticCode::NotChecked)
+            finding_text(&diagnostics, DiagnosticCode::NotChecked)
                 .contains("group g (this host cannot reach its coordinator)")
         );
     }
@@ -408,7 +413,7 @@ mod tests {
     #[test]
     fn group_with_lag_and_no_members_is_reported() {
         let diagnostics = with(group_sample("Empty", Vec::new(), &[(0, 90), (1, 100)], &[]));
-        let text = found(&diagnostics, DiagnosticCode::GroupWithoutMembers);
+        let text = finding_text(&diagnostics, DiagnosticCode::GroupWithoutMembers);
         assert!(text.contains("no members and 10 records to read (t: 10)"), "{text}");
     }
 
@@ -416,12 +421,12 @@ mod tests {
     fn a_group_that_keeps_rebalancing_is_a_problem() {
         let rebalancing = || group_sample("PreparingRebalance", vec![member("slow", &[])], &[(0, 100), (1, 100)], &[]);
         let mut diagnostics = with(rebalancing());
-        found(&diagnostics, DiagnosticCode::Rebalancing);
+        finding_text(&diagnostics, DiagnosticCode::Rebalancing);
         assert!(diagnostics.report().is_ok(), "once is not often");
         if let Some(group) = &mut diagnostics.group {
             group.second = Some(rebalancing());
         }
-        assert!(found(&diagnostics, DiagnosticCode::Rebalancing).contains("slow at 10.0.0.7"));
+        assert!(finding_text(&diagnostics, DiagnosticCode::Rebalancing).contains("slow at 10.0.0.7"));
         assert!(!diagnostics.report().is_ok());
     }
 
@@ -429,30 +434,30 @@ mod tests {
     fn idle_members_and_unassigned_partitions_are_reported() {
         let all = [(0, 100), (1, 100)];
         let members = vec![member("a", &[0]), member("b", &[1]), member("c", &[])];
-        let text = found(&with(group_sample("Stable", members, &all, &[])), DiagnosticCode::IdleMembers);
+        let text = finding_text(&with(group_sample("Stable", members, &all, &[])), DiagnosticCode::IdleMembers);
         assert!(text.starts_with("1 of 3 members in group g are idle (c at 10.0.0.7)"), "{text}");
         let diagnostics = with(group_sample("Stable", vec![member("a", &[0])], &all, &[]));
-        assert!(found(&diagnostics, DiagnosticCode::NotSubscribed).contains("reads t-1"));
+        assert!(finding_text(&diagnostics, DiagnosticCode::NotSubscribed).contains("reads t-1"));
         assert!(diagnostics.report().is_ok());
         let mut other = member("a", &[0]);
         other.assignment = vec![TopicPartition::new("other", 0)];
         let diagnostics = with(group_sample("Stable", vec![other], &all, &[]));
-        assert!(found(&diagnostics, DiagnosticCode::NotSubscribed).contains("because they read other"));
+        assert!(finding_text(&diagnostics, DiagnosticCode::NotSubscribed).contains("because they read other"));
         assert!(!diagnostics.report().is_ok());
     }
 
     #[test]
     fn committed_offsets_outside_the_log_are_problems() {
         let diagnostics = with(group_sample("Empty", Vec::new(), &[(0, 500), (1, 5)], &[]));
-        let text = found(&diagnostics, DiagnosticCode::OffsetBeyondEnd);
+        let text = finding_text(&diagnostics, DiagnosticCode::OffsetBeyondEnd);
         assert!(text.contains("t-0 at 500, which ends at 100") && text.contains("groups reset g --topic t"), "{text}");
-        assert!(found(&diagnostics, DiagnosticCode::OffsetBeforeStart).contains("t-1 at 5, which begins at 10"));
+        assert!(finding_text(&diagnostics, DiagnosticCode::OffsetBeforeStart).contains("t-1 at 5, which begins at 10"));
     }
 
     #[test]
     fn missing_committed_offset_finding_mentions_auto_offset_reset() {
         let diagnostics = with(group_sample("Stable", vec![member("a", &[0, 1])], &[(0, 100)], &[]));
-        let text = found(&diagnostics, DiagnosticCode::NoCommittedOffset);
+        let text = finding_text(&diagnostics, DiagnosticCode::NoCommittedOffset);
         assert!(
             text.contains("1 partition with records (t-1)") && text.contains("auto.offset.reset=earliest"),
             "{text}"
@@ -472,9 +477,9 @@ mod tests {
             diagnostics.clone()
         };
         assert!(
-            found(&after(at(50, 130)), DiagnosticCode::LagGrows)
+            finding_text(&after(at(50, 130)), DiagnosticCode::LagGrows)
                 .contains("50 records behind, and committed nothing while 30")
         );
-        assert!(found(&after(at(60, 130)), DiagnosticCode::GroupLag).contains("50 records behind"));
+        assert!(finding_text(&after(at(60, 130)), DiagnosticCode::GroupLag).contains("50 records behind"));
     }
 }

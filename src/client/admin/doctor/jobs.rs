@@ -1,11 +1,11 @@
 //! Reports jobs that are failed, lost, retrying or blocked.
 
 use super::diagnostics::ClusterDiagnostics;
-use super::report::{DiagnosticCode, DiagnosticReport, counted, some, span};
+use super::report::{DiagnosticCode, DiagnosticReport, counted, format_duration, truncated_list};
 use crate::jobs::{StreamingJobDescription, StreamingJobState};
 
 /// Adds the findings about jobs.
-pub(super) fn judge(diagnostics: &ClusterDiagnostics, report: &mut DiagnosticReport) {
+pub(super) fn add_findings(diagnostics: &ClusterDiagnostics, report: &mut DiagnosticReport) {
     let listing = match &diagnostics.jobs {
         None => return,
         Some(Err(error)) => return report.not_checked("the jobs", error),
@@ -13,7 +13,7 @@ pub(super) fn judge(diagnostics: &ClusterDiagnostics, report: &mut DiagnosticRep
     };
     let is_general = !diagnostics.names_topics && diagnostics.group.is_none();
     if is_general && let Some((_, error)) = listing.unreadable.first() {
-        let topics = some(listing.unreadable.iter().map(|(topic, _)| topic));
+        let topics = truncated_list(listing.unreadable.iter().map(|(topic, _)| topic));
         report.not_checked(&format!("the job status in {topics}"), error);
     }
     let jobs: Vec<&StreamingJobDescription> =
@@ -41,7 +41,7 @@ fn check_job(job: &StreamingJobDescription, report: &mut DiagnosticReport) {
     let host = job.report.host.as_deref().unwrap_or("its host");
     let error = job.report.error.as_deref().and_then(|error| error.lines().next()).unwrap_or_default();
     let error = error.trim_end_matches('.');
-    let age = job.success_age_ms.map(|age| format!(" (last success {} ago)", span(age))).unwrap_or_default();
+    let age = job.success_age_ms.map(|age| format!(" (last success {} ago)", format_duration(age))).unwrap_or_default();
     let remedy = format!("restart the job, or remove it with `strandline jobs delete {}`", job.name);
     match job.report.state {
         StreamingJobState::Failed => {

@@ -1,11 +1,11 @@
 //! Reports the problems found by the nodes' own health checks.
 
 use super::diagnostics::ClusterDiagnostics;
-use super::report::{DiagnosticCode, DiagnosticReport, span};
+use super::report::{DiagnosticCode, DiagnosticReport, format_duration};
 use crate::health::{HealthProblem, NO_ANSWER};
 
 /// Adds the findings about the nodes. Returns whether some broker has current metadata, which the other checks need.
-pub(super) fn judge(diagnostics: &ClusterDiagnostics, report: &mut DiagnosticReport) -> bool {
+pub(super) fn add_findings(diagnostics: &ClusterDiagnostics, report: &mut DiagnosticReport) -> bool {
     let outdated_for = diagnostics.health.outdated_for();
     for HealthProblem { node, cause, is_severe, text } in diagnostics.health.problems() {
         // The address check already reports this broker.
@@ -42,7 +42,7 @@ pub(super) fn judge(diagnostics: &ClusterDiagnostics, report: &mut DiagnosticRep
         }
     }
     let Some(age) = outdated_for else { return true };
-    let age = span(i64::try_from(age.as_millis()).unwrap_or(i64::MAX));
+    let age = format_duration(i64::try_from(age.as_millis()).unwrap_or(i64::MAX));
     report.not_checked("topics and groups", format!("the newest metadata on any reachable broker is {age} old"));
     false
 }

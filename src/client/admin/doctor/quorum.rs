@@ -8,7 +8,7 @@ use strandline_connection::ClientError;
 use strandline_protocol::ErrorCode;
 
 use super::diagnostics::{ClusterDiagnostics, QuorumDiagnostics};
-use super::report::{DiagnosticCode, DiagnosticReport, counted, some, span};
+use super::report::{DiagnosticCode, DiagnosticReport, counted, format_duration, truncated_list};
 
 /// How long a voter may go without fetching before it is reported, in milliseconds.
 const MAX_FETCH_AGE_MS: i64 = 10_000;
@@ -16,7 +16,7 @@ const MAX_FETCH_AGE_MS: i64 = 10_000;
 const MAX_CLOCK_SKEW_MS: i64 = 5_000;
 
 /// Adds the findings about the metadata quorum and the clocks.
-pub(super) fn judge(diagnostics: &ClusterDiagnostics, report: &mut DiagnosticReport) {
+pub(super) fn add_findings(diagnostics: &ClusterDiagnostics, report: &mut DiagnosticReport) {
     const SUBJECT: &str = "the metadata quorum and the clocks";
     match &diagnostics.quorum {
         None => {}
@@ -57,7 +57,7 @@ fn describe(observed: &QuorumDiagnostics, report: &mut DiagnosticReport) {
         .iter()
         .filter_map(|voter| {
             let since = now - voter.last_fetch?;
-            (since > MAX_FETCH_AGE_MS).then(|| format!("{} for {}", voter.id, span(since)))
+            (since > MAX_FETCH_AGE_MS).then(|| format!("{} for {}", voter.id, format_duration(since)))
         })
         .collect();
     if 2 * (quorum.voters.len() - silent.len()) <= quorum.voters.len() {
@@ -68,11 +68,12 @@ fn describe(observed: &QuorumDiagnostics, report: &mut DiagnosticReport) {
                  unresponsive controllers ({}).",
                 quorum.voters.len() - silent.len(),
                 counted(quorum.voters.len(), "voter"),
-                some(silent)
+                truncated_list(silent)
             ),
         );
     } else if !silent.is_empty() && !report.has(DiagnosticCode::VoterSilent) {
-        let text = format!("Metadata quorum voters are unresponsive ({}): check these controllers.", some(silent));
+        let text =
+            format!("Metadata quorum voters are unresponsive ({}): check these controllers.", truncated_list(silent));
         report.warning(DiagnosticCode::VoterSilent, text);
     }
     clock(now, observed, report);
@@ -87,7 +88,7 @@ fn clock(leader_time: Timestamp, observed: &QuorumDiagnostics, report: &mut Diag
             format!(
                 "The clock of controller {leader} is {} {direction} the clock of this host, which affects timestamp lookups, \
                  retention and token logins: synchronize both with NTP.",
-                span(difference)
+                format_duration(difference)
             ),
         );
     } else if !report.has(DiagnosticCode::VoterSilent) && !report.has(DiagnosticCode::TwoVoters) {
@@ -101,7 +102,7 @@ fn clock(leader_time: Timestamp, observed: &QuorumDiagnostics, report: &mut Diag
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::doctor::testing::{found, healthy, quorum};
+    use crate::doctor::testing::{finding_text, healthy, quorum};
 
     const NOW: Timestamp = 1_700_000_000_000;
 
@@ -115,30 +116,30 @@ mod tests {
         if let Some(Ok(observed)) = &mut diagnostics.quorum {
             observed.quorum.leader = -1;
         }
-        found(&diagnostics, DiagnosticCode::NoController);
-        assert!(found(&with(&[NOW, 0, 0]), DiagnosticCode::NoController).contains("Only 1 of 3 voters"));
+        finding_text(&diagnostics, DiagnosticCode::NoController);
+        assert!(finding_text(&with(&[NOW, 0, 0]), DiagnosticCode::NoController).contains("Only 1 of 3 voters"));
         let late = ClientError::kafka(ErrorCode::REQUEST_TIMED_OUT, "describe the quorum");
-        found(&ClusterDiagnostics { quorum: Some(Err(late)), ..healthy() }, DiagnosticCode::NoController);
+        finding_text(&ClusterDiagnostics { quorum: Some(Err(late)), ..healthy() }, DiagnosticCode::NoController);
     }
 
     #[test]
     fn unresponsive_voter_is_a_warning() {
-        let text = found(&with(&[NOW, NOW - 1000, NOW - 60_000]), DiagnosticCode::VoterSilent);
+        let text = finding_text(&with(&[NOW, NOW - 1000, NOW - 60_000]), DiagnosticCode::VoterSilent);
         assert!(text.contains("3 for 1 min"), "{text}");
     }
 
     #[test]
     fn clock_skew_is_a_warning() {
-        found(&with(&[NOW + 1000]), DiagnosticCode::Controller);
-        assert!(found(&with(&[NOW + 7_200_000]), DiagnosticCode::ClockDiffers).contains("2 h ahead of"));
-        assert!(found(&with(&[NOW - 7_200_000]), DiagnosticCode::ClockDiffers).contains("2 h behind"));
+        finding_text(&with(&[NOW + 1000]), DiagnosticCode::Controller);
+        assert!(finding_text(&with(&[NOW + 7_200_000]), DiagnosticCode::ClockDiffers).contains("2 h ahead of"));
+        assert!(finding_text(&with(&[NOW - 7_200_000]), DiagnosticCode::ClockDiffers).contains("2 h behind"));
     }
 
     #[test]
     fn unauthorized_describe_quorum_is_reported_as_not_checked() {
         let error = ClientError::kafka(ErrorCode::CLUSTER_AUTHORIZATION_FAILED, "describe the quorum");
         let diagnostics = ClusterDiagnostics { quorum: Some(Err(error)), ..healthy() };
-        assert!(found(&diagnostics, DiagnosticCode::NotChecked).contains("is not authorized to describe"));
+        assert!(finding_text(&diagnostics, DiagnosticCode::NotChecked).contains("is not authorized to describe"));
         assert!(diagnostics.report().is_ok());
     }
 }

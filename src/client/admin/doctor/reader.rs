@@ -1,13 +1,14 @@
 //! Checks the state of an in-process consumer that is receiving no records.
 
 use super::diagnostics::ClusterDiagnostics;
-use super::report::{DiagnosticCode, DiagnosticReport, some};
+use super::report::{DiagnosticCode, DiagnosticReport, truncated_list};
 
 /// Adds the findings about the consumer itself.
-pub(super) fn judge(diagnostics: &ClusterDiagnostics, report: &mut DiagnosticReport) {
+pub(super) fn add_findings(diagnostics: &ClusterDiagnostics, report: &mut DiagnosticReport) {
     let Some(reader) = &diagnostics.reader else { return };
     if !reader.paused.is_empty() {
-        let text = format!("This consumer has paused {}: resume it to continue reading.", some(&reader.paused));
+        let text =
+            format!("This consumer has paused {}: resume it to continue reading.", truncated_list(&reader.paused));
         report.warning(DiagnosticCode::Paused, text);
     }
     let skipped = reader.began_at_end.iter().filter(|partition| {
@@ -23,7 +24,7 @@ pub(super) fn judge(diagnostics: &ClusterDiagnostics, report: &mut DiagnosticRep
             format!(
                 "This consumer started after the last record of {}, and none has arrived since: set auto.offset.reset \
                  to earliest to read the older ones too.",
-                some(skipped)
+                truncated_list(skipped)
             ),
         );
     }
@@ -37,7 +38,7 @@ mod tests {
 
     use super::*;
     use crate::doctor::diagnostics::{IdleConsumer, PartitionOffsets};
-    use crate::doctor::testing::{found, healthy, partition, topic};
+    use crate::doctor::testing::{finding_text, healthy, partition, topic};
 
     fn with(reader: IdleConsumer) -> ClusterDiagnostics {
         let mut topic = topic("t", &[partition(Some(1), &[1], &[1])]);
@@ -54,7 +55,7 @@ mod tests {
             began_at_end: began_at_end.clone(),
             ..IdleConsumer::default()
         };
-        assert!(found(&with(reader(7)), DiagnosticCode::BeganAtEnd).contains("auto.offset.reset to earliest"));
+        assert!(finding_text(&with(reader(7)), DiagnosticCode::BeganAtEnd).contains("auto.offset.reset to earliest"));
         assert!(with(reader(3)).report().findings.iter().all(|finding| finding.code != DiagnosticCode::BeganAtEnd));
     }
 
@@ -62,7 +63,8 @@ mod tests {
     fn paused_partitions_are_reported() {
         let paused = BTreeSet::from([TopicPartition::new("t", 0)]);
         assert!(
-            found(&with(IdleConsumer { paused, ..IdleConsumer::default() }), DiagnosticCode::Paused).contains("t-0")
+            finding_text(&with(IdleConsumer { paused, ..IdleConsumer::default() }), DiagnosticCode::Paused)
+                .contains("t-0")
         );
     }
 }

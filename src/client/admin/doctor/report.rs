@@ -195,7 +195,7 @@ pub(super) fn counted(count: usize, noun: &str) -> String {
 }
 
 /// Formats the items as a truncated list: `t-0, t-1, t-2 and 997 more`.
-pub(super) fn some<T: Display>(items: impl IntoIterator<Item = T>) -> String {
+pub(super) fn truncated_list<T: Display>(items: impl IntoIterator<Item = T>) -> String {
     let mut items = items.into_iter();
     let examples: Vec<String> = items.by_ref().take(MAX_EXAMPLES).map(|item| item.to_string()).collect();
     match items.count() {
@@ -205,7 +205,7 @@ pub(super) fn some<T: Display>(items: impl IntoIterator<Item = T>) -> String {
 }
 
 /// Formats a duration using its two largest units: `2 h 5 min`.
-pub(super) fn span(millis: i64) -> String {
+pub(super) fn format_duration(millis: i64) -> String {
     let seconds = millis.unsigned_abs() / 1000;
     let parts = [(seconds / 86_400, "d"), (seconds / 3600 % 24, "h"), (seconds / 60 % 60, "min"), (seconds % 60, "s")];
     let first = parts.iter().position(|(count, _)| *count > 0).unwrap_or(parts.len() - 1);
@@ -222,7 +222,7 @@ mod tests {
         for (millis, expected) in
             [(0, "0 s"), (12_345, "12 s"), (-60_000, "1 min"), (7_500_000, "2 h 5 min"), (90_061_000, "1 d 1 h")]
         {
-            assert_eq!(span(millis), expected);
+            assert_eq!(format_duration(millis), expected);
         }
     }
 
@@ -242,8 +242,8 @@ mod tests {
 
     #[test]
     fn long_lists_are_truncated_and_counts_are_pluralized() {
-        assert_eq!(some([1, 2, 3]), "1, 2, 3");
-        assert_eq!(some(0..1000), "0, 1, 2 and 997 more");
+        assert_eq!(truncated_list([1, 2, 3]), "1, 2, 3");
+        assert_eq!(truncated_list(0..1000), "0, 1, 2 and 997 more");
         assert_eq!((counted(1, "partition"), counted(2, "broker")), ("1 partition".into(), "2 brokers".into()));
     }
 

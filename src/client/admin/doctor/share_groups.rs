@@ -1,12 +1,12 @@
 //! Checks whether a share group reads the topics in scope, has a backlog, or has discarded records.
 
 use super::diagnostics::{ClusterDiagnostics, GroupDiagnostics};
-use super::report::{DiagnosticCode, DiagnosticReport, counted, some};
+use super::report::{DiagnosticCode, DiagnosticReport, counted, truncated_list};
 use crate::groups::GroupDescription;
 use crate::share_groups::SharePartitionBacklog;
 
 /// Adds the findings about a share group that exists.
-pub(super) fn judge(
+pub(super) fn add_findings(
     diagnostics: &ClusterDiagnostics,
     group: &GroupDiagnostics,
     described: &GroupDescription,
@@ -35,7 +35,7 @@ pub(super) fn judge(
     if topics.is_empty() {
         return;
     }
-    let (topics, left) = (some(topics), counted(usize::try_from(lag).unwrap_or(0), "job"));
+    let (topics, left) = (truncated_list(topics), counted(usize::try_from(lag).unwrap_or(0), "job"));
     if lag == 0 {
         report.fine(DiagnosticCode::GroupLag, format!("Share group {id} has no jobs left in {topics}."));
     } else if described.members.is_empty() {

@@ -14,7 +14,7 @@ use crate::quorum::{QuorumDescription, QuorumReplica};
 
 /// Returns the text of the only finding with this code.
 #[track_caller]
-pub(super) fn found(diagnostics: &ClusterDiagnostics, code: DiagnosticCode) -> String {
+pub(super) fn finding_text(diagnostics: &ClusterDiagnostics, code: DiagnosticCode) -> String {
     let report = diagnostics.report();
     let mut texts = report.findings.iter().filter(|finding| finding.code == code).map(|finding| &finding.text);
     let text = texts.next().unwrap_or_else(|| panic!("no {} in: {report}", code.name()));

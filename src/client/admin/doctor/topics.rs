@@ -6,10 +6,10 @@ use strandline_network::metadata::CachedPartitionMetadata;
 use strandline_protocol::ErrorCode;
 
 use super::diagnostics::{ClusterDiagnostics, TopicDiagnostics};
-use super::report::{DiagnosticCode, DiagnosticReport, counted, some};
+use super::report::{DiagnosticCode, DiagnosticReport, counted, truncated_list};
 
 /// Adds the findings about topics.
-pub(super) fn judge(diagnostics: &ClusterDiagnostics, report: &mut DiagnosticReport) {
+pub(super) fn add_findings(diagnostics: &ClusterDiagnostics, report: &mut DiagnosticReport) {
     for topic in &diagnostics.topics {
         match topic.found {
             Err(code) => missing(topic, code, report),
@@ -129,7 +129,7 @@ fn replicas(diagnostics: &ClusterDiagnostics, report: &mut DiagnosticReport) {
         .filter(|(_, partition, _)| partition.leader.is_some() && missing_replicas(partition))
         .collect();
     let names = |affected: &[&(TopicPartition, &CachedPartitionMetadata, Option<usize>)]| {
-        format!("{} ({})", counted(affected.len(), "partition"), some(affected.iter().map(|(name, ..)| name)))
+        format!("{} ({})", counted(affected.len(), "partition"), truncated_list(affected.iter().map(|(name, ..)| name)))
     };
     if !leaderless.is_empty() {
         let brokers = brokers(leaderless.iter().flat_map(|(_, partition, _)| &partition.replicas));
@@ -159,7 +159,7 @@ fn replicas(diagnostics: &ClusterDiagnostics, report: &mut DiagnosticReport) {
         let existing = diagnostics.topics.iter().filter(|topic| topic.found.is_ok());
         let names = existing.clone().map(|topic| &topic.name);
         let what = match existing.count() {
-            1 => format!("Topic {}, {count}", some(names)),
+            1 => format!("Topic {}, {count}", truncated_list(names)),
             many => format!("{many} topics, {count}"),
         };
         report.fine(DiagnosticCode::Topics, format!("{what}: each has a leader, and all replicas are in sync."));
@@ -170,7 +170,7 @@ fn brokers<'a>(ids: impl Iterator<Item = &'a NodeId>) -> String {
     let mut ids: Vec<_> = ids.collect();
     ids.sort();
     ids.dedup();
-    format!("{} {}", if ids.len() == 1 { "broker" } else { "brokers" }, some(ids))
+    format!("{} {}", if ids.len() == 1 { "broker" } else { "brokers" }, truncated_list(ids))
 }
 
 /// Returns the closest name in `known`, if `name` could be a misspelling of it.
@@ -188,7 +188,7 @@ pub(super) fn similar<'a>(name: &str, known: impl Iterator<Item = &'a str>) -> O
 mod tests {
     use super::*;
     use crate::doctor::diagnostics::{PartitionOffsets, TopicPermissions};
-    use crate::doctor::testing::{found, healthy, partition, topic};
+    use crate::doctor::testing::{finding_text, healthy, partition, topic};
 
     fn with(topic: TopicDiagnostics) -> ClusterDiagnostics {
         ClusterDiagnostics { topics: vec![topic], ..healthy() }
@@ -200,9 +200,10 @@ mod tests {
 
     #[test]
     fn missing_topic_finding_suggests_the_closest_name() {
-        let text = found(&absent(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION, Some("flights")), DiagnosticCode::TopicMissing);
+        let text =
+            finding_text(&absent(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION, Some("flights")), DiagnosticCode::TopicMissing);
         assert_eq!(text, "Topic flihgts does not exist: did you mean flights?");
-        let text = found(&absent(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION, None), DiagnosticCode::TopicMissing);
+        let text = finding_text(&absent(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION, None), DiagnosticCode::TopicMissing);
         assert!(text.contains("strandline topics create flihgts"), "{text}");
     }
 
@@ -217,23 +218,23 @@ mod tests {
 
     #[test]
     fn a_denied_topic_is_a_problem() {
-        found(&absent(ErrorCode::TOPIC_AUTHORIZATION_FAILED, None), DiagnosticCode::TopicDenied);
+        finding_text(&absent(ErrorCode::TOPIC_AUTHORIZATION_FAILED, None), DiagnosticCode::TopicDenied);
         let mut topic = topic("t", &[partition(Some(1), &[1], &[1])]);
         topic.rights = Some(TopicPermissions { read: false, write: false });
-        found(&with(topic.clone()), DiagnosticCode::TopicDenied);
+        finding_text(&with(topic.clone()), DiagnosticCode::TopicDenied);
         assert!(!with(topic.clone()).report().is_ok());
         topic.rights = Some(TopicPermissions { read: false, write: true });
         assert!(with(topic.clone()).report().is_ok(), "a producer need not read");
         topic.rights = Some(TopicPermissions { read: true, write: false });
         let diagnostics = with(topic);
-        found(&diagnostics, DiagnosticCode::WriteDenied);
+        finding_text(&diagnostics, DiagnosticCode::WriteDenied);
         assert!(diagnostics.report().is_ok());
     }
 
     #[test]
     fn thousand_leaderless_partitions_produce_one_finding() {
         let partitions = vec![partition(None, &[2, 3], &[]); 1000];
-        let text = found(&with(topic("t", &partitions)), DiagnosticCode::NoLeader);
+        let text = finding_text(&with(topic("t", &partitions)), DiagnosticCode::NoLeader);
         assert!(text.starts_with("1000 partitions (t-0, t-1, t-2 and 997 more)"), "{text}");
         assert!(text.contains("start brokers 2, 3"), "{text}");
     }
@@ -241,28 +242,28 @@ mod tests {
     #[test]
     fn replicas_out_of_sync_are_a_warning_until_writes_fail() {
         let mut topic = topic("t", &[partition(Some(1), &[1, 2], &[1])]);
-        assert!(found(&with(topic.clone()), DiagnosticCode::UnderReplicated).contains("check broker 2"));
+        assert!(finding_text(&with(topic.clone()), DiagnosticCode::UnderReplicated).contains("check broker 2"));
         assert!(with(topic.clone()).report().is_ok());
         topic.min_isr = Some(2);
-        assert!(found(&with(topic), DiagnosticCode::UnderMinIsr).contains("acks=all"));
+        assert!(finding_text(&with(topic), DiagnosticCode::UnderMinIsr).contains("acks=all"));
     }
 
     #[test]
     fn a_single_replica_is_sufficient_for_any_min_insync_replicas() {
         let mut topic = topic("t", &[partition(Some(1), &[1], &[1])]);
         topic.min_isr = Some(2);
-        assert!(found(&with(topic), DiagnosticCode::Topics).contains("all replicas are in sync"));
+        assert!(finding_text(&with(topic), DiagnosticCode::Topics).contains("all replicas are in sync"));
     }
 
     #[test]
     fn empty_topic_is_reported_but_is_not_a_problem() {
         let mut topic = topic("t", &[partition(Some(1), &[1], &[1])]);
         topic.offsets.insert(0, PartitionOffsets::default());
-        assert!(found(&with(topic.clone()), DiagnosticCode::TopicEmpty).contains("is empty"));
+        assert!(finding_text(&with(topic.clone()), DiagnosticCode::TopicEmpty).contains("is empty"));
         topic.offsets.insert(0, PartitionOffsets { start: 9, end: 9, stable: 9 });
         let diagnostics = with(topic);
-        assert!(found(&diagnostics, DiagnosticCode::TopicEmpty).contains("was deleted"));
+        assert!(finding_text(&diagnostics, DiagnosticCode::TopicEmpty).contains("was deleted"));
         assert!(diagnostics.report().is_ok());
-        found(&diagnostics, DiagnosticCode::Topics);
+        finding_text(&diagnostics, DiagnosticCode::Topics);
     }
 }

@@ -3,22 +3,23 @@
 use std::collections::BTreeMap;
 
 use super::diagnostics::{ClusterDiagnostics, OpenTransaction, TransactionalIdLookupResult};
-use super::report::{DiagnosticCode, DiagnosticReport, some, span};
+use super::report::{DiagnosticCode, DiagnosticReport, format_duration, truncated_list};
 
 /// The age at which an open transaction is reported as a problem, in milliseconds. Most transactions last less than a
 /// second.
 const PROBLEM_AGE_MS: i64 = 10_000;
 
 /// Adds a finding for each producer with an open transaction.
-pub(super) fn judge(diagnostics: &ClusterDiagnostics, report: &mut DiagnosticReport) {
+pub(super) fn add_findings(diagnostics: &ClusterDiagnostics, report: &mut DiagnosticReport) {
     let mut producers: BTreeMap<_, Vec<&OpenTransaction>> = BTreeMap::new();
     for transaction in &diagnostics.transactions {
         producers.entry(transaction.producer).or_default().push(transaction);
     }
     for (producer, transactions) in producers {
         let (first, topic) = (transactions[0], &transactions[0].partition.topic);
-        let places =
-            some(transactions.iter().map(|open| format!("{} from offset {}", open.partition, open.first_offset)));
+        let places = truncated_list(
+            transactions.iter().map(|open| format!("{} from offset {}", open.partition, open.first_offset)),
+        );
         let (who, began, advice) = match &first.owner {
             TransactionalIdLookupResult::Id(id, began) => (
                 format!("transactional id {id}"),
@@ -40,7 +41,7 @@ pub(super) fn judge(diagnostics: &ClusterDiagnostics, report: &mut DiagnosticRep
         let text = format!(
             "A transaction of {who}, open for {}, hides records from consumers with isolation.level=read_committed \
              ({places}): {advice}.",
-            span(age.max(0))
+            format_duration(age.max(0))
         );
         if age >= PROBLEM_AGE_MS || first.owner == TransactionalIdLookupResult::Gone {
             report.problem(DiagnosticCode::OpenTransaction, text);
@@ -55,7 +56,7 @@ mod tests {
     use strandline_common::ids::TopicPartition;
 
     use super::*;
-    use crate::doctor::testing::{found, healthy};
+    use crate::doctor::testing::{finding_text, healthy};
 
     fn with(owner: TransactionalIdLookupResult) -> ClusterDiagnostics {
         let open = |partition| OpenTransaction {
@@ -71,7 +72,7 @@ mod tests {
     #[test]
     fn old_transaction_is_a_problem_and_suggests_the_abort_command() {
         let diagnostics = with(TransactionalIdLookupResult::Id("billing".to_owned(), Some(40_000)));
-        let text = found(&diagnostics, DiagnosticCode::OpenTransaction);
+        let text = finding_text(&diagnostics, DiagnosticCode::OpenTransaction);
         assert!(text.contains("transactional id billing") && text.contains("open for 2 min"), "{text}");
         assert!(text.contains("t-0 from offset 5, t-1 from offset 5"), "{text}");
         assert!(text.contains("strandline transactions abort billing"), "{text}");
@@ -86,11 +87,11 @@ mod tests {
     #[test]
     fn a_transaction_without_a_coordinator_is_a_problem() {
         assert!(
-            found(&with(TransactionalIdLookupResult::Gone), DiagnosticCode::OpenTransaction)
+            finding_text(&with(TransactionalIdLookupResult::Gone), DiagnosticCode::OpenTransaction)
                 .contains("find-hanging --topic t --abort")
         );
         assert!(
-            found(&with(TransactionalIdLookupResult::Unknown), DiagnosticCode::OpenTransaction)
+            finding_text(&with(TransactionalIdLookupResult::Unknown), DiagnosticCode::OpenTransaction)
                 .contains("producer 4000")
         );
     }

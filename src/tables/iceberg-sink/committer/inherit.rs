@@ -25,15 +25,15 @@ use strandline_iceberg::manifest::DataFile;
 use strandline_store::Store;
 use strandline_tiered::RemotePartitionDir;
 
-use super::super::fill::{FULL, Files};
-use super::super::folder::{Folder, Result, TableError};
+use super::super::fill::{DataFileSet, FULL};
+use super::super::folder::{Result, TableDir, TableError};
 use super::super::table::{Change, Table, commit_name};
 use super::super::{BAD_FOLDER, folder_name};
 use super::{Modes, TopicTables, columns, new_bad_table};
 
 /// A forked or restored topic whose tables inherit rows from its origin.
 #[derive(Debug)]
-pub(crate) struct Heir<'a> {
+pub(crate) struct InheritingTopic<'a> {
     pub(crate) origin: TopicOrigin,
     /// The new topic's `iceberg.mode`.
     pub(crate) mode: &'a str,
@@ -54,7 +54,7 @@ impl TopicTables {
     pub(crate) async fn inherit(
         &mut self,
         store: &Store,
-        Heir { origin, mode, complete_from }: Heir<'_>,
+        InheritingTopic { origin, mode, complete_from }: InheritingTopic<'_>,
         shutdown: &Shutdown,
         now: Timestamp,
     ) -> Result<()> {
@@ -63,7 +63,7 @@ impl TopicTables {
             tracing::warn!(table, "the store has no table of the origin: this one begins with the topic's records");
             return Ok(());
         };
-        let (modes, mode, undone) = (Modes::of(&earlier.metadata), self.full_mode(mode), &origin.undone);
+        let (modes, mode, undone) = (Modes::load(&earlier.metadata), self.full_mode(mode), &origin.undone);
         let limited = |(index, next): (i32, Offset)| {
             let end = next.min(origin.end_of(index).unwrap_or(0));
             let end = undone.aborted.get(&index).map_or(end, |first| end.min(*first));
@@ -96,8 +96,8 @@ impl TopicTables {
     }
 }
 
-fn folder_of(store: &Store, origin_dir: &RemotePartitionDir, suffix: &str) -> Folder {
-    Folder::of(
+fn folder_of(store: &Store, origin_dir: &RemotePartitionDir, suffix: &str) -> TableDir {
+    TableDir::new(
         store,
         &origin_dir.cluster_id,
         &format!("{}{suffix}", folder_name(&origin_dir.topic, origin_dir.topic_id)),
@@ -121,7 +121,7 @@ impl Table {
     /// `from`.
     async fn copy_rows(&mut self, from: &Table, limits: &RowLimits, shutdown: &Shutdown, now: Timestamp) -> Result<()> {
         let (name, partitioning) = (commit_name(self.next_version()), self.metadata.partitioning());
-        let mut files = Files::new(self.folder().clone(), name.clone(), columns(&from.metadata), partitioning);
+        let mut files = DataFileSet::new(self.folder().clone(), name.clone(), columns(&from.metadata), partitioning);
         for entry in from.entries(&from.manifests()).await? {
             let (content, schema, limits) =
                 (from.folder().get(&entry.file.path).await?, from.metadata.schema(), limits.clone());
@@ -132,6 +132,6 @@ impl Table {
                 files.files.push(DataFile { path: self.folder().url_of(&name), ..written.file });
             }
         }
-        self.commit(Change::of(files, limits.ends.clone(), BTreeMap::new()), now).await
+        self.commit(Change::new(files, limits.ends.clone(), BTreeMap::new()), now).await
     }
 }

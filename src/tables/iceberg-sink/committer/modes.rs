@@ -15,7 +15,7 @@ const MODES: &str = "strandline.modes";
 pub(super) struct Modes(Vec<(String, BTreeMap<i32, Offset>)>);
 
 impl Modes {
-    pub(super) fn of(table: &TableMetadata) -> Modes {
+    pub(super) fn load(table: &TableMetadata) -> Modes {
         Modes(table.properties.get(MODES).and_then(|text| serde_json::from_str(text).ok()).unwrap_or_default())
     }
 
