@@ -103,6 +103,7 @@ nav:
       - By feature:
           - reference/clients.md
           - reference/embedded-clusters.md
+          - reference/data-directories.md
           - reference/external-clusters.md
           - reference/queues.md
           - reference/jobs.md

@@ -1,4 +1,4 @@
-"""A data directory works in a container: in a lower overlayfs layer, and on a volume that another container has open."""
+"""A data directory works in a lower overlayfs layer, and on a volume that another container has open."""
 
 import subprocess
 import sys
