@@ -150,23 +150,35 @@ def explore(
         workers = 1 if reset else min(max(2 * (os.cpu_count() or 1), 4), 8)
     timeout, trace = convert.seconds("timeout", timeout), convert.paths("trace", trace)
     _check_positive(max_runs=max_runs, repeats=repeats, workers=workers, timeout=timeout)
-    _check_plain(outcome=outcome, done=done, reset=reset)
+    _check_synchronous(outcome=outcome, done=done, reset=reset)
     if not all(map(os.path.exists, trace)):
         raise ValueError(f"trace is {trace!r}: it must be a list of existing files and directories")
-    only = None if schedule is None else parse(schedule)
-    if only and not callable(program) and any(fault.kind in AT_LINES for fault in only):
+    fixed_schedule = None if schedule is None else parse(schedule)
+    if fixed_schedule and not callable(program) and any(fault.kind in AT_LINES for fault in fixed_schedule):
         raise ValueError(f"schedule is {schedule!r}: a command is not traced, so it supports only request faults")
-    chosen = [kind for kind in KINDS if kind in kinds]
-    options = Options(outcome, reset, expect, only, faults, chosen, max_runs, repeats, workers, find_all, allow_stuck)
+    selected_kinds = [kind for kind in KINDS if kind in kinds]
+    options = Options(
+        outcome,
+        reset,
+        expect,
+        fixed_schedule,
+        faults,
+        selected_kinds,
+        max_runs,
+        repeats,
+        workers,
+        find_all,
+        allow_stuck,
+    )
     with ExitStack() as stack:
-        folder = _folder(stack)
-        launcher = stack.enter_context(closing(Launcher(program, folder / "server", trace)))
+        directory = _folder(stack)
+        launcher = stack.enter_context(closing(Launcher(program, directory / "server", trace)))
         seeded = stack.enter_context(Cluster() if cluster is None else _fork(cluster))
         if seed is not None:
             fill(seeded, seed)
         launcher.wait_ready()
         rules = Rules(timeout, 10 * timeout, done, seeded=offsets.filled_topics(seeded))
-        return Explorer(seeded, launcher, folder, rules, options).explore()
+        return Explorer(seeded, launcher, directory, rules, options).explore()
 
 
 def replay(
@@ -235,11 +247,13 @@ def replay(
     _check_positive(timeout=timeout)
     if by not in ("key", "offset"):
         raise ValueError(f'by is {by!r}: it must be "key" or "offset"')
-    _check_plain(done=done, reset=reset)
+    _check_synchronous(done=done, reset=reset)
     with ExitStack() as stack:
-        folder = _folder(stack)
+        directory = _folder(stack)
         programs = {"old": old, "new": new}
-        launchers = {name: stack.enter_context(closing(Launcher(programs[name], folder / name))) for name in programs}
+        launchers = {
+            name: stack.enter_context(closing(Launcher(programs[name], directory / name))) for name in programs
+        }
         if isinstance(snapshot, Cluster):
             recorded = stack.enter_context(_fork(snapshot))
         else:
@@ -253,7 +267,7 @@ def replay(
         read: set[str] = set()
         for name, launcher in launchers.items():
             launcher.wait_ready()
-            with closing(Trial(forks[name], launcher, folder / name, rules, Habits())) as trial:
+            with closing(Trial(forks[name], launcher, directory / name, rules, Habits())) as trial:
                 if reset is not None:
                     reset(trial.run)
                 for _ in trial.play(()):
@@ -280,7 +294,7 @@ def _check_positive(**values: float) -> None:
             raise ValueError(f"{name} is {value!r}: it must be greater than 0")
 
 
-def _check_plain(**functions: object) -> None:
+def _check_synchronous(**functions: object) -> None:
     for name, function in functions.items():
         if inspect.iscoroutinefunction(function):
             raise TypeError(f"{name} is a coroutine function: it must be a plain function, which may call asyncio.run")

@@ -38,11 +38,13 @@ def _short_timer(key: str) -> dict[str, int]:
     return {key: 50} if Watch.tracer and not Watch.tracer.order.keeps_timers else {}
 
 
-def _names(value: Any) -> list[str]:
+def _record_labels(value: Any) -> list[str]:
     """Return the partition and the offset of each record in the result of a poll."""
     # A stream returns a plain tuple, and a record of kafka-python is a named one.
     if isinstance(value, Mapping | list) or type(value) is tuple:
-        return [name for item in (value.values() if isinstance(value, Mapping) else value) for name in _names(item)]
+        return [
+            name for item in (value.values() if isinstance(value, Mapping) else value) for name in _record_labels(item)
+        ]
     parts = (getattr(value, name, None) for name in ("topic", "partition", "offset", "error"))
     topic, partition, offset, error = (part() if callable(part) else part for part in parts)
     if isinstance(value, _strandline.NativeBatch):
@@ -52,7 +54,7 @@ def _names(value: Any) -> list[str]:
 
 def _watched(poll: Callable[..., Any]) -> Callable[..., Any]:
     async def later(tracer: Tracer, consumer: object, result: Awaitable[object], inbox: object) -> object:
-        tracer.polled(consumer, _names([value := await result, inbox]))
+        tracer.polled(consumer, _record_labels([value := await result, inbox]))
         return value
 
     @functools.wraps(poll)
@@ -69,29 +71,29 @@ def _watched(poll: Callable[..., Any]) -> Callable[..., Any]:
             _IS_POLLING.reset(token)
         if inspect.isawaitable(result):
             return later(tracer, consumer, result, inbox)
-        tracer.polled(consumer, _names([result, inbox]))
+        tracer.polled(consumer, _record_labels([result, inbox]))
         return result
 
     return watched
 
 
-def _watch(kind: type, *names: str) -> None:
+def _watch(consumer_class: type, *names: str) -> None:
     for name in names:
-        setattr(kind, name, _watched(getattr(kind, name)))
+        setattr(consumer_class, name, _watched(getattr(consumer_class, name)))
 
 
-def _with_keywords(kind: Any, *polls: str) -> None:
+def _wrap_keyword_consumer(consumer_class: Any, *polls: str) -> None:
     """Wrap the consumer of kafka-python or aiokafka."""
-    create = kind.__init__
+    original_init = consumer_class.__init__
 
     def hastened(self: object, *topics: str, **config: Any) -> None:
-        create(self, *topics, **config | _short_timer("auto_commit_interval_ms"))
+        original_init(self, *topics, **config | _short_timer("auto_commit_interval_ms"))
 
-    kind.__init__ = functools.wraps(create)(hastened)
-    _watch(kind, *polls)
+    consumer_class.__init__ = functools.wraps(original_init)(hastened)
+    _watch(consumer_class, *polls)
 
 
-def _confluent(module: Any) -> None:
+def _wrap_confluent(module: Any) -> None:
     """Replace the classes of confluent-kafka, which cannot be changed, by subclasses."""
 
     class Consumer(module.Consumer):  # type: ignore[misc]
@@ -102,17 +104,17 @@ def _confluent(module: Any) -> None:
         def flush(self, timeout: float | None = -1) -> Any:
             if timeout is None or timeout <= 0 or Watch.tracer is None:
                 return super().flush(timeout)
-            until, held = monotonic() + timeout, Watch.tracer.order.file("held")
-            while (left := super().flush(min(timeout, INTERVAL))) and not held.exists():
-                if monotonic() >= until:
+            deadline, held = monotonic() + timeout, Watch.tracer.order.file("held")
+            while (unsent := super().flush(min(timeout, INTERVAL))) and not held.exists():
+                if monotonic() >= deadline:
                     break
-            return left
+            return unsent
 
     _watch(Consumer, "poll", "consume")
     module.Consumer, module.Producer = Consumer, Producer
 
 
-def _uvloop(module: Any) -> None:
+def _patch_uvloop(module: Any) -> None:
     """Make uvloop create the event loop of asyncio, because only that loop can run inside a stalled task."""
     module.Loop = asyncio.SelectorEventLoop
     if sys.version_info < (3, 14):
@@ -121,10 +123,10 @@ def _uvloop(module: Any) -> None:
 
 
 _WRAPPERS: dict[str, Callable[[Any], None]] = {
-    "confluent_kafka.cimpl": _confluent,
-    "kafka": lambda module: _with_keywords(module.KafkaConsumer, "poll", "__next__"),
-    "aiokafka": lambda module: _with_keywords(module.AIOKafkaConsumer, "getone", "getmany"),
-    "uvloop": _uvloop,
+    "confluent_kafka.cimpl": _wrap_confluent,
+    "kafka": lambda module: _wrap_keyword_consumer(module.KafkaConsumer, "poll", "__next__"),
+    "aiokafka": lambda module: _wrap_keyword_consumer(module.AIOKafkaConsumer, "getone", "getmany"),
+    "uvloop": _patch_uvloop,
 }
 
 

@@ -45,14 +45,14 @@ def differences(
 ) -> Differences:
     """Return the differences of these topics in two forks of `recorded`. This may rewrite them in both."""
     ignored = ["timestamp", "offset", *ignore]
-    found = new.diff(old, topics=topics, ignore=ignored, by=by)
-    if not found or by != "key":
-        return found
+    result = new.diff(old, topics=topics, ignore=ignored, by=by)
+    if not result or by != "key":
+        return result
     is_rewritten = False
     # The input gives an order to a key that it has in one partition, and to all keys if it has one partition.
-    read = [one for topic in inputs for one in committed(recorded.bootstrap_servers, topic)]
-    is_mixed = len({(one.topic, one.partition) for one in read}) > 1
-    ordered = {one.key for one in read} - _spread_keys(read) if is_mixed else None
+    input_messages = [message for topic in inputs for message in committed(recorded.bootstrap_servers, topic)]
+    is_mixed = len({(message.topic, message.partition) for message in input_messages}) > 1
+    ordered = {message.key for message in input_messages} - _multi_partition_keys(input_messages) if is_mixed else None
     for topic in set(topics).intersection(new.admin().list_topics(), old.admin().list_topics()):
         if new.topic(topic).num_partitions == old.topic(topic).num_partitions == 1 and not is_mixed:
             continue
@@ -63,7 +63,7 @@ def differences(
             _rewrite(new, topic, ours, dict(zip(matched.keys(), keys, strict=True)))
             _rewrite(old, topic, theirs, dict(zip(matched.values(), keys, strict=True)))
             is_rewritten = True
-    return new.diff(old, topics=topics, ignore=ignored, by=by) if is_rewritten else found
+    return new.diff(old, topics=topics, ignore=ignored, by=by) if is_rewritten else result
 
 
 def pairs(
@@ -75,28 +75,38 @@ def pairs(
 ) -> dict[int, int]:
     """Return the indexes of equal records whose key is written to several partitions after `ends`, or not `ordered`."""
     written = [
-        [one for one in side if one.partition >= len(ends) or one.offset >= ends[one.partition]]
+        [record for record in side if record.partition >= len(ends) or record.offset >= ends[record.partition]]
         for side in (ours, theirs)
     ]
     # A key with older records has no order either if the versions have chosen different partitions.
-    known = {one.key for one in ours if one.partition < len(ends) and one.offset < ends[one.partition]}
-    unordered = _spread_keys(written[0]) | _spread_keys(written[1]) | (_spread_keys(written[0] + written[1]) & known)
+    earlier_keys = {
+        record.key for record in ours if record.partition < len(ends) and record.offset < ends[record.partition]
+    }
+    unordered = (
+        _multi_partition_keys(written[0])
+        | _multi_partition_keys(written[1])
+        | (_multi_partition_keys(written[0] + written[1]) & earlier_keys)
+    )
     if ordered is not None:
-        unordered |= {one.key for one in written[0] if one.key not in ordered}
+        unordered |= {record.key for record in written[0] if record.key not in ordered}
     unpaired: dict[Hashable, deque[int]] = defaultdict(deque)
-    for at, message in enumerate(theirs):
+    for index, message in enumerate(theirs):
         if message.key in unordered:
-            unpaired[_content(message, ignore)].append(at)
+            unpaired[_content(message, ignore)].append(index)
     return {
-        at: equal.popleft()
-        for at, message in enumerate(ours)
+        index: equal.popleft()
+        for index, message in enumerate(ours)
         if message.key in unordered and (equal := unpaired.get(_content(message, ignore)))
     }
 
 
-def _spread_keys(messages: Sequence[Message]) -> set[bytes | None]:
+def _multi_partition_keys(messages: Sequence[Message]) -> set[bytes | None]:
     first: dict[bytes | None, tuple[str, int]] = {}
-    return {one.key for one in messages if first.setdefault(one.key, place := (one.topic, one.partition)) != place}
+    return {
+        message.key
+        for message in messages
+        if first.setdefault(message.key, place := (message.topic, message.partition)) != place
+    }
 
 
 def _content(message: Message, ignore: Sequence[str]) -> Hashable:
@@ -125,14 +135,16 @@ def _remove(document: Any, path: list[str]) -> None:
 def _rewrite(cluster: Cluster, topic: str, messages: Sequence[Message], keys: Mapping[int, bytes]) -> None:
     """Create a topic again with the same records, of which those with an index in `keys` get that key."""
     partitions = cluster.topic(topic).num_partitions
-    own = (entry for entry in cluster.topic(topic).configs().values() if entry.source == "DYNAMIC_TOPIC_CONFIG")
-    config = {entry.name: entry.value for entry in own if entry.value is not None and not entry.read_only}
+    overrides = (entry for entry in cluster.topic(topic).configs().values() if entry.source == "DYNAMIC_TOPIC_CONFIG")
+    config = {entry.name: entry.value for entry in overrides if entry.value is not None and not entry.read_only}
     cluster.admin().delete_topics([topic])
     cluster.create_topic(topic, partitions, config=config)
     with cluster.producer(max_request_size=2**30) as producer:
         deliveries = [
-            producer.send(topic, one.value, keys.get(at, one.key), one.partition, headers=one.headers)
-            for at, one in enumerate(messages)
+            producer.send(
+                topic, message.value, keys.get(index, message.key), message.partition, headers=message.headers
+            )
+            for index, message in enumerate(messages)
         ]
     for delivery in deliveries:
         delivery.result()

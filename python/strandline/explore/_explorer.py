@@ -27,7 +27,7 @@ if TYPE_CHECKING:
     from strandline.explore._run import Run
     from strandline.explore._schedule import Kind, Schedule
 
-_NEVER = (
+_OUT_OF_SCOPE = (
     "scenarios outside the explorer's scope: input other than the seed, such as a larger batch; other thread "
     "interleavings; broker failures; library-specific exceptions, except a database driver's OperationalError; "
     "SIGTERM, Ctrl-C or cancellation during processing; and crashes within a line or a library"
@@ -89,38 +89,38 @@ class Explorer:
 
     def explore(self) -> Report:
         """Run the program without faults, and then with each schedule."""
-        began = monotonic()
+        started_at = monotonic()
         with self._closer:
-            points = self._learn()
+            points = self._run_baseline()
             if self._options.schedule is None:
                 self._search(points)
             else:
                 self._repeat_one(self._options.schedule)
-        self._add_doubts(points)
-        self._report.seconds = monotonic() - began
+        self._add_caveats(points)
+        self._report.seconds = monotonic() - started_at
         return self._report
 
-    def _play_all(self, schedules: Sequence[Schedule], *, until_failure: bool = False) -> list[_Played]:
+    def _run_schedules(self, schedules: Sequence[Schedule], *, until_failure: bool = False) -> list[_Played]:
         """Run schedules side by side. Return the runs that have ended, in the order of their schedules."""
         waiting, deadline = list(enumerate(schedules)), math.inf
         running: dict[int, Iterator[_Played | None]] = {}
         ended: dict[int, _Played] = {}
         with ExitStack() as stack:
-            while (waiting or running) and (began := monotonic()) < deadline:
+            while (waiting or running) and (tick_start := monotonic()) < deadline:
                 if waiting and len(running) < self._options.workers:
-                    at, schedule = waiting.pop(0)
-                    running[at] = stack.enter_context(closing(self._play(schedule)))
-                for at in list(running):
-                    if (played := next(running[at])) is None:
+                    index, schedule = waiting.pop(0)
+                    running[index] = stack.enter_context(closing(self._play(schedule)))
+                for index in list(running):
+                    if (played := next(running[index])) is None:
                         continue
-                    del running[at]
-                    ended[at] = played
+                    del running[index]
+                    ended[index] = played
                     if until_failure and self._fails(played.result):
                         # The runs that have begun go on, so that the same story is reported each time.
                         waiting.clear()
                         deadline = deadline if played.trial.stuck else monotonic() + self._patience
-                time.sleep(max(began + TICK - monotonic(), 0))
-        return [ended[at] for at in sorted(ended)]
+                time.sleep(max(tick_start + TICK - monotonic(), 0))
+        return [ended[index] for index in sorted(ended)]
 
     @contextmanager
     def _trial(self) -> Iterator[Trial]:
@@ -168,11 +168,11 @@ class Explorer:
 
         return list(trial.ask(items))
 
-    def _add_doubts(self, points: search.Points) -> None:
+    def _add_caveats(self, points: search.Points) -> None:
         """Add what no run has covered, and what makes a report without findings doubtful."""
         if lines := search.unreached(self._lines["function"] - self._lines["line"]):
             self._report.not_tried.append(f"{some(lines)}, which no run reached")
-        self._report.not_tried.append(_NEVER)
+        self._report.not_tried.append(_OUT_OF_SCOPE)
         options, results, warnings = self._options, self._report.results, self._report.warnings
         if self._is_outcome_a_set and options.expect != "at_least_once":
             warnings.append("outcome returns a set, which hides duplicate work: return a list")
@@ -185,27 +185,27 @@ class Explorer:
         if 2 * (missed := sum(result.verdict == "not reached" for result in results)) > len(results):
             warnings.append(f"{missed} of {len(results)} schedules did not reach their crash points")
 
-    def _learn(self) -> search.Points:
+    def _run_baseline(self) -> search.Points:
         """Run the program without faults, and take its outcome, its pace and its points from that."""
         before = self._work_at_start()
-        plain: list[_Played] = []
+        baseline: list[_Played] = []
         # The first run has the program's own timers, and shows how long it rests at its work.
         for count in (1, 2):
-            began = monotonic()
-            plain += self._play_all([()] * count)
-            self._patience = 4 * (monotonic() - began)
-            trials = [played.trial for played in plain]
+            started_at = monotonic()
+            baseline += self._run_schedules([()] * count)
+            self._patience = 4 * (monotonic() - started_at)
+            trials = [played.trial for played in baseline]
             if stuck := [trial.stuck for trial in trials if trial.stuck]:
                 raise ExplorationError(f"the program does not finish even without faults: {stuck[0]}")
             points = search.common([trial.points() for trial in trials], self._lines["idle"])
             self._habits = Habits(trials, points.steady if count == 2 else ())
-        self._expected = plain[0].work
-        for played in plain[1:]:
-            only = judge.without(self._expected, played.work), judge.without(played.work, self._expected)
-            if any(only):
+        self._expected = baseline[0].work
+        for played in baseline[1:]:
+            differences = judge.without(self._expected, played.work), judge.without(played.work, self._expected)
+            if any(differences):
                 raise ExplorationError(
-                    f"two runs without faults have different outcomes: only one contains {judge.listed(only[0])}, and "
-                    f"only the other {judge.listed(only[1])}. Pass an outcome= that excludes timestamps and random "
+                    f"two runs without faults have different outcomes: only one contains {judge.listed(differences[0])}, and "
+                    f"only the other {judge.listed(differences[1])}. Pass an outcome= that excludes timestamps and random "
                     "IDs, and reset= if the program stores data outside run.folder"
                 )
         if not self._expected:
@@ -214,9 +214,9 @@ class Explorer:
                 "input with seed=, and pass outcome= if the program does not write its results to topics"
             )
         after = self._work_at_start()
-        if left := judge.without(after, before) or (after if not judge.without(self._expected, after) else []):
+        if leftover := judge.without(after, before) or (after if not judge.without(self._expected, after) else []):
             self._report.warnings.append(
-                f"the outcome contains {judge.listed(left)} before the program has started, so losing that work cannot "
+                f"the outcome contains {judge.listed(leftover)} before the program has started, so losing that work cannot "
                 "be detected: store results in run.folder, or pass a reset= that removes them"
             )
         self._report.warnings += early_ends("the program", self._rules, trials)
@@ -234,7 +234,7 @@ class Explorer:
         if options.faults == 1:
             not_tried.append("pairs of faults; pass faults=2 to test them")
         else:
-            firsts = [(one.schedule, search.named(one.points(), points.files, points.steady)) for one in passed]
+            firsts = [(trial.schedule, search.named(trial.points(), points.files, points.steady)) for trial in passed]
             self._try(search.pairs(firsts, options.kinds, points.working), "pairs of faults")
         if left_out := [kind for kind in KINDS if kind not in options.kinds]:
             not_tried.append(f"the faults {', '.join(left_out)}, which kinds= excludes")
@@ -247,22 +247,24 @@ class Explorer:
                 f"{some(points.varying)}, whose execution counts differ between runs or reach {search.MOST_HITS}"
             )
 
-    def _try(self, schedules: list[Schedule], what: str) -> list[Trial]:
+    def _try(self, schedules: list[Schedule], description: str) -> list[Trial]:
         """Try schedules in their order until the search ends. Return the runs that had all their faults and passed."""
         options, report = self._options, self._report
         allowed = schedules[: options.max_runs - len(report.results)]
         tried: dict[Schedule, _Played] = {}
-        while (waiting := [one for one in allowed if one not in tried]) and (options.find_all or not report.findings):
-            ended = self._play_all(waiting, until_failure=not options.find_all)
+        while (waiting := [candidate for candidate in allowed if candidate not in tried]) and (
+            options.find_all or not report.findings
+        ):
+            ended = self._run_schedules(waiting, until_failure=not options.find_all)
             tried |= {played.trial.schedule: played for played in ended}
             self._confirm([played for played in ended if self._fails(played.result)])
         report.results += [played.result for played in tried.values()]
-        if left := sum(schedule not in tried for schedule in schedules):
+        if skipped := sum(schedule not in tried for schedule in schedules):
             is_found = report.findings and not options.find_all
             reason = "the search ends at its first finding" if is_found else f"max_runs is {options.max_runs}"
-            report.not_tried.append(f"{left} of {len(schedules)} {what}, because {reason}")
+            report.not_tried.append(f"{skipped} of {len(schedules)} {description}, because {reason}")
             if not is_found and len(schedules[0]) == 1:
-                report.warnings.append(f"max_runs={options.max_runs} skips {left} single faults")
+                report.warnings.append(f"max_runs={options.max_runs} skips {skipped} single faults")
         return [trial for trial, _, result in tried.values() if not trial.pending and not self._fails(result)]
 
     def _confirm(self, suspects: list[_Played]) -> None:
@@ -277,7 +279,9 @@ class Explorer:
             if finding.failed == finding.repeats and not self._options.find_all:
                 break
         if found:
-            self._report.findings += found if self._options.find_all else [max(found, key=lambda one: one.failed)]
+            self._report.findings += (
+                found if self._options.find_all else [max(found, key=lambda candidate: candidate.failed)]
+            )
 
     def _repeat_one(self, schedule: Schedule) -> None:
         results = self._repeats(schedule)
@@ -293,7 +297,7 @@ class Explorer:
         self._report.not_tried.append("all other schedules, because schedule= is given")
 
     def _repeats(self, schedule: Schedule) -> list[Result]:
-        return [played.result for played in self._play_all([schedule] * self._options.repeats)]
+        return [played.result for played in self._run_schedules([schedule] * self._options.repeats)]
 
     def _fails(self, result: Result) -> bool:
         return result.verdict == "stuck" or judge.breaks(self._options.expect, result.lost, result.doubled)
@@ -304,7 +308,7 @@ class Explorer:
     def _finding(self, schedule: Schedule, result: Result, repeats: list[Result]) -> Finding:
         """Return the finding of a run. Any failed repeat confirms it. It reports a stuck run only if all are stuck."""
         expect, failures = self._options.expect, list(filter(self._fails, repeats))
-        result = min([result, *failures], key=lambda one: one.verdict == "stuck")
+        result = min([result, *failures], key=lambda candidate: candidate.verdict == "stuck")
         summary = judge.sentence(expect, self._expected, result.lost, result.doubled) or "the program is stuck"
         is_loss = bool(result.lost) and expect != "at_most_once"
         return Finding(result, summary, len(failures), len(repeats), hint(schedule, result, is_loss))

@@ -55,12 +55,12 @@ def items_of(work: Any) -> list[object]:
 def without(items: Iterable[object], others: Iterable[object]) -> list[object]:
     """Return the items that are left if each of `others` removes one equal item."""
     counts = Counter(map(_key, others))
-    left = []
+    remaining = []
     for item in items:
         counts[key := _key(item)] -= 1
         if counts[key] < 0:
-            left.append(item)
-    return left
+            remaining.append(item)
+    return remaining
 
 
 def verdict_of(expected: list[object], work: list[object], *, is_stuck: bool, is_reached: bool) -> Verdict:
@@ -82,13 +82,13 @@ def breaks(expect: Expectation, lost: list[object], doubled: list[object]) -> bo
 def sentence(expect: Expectation, expected: list[object], lost: list[object], doubled: list[object]) -> str:
     """Return what breaks the guarantee, such as "order 0 is lost"."""
     known = set(map(_key, expected))
-    again = [item for item in doubled if _key(item) in known and expect != "at_least_once"]
+    duplicated = [item for item in doubled if _key(item) in known and expect != "at_least_once"]
     new = [item for item in doubled if _key(item) not in known]
     if lost and new:
         return f"the outcome has changed: it contains {listed(new)} instead of {listed(lost)}"
     parts = [
         (lost if expect != "at_most_once" else [], "lost"),
-        (again, "done more than once"),
+        (duplicated, "done more than once"),
         (new, "produced only after a fault"),
     ]
     return "; ".join(f"{listed(items)} {_verb(items)} {what}" for items, what in parts if items)

@@ -30,7 +30,7 @@ if TYPE_CHECKING:
 Program: TypeAlias = Callable[..., object] | Sequence[str | os.PathLike[str]]
 
 # How long the server may take to import the program, in seconds.
-_PATIENCE = 120.0
+_IMPORT_TIMEOUT = 120.0
 _SERVE = "from strandline.explore._server import serve; serve()"
 
 
@@ -38,7 +38,7 @@ def _tail(path: Path, lines: int) -> str:
     return "\n".join(path.read_text(errors="replace").splitlines()[-lines:])
 
 
-def _packed(program: Program) -> tuple[bytes, list[tuple[str, str]], list[str]]:
+def _serialize_program(program: Program) -> tuple[bytes, list[tuple[str, str]], list[str]]:
     """Return a program as a pickle, the modules that this needs with their files, and the files of its code."""
     if not callable(program):
         if isinstance(program, str | bytes) or not isinstance(program, Sequence) or not program:
@@ -59,10 +59,10 @@ def _packed(program: Program) -> tuple[bytes, list[tuple[str, str]], list[str]]:
     if modules or name != "__main__":
         with suppress(pickle.PicklingError, AttributeError):
             return pickle.dumps(program), modules, files
-    return _by_value(program), [] if name == "__main__" else modules, files
+    return _pickle_by_value(program), [] if name == "__main__" else modules, files
 
 
-def _by_value(program: Program) -> bytes:
+def _pickle_by_value(program: Program) -> bytes:
     """Return the pickle of a function that another process cannot import."""
     try:
         import cloudpickle
@@ -98,7 +98,7 @@ class Launcher:
             raise ExplorationError(
                 'importing the program starts an exploration: call it in a test, or under `if __name__ == "__main__":`'
             )
-        pickled, modules, files = _packed(program)
+        pickled, modules, files = _serialize_program(program)
         self.is_command = not callable(program)
         folder.mkdir()
         self._output, self._is_ready = folder / "output", False
@@ -117,12 +117,12 @@ class Launcher:
 
     def wait_ready(self) -> None:
         """Wait until the server has imported the program."""
-        if not self._pipe.poll(_PATIENCE):
-            raise ExplorationError(f"importing the program timed out after {_PATIENCE:g} s")
+        if not self._pipe.poll(_IMPORT_TIMEOUT):
+            raise ExplorationError(f"importing the program timed out after {_IMPORT_TIMEOUT:g} s")
         try:
             self._is_ready = self._pipe.recv()
         except (EOFError, ConnectionError):
-            self._server.wait(_PATIENCE)
+            self._server.wait(_IMPORT_TIMEOUT)
         self.check()
 
     def check(self) -> None:
@@ -203,8 +203,8 @@ class Instance:
     def stack(self) -> str:
         """Return the stacks of its threads, which it writes when it gets the signal `STACK`."""
         lines = self.order.file("stack").read_text(errors="replace").splitlines()
-        own = (os.path.dirname(__file__), '"<string>"')
-        return "\n".join(line for line in lines if line and not any(part in line for part in own))
+        explorer_paths = (os.path.dirname(__file__), '"<string>"')
+        return "\n".join(line for line in lines if line and not any(part in line for part in explorer_paths))
 
     def output(self, lines: int = 20) -> str:
         """Return the end of what it has printed."""

@@ -47,7 +47,9 @@ class Habits:
         self.pace: float = plain[0].pace if plain else 0.0
         inputs = {known for trial in plain for known in trial.traffic.inputs()}
         # The inputs of the groups that have the same id in each run, and the topics that any group reads.
-        self.inputs = frozenset(one for one in inputs if all(one.group_id in trial.traffic.groups for trial in plain))
+        self.inputs = frozenset(
+            candidate for candidate in inputs if all(candidate.group_id in trial.traffic.groups for trial in plain)
+        )
         self.topics = {known.topic for known in inputs}
         self.has_new_groups = self.inputs != inputs
         self.reaches_end = bool(plain) and all(trial.reaches_end for trial in plain)
@@ -55,12 +57,12 @@ class Habits:
         self.is_never_idle = bool(plain) and all(trial.is_cut for trial in plain)
 
 
-def early_ends(name: str, rules: Rules, plain: Sequence[Trial]) -> list[str]:
+def early_ends(name: str, rules: Rules, baseline: Sequence[Trial]) -> list[str]:
     """Return the reasons to suspect that runs without faults were ended before the program had finished."""
     reasons = []
-    if not rules.done and (unread := rules.seeded.difference(*(trial.traffic.topics() for trial in plain))):
+    if not rules.done and (unread := rules.seeded.difference(*(trial.traffic.topics() for trial in baseline))):
         reasons.append(f"{name} has not read the records in {some(sorted(unread))}: if it reads them later, pass done=")
-    if any(trial.is_cut for trial in plain):
+    if any(trial.is_cut for trial in baseline):
         reasons.append(
             f"{name} received SIGTERM while it appeared to be busy: make it check run.stopping, or increase timeout="
         )

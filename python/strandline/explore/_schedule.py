@@ -98,15 +98,15 @@ def _fault(text: str) -> Fault:
             f"the schedule contains {text!r}: a fault must begin with one of {', '.join(KINDS)}, followed by a colon"
         )
     if kind in AT_LINES:
-        if found := re.fullmatch(r"(.+):(\d+)([#@])([1-9]\d*)", point):
-            return Fault(kind, Line(found[1], int(found[2]), int(found[4]), found[3] == "@"))
+        if match := re.fullmatch(r"(.+):(\d+)([#@])([1-9]\d*)", point):
+            return Fault(kind, Line(match[1], int(match[2]), int(match[4]), match[3] == "@"))
         raise ValueError(f'the schedule contains {text!r}: {kind} needs a line, as in "{kind}:billing.py:23#1"')
     if kind == "refuse" and not point.startswith("Produce#"):
         raise ValueError(f'the schedule contains {text!r}: refuse needs a Produce request, as in "refuse:Produce#1"')
-    if (found := re.fullmatch(r"(\w+)#([1-9]\d*)", point)) and found[1] in WRITES:
-        return Fault(kind, Nth(found[1], int(found[2])))
-    if (found := re.fullmatch(r"(\w+):([\w.-]+)\[(\d+)\]@(\d+)", point)) and found[1] in COMMITS:
-        return Fault(kind, Commit(found[1], found[2], int(found[3]), int(found[4])))
+    if (match := re.fullmatch(r"(\w+)#([1-9]\d*)", point)) and match[1] in WRITES:
+        return Fault(kind, Nth(match[1], int(match[2])))
+    if (match := re.fullmatch(r"(\w+):([\w.-]+)\[(\d+)\]@(\d+)", point)) and match[1] in COMMITS:
+        return Fault(kind, Commit(match[1], match[2], int(match[3]), int(match[4])))
     raise ValueError(
         f'the schedule contains {text!r}: {kind} needs a request, as in "{kind}:Produce#1" or '
         f'"{kind}:OffsetCommit:orders[0]@1". The APIs are '
@@ -116,5 +116,5 @@ def _fault(text: str) -> Fault:
 
 def for_one_instance(pending: Schedule) -> Schedule:
     """Return the first faults, up to the first that is not a lost response: the next instance gets the others."""
-    last = next((at for at, fault in enumerate(pending) if fault.kind != "lose"), len(pending))
+    last = next((index for index, fault in enumerate(pending) if fault.kind != "lose"), len(pending))
     return pending[: last + 1]

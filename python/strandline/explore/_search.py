@@ -44,9 +44,11 @@ def short_names(paths: Collection[str]) -> dict[str, str]:
     names = {}
     for path in paths:
         parts = PurePath(path).parts
-        ends = ("/".join(parts[-count:]) for count in range(1, len(parts)))
+        suffixes = ("/".join(parts[-count:]) for count in range(1, len(parts)))
         others = [other for other in paths if other != path]
-        names[path] = next((end for end in ends if not any(other.endswith(f"/{end}") for other in others)), path)
+        names[path] = next(
+            (suffix for suffix in suffixes if not any(other.endswith(f"/{suffix}") for other in others)), path
+        )
     return names
 
 
@@ -104,7 +106,7 @@ def singles(points: Iterable[Point], kinds: Collection[Kind], working: Collectio
             is_possible = {"raise": source in working, "refuse": source == "Produce"}.get(kind, True)
             if is_possible and (kind in AT_LINES) == isinstance(point, Line):
                 rounds[passes[source]][kind].append(Fault(kind, point))
-    return [fault for _, by_kind in sorted(rounds.items()) for fault in _in_turn(by_kind.values())]
+    return [fault for _, by_kind in sorted(rounds.items()) for fault in _interleave(by_kind.values())]
 
 
 def pairs(
@@ -114,8 +116,8 @@ def pairs(
 
     The schedules take turns, so that a budget is spread over all of them.
     """
-    return _in_turn([[(*first, second) for second in singles(points, kinds, working)] for first, points in firsts])
+    return _interleave([[(*first, second) for second in singles(points, kinds, working)] for first, points in firsts])
 
 
-def _in_turn(lists: Iterable[Sequence[T]]) -> list[T]:
+def _interleave(lists: Iterable[Sequence[T]]) -> list[T]:
     return [item for items in zip_longest(*lists) for item in items if item is not None]

@@ -74,7 +74,7 @@ def serve() -> None:
         order = _fork_on_orders(pipe, parent)
     if order is not None:
         # The instance ends as any Python program does: threads are joined, and exit handlers run.
-        _be_instance(program, order, traced, server)
+        _run_instance(program, order, traced, server)
 
 
 def _fork_on_orders(pipe: Connection, parent: int) -> Order | None:
@@ -125,10 +125,10 @@ def _prctl(option: int, value: int) -> None:
 
 def _child_processes() -> set[int]:
     """Return the children of this process; none on a system without `/proc`."""
-    children, own = set(), os.getpid()
+    children, own_pid = set(), os.getpid()
     for name in filter(str.isdigit, os.listdir("/proc") if os.path.exists("/proc/self/stat") else ()):
         with suppress(OSError, IndexError), open(f"/proc/{name}/stat", "rb") as stat:
-            if int(stat.read().rpartition(b")")[2].split()[1]) == own:
+            if int(stat.read().rpartition(b")")[2].split()[1]) == own_pid:
                 children.add(int(name))
     return children
 
@@ -157,7 +157,7 @@ def _reap(children: dict[Path, int], options: int, shared: set[int]) -> None:
                 emit(file.fileno(), "exit", code=os.waitstatus_to_exitcode(status))
 
 
-def _be_instance(program: Any, order: Order, traced: list[str], server: int) -> None:
+def _run_instance(program: Any, order: Order, traced: list[str], server: int) -> None:
     _prctl(_PR_SET_PDEATHSIG, signal.SIGKILL)
     # The instance adopts its own daemons, so that the server gets only those of instances that have ended.
     _prctl(_PR_SET_CHILD_SUBREAPER, 1)

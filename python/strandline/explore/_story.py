@@ -11,7 +11,7 @@ if TYPE_CHECKING:
 
     from strandline.results import Request
 
-_LONGEST = 16
+_MAX_STEPS = 16
 # The error of the fault "refuse", which no client retries.
 REFUSAL = "INVALID_RECORD"
 _FAULTS = {
@@ -72,15 +72,15 @@ def of_requests(rows: Iterable[Request], stalls: Sequence[tuple[float, float]], 
 def story(steps: Iterable[Step]) -> list[str]:
     """Return the steps that explain a run."""
     ordered = sorted(steps, key=lambda step: step.place)
-    marks = [at for at, step in enumerate(ordered) if step.kind in ("fault", "end")]
+    marks = [index for index, step in enumerate(ordered) if step.kind in ("fault", "end")]
     if not marks:
         return []
-    polls = [at for at, step in enumerate(ordered[: marks[0]]) if step.kind == "poll"]
+    polls = [index for index, step in enumerate(ordered[: marks[0]]) if step.kind == "poll"]
     first = polls[-1] if polls else max(marks[0] - 2, 0)
     # If the program lives on, its next steps show the effect.
     after = ordered[marks[-1] + 1 :] if ordered[marks[-1]].kind == "fault" else []
     texts = [step.text for step in [*ordered[first : marks[-1] + 1], *after[:3]]]
-    if len(texts) > _LONGEST:
-        half = _LONGEST // 2
+    if len(texts) > _MAX_STEPS:
+        half = _MAX_STEPS // 2
         return [*texts[:half], f"({len(texts) - 2 * half} more steps)", *texts[-half:]]
     return texts

@@ -17,8 +17,14 @@ if TYPE_CHECKING:
 
 def offsets_of(frame: FrameType, *names: str) -> list[int]:
     """Return where the frame's line has one of these instructions."""
-    own = {at for start, end, line in frame.f_code.co_lines() if line == frame.f_lineno for at in range(start, end)}
-    return [one.offset for one in dis.get_instructions(frame.f_code) if one.offset in own and one.opname in names]
+    line_offsets = {
+        offset for start, end, line in frame.f_code.co_lines() if line == frame.f_lineno for offset in range(start, end)
+    }
+    return [
+        instruction.offset
+        for instruction in dis.get_instructions(frame.f_code)
+        if instruction.offset in line_offsets and instruction.opname in names
+    ]
 
 
 def awaiting(frame: FrameType) -> asyncio.Task[Any] | None:

@@ -57,15 +57,15 @@ class InjectedError(Exception):
     """The exception of the fault "raise"."""
 
 
-def _injected() -> type[Exception]:
+def _injected_error_type() -> type[Exception]:
     """Return an `InjectedError` that is also the `OperationalError` of each imported database driver (PEP 249)."""
-    kind: type = InjectedError
+    error_type: type = InjectedError
     for module in list(sys.modules.values()):
         # `getattr` could import a lazy module. Python refuses two base classes with different layouts.
         with suppress(AttributeError, KeyError, TypeError):
             if "apilevel" in (names := object.__getattribute__(module, "__dict__")):
-                kind = type(kind.__name__, (kind, names["OperationalError"]), {})
-    return kind
+                error_type = type(error_type.__name__, (error_type, names["OperationalError"]), {})
+    return error_type
 
 
 def emit(descriptor: int, event: str, **values: object) -> None:
@@ -168,13 +168,13 @@ class Tracer:
 
     def _at_line(self, frame: FrameType) -> None:
         file, line = key = frame.f_code.co_filename, frame.f_lineno
-        count, empty = self.work.rounds.get(who := actor(), (0, 0))
-        if empty > 1 and self._rounds.get(key) == count - 1 and key not in self._idle:
+        count, empty_polls = self.work.rounds.get(current_actor := actor(), (0, 0))
+        if empty_polls > 1 and self._rounds.get(key) == count - 1 and key not in self._idle:
             self._idle.add(key)
             emit(self._events, "idle", file=file, line=line)
         self._rounds[key] = count
         passes = []
-        for has_record in {False, self.work.has_record(who)}:
+        for has_record in {False, self.work.has_record(current_actor)}:
             number = self._hits[file, line, has_record] = self._hits[file, line, has_record] + 1
             passes.append((line, number, has_record))
             if number <= (MOST_WITH_RECORD if has_record else MOST_HITS):
@@ -199,6 +199,6 @@ class Tracer:
         elif fault.kind == "raise":
             # Python stops tracing this thread, so the returns of its functions are not seen.
             self.work.ends(actor())
-            raise _injected()("injected by the explorer to simulate a failed write")
+            raise _injected_error_type()("injected by the explorer to simulate a failed write")
         else:
             os.killpg(0, signal.SIGKILL if fault.kind == "kill" else signal.SIGSTOP)

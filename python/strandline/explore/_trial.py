@@ -94,7 +94,7 @@ class Trial:
 
     def close(self) -> None:
         """Kill what is left of the program."""
-        for instance in self._living():
+        for instance in self._running_instances():
             instance.signal(signal.SIGKILL)
         self._client.close()
 
@@ -146,8 +146,8 @@ class Trial:
         has_failed = bool(current.exit_code) and current is self._raised
         has_ended = has_failed or (current.exit_code is not None and not current.is_stopped)
         if has_ended and (current.exit_code or (self._habits.reaches_end and not self._is_at_end())):
-            if not self._living():
-                return not self._restarts(current)
+            if not self._running_instances():
+                return not self._restart_if_unfinished(current)
             # The second instance may have ended at a lock that the zombie holds, which does the work then.
             if self._replaced is not current:
                 self._replaced = current
@@ -155,14 +155,14 @@ class Trial:
                 self._note("fault", f"the second instance {current.ending()}")
             self._wake()
             has_ended = False
-        if not self._living():
+        if not self._running_instances():
             return True
         if self._zombie is not None:
             # The zombie may block the second instance, with an open transaction or a lock.
             if self._is_settled(has_ended) or self._silence > 3 * (self._habits.quiet + self._startup):
                 self._wake()
-        elif any(not instance.is_stopped for instance in self._living()) and self._is_settled(has_ended):
-            for instance in self._living():
+        elif any(not instance.is_stopped for instance in self._running_instances()) and self._is_settled(has_ended):
+            for instance in self._running_instances():
                 instance.stop()
             self._progress()
         return False
@@ -180,23 +180,25 @@ class Trial:
         events = [event for instance in self.instances for event in instance.poll()]
         has_begun, produced = self.traffic.first_fetch() is not None, self.traffic.last_produce
         has_requests = self.traffic.add(self._broker.requests(self.traffic.start))
-        works = self.traffic.last_produce > produced
+        did_work = self.traffic.last_produce > produced
         for event in events:
             if event["event"] == "poll":
                 self._steps.append(Step(self.traffic.marks[event["mark"]], "poll", f"poll returns {event['record']}"))
             elif event["event"] == "line":
-                works |= event["number"] == 1 or (event["file"], event["line"]) in self._habits.steady
-            works |= event["event"] in ("poll", "fault", "exit")
+                did_work |= event["number"] == 1 or (event["file"], event["line"]) in self._habits.steady
+            did_work |= event["event"] in ("poll", "fault", "exit")
         self._age += TICK
         self._startup += TICK * (not has_begun)
-        if works or has_requests:
+        if did_work or has_requests:
             if has_begun and not (self.schedule or current.is_stopped):
                 self.longest_pause = max(self.longest_pause, self._silence)
-                self.pace = max(self.pace, self._rest * works)
+                self.pace = max(self.pace, self._rest * did_work)
             self._progress()
         elif not self.traffic.has_in_flight(current.since):
             self._silence += TICK
-            self._rest = 0.0 if any(instance.has_record for instance in self._living()) else self._rest + TICK
+            self._rest = (
+                0.0 if any(instance.has_record for instance in self._running_instances()) else self._rest + TICK
+            )
         # While the explorer delays the stop of a finished program, that program is not stuck.
         is_waiting = self._finished_at < self._age and not current.is_stopped
         if self._age - self._progressed_at > rules.timeout + 2 * self._habits.quiet and not is_waiting:
@@ -210,7 +212,7 @@ class Trial:
         self._silence = self._rest = 0.0
         self._progressed_at = self._age
 
-    def _living(self) -> list[Instance]:
+    def _running_instances(self) -> list[Instance]:
         return [instance for instance in self.instances if instance.exit_code is None]
 
     def _inputs(self) -> frozenset[Input]:
@@ -303,8 +305,8 @@ class Trial:
         """Let the program run on until it has done all that it can, because a kill at once would be a race."""
         self._progress()
         # A program that writes while it has no input is never quiet.
-        until = self._age + min(10 * self._habits.quiet, self._rules.timeout)
-        while self._silence < self._habits.quiet and self._age <= until:
+        deadline = self._age + min(10 * self._habits.quiet, self._rules.timeout)
+        while self._silence < self._habits.quiet and self._age <= deadline:
             yield
 
     def _kill(self, current: Instance, subject: str = "the program is killed, and") -> Iterator[None]:
@@ -321,7 +323,7 @@ class Trial:
         self._note("end", f"{subject} starts again{self._position()}")
         self._start()
 
-    def _restarts(self, current: Instance) -> bool:
+    def _restart_if_unfinished(self, current: Instance) -> bool:
         """Start a program again that has ended too early, and return whether it was."""
         if current.exit_code == 0 and self.traffic.first_fetch(current.since) is not None:
             # If it ends at the same offsets twice, it has nothing left to do, and the outcome decides.
@@ -373,7 +375,7 @@ class Trial:
         if self._finished_at >= self._age:
             return False
         # Unlike `run.stopping`, SIGTERM may end a program in the middle of what no offset shows.
-        is_signalled = any(instance.gets_sigterm for instance in self._living()) and self._zombie is None
+        is_signalled = any(instance.gets_sigterm for instance in self._running_instances()) and self._zombie is None
         pause = 1.5 * self.pace + (2 * self._habits.quiet if is_signalled or self._habits.is_first else TICK)
         if self._rest >= pause:
             return has_ended or self._is_finished()
@@ -384,21 +386,21 @@ class Trial:
 
     def points(self) -> list[Point]:
         """Return the points of the instance that would get a further fault, from its first record on."""
-        at, after = self._after
-        if at == len(self.instances):
+        index, after = self._after
+        if index == len(self.instances):
             return []
-        instance, events = self.instances[at], self.instances[at].events
+        instance, events = self.instances[index], self.instances[index].events
         polls = [event for event in events if event["event"] == "poll"]
         if polls or any(step.kind == "poll" for step in self._steps):
             earlier = [event for event in polls if self.traffic.marks[event["mark"]] < after]
             events = list(dropwhile(lambda event: [event] != (earlier[-1:] or polls[:1]), events))
-        until = self.instances[at + 1].since if at + 1 < len(self.instances) else math.inf
+        until = self.instances[index + 1].since if index + 1 < len(self.instances) else math.inf
         lines = [Line(*map(event.__getitem__, Line._fields)) for event in events if event["event"] == "line"]
         return [*lines, *self.traffic.points(instance.since, until, after)]
 
     def _give_up(self, reason: str, advice: str = "") -> Iterator[None]:
         """Note why the run is stuck, with the offsets, the stack and the output of the program."""
-        current = (self._living() or self.instances)[-1]
+        current = (self._running_instances() or self.instances)[-1]
         lines = [reason + (", although it was asked to stop" if current.is_stopped else "")]
         lines += [
             f"{name.topic}[{name.partition}] is committed up to offset {offset}, and has {left} more to read"
@@ -415,7 +417,9 @@ class Trial:
             lines += ["its output ends with:", output]
         self.stuck = "\n".join(lines) + advice
         # A program that still polls may only have skipped a duplicate without a commit.
-        is_polling = self._living() == self.instances[-1:] and not (current.gets_sigterm or current.is_stopped)
+        is_polling = self._running_instances() == self.instances[-1:] and not (
+            current.gets_sigterm or current.is_stopped
+        )
         if self.schedule and is_polling and not (self.traffic.has_transactions or current.has_record):
             current.stop()
             yield from takewhile(lambda _: current.poll() or current.exit_code is None, repeat(None, ticks))

@@ -178,9 +178,9 @@ class Export(BaseJob[JobStatus]):
             needs("deltalake", 'format="delta"')
         if isinstance(partition_by, str | TimePart):
             partition_by = [partition_by]
-        chosen: list[str] | dict[str, str] | None = None
+        selected_columns: list[str] | dict[str, str] | None = None
         if columns is not None:
-            chosen = dict(columns) if isinstance(columns, Mapping) else convert.names("columns", columns)
+            selected_columns = dict(columns) if isinstance(columns, Mapping) else convert.names("columns", columns)
         options = {}
         for option, value in (storage_options or {}).items():
             text = str(value).lower() if isinstance(value, bool) else str(value)
@@ -196,7 +196,7 @@ class Export(BaseJob[JobStatus]):
             start=start,
             errors=errors,
             partitions=None if partitions is None else convert.numbers("partitions", partitions),
-            columns=chosen,
+            columns=selected_columns,
             key_format=canonical(key_format),
             value_format=canonical(value_format),
             schema=None if schema is None else for_scan(schema),

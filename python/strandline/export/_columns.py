@@ -22,9 +22,9 @@ def without_required(declared: pa.Schema) -> pa.Schema:
     """Return the schema for the scan, which would otherwise warn that a required column is written as null."""
     fields = []
     for field in declared:
-        notes = dict(field.metadata or {})
-        notes.pop(_REQUIRED, None)
-        fields.append(pa.field(field.name, field.type, metadata=notes or None))
+        metadata = dict(field.metadata or {})
+        metadata.pop(_REQUIRED, None)
+        fields.append(pa.field(field.name, field.type, metadata=metadata or None))
     return pa.schema(fields, declared.metadata)
 
 
@@ -33,12 +33,12 @@ def paths(schema: pa.Schema) -> list[str]:
     return [path for field in schema for path in _paths(field.name, field.type)]
 
 
-def _paths(path: str, kind: pa.DataType) -> list[str]:
-    if pa.types.is_struct(kind):
-        return [path, *(inner for field in kind for inner in _paths(f"{path}.{field.name}", field.type))]
-    if pa.types.is_map(kind):
-        return _paths(path, kind.item_type)
-    return _paths(path, kind.field(0).type) if kind.num_fields == 1 else [path]
+def _paths(path: str, data_type: pa.DataType) -> list[str]:
+    if pa.types.is_struct(data_type):
+        return [path, *(inner for field in data_type for inner in _paths(f"{path}.{field.name}", field.type))]
+    if pa.types.is_map(data_type):
+        return _paths(path, data_type.item_type)
+    return _paths(path, data_type.field(0).type) if data_type.num_fields == 1 else [path]
 
 
 def to_text(schema: pa.Schema) -> str:
@@ -57,7 +57,7 @@ def continued(known: pa.Schema, rows: pa.Table) -> pa.Table:
     Raises `ValueError` if a known type would have to change, because readers take the type of the first file.
     """
     for field in rows.schema:
-        if field.name in known.names and not _fits(known.field(field.name).type, field.type):
+        if field.name in known.names and not _is_compatible(known.field(field.name).type, field.type):
             earlier = known.field(field.name).type
             problem = f"column {field.name!r} was written as {earlier}, but the new rows have the type {field.type}"
             raise ValueError(f"{problem}: declare the previous type, or {RELOCATE_OR_REBUILD}")
@@ -66,16 +66,16 @@ def continued(known: pa.Schema, rows: pa.Table) -> pa.Table:
     return pa.concat_tables([empty_table(known), rows], promote_options="permissive")
 
 
-def _fits(known: pa.DataType, new: pa.DataType) -> bool:
+def _is_compatible(known: pa.DataType, new: pa.DataType) -> bool:
     """Return whether a known type holds each value of a new one exactly, once it has the new fields of its structs."""
     types = pa.types
     if types.is_struct(known) and types.is_struct(new):
         known_fields = {field.name: field.type for field in known}
-        return all(_fits(known_fields.get(field.name, field.type), field.type) for field in new)
+        return all(_is_compatible(known_fields.get(field.name, field.type), field.type) for field in new)
     if types.is_map(known) and types.is_map(new):
-        return _fits(known.key_type, new.key_type) and _fits(known.item_type, new.item_type)
+        return _is_compatible(known.key_type, new.key_type) and _is_compatible(known.item_type, new.item_type)
     if types.is_nested(known) and known.id == new.id and known.num_fields == 1:
-        return _fits(known.value_type, new.value_type)
+        return _is_compatible(known.value_type, new.value_type)
     for is_kind in (types.is_signed_integer, types.is_floating):
         if is_kind(known) and is_kind(new):
             return bool(new.bit_width <= known.bit_width)

@@ -49,19 +49,19 @@ def declaration(fields: Iterable[pa.Field]) -> str:
     return "{" + ", ".join(entries) + "}"
 
 
-def _type_source(kind: pa.DataType) -> str:
+def _type_source(data_type: pa.DataType) -> str:
     types = pa.types
-    if types.is_struct(kind) and kind.num_fields:
-        return f"pa.struct({declaration(kind)})"
-    if types.is_map(kind):
-        return f"pa.map_({_type_source(kind.key_type)}, {_type_source(kind.item_type)})"
-    if types.is_list(kind) or types.is_large_list(kind):
-        return f"pa.list_({_type_source(kind.value_type)})"
-    if types.is_timestamp(kind) and kind.unit != "ns":
-        return 'pa.timestamp("us", "UTC")' if kind.tz else 'pa.timestamp("us")'
-    if types.is_decimal128(kind):
-        return f"pa.decimal128({kind.precision}, {kind.scale})"
-    if types.is_integer(kind):
-        return f"pa.{kind}()"
+    if types.is_struct(data_type) and data_type.num_fields:
+        return f"pa.struct({declaration(data_type)})"
+    if types.is_map(data_type):
+        return f"pa.map_({_type_source(data_type.key_type)}, {_type_source(data_type.item_type)})"
+    if types.is_list(data_type) or types.is_large_list(data_type):
+        return f"pa.list_({_type_source(data_type.value_type)})"
+    if types.is_timestamp(data_type) and data_type.unit != "ns":
+        return 'pa.timestamp("us", "UTC")' if data_type.tz else 'pa.timestamp("us")'
+    if types.is_decimal128(data_type):
+        return f"pa.decimal128({data_type.precision}, {data_type.scale})"
+    if types.is_integer(data_type):
+        return f"pa.{data_type}()"
     names = {pa.bool_(): "bool_", pa.float64(): "float64", pa.date32(): "date32", pa.binary(): "binary"}
-    return f"pa.{names.get(kind, 'string')}()"
+    return f"pa.{names.get(data_type, 'string')}()"

@@ -19,15 +19,15 @@ def key_values(key: Any, fields: list[str]) -> list[Any] | None:
 
     Numbers in JSON stay text, so that none of their digits is lost.
     """
-    found = key
+    parsed = key
     if isinstance(key, str) and key.lstrip().startswith("{"):
         with suppress(ValueError, RecursionError):
-            found = json.loads(key, parse_float=str, parse_int=str)
+            parsed = json.loads(key, parse_float=str, parse_int=str)
     # Kafka Connect's JSON converter wraps a key with its schema.
-    if isinstance(found, dict) and found.keys() == {"schema", "payload"}:
-        found = found["payload"]
-    if isinstance(found, dict):
-        return [found[name] for name in fields] if {*fields} <= found.keys() else None
+    if isinstance(parsed, dict) and parsed.keys() == {"schema", "payload"}:
+        parsed = parsed["payload"]
+    if isinstance(parsed, dict):
+        return [parsed[name] for name in fields] if {*fields} <= parsed.keys() else None
     return [key] if key is not None and len(fields) == 1 else None
 
 
@@ -35,7 +35,7 @@ def as_type(values: list[Any], kind: pa.DataType) -> pa.Array:
     """Return such values in the type of their column. Raises `ValueError` if one does not fit."""
     if "binary" in str(kind):
         # JSON has bytes as hexadecimal digits.
-        values = [bytes.fromhex(it) if isinstance(it, str) else it for it in values]
+        values = [bytes.fromhex(value) if isinstance(value, str) else value for value in values]
     try:
         return pa.array(values).cast(kind)
     except (pa.ArrowException, TypeError) as error:

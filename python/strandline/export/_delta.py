@@ -139,14 +139,14 @@ class DeltaTarget(Target):
         """Convert rows to the table's types. With a key, keep the last row of each key and the `DELETED` column."""
         if self.spec.key:
             rows = latest_rows(rows, self.spec.key)
-        shown = visible(rows)
-        shown = shown.cast(delta_schema(shown.schema))
+        output = visible(rows)
+        output = output.cast(delta_schema(output.schema))
         known = self.columns(state)
         if self.spec.schema is not None:
             # Other columns of the table keep their values.
-            known = pa.schema([field for field in known if field.name in shown.column_names])
-        shown = columns.continued(known, shown)
-        return shown.append_column(DELETED, rows[DELETED]) if self.spec.key else shown
+            known = pa.schema([field for field in known if field.name in output.column_names])
+        output = columns.continued(known, output)
+        return output.append_column(DELETED, rows[DELETED]) if self.spec.key else output
 
     def write(self, rows: pa.Table | None, state: ExportState, cursor: InputCursor, ends: dict[int, int]) -> None:
         """Append or merge the rows in one commit with the offsets after them."""

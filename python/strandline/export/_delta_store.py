@@ -93,7 +93,7 @@ class DeltaStore:
         self._marks: dict[str, int | None] = {}
 
     @contextmanager
-    def _translated(self) -> Iterator[None]:
+    def _translate_errors(self) -> Iterator[None]:
         """Raise deltalake's errors as the types that decide whether a run retries."""
         try:
             yield
@@ -110,7 +110,7 @@ class DeltaStore:
     def _open(self) -> deltalake.DeltaTable | None:
         if not self._spec.is_in_cloud and not os.path.exists(self._spec.target):
             return None
-        with self._translated(), suppress(TableNotFoundError):
+        with self._translate_errors(), suppress(TableNotFoundError):
             return deltalake.DeltaTable(self._spec.target, storage_options=self._options.current())
         return None
 
@@ -148,7 +148,7 @@ class DeltaStore:
     @property
     def has_rows(self) -> bool:
         """Whether the table has any data file."""
-        with self._translated():
+        with self._translate_errors():
             return self._table is not None and bool(self._table.file_uris())
 
     @property
@@ -167,7 +167,7 @@ class DeltaStore:
     def mark(self, name: str) -> int | None:
         """Return the value of a mark, if the table has it."""
         if name not in self._marks:
-            with self._translated():
+            with self._translate_errors():
                 table = self._table
                 self._marks[name] = None if table is None else table.transaction_version(self._application(name))
         return self._marks[name]
@@ -192,7 +192,7 @@ class DeltaStore:
         """Describe a commit by another writer that changed rows after this export's last commit, if there is one."""
         if self._table is None or self.mark("contents") is None:
             return None
-        with self._translated():
+        with self._translate_errors():
             # The history is read lazily, newest first.
             for commit in self._table.history():
                 if commit.get(_AUTHOR) == self._spec.name:
@@ -210,7 +210,7 @@ class DeltaStore:
 
     def _write(self, rows: pa.Table | pa.RecordBatchReader, marks: Marks, **options: Any) -> None:
         assert self._table is not None
-        with self._translated():
+        with self._translate_errors():
             deltalake.write_deltalake(self._table, rows, commit_properties=self._properties(marks), **options)
         self._marks.update(marks)
 
@@ -236,7 +236,7 @@ class DeltaStore:
                 self._create(rows, marks, properties)
                 return
             if is_keyed and _FILE_SIZE_PROPERTY not in self._table.metadata().configuration:
-                with self._translated():
+                with self._translate_errors():
                     self._table.alter.set_table_properties(properties)
                 self._check_marks()
             self._write(rows, marks, mode="overwrite", schema_mode="overwrite", partition_by=self._spec.folder_names)
@@ -247,7 +247,7 @@ class DeltaStore:
             raise
 
     def _create(self, rows: pa.RecordBatchReader, marks: Marks, properties: dict[str, str]) -> None:
-        with self._translated():
+        with self._translate_errors():
             deltalake.write_deltalake(
                 self._spec.target,
                 rows,
@@ -265,10 +265,10 @@ class DeltaStore:
         """Upsert rows with distinct keys, and delete those whose `DELETED` column is true."""
         assert self._table is not None
         version = self._table.version()
-        with self._translated():
+        with self._translate_errors():
             merge = self._table.merge(
                 rows.rename_columns({DELETED: _DELETED_FLAG}),
-                " AND ".join(_same_key(name, rows[name]) for name in key),
+                " AND ".join(_join_condition(name, rows[name]) for name in key),
                 source_alias="source",
                 target_alias="target",
                 merge_schema=True,
@@ -294,12 +294,14 @@ class DeltaStore:
         self._write(empty_table(self.schema), marks, mode="overwrite", schema_mode="merge")
 
 
-def _same_key(name: str, values: pa.ChunkedArray) -> str:
+def _join_condition(name: str, values: pa.ChunkedArray) -> str:
     """Return the join condition for one key column.
 
     With `=`, deltalake skips files by their statistics. Those omit nulls and NaN, and round long decimals.
     """
-    kind = values.type
-    has_exact_statistics = pa.types.is_integer(kind) or pa.types.is_string(kind) or pa.types.is_temporal(kind)
+    data_type = values.type
+    has_exact_statistics = (
+        pa.types.is_integer(data_type) or pa.types.is_string(data_type) or pa.types.is_temporal(data_type)
+    )
     operator = "=" if has_exact_statistics and not values.null_count else "IS NOT DISTINCT FROM"
     return f"(target.{quoted(name)} {operator} source.{quoted(name)})"

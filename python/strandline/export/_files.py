@@ -50,38 +50,38 @@ class LocalFiles:
                 raise error
 
         names = []
-        for folder, _, files in os.walk(self._root, onerror=fail):
-            relative = Path(folder).relative_to(self._root)
+        for directory, _, files in os.walk(self._root, onerror=fail):
+            relative = Path(directory).relative_to(self._root)
             names += [(relative / name).as_posix() for name in files]
         return names
 
     def put(self, name: str, content: bytes) -> None:
         """Store a file, and sync it and its name."""
         path = self._root / name
-        _create_folder(path.parent)
+        _create_directory(path.parent)
         if not _has_linked(path, content):
             _write_hidden(path, content)
-        _sync_folder(path.parent)
+        _sync_directory(path.parent)
 
     def delete(self, name: str) -> None:
         """Delete a file, and the folders that it leaves empty."""
         (self._root / name).unlink(missing_ok=True)
         with suppress(OSError):
-            for folder in list(Path(name).parents)[:-1]:
-                (self._root / folder).rmdir()
+            for directory in list(Path(name).parents)[:-1]:
+                (self._root / directory).rmdir()
 
 
-def _create_folder(folder: Path) -> None:
-    if not folder.is_dir():
-        _create_folder(folder.parent)
-        folder.mkdir(exist_ok=True)
-        _sync_folder(folder.parent)
+def _create_directory(directory: Path) -> None:
+    if not directory.is_dir():
+        _create_directory(directory.parent)
+        directory.mkdir(exist_ok=True)
+        _sync_directory(directory.parent)
 
 
-def _sync_folder(folder: Path) -> None:
+def _sync_directory(directory: Path) -> None:
     # Windows cannot open a folder, and needs no sync of it.
     if os.name != "nt":
-        descriptor = os.open(folder, os.O_RDONLY)
+        descriptor = os.open(directory, os.O_RDONLY)
         try:
             os.fsync(descriptor)
         finally:

@@ -28,17 +28,17 @@ def with_time_parts(spec: ExportSpec, rows: pa.Table) -> pa.Table:
     """Add a column for each `day` and `hour`, and check that each column of `partition_by` can name a folder."""
     names = [name for name in rows.column_names if not name.startswith(OWN)]
     has_timestamps = TIMESTAMP in rows.column_names
-    for it in spec.partition_by:
-        column = it if isinstance(it, str) else it.column
-        if isinstance(it, TimePart) and column == "timestamp" and column not in names and has_timestamps:
+    for part in spec.partition_by:
+        column = part if isinstance(part, str) else part.column
+        if isinstance(part, TimePart) and column == "timestamp" and column not in names and has_timestamps:
             column = TIMESTAMP
         elif column not in names:
             raise ValueError(f"partition_by names {column!r}, but the columns are {', '.join(names)}")
         kind = rows[column].type
-        if isinstance(it, TimePart):
-            if it.name in names:
-                raise ValueError(f"partition_by would add the column {it.name!r}, which already exists")
-            rows = rows.append_column(it.name, _time_part(it, rows[column]))
+        if isinstance(part, TimePart):
+            if part.name in names:
+                raise ValueError(f"partition_by would add the column {part.name!r}, which already exists")
+            rows = rows.append_column(part.name, _time_part(part, rows[column]))
         elif pa.types.is_nested(kind) or "binary" in str(kind):
             raise ValueError(f"partition_by names {column!r}, whose type {kind} cannot be a partition value")
     if {*names} <= {*spec.folder_names}:
@@ -111,8 +111,8 @@ def by_folder(spec: ExportSpec, rows: pa.Table, *, hive_paths: bool) -> Iterator
     if groups.num_rows > 1:
         # One copy for all folders: each `take` of a column in several chunks costs as much as the whole column.
         rows = rows.take(numbers.flatten())
-    texts = [groups[name].cast(pa.string()).to_pylist() for name in names]
+    value_strings = [groups[name].cast(pa.string()).to_pylist() for name in names]
     first = 0
-    for count, *of_folder in zip(pc.list_value_length(numbers).to_pylist(), *texts, strict=True):
-        yield list(map(partial(folder_name, hive_paths=hive_paths), names, of_folder)), rows.slice(first, count)
+    for count, *partition_values in zip(pc.list_value_length(numbers).to_pylist(), *value_strings, strict=True):
+        yield list(map(partial(folder_name, hive_paths=hive_paths), names, partition_values)), rows.slice(first, count)
         first += count

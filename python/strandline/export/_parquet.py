@@ -78,7 +78,7 @@ class ParquetTarget(Target):
     def _count_files(self, state: ExportState, batch_numbers: dict[str, int]) -> None:
         """Warn once if files of finished steps are gone. Another tool may have compacted or expired them."""
         is_finished = state["unfinished"] is None
-        found = sum(is_finished or step < state["step"] for step in batch_numbers.values())
+        found = sum(is_finished or batch_number < state["step"] for batch_number in batch_numbers.values())
         # A checkpoint without a count shows only whether there was any file.
         expected = state.get("files", 1 if state["fields"] and is_finished else 0)
         if found < expected:

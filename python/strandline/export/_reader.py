@@ -35,9 +35,9 @@ BATCH_ROWS = 1 << 15
 NULL_KEY = "it has no value for the key column"
 _REASON = OWN + "reason"
 _POSITIONS = {"partition": PARTITION, "offset": OFFSET, "timestamp": TIMESTAMP}
-_WITH_FIELDS = ("auto", "json", "schema", "debezium")
+_STRUCTURED_FORMATS = ("auto", "json", "schema", "debezium")
 # The size above which a rejected record is only named. As JSON it may be six times as large.
-_LARGE = 128 << 10
+_MAX_REJECTED_BYTES = 128 << 10
 
 
 class MicroBatch(NamedTuple):
@@ -136,10 +136,10 @@ class Reader:
     def _scan(self, records: NativeScan) -> NativeScan | None:
         """Return the scan of the rows; `None` if the schema is the registry's, and the topic has only tombstones."""
         spec = self._spec
-        if spec.schema is None and spec.value_format in _WITH_FIELDS:
+        if spec.schema is None and spec.value_format in _STRUCTURED_FORMATS:
             scan = self._with_registered_schema(records)
         elif spec.value_format == "auto":
-            self.decided_format = self.decided_format or self._format_of_fields(records)
+            self.decided_format = self.decided_format or self._detect_value_format(records)
             scan = self._shaped(records, self.decided_format or "json")
         else:
             scan = self._shaped(records, spec.value_format)
@@ -149,7 +149,7 @@ class Reader:
         missing = [(name, content) for content, name in _POSITIONS.items() if content not in contents]
         return scan.over(latest.shaped(self._topic, records, batch_rows=BATCH_ROWS)._native, missing)
 
-    def _format_of_fields(self, records: NativeScan) -> str | None:
+    def _detect_value_format(self, records: NativeScan) -> str | None:
         return formats.of_fields(partial(latest.shaped, self._topic, records), reads_all=True)
 
     def _shaped(self, records: NativeScan, value_format: str) -> NativeScan:
@@ -162,14 +162,14 @@ class Reader:
         """Return a scan with the columns of the schemas that these records name, or else other records of the topic."""
         is_change = self._spec.value_format == "debezium"
         cause = None
-        if self._spec.value_format == "json" or (is_change and self._format_of_fields(records) == "json"):
+        if self._spec.value_format == "json" or (is_change and self._detect_value_format(records) == "json"):
             raise self._missing_schema(records)
         for basis in (records, self._topic.scan(columns=["offset"])._native):
             try:
                 if self._has_values(basis):
                     return self._shaped(basis, "debezium" if is_change else "schema")
             except ValueError as error:
-                if self._format_of_fields(basis) == "schema":
+                if self._detect_value_format(basis) == "schema":
                     raise
                 cause = error
         if self._has_values(records):
@@ -213,22 +213,22 @@ class Reader:
     def _named(self, table: pa.Table, scan: NativeScan) -> pa.Table:
         """Return the columns under the names that they are written with, and the reader's own columns."""
         columns: dict[str, Any] = {}
-        own: dict[str, Any] = {}
+        internal: dict[str, Any] = {}
         for name, content in scan.columns:
             if content == "error":
                 reasons = pc.struct_field(table[name], "reason").cast(pa.string())
-                own[_REASON] = pc.binary_join_element_wise(text("it cannot be decoded"), reasons, text(": "))
+                internal[_REASON] = pc.binary_join_element_wise(text("it cannot be decoded"), reasons, text(": "))
             elif name.startswith(OWN):
-                own[name] = table[name]
+                internal[name] = table[name]
             else:
                 columns[name] = table[name]
                 if content in _POSITIONS:
-                    own[_POSITIONS[content]] = table[name]
+                    internal[_POSITIONS[content]] = table[name]
         # A field has the prefix only beside another column of its name.
         for name in (*OF_RECORDS, "error"):
             if name not in columns and not isinstance(self._spec.columns, dict):
-                columns = {name if it == f"value.{name}" else it: cells for it, cells in columns.items()}
-        return for_parquet(pa.table(columns | own))
+                columns = {name if column == f"value.{name}" else column: cells for column, cells in columns.items()}
+        return for_parquet(pa.table(columns | internal))
 
     def _declared_fields(self, scan: NativeScan) -> dict[str, str]:
         """Return the declared top-level field that each column of a scan contains."""
@@ -318,10 +318,10 @@ class Reader:
         spec = self._spec
         is_deletion = None
         if spec.key and spec.value_format == "debezium":
-            rows, is_deletion = self._of_changes(rows, records)
+            rows, is_deletion = self._change_event_rows(rows, records)
         for name in spec.key:
             if name not in rows.column_names:
-                names = [it for it in rows.column_names if not it.startswith(OWN)]
+                names = [column for column in rows.column_names if not column.startswith(OWN)]
                 raise ValueError(f"key names {name!r}, but the columns are {', '.join(names)}")
         is_tombstone = rows[DELETED].combine_chunks()
         if is_deletion is not None:
@@ -331,8 +331,10 @@ class Reader:
         positions = rows.select([PARTITION, OFFSET]).filter(is_tombstone)
         tombstones = selected(records, *positions.columns)
         scan = latest.shaped(self._topic, tombstones, **self._key_options())
-        sources = [spec.columns.get(it, it) if isinstance(spec.columns, dict) else it for it in spec.key]
-        fields = [it.removeprefix("value.") for it in sources]
+        sources = [
+            spec.columns.get(column, column) if isinstance(spec.columns, dict) else column for column in spec.key
+        ]
+        fields = [column.removeprefix("value.") for column in sources]
         keys = [deletions.key_values(key, fields) for key in scan.to_pyarrow()["key"].to_pylist()]
         kinds = [rows[name].type for name in spec.key]
         columns, fits = _key_columns(keys, kinds)
@@ -353,7 +355,7 @@ class Reader:
         all_reasons = pc.replace_with_mask(rows[_REASON].combine_chunks(), lacks_key, pa.array(reasons, pa.string()))
         return rows.set_column(rows.column_names.index(_REASON), _REASON, all_reasons)
 
-    def _of_changes(self, rows: pa.Table, records: NativeScan) -> tuple[pa.Table, pa.ChunkedArray]:
+    def _change_event_rows(self, rows: pa.Table, records: NativeScan) -> tuple[pa.Table, pa.ChunkedArray]:
         """Return Debezium's events as rows of their table, and for each whether it deletes its key."""
         operations = self._operations(records, rows.num_rows)
         # Debezium's JSON converter may write a tombstone as `null`.
@@ -380,33 +382,33 @@ class Reader:
         originals = latest.shaped(self._topic, scan, columns=["key", "value"]).to_pyarrow()
         rejected = misfits.add_column(0, "topic", pa.repeat(self._spec.topic, misfits.num_rows))
         for name in ("key", "value"):
-            texts = [_as_text(it) for it in originals[name].to_pylist()]
+            texts = [_as_text(data) for data in originals[name].to_pylist()]
             rejected = rejected.append_column(name, pa.array(texts, pa.string()))
         return rejected
 
 
 def _as_text(data: bytes | None) -> str | None:
-    return None if data is None or len(data) > _LARGE else data.decode(errors="backslashreplace")
+    return None if data is None or len(data) > _MAX_REJECTED_BYTES else data.decode(errors="backslashreplace")
 
 
 def _key_columns(keys: list[list[Any] | None], kinds: list[pa.DataType]) -> tuple[list[pa.Array], pa.Array]:
     """Return the key columns of tombstones in these types, and for each tombstone whether its key fits them."""
 
-    def converted(some: list[list[Any] | None]) -> list[pa.Array]:
-        return [deletions.as_type([key and key[at] for key in some], kind) for at, kind in enumerate(kinds)]
+    def converted(subset: list[list[Any] | None]) -> list[pa.Array]:
+        return [deletions.as_type([key and key[index] for key in subset], kind) for index, kind in enumerate(kinds)]
 
     with suppress(ValueError):
         return converted(keys), pa.array([key is not None for key in keys])
     parts = []
-    fits = []
+    is_valid = []
     for key in keys:
         try:
             parts.append(converted([key]))
-            fits.append(key is not None)
+            is_valid.append(key is not None)
         except ValueError:
             parts.append(converted([None]))
-            fits.append(False)
-    return [pa.concat_arrays(cells) for cells in zip(*parts, strict=True)], pa.array(fits)
+            is_valid.append(False)
+    return [pa.concat_arrays(cells) for cells in zip(*parts, strict=True)], pa.array(is_valid)
 
 
 def _with_reason(rows: pa.Table, mask: Any, reason: str) -> pa.Table:

@@ -40,7 +40,7 @@ if TYPE_CHECKING:
 
 # While changes wait for `every`: how often to check for `catch_up`, and for their size and a takeover, in seconds.
 _TICK = 0.1
-_CHORES = 1.0
+_HOUSEKEEPING_INTERVAL = 1.0
 # How many times in a row an `UnclassifiedFailure` is retried.
 _RETRIES = 2
 # How long the store's client retries one request, and how long an export waits for a silent store at startup.
@@ -155,7 +155,7 @@ class ExportRunner(BaseRunner[JobStatus]):
             return False
         self.ownership.check()
         log.heartbeat()
-        self._chores_at = monotonic() + _CHORES
+        self._chores_at = monotonic() + _HOUSEKEEPING_INTERVAL
         return True
 
     def await_interval(self, log: StateLog[ExportState], is_full: Callable[[], bool] = bool) -> None:

@@ -79,7 +79,7 @@ class ExportSpec:
     @property
     def folder_names(self) -> list[str]:
         """The columns whose values name the folders."""
-        return [it if isinstance(it, str) else it.name for it in self.partition_by]
+        return [part if isinstance(part, str) else part.name for part in self.partition_by]
 
     @property
     def rejected_topic(self) -> str:

@@ -26,14 +26,14 @@ class Superseded:
         self._kept: list[pa.Table] = []
         latest: pa.Table | None = None
         while records.ranges:
-            step = reader.read(records)
-            if step.misfits.num_rows:
-                self._kept.append(step.misfits)
-            if step.rows is not None:
-                parts = [step.rows] if latest is None else [latest, step.rows]
+            batch = reader.read(records)
+            if batch.misfits.num_rows:
+                self._kept.append(batch.misfits)
+            if batch.rows is not None:
+                parts = [batch.rows] if latest is None else [latest, batch.rows]
                 rows = pa.concat_tables(parts, promote_options="permissive")
                 latest = latest_rows(rows, key)
-            rest = [(partition, step.ends.get(partition, first), end) for partition, first, end in records.ranges]
+            rest = [(partition, batch.ends.get(partition, first), end) for partition, first, end in records.ranges]
             records = records.within([(partition, first, end) for partition, first, end in rest if first < end])
         if latest is not None:
             self._kept.append(latest.select([PARTITION, OFFSET]).rename_columns(["partition", "offset"]))

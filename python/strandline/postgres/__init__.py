@@ -39,7 +39,7 @@ def _check_libraries(what: str) -> None:
         raise ImportError(f'{what} needs psycopg and pyarrow: pip install "psycopg[binary]" pyarrow') from error
 
 
-def _listed(names: str | Sequence[str]) -> list[str]:
+def _as_list(names: str | Sequence[str]) -> list[str]:
     return [names] if isinstance(names, str) else list(names)
 
 
@@ -74,8 +74,8 @@ class Capture(BaseJob[PipelineStatus]):
     ) -> None:
         """Validate the arguments without sending a request."""
         _check_libraries("a capture")
-        given = tables if isinstance(tables, Mapping) else dict.fromkeys(_listed(tables))
-        columns = {table: None if it is None else _listed(it) for table, it in given.items()}
+        given = tables if isinstance(tables, Mapping) else dict.fromkeys(_as_list(tables))
+        columns = {table: None if names is None else _as_list(names) for table, names in given.items()}
         self._spec = CaptureSpec(name, url, columns, publication)
         self._given_client = client
 
@@ -182,13 +182,13 @@ class Sink(BaseJob[PipelineStatus]):
             raise TypeError(f"sink {name!r} needs table=, the name of the target table")
         _check_libraries("a sink")
         if columns is not None and not isinstance(columns, Mapping):
-            columns = {column: column for column in _listed(columns)}
+            columns = {column: column for column in _as_list(columns)}
         self._spec = SinkSpec(
             name=name,
             topic=convert.topic("topic", topic),
             url=url,
             table=table,
-            key=[] if key is None else _listed(key),
+            key=[] if key is None else _as_list(key),
             columns=None if columns is None else dict(columns),
             key_format=canonical(key_format),
             value_format=canonical(value_format),

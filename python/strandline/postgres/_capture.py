@@ -138,11 +138,11 @@ class CaptureRunner(DatabaseRunner):
     def _check_unused(self, db: Connection) -> None:
         """Refuse to begin without a state if the name is in use, or the server has no room."""
         publication = source.publication(db, self.name) if self.spec.publication is None else None
-        for what, found in [("slot", source.slot(db, self.name)), ("publication", publication)]:
-            if found is not None:
-                problem = f"the server has a {what} {self.name}, but this cluster has no state for {self.title}"
-                advice = f"choose another name. If nothing else uses the {what}, reset() drops it"
-                if what == "publication":
+        for object_type, existing in [("slot", source.slot(db, self.name)), ("publication", publication)]:
+            if existing is not None:
+                problem = f"the server has a {object_type} {self.name}, but this cluster has no state for {self.title}"
+                advice = f"choose another name. If nothing else uses the {object_type}, reset() drops it"
+                if object_type == "publication":
                     advice += f". To use it as it is, pass publication={self.name!r}"
                 raise PipelineError(f"{problem}, so it may belong to another cluster: {advice}")
         source.check_room(db, self.spec)

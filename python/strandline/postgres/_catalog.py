@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 GENERATED, _SCHEMAS = 180000, 150000
 # The first version that has all changes of a partitioned table. In 14, an old row lacks the default of an added column,
 # and a table that was written before it was attached may stay unpublished.
-_ROOTS = 150000
+_PARTITIONED_TABLES_VERSION = 150000
 # A statement of the application that needs the table alone waits behind a lock, and all others wait behind that one.
 _LOCK_TIMEOUT = "50ms"
 # A lock is refused, or the table or one of its columns has another name by now.
@@ -78,7 +78,7 @@ SELECT json_build_object(
             LEFT JOIN pg_publication_rel r ON prpubid = pub.oid AND prrelid = id
         ORDER BY id))
 FROM own JOIN pg_namespace n ON n.oid = relnamespace"""
-_OF_SCHEMA = "(SELECT s.oid FROM pg_publication_namespace s WHERE pnpubid = pub.oid AND pnnspid = c.relnamespace)"
+_SCHEMA_ENTRY = "(SELECT s.oid FROM pg_publication_namespace s WHERE pnpubid = pub.oid AND pnnspid = c.relnamespace)"
 
 
 @dataclass(frozen=True)
@@ -126,7 +126,7 @@ class Table:
     @property
     def spelling(self) -> list[list[int]] | None:
         """What decides the JSON of its keys."""
-        return spelling_of(self.key, {it.name: (it.type, it.modifier) for it in self.columns})
+        return spelling_of(self.key, {column.name: (column.type, column.modifier) for column in self.columns})
 
     def has_rows_of(self, earlier: Shape) -> bool:
         """Return whether the JSON of each row is what it was with an earlier shape, unless the stream has its change.
@@ -135,11 +135,13 @@ class Table:
         """
         if (earlier["files"], earlier["entries"]) != (self.shape["files"], self.shape["entries"]):
             return False
-        old = [Column(*it) for it in earlier["columns"]]
-        new = [Column(*it) for it in self.shape["columns"]]
-        if [it._replace(modifier=0) for it in old] != [it._replace(modifier=0) for it in new[: len(old)]]:
+        old = [Column(*column) for column in earlier["columns"]]
+        new = [Column(*column) for column in self.shape["columns"]]
+        if [column._replace(modifier=0) for column in old] != [
+            column._replace(modifier=0) for column in new[: len(old)]
+        ]:
             return False
-        return not any(it.use == "dropped" or it.name in self.filled for it in new[len(old) :])
+        return not any(column.use == "dropped" or column.name in self.filled for column in new[len(old) :])
 
 
 def refusal(spec: CaptureSpec, problem: str) -> PipelineError:
@@ -184,7 +186,7 @@ def _query(db: Connection, spec: CaptureSpec, given: str) -> str:
     return _TABLE.format(
         table=sql.quote(table_name(given), db),
         publication=sql.quote(spec.publication_name, db),
-        of_schema=_OF_SCHEMA if db.info.server_version >= _SCHEMAS else "NULL",
+        of_schema=_SCHEMA_ENTRY if db.info.server_version >= _SCHEMAS else "NULL",
     )
 
 
@@ -194,11 +196,11 @@ def _table(db: Connection, spec: CaptureSpec, given: str, rows: list[Any]) -> Ta
     [(found,)] = rows
     options = found["publication"] or {}
     sends_generated = db.info.server_version >= GENERATED and options.get("pubgencols") != "n"
-    columns = [_column(it, spec.tables[given], sends_generated) for it in found["columns"]]
+    columns = [_column(attribute, spec.tables[given], sends_generated) for attribute in found["columns"]]
     if problem := _problem(db, spec, found, columns, spec.tables[given]):
         raise refusal(spec, f"table {given} {problem}")
     shape = Shape(
-        files=[it[:3] for it in found["tree"]],
+        files=[relation[:3] for relation in found["tree"]],
         entries=[options.get("version", 0), *(entry for _, _, entry, _ in found["entries"] if entry)],
         columns=[list(column) for column in columns],
     )
@@ -236,7 +238,7 @@ def _problem(
     key = found["key"]
     if found["kind"] not in ("r", "p"):
         return "is not a regular table"
-    if found["kind"] == "p" and db.info.server_version < _ROOTS:
+    if found["kind"] == "p" and db.info.server_version < _PARTITIONED_TABLES_VERSION:
         return "is partitioned, which needs PostgreSQL 15 or later: name its partitions in tables="
     for oid, _, _, name, kind, persistence, _ in found["tree"]:
         subject = "" if oid == found["oid"] else f"has the partition {name}, which "
@@ -272,7 +274,7 @@ def _problem(
 def _unpublished(spec: CaptureSpec, found: dict[str, Any]) -> str | None:
     name = quoted(found["schema"], found["name"])
     alter = f"ALTER PUBLICATION {quoted(spec.publication_name)}"
-    entries = [it for it in found["entries"] if it[2] is not None]
+    entries = [entry for entry in found["entries"] if entry[2] is not None]
     if not entries:
         return f"does not include table {name}: run {alter} ADD TABLE {name}"
     by_root = found["publication"]["pubviaroot"]

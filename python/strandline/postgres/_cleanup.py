@@ -27,7 +27,7 @@ if TYPE_CHECKING:
 
 LOG = logging.getLogger("strandline")
 # How long to wait for a lock, or for the server to notice that a slot's reader has left, in seconds.
-_PATIENCE = 5
+_WAIT_SECONDS = 5
 _SINK_TABLES = ("strandline_rejected", "strandline_state")
 
 
@@ -38,7 +38,7 @@ def _connect(job: JobId, listed: ListedJob | None, url: str) -> Iterator[Connect
         with closing(psycopg.connect(url, **connection_options(job, url))) as db:
             if expected not in (None, db.info.dbname):
                 raise job.error(f"{job.title} uses database {expected!r}, but the URL names {db.info.dbname!r}")
-            db.execute(f"SET lock_timeout = '{_PATIENCE}s'")
+            db.execute(f"SET lock_timeout = '{_WAIT_SECONDS}s'")
             yield db
     except psycopg.Error as error:
         raise job.error(f"cannot delete {job.title} from its database: {reason(error)}") from error
@@ -66,7 +66,7 @@ def drop_capture(client: Connected, listed: ListedJob, url: str) -> None:
 
 
 def _await_release(db: Connection, slot: str) -> None:
-    deadline = monotonic() + _PATIENCE
+    deadline = monotonic() + _WAIT_SECONDS
     while one(db, "SELECT active FROM pg_replication_slots WHERE slot_name = $1", slot) and monotonic() < deadline:
         time.sleep(0.05)
 
@@ -80,7 +80,11 @@ def forget_sink(name: str, listed: ListedJob | None, url: str, table: str) -> No
         if schema is None and "." in table:
             schema = quoted(table.partition(".")[0])
         prefix = "" if schema is None else f"{schema}."
-        existing = [own for own in _SINK_TABLES if one(db, "SELECT to_regclass($1) IS NOT NULL", prefix + own)]
+        existing = [
+            table_to_clean
+            for table_to_clean in _SINK_TABLES
+            if one(db, "SELECT to_regclass($1) IS NOT NULL", prefix + table_to_clean)
+        ]
         if "strandline_state" not in existing:
             return
         run = one(db, f"SELECT split_part(run, '@', 1) FROM {prefix}strandline_state WHERE name = $1", name)
@@ -89,5 +93,5 @@ def forget_sink(name: str, listed: ListedJob | None, url: str, table: str) -> No
             return
         if schema := one(db, SCHEMA_OF, f"{prefix}strandline_state"):
             replicas.forget(db, schema, name)
-        for own in existing:
-            db.execute(f"DELETE FROM {prefix}{own} WHERE name = $1", [name])
+        for table_to_clean in existing:
+            db.execute(f"DELETE FROM {prefix}{table_to_clean} WHERE name = $1", [name])

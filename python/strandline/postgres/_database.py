@@ -44,7 +44,7 @@ _SETTINGS = {
 _LATER_TIMEOUTS = {"idle_session_timeout": 140000, "transaction_timeout": 170000}
 # The SQLSTATEs that may pass: a lost connection, a deadlock, a lack of resources, a shutdown, a failed disk, a lock or
 # a slot that another backend holds, and a standby that has not been promoted yet.
-_PASSING = ("08", "40", "53", "57", "58", "55P03", "55006", "25006")
+_TRANSIENT_SQLSTATES = ("08", "40", "53", "57", "58", "55P03", "55006", "25006")
 SCHEMA_OF = "SELECT nspname FROM pg_class c JOIN pg_namespace n ON n.oid = relnamespace WHERE c.oid = to_regclass($1)"
 
 
@@ -67,7 +67,7 @@ def one(db: Connection, query: str, *values: object) -> Any:
 def results(db: Connection, *statements: str) -> list[list[Any]]:
     """Send statements in one message, which is one transaction, and return the rows of each query among them."""
     cursor = db.execute("; ".join(statements))
-    return [it.fetchall() for it in cursor.results() if it.description is not None]
+    return [result.fetchall() for result in cursor.results() if result.description is not None]
 
 
 def reason(error: psycopg.Error) -> str:
@@ -85,7 +85,7 @@ def end_other_backends(db: Connection, pid: int | None = None) -> None:
     db.execute(query, [pid])
 
 
-def _parsed(url: str) -> dict[str, Any] | None:
+def _parse_url(url: str) -> dict[str, Any] | None:
     """Return the parts of a URL, or `None` if it is malformed. libpq's own message may quote the password."""
     with suppress(psycopg.Error):
         given = conninfo_to_dict(url)
@@ -102,7 +102,7 @@ def _sets_timeouts(url_parts: dict[str, Any]) -> bool:
 
 def connection_options(job: JobId, url: str) -> dict[str, Any]:
     """Return the keywords for `psycopg.connect`. Statements use the placeholders `$1`, `$2` and so on."""
-    if (given := _parsed(url)) is None:
+    if (given := _parse_url(url)) is None:
         advice = "expected postgresql://user:password@host:5432/database, with %40 for @ and %2F for /"
         raise PipelineError(f"the URL of {job.title} is malformed: {advice}")
     defaults = dict(_NETWORK)
@@ -125,7 +125,7 @@ class DatabaseRunner(BaseRunner[PipelineStatus]):
         """Create it; sends no request yet."""
         super().__init__(name, client, until, PipelineStatus(), start)
         self._url = url
-        self._url_parts = _parsed(url) or {}
+        self._url_parts = _parse_url(url) or {}
         self._connections: list[Connection] = []
         self.has_default_timeouts = not _sets_timeouts(self._url_parts)
         self._next_probe = 0.0
@@ -147,7 +147,9 @@ class DatabaseRunner(BaseRunner[PipelineStatus]):
         with closing(psycopg.connect(self._url, **connection_options(self.job, self._url), **options)) as db:
             self._connections.append(db)
             try:
-                timeouts = {name: "0" for name, first in _LATER_TIMEOUTS.items() if db.info.server_version >= first}
+                timeouts = {
+                    name: "0" for name, min_version in _LATER_TIMEOUTS.items() if db.info.server_version >= min_version
+                }
                 results(db, *(f"SET {name} = '{value}'" for name, value in (timeouts | _SETTINGS).items()))
                 yield db
             finally:
@@ -180,7 +182,11 @@ class DatabaseRunner(BaseRunner[PipelineStatus]):
         """Return whether another attempt may succeed after this error."""
         if not isinstance(error, psycopg.Error):
             return super().may_pass(error)
-        return error.sqlstate.startswith(_PASSING) if error.sqlstate else isinstance(error, psycopg.OperationalError)
+        return (
+            error.sqlstate.startswith(_TRANSIENT_SQLSTATES)
+            if error.sqlstate
+            else isinstance(error, psycopg.OperationalError)
+        )
 
     @contextmanager
     def explained(self) -> Iterator[None]:

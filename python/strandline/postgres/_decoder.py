@@ -31,7 +31,7 @@ class Doubt(Exception):
 def _is_described_by(relation: Relation, table: Table) -> bool:
     """Return whether a Relation has the first columns of a table, with their types."""
     sent = [(name, kind) for name, (kind, _) in relation.columns.items()]
-    return sent == [(it.name, it.type) for it in columns_of(table.shape, "kept", "omitted")][: len(sent)]
+    return sent == [(column.name, column.type) for column in columns_of(table.shape, "kept", "omitted")][: len(sent)]
 
 
 class Decoder:
@@ -167,7 +167,7 @@ class Decoder:
         if table is None or self._skips(table, lsn):
             return None
         relation = self._relations[oid]
-        table, is_doubtful = self._look_at(table)
+        table, is_doubtful = self._refresh_table(table)
         is_doubtful |= not _is_described_by(relation, table)
         is_doubtful |= partition is not None and partition.oid not in table.oids
         has_whole_rows = relation.has_whole_rows and (partition is None or partition.has_whole_rows)
@@ -188,20 +188,20 @@ class Decoder:
         self._changes[oid] = events.Changes(table, relation.columns)
         return self._changes[oid]
 
-    def _look_at(self, table: Table) -> tuple[Table, bool]:
+    def _refresh_table(self, table: Table) -> tuple[Table, bool]:
         """Return a table as it is now, and whether a migration may be in the WAL that the catalog does not show yet.
 
         The Relation alone would not do, because `ALTER ... USING` to the same type leaves it as it was.
         """
         spec = self._writer.runner.spec
         try:
-            found, _ = catalog.describe_locked(self._db, spec, table)
+            locked, _ = catalog.describe_locked(self._db, spec, table)
         except catalog.OUT_OF_REACH:
-            found = None
-        described = found or catalog.describe(self._db, spec, table.given)
+            locked = None
+        described = locked or catalog.describe(self._db, spec, table.given)
         if described.title != table.title:
             raise self._writer.runner.lost(f"table {table.title} was replaced by a different table")
-        return described, found is None
+        return described, locked is None
 
     def _truncate(self, oids: Iterable[int], origin: events.Origin) -> None:
         self._root = None

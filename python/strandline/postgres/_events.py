@@ -68,7 +68,9 @@ def _name(name: str) -> str:
 
 
 def _object(columns: Mapping[str, pa.Array]) -> pa.Array:
-    parts = [it for at, name in enumerate(columns) for it in (f"{',' if at else '{'}{_name(name)}:", columns[name])]
+    parts = [
+        part for index, name in enumerate(columns) for part in (f"{',' if index else '{'}{_name(name)}:", columns[name])
+    ]
     return _joined(*parts, "}")
 
 
@@ -100,8 +102,8 @@ def is_same_row(old: bytes, new: bytes) -> bool:
     """Return whether two rows have the same values, where a null equals a missing field."""
     if old == new:
         return True
-    one, other = _fields(old.decode()), _fields(new.decode())
-    return all(one.get(name) == other.get(name) for name in one.keys() | other.keys())
+    old_fields, new_fields = _fields(old.decode()), _fields(new.decode())
+    return all(old_fields.get(name) == new_fields.get(name) for name in old_fields.keys() | new_fields.keys())
 
 
 class Origin(NamedTuple):
@@ -155,14 +157,14 @@ class Events:
         # Only a key that another program has written may be no text.
         with suppress(pa.ArrowInvalid):
             keys = keys.cast(pa.string())
-        return pa.table({"key": keys, "value": _values(self._table, *(pa.array(it, pa.string()) for it in parts))})
+        return pa.table({"key": keys, "value": _values(self._table, *(pa.array(part, pa.string()) for part in parts))})
 
 
 def of_piece(table: Table, rows: bytes) -> Iterator[pa.Table]:
     """Yield the `key` and the JSON of each row, as `after`. `rows` has the text of a `ROW` in each line."""
     columns = table.columns
     # The first and the last field are parentheses.
-    names = [str(at) for at in range(len(columns) + 2)]
+    names = [str(index) for index in range(len(columns) + 2)]
     texts = pyarrow.csv.read_csv(
         pa.BufferReader(rows + b"\n"),
         pyarrow.csv.ReadOptions(use_threads=False, block_size=len(rows) + 2, column_names=names),
@@ -175,7 +177,7 @@ def of_piece(table: Table, rows: bytes) -> Iterator[pa.Table]:
         ),
     )
     for batch in texts.to_batches(max(1, BATCH_VALUES // len(columns))):
-        row = {column.name: _json(batch[at + 1], column.type) for at, column in enumerate(columns)}
+        row = {column.name: _json(batch[index + 1], column.type) for index, column in enumerate(columns)}
         yield pa.table({"key": _object({name: row[name] for name in table.key}), "after": _object(row)})
 
 
@@ -193,8 +195,8 @@ class Changes:
         """Create it for the type and modifier of each column of the Relation."""
         self.table, self._width = table, len(columns)
         self._captured = {
-            name: (at, kind)
-            for at, (name, (kind, _)) in enumerate(columns.items())
+            name: (index, kind)
+            for index, (name, (kind, _)) in enumerate(columns.items())
             if name in (table.chosen or columns)
         }
         self._key = [self._captured[name][0] for name in table.key]
@@ -206,7 +208,7 @@ class Changes:
 
     def add(self, old: Row | None, new: Row | None, where: Origin) -> None:
         """Add an insert, an update or a delete. A changed key is a delete and an insert."""
-        if old and new and [old[at] for at in self._key] == [new[at] for at in self._key]:
+        if old and new and [old[index] for index in self._key] == [new[index] for index in self._key]:
             return self._add("u", old, new, where)
         if old:
             self._add("d", old, self._nothing, where)
@@ -226,8 +228,8 @@ class Changes:
         operations, origins = pa.array(self._operations, pa.string()), self._origins
         old, new = (
             {
-                name: _json(pa.array(self._values[first + at :: 2 * self._width], pa.string()), kind)
-                for name, (at, kind) in self._captured.items()
+                name: _json(pa.array(self._values[first + index :: 2 * self._width], pa.string()), kind)
+                for name, (index, kind) in self._captured.items()
             }
             for first in (0, self._width)
         )
@@ -243,7 +245,7 @@ class Changes:
         if not self._operations:
             return None
         operations, keys, before, after, origins = self._take()
-        texts = pa.array([it.text for it in origins], pa.string())
+        texts = pa.array([event_origin.text for event_origin in origins], pa.string())
         return pa.table({"key": keys, "value": _values(self.table, before, after, operations, texts)})
 
     def take_rows(self) -> list[Change]:

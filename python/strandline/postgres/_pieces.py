@@ -73,14 +73,14 @@ class Pieces:
         return found, rows
 
     def _ctid(self, position: int) -> str:
-        page, place = divmod(position, self._places)
-        return f"'({page},{place})'::tid"
+        page, slot = divmod(position, self._places)
+        return f"'({page},{slot})'::tid"
 
     def _statements(self, table: Table) -> list[str]:
         # The text of a row is CSV in parentheses. The two nulls give each parenthesis a field of its own.
-        row = f"ROW(NULL::int, {', '.join(quoted('t', it.name) for it in table.columns)}, NULL::int)::text"
-        places = f"t.ctid >= {self._ctid(self._position)} AND t.ctid < {self._ctid(self._position + self._length)}"
-        query = f"SELECT string_agg({row}, chr(10)) FROM {table.sql} t WHERE {places}"
+        row = f"ROW(NULL::int, {', '.join(quoted('t', column.name) for column in table.columns)}, NULL::int)::text"
+        ctid_range = f"t.ctid >= {self._ctid(self._position)} AND t.ctid < {self._ctid(self._position + self._length)}"
+        query = f"SELECT string_agg({row}, chr(10)) FROM {table.sql} t WHERE {ctid_range}"
         return [
             *_SETTINGS,
             f"SELECT coalesce(max(pg_relation_size(id)), 0) FROM unnest(ARRAY{table.oids}::oid[]) id",

@@ -86,9 +86,9 @@ class Read:
         """Do the next part of the work between two steps of the stream. Return whether more can be done at once."""
         if monotonic() < self._next_try:
             return False
-        can_go_on = next(self._work, False)
+        can_continue = next(self._work, False)
         self.file.commit()
-        return can_go_on
+        return can_continue
 
     def review(self, table: Table, *, is_doubtful: bool = False) -> None:
         """Take a new description of the table, and begin again unless its rows are the same."""
@@ -96,14 +96,14 @@ class Read:
         self.table = table
         if is_doubtful or not has_same_rows:
             self._saved["shape"] = table.shape
-            self._begin_again()
+            self._restart_read()
 
     def hold(self) -> None:
         """Hold the table's changes back from this place of the stream on."""
         self._saved["spelling"] = None
-        self._begin_again()
+        self._restart_read()
 
-    def _begin_again(self) -> None:
+    def _restart_read(self) -> None:
         if self.is_loaded:
             self.marker = self.awaited = self.waits_for = None
             self._work = self._read()
@@ -119,7 +119,7 @@ class Read:
 
     def truncate(self, origin: events.Origin, progress: Callable[[], object]) -> None:
         """Delete each key within the open step. `progress` is called for each part."""
-        self._begin_again()
+        self._restart_read()
         if not self.is_held:
             for keys in self.file.keys(only_gone=False):
                 self._write([Change("d", key, None, origin) for key in keys])
@@ -145,12 +145,12 @@ class Read:
         self._writer.commit()
         self.file.release_memory()
         self.is_loaded = True
-        self._begin_again()
+        self._restart_read()
         yield True
 
     def _read(self) -> Iterator[bool]:
         self.file.forget_table()
-        yield from self._fix_beginning()
+        yield from self._set_first_marker()
         yield from self._compare_pieces()
         yield from self._await_stream(source.flushed_end(self._db))
         yield from self._write_deletions()
@@ -177,7 +177,7 @@ class Read:
             yield False
         self.awaited = None
 
-    def _fix_beginning(self) -> Iterator[bool]:
+    def _set_first_marker(self) -> Iterator[bool]:
         since = monotonic()
         while True:
             try:

@@ -119,13 +119,13 @@ class Relation(NamedTuple):
 
 def relation(message: bytes) -> Relation:
     """Return the contents of a Relation."""
-    at = message.index(0, message.index(0, START + 5) + 1) + 2
-    has_whole_rows = message[at - 1 : at] == b"f"
-    count, at, columns = struct.unpack_from(">H", message, at)[0], at + 2, {}
+    offset = message.index(0, message.index(0, START + 5) + 1) + 2
+    has_whole_rows = message[offset - 1 : offset] == b"f"
+    count, offset, columns = struct.unpack_from(">H", message, offset)[0], offset + 2, {}
     for _ in range(count):
-        end = message.index(0, at + 1)
-        columns[message[at + 1 : end].decode()] = [*struct.unpack_from(">Ii", message, end + 1)]
-        at = end + 9
+        end = message.index(0, offset + 1)
+        columns[message[offset + 1 : end].decode()] = [*struct.unpack_from(">Ii", message, end + 1)]
+        offset = end + 9
     return Relation(table_of(message), has_whole_rows, columns)
 
 
@@ -136,26 +136,26 @@ def truncated(message: bytes) -> tuple[int, ...]:
 
 def rows(message: bytes) -> tuple[Row | None, Row | None]:
     """Return the whole old row and the new row of a change. An unchanged TOASTed value is taken from the old row."""
-    part, at, old = message[START + 5 : START + 6], START + 6, None
+    part, offset, old = message[START + 5 : START + 6], START + 6, None
     if part != b"N":
-        old, at = _row(message, at, None)
-        old, at = old if part == b"O" else None, at + 1
-    return old, _row(message, at, old)[0] if at < len(message) else None
+        old, offset = _row(message, offset, None)
+        old, offset = old if part == b"O" else None, offset + 1
+    return old, _row(message, offset, old)[0] if offset < len(message) else None
 
 
-def _row(message: bytes, at: int, old: Row | None) -> tuple[Row, int]:
+def _row(message: bytes, offset: int, old: Row | None) -> tuple[Row, int]:
     row: Row = []
-    count, at = message[at] << 8 | message[at + 1], at + 2
+    count, offset = message[offset] << 8 | message[offset + 1], offset + 2
     for index in range(count):
-        kind = message[at]
+        kind = message[offset]
         if kind == _NULL:
             row.append(None)
-            at += 1
+            offset += 1
         elif kind == _UNCHANGED:
             row.append(old[index] if old else None)
-            at += 1
+            offset += 1
         else:
-            start = at + 5
-            at = start + _LENGTH(message, at + 1)[0]
-            row.append(message[start:at])
-    return row, at
+            start = offset + 5
+            offset = start + _LENGTH(message, offset + 1)[0]
+            row.append(message[start:offset])
+    return row, offset

@@ -38,7 +38,7 @@ _UPSERT = "INSERT INTO topic (key, row) VALUES {} ON CONFLICT (key) DO UPDATE SE
 _PARAMETERS, MICRO_BATCH_ROWS = 998, 20_000
 
 
-def _limited(rows: Iterable[Any]) -> list[Any]:
+def _take_micro_batch(rows: Iterable[Any]) -> list[Any]:
     """Return as many rows of a query as fit into a step. Each has a key and then rows of the table."""
     taken = []
     size = 0
@@ -53,8 +53,8 @@ def _limited(rows: Iterable[Any]) -> list[Any]:
 def _parameters(values: Iterable[Any]) -> Iterator[list[bytearray]]:
     """Yield the parameters of one statement after another. `sqlite3` binds a `bytearray` much faster than `bytes`."""
     remaining = map(bytearray, values)
-    while some := list(itertools.islice(remaining, _PARAMETERS)):
-        yield some
+    while chunk := list(itertools.islice(remaining, _PARAMETERS)):
+        yield chunk
 
 
 class RowFile:
@@ -83,13 +83,13 @@ class RowFile:
 
     def _find(self, columns: str, table: str, keys: Sequence[bytes]) -> Iterator[Any]:
         if self._db.execute(f"SELECT 1 FROM {table} LIMIT 1").fetchone() is not None:
-            for some in _parameters(keys):
-                marks = ",".join("?" * len(some))
-                yield from self._db.execute(f"SELECT {columns} FROM {table} WHERE key IN ({marks})", some)
+            for chunk in _parameters(keys):
+                placeholders = ",".join("?" * len(chunk))
+                yield from self._db.execute(f"SELECT {columns} FROM {table} WHERE key IN ({placeholders})", chunk)
 
     def _upsert(self, rows: Iterable[tuple[bytes, bytes]]) -> None:
-        for some in _parameters(itertools.chain.from_iterable(rows)):
-            self._db.execute(_UPSERT.format(",".join(["(?,?)"] * (len(some) // 2))), some)
+        for chunk in _parameters(itertools.chain.from_iterable(rows)):
+            self._db.execute(_UPSERT.format(",".join(["(?,?)"] * (len(chunk) // 2))), chunk)
 
     def store(self, rows: dict[bytes, bytes | None]) -> None:
         """Note the rows that the topic has for some keys. `None` is a tombstone."""
@@ -103,15 +103,17 @@ class RowFile:
 
     def note_fresh(self, changes: Iterable[Change]) -> None:
         """Note that the stream counts for the keys of these changes."""
-        self._db.executemany("INSERT OR IGNORE INTO fresh VALUES (?)", [(it.key,) for it in changes])
+        self._db.executemany("INSERT OR IGNORE INTO fresh VALUES (?)", [(change.key,) for change in changes])
 
     def hold(self, changes: Iterable[Change]) -> None:
         """Keep the last of these changes of each key for later."""
-        self._db.executemany("INSERT OR REPLACE INTO held VALUES (?, ?)", [(it.key, it.row) for it in changes])
+        self._db.executemany(
+            "INSERT OR REPLACE INTO held VALUES (?, ?)", [(change.key, change.row) for change in changes]
+        )
 
     def apply(self, changes: Sequence[Change], out: Events) -> None:
         """Add the events of changes, each of which continues the row that the topic has."""
-        keys = [*{it.key: None for it in changes}]
+        keys = [*{change.key: None for change in changes}]
         rows: dict[bytes, bytes | None] = dict(self._find("key, row", "topic", keys))
         for change in changes:
             out.add(rows.get(change.key), change)
@@ -123,7 +125,7 @@ class RowFile:
         """Keep those rows of a piece that differ from the topic's. It has the columns `key` and `after`."""
         keys = piece["key"].cast(pa.binary()).to_pylist()
         known = [*self._find("key, row, id", "topic", keys)]
-        self._db.executemany("INSERT OR IGNORE INTO seen VALUES (?)", [(it[2],) for it in known])
+        self._db.executemany("INSERT OR IGNORE INTO seen VALUES (?)", [(match[2],) for match in known])
         if known:
             rows = {key: row for key, row, _ in known if row != events.NO_ROW}
             before = [rows.get(key) for key in keys]
@@ -149,7 +151,7 @@ class RowFile:
             [(first,)] = self._db.execute("SELECT min(id) FROM topic WHERE id > ? AND id <= ?", [last, end])
             if first is None:
                 return
-            rows = _limited(self._db.execute(f"{query} ORDER BY id", [first, first + MICRO_BATCH_ROWS]))
+            rows = _take_micro_batch(self._db.execute(f"{query} ORDER BY id", [first, first + MICRO_BATCH_ROWS]))
             last = rows[-1][2] if rows else first + MICRO_BATCH_ROWS
             yield [key for key, _, _ in rows]
 
@@ -158,7 +160,7 @@ class RowFile:
         # The topic's row only counts for the size of the step.
         query = "SELECT key, held.row, topic.row FROM held LEFT JOIN topic USING (key)"
         cursor = self._db.execute(f"{query} WHERE held.row IS NULL" if only_deleted else query)
-        rows = _limited(cursor)
+        rows = _take_micro_batch(cursor)
         are_last = cursor.fetchone() is None
         cursor.close()
         return [(key, row) for key, row, _ in rows], are_last

@@ -29,7 +29,7 @@ if TYPE_CHECKING:
 MICRO_BATCH_BYTES = 128 << 20
 _SCANNED_ROWS = 8192
 # The columns that a scan adds to the row of a change.
-_OF_CHANGES = ("op", "source_time")
+_CHANGE_COLUMNS = ("op", "source_time")
 _NO_TEXT = null(pa.string())
 # How the reasons begin for invalid records that no change to the table can fix.
 UNDECODABLE = "it cannot be decoded"
@@ -64,9 +64,9 @@ def with_formats(spec: SinkSpec, scan: Callable[..., Scan]) -> SinkSpec:
 
 def chosen_fields(spec: SinkSpec) -> list[str]:
     """Return the fields of the value that `columns` names, without the columns that a scan adds."""
-    fields = [it.removeprefix("value.") for it in (spec.columns or {}).values() if it not in OF_RECORDS]
+    fields = [source.removeprefix("value.") for source in (spec.columns or {}).values() if source not in OF_RECORDS]
     if spec.value_format == "debezium":
-        return [it for it in fields if it.removeprefix("debezium.") not in _OF_CHANGES]
+        return [source for source in fields if source.removeprefix("debezium.") not in _CHANGE_COLUMNS]
     return fields
 
 
@@ -87,7 +87,8 @@ class Reader:
         # What each column gets: a column of the record, or `value.` and a field.
         given = spec.columns or {column.name: f"value.{column.name}" for column in target.written}
         self.sources = {
-            name: it if it in OF_RECORDS else f"value.{it.removeprefix('value.')}" for name, it in given.items()
+            name: source if source in OF_RECORDS else f"value.{source.removeprefix('value.')}"
+            for name, source in given.items()
         }
         self.is_change = spec.value_format == "debezium"
         # After `read`: the fields that no column gets, and those of `columns` for which no row has a value.
@@ -96,27 +97,41 @@ class Reader:
 
     def read(self, ranges: Ranges) -> tuple[pa.Table, int, dict[int, int]]:
         """Return the rows at these offsets or at the first of them, the number of records, and the next offsets."""
-        fields = [it.removeprefix("value.") for it in self.sources.values() if it not in OF_RECORDS]
+        fields = [
+            source_name.removeprefix("value.") for source_name in self.sources.values() if source_name not in OF_RECORDS
+        ]
         if self.spec.columns is None:
             fields += [column.name for column in self.target.columns if column.is_generated]
-        own = {*_OF_CHANGES, *(f"debezium.{it}" for it in _OF_CHANGES)} if self.is_change else set()
-        declared = [name for name in dict.fromkeys(fields) if name not in own]
+        metadata_columns = (
+            {*_CHANGE_COLUMNS, *(f"debezium.{source_name}" for source_name in _CHANGE_COLUMNS)}
+            if self.is_change
+            else set()
+        )
+        declared = [name for name in dict.fromkeys(fields) if name not in metadata_columns]
         while True:
             batches, left_out, ends = self._batches(ranges, declared)
             # If the changed row has its own field `op`, a column of that name gets the field.
-            shadowed = [it for it in _OF_CHANGES if it in own and it in fields and {it, f"after.{it}"} & {*left_out}]
+            shadowed = [
+                source_name
+                for source_name in _CHANGE_COLUMNS
+                if source_name in metadata_columns
+                and source_name in fields
+                and {source_name, f"after.{source_name}"} & {*left_out}
+            ]
             if not {*shadowed} - {*declared}:
                 break
             declared += shadowed
-        self.left_out = [it.removeprefix("after.") if self.is_change else it for it in left_out]
+        self.left_out = [
+            source_name.removeprefix("after.") if self.is_change else source_name for source_name in left_out
+        ]
         if not batches:
             return pa.table({}), 0, ends
         rows = pa.Table.from_batches(batches)
         count = rows.num_rows
         chosen = chosen_fields(self.spec)
-        for at, column in enumerate(self.target.written):
+        for index, column in enumerate(self.target.written):
             field = self.sources[column.name].removeprefix("value.")
-            if field in chosen and rows[f"c{at}"].null_count == count:
+            if field in chosen and rows[f"c{index}"].null_count == count:
                 self.empty_fields.add(field)
         rows = rows if self.spec.key else rows.filter(pc.invert(rows["deleted"]))
         turns = pc.cumulative_sum(pa.repeat(integer(1), rows.num_rows))
@@ -126,15 +141,20 @@ class Reader:
         """Return the converted batches, the fields that are not declared, and the next offsets."""
         sources = dict(self.sources)
         if self.is_change:
-            added = {it: f"value.debezium.{it}" if it in declared else f"value.{it}" for it in _OF_CHANGES}
-            sources = {name: added.get(it.removeprefix("value.debezium."), it) for name, it in sources.items()}
+            added = {
+                source: f"value.debezium.{source}" if source in declared else f"value.{source}"
+                for source in _CHANGE_COLUMNS
+            }
+            sources = {
+                name: added.get(source.removeprefix("value.debezium."), source) for name, source in sources.items()
+            }
         operation = [added["op"]] if self.is_change else []
-        shown = ["partition", "offset", *["key"] * bool(self.spec.key), *operation, *sources.values()]
+        selected = ["partition", "offset", *["key"] * bool(self.spec.key), *operation, *sources.values()]
         # Unless a column gets the key, only the key of a tombstone must be text.
         is_raw = self.spec.key_format == "text" and "key" not in sources.values()
         scan = self.scan(
             ranges,
-            columns={it: it for it in [*shown, *(f"value.{name}" for name in declared)]},
+            columns={source: source for source in [*selected, *(f"value.{name}" for name in declared)]},
             schema=pa.schema([(name, pa.string()) for name in declared]),
             key_format="binary" if is_raw else self.spec.key_format,
             value_format=self.spec.value_format,
@@ -176,7 +196,7 @@ class Reader:
             problem = pc.if_else(is_tombstone, text(f"{UNREADABLE_TOMBSTONE} {name}"), text(f"{NULL_KEY} {name}"))
             reasons = pc.coalesce(reasons, pc.if_else(texts[name].is_null(), problem, _NO_TEXT))
         columns = {}
-        for at, column in enumerate(self.target.written):
+        for index, column in enumerate(self.target.written):
             cells = texts[column.name]
             if column.type == BYTEA:
                 # A capture writes a domain over `bytea` as PostgreSQL's text, which has the prefix already.
@@ -187,9 +207,9 @@ class Reader:
                 is_count = pc.and_(pc.ascii_is_decimal(cells), pc.greater(pc.binary_length(cells), integer(8)))
                 problem = f"column {column.name} has a number, but a time must be ISO 8601"
                 reasons = pc.coalesce(reasons, pc.if_else(is_count, text(problem), _NO_TEXT))
-            columns[f"c{at}"] = cells
-        own = {"deleted": deleted, "partition": batch["partition"], "offset": batch["offset"], "reason": reasons}
-        return pa.record_batch(columns | own)
+            columns[f"c{index}"] = cells
+        metadata = {"deleted": deleted, "partition": batch["partition"], "offset": batch["offset"], "reason": reasons}
+        return pa.record_batch(columns | metadata)
 
     def _key_of(self, key: Any) -> dict[str, str | None]:
         """Return the key columns of a tombstone: the fields of its key, or else the key as the one column."""

@@ -75,7 +75,7 @@ class Session:
         source.free_slot(self.db, self.name)
         if not self.writer.lsn:
             self._create_slot()
-        self._follow_move()
+        self._handle_failover()
         self._check_slot()
         self._compare()
         runner.publisher.note_change()
@@ -120,7 +120,7 @@ class Session:
         if slot.current < self.writer.lsn:
             raise self.runner.lost("the server's WAL ends before the saved LSN, as after a restore")
 
-    def _follow_move(self) -> None:
+    def _handle_failover(self) -> None:
         """Note the ids that the topics have in this cluster. After a failover, all tables must be read.
 
         The state may then be older than the slot, and each topic may be ahead of the state or behind it. The changes
@@ -131,7 +131,11 @@ class Session:
         lineage = lineage_of_topic(client, state_topic)
         failed_over = state_topic if lineage.has_failed_over(writer.state_topic_id) else None
         writer.state_topic_id = lineage.saved_id
-        tables = [it for it in catalog.describe_all(self.db, self.runner.spec) if it.title in writer.tables]
+        tables = [
+            described
+            for described in catalog.describe_all(self.db, self.runner.spec)
+            if described.title in writer.tables
+        ]
         for table in tables:
             saved = writer.tables[table.title]
             if topics.exists(client, table.topic):
@@ -177,7 +181,7 @@ class Session:
         self.runner.ownership.check_topic()
         earlier = set(self.tables)
         self.tables = {table.title: table for table in self._published_tables()}
-        starts_again = earlier != set(self.tables)
+        needs_restart = earlier != set(self.tables)
         for title in writer.tables.keys() - self.tables.keys():
             self._end_read(title)
             del writer.tables[title]
@@ -192,22 +196,24 @@ class Session:
             elif has_same_rows and not writer.tables[title]["reading"]:
                 continue
             self._start_read(table)
-            starts_again = True
+            needs_restart = True
         writer.commit()
         self._compared_at = monotonic()
-        return starts_again
+        return needs_restart
 
     def _warn_of_omissions(self, table: Table) -> None:
         log_once = self.runner.log_once
         unsent = [
-            it.name for it in columns_of(table.shape, "unsent") if table.chosen is None or it.name in table.chosen
+            column.name
+            for column in columns_of(table.shape, "unsent")
+            if table.chosen is None or column.name in table.chosen
         ]
         if unsent:
             sentence = f"omits {', '.join(unsent)} of {table.title}"
             reason = "only PostgreSQL 18 and later publish generated columns, with publish_generated_columns = stored"
             log_once(sentence, f"{sentence}, because {reason}")
         if table.children:
-            captured = {it.oid for it in self.tables.values()}
+            captured = {other.oid for other in self.tables.values()}
             if children := [name for oid, name in table.children.items() if oid not in captured]:
                 sentence = f"omits the rows of {', '.join(children)}, which inherit from {table.title}"
                 log_once(sentence, f"{sentence}: add these child tables to tables=")
@@ -257,13 +263,15 @@ class Session:
         """Give the reads their turn. Loads come first, because the slot cannot advance until they have ended."""
         deadline = monotonic() + MICRO_BATCH_SECONDS
         self._has_work = False
-        for title, read in sorted(self.reads.items(), key=lambda it: it[1].is_loaded):
+        for title, read in sorted(self.reads.items(), key=lambda item: item[1].is_loaded):
             while not self._has_work and read.advance():
                 self.runner.pause(0)
                 self._has_work = monotonic() >= deadline
             if not self.writer.tables[title]["reading"]:
                 self._end_read(title)
-        self.runner.report(waits_for=next((it.waits_for for it in self.reads.values() if it.waits_for), None))
+        self.runner.report(
+            waits_for=next((pending.waits_for for pending in self.reads.values() if pending.waits_for), None)
+        )
         self._set_obstacle("read", self.runner.status.waits_for)
 
     def _follow(self) -> None:
@@ -271,8 +279,8 @@ class Session:
         runner, writer = self.runner, self.writer
         # A small topic is loaded at once, so that its table need not stand still.
         self._advance_reads()
-        standing = {title: read for title, read in self.reads.items() if not read.can_follow}
-        followed = [table for title, table in self.tables.items() if title not in standing]
+        paused = {title: read for title, read in self.reads.items() if not read.can_follow}
+        followed = [table for title, table in self.tables.items() if title not in paused]
         source.free_slot(self.db, self.name)
         self._check_slot()
         with runner.connect(replication="database") as db:
@@ -288,7 +296,7 @@ class Session:
                     return
                 if self.reads:
                     self._advance_reads()
-                if standing and all(read.is_loaded for read in standing.values()):
+                if paused and all(read.is_loaded for read in paused.values()):
                     return
 
     def _run_micro_batch(self, decoder: Decoder, stream: replication.Stream) -> None:

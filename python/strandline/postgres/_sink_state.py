@@ -26,7 +26,7 @@ _TABLES = {
     "strandline_rejected": 'name text, topic text, partition integer, "offset" bigint, reason text, value bytea',
 }
 _COLUMNS = "run, table_oid, topic, topic_id, offsets, unread_since"
-_PLACE = "SELECT oid || '.' || $1::regclass::oid FROM pg_database WHERE datname = current_database()"
+_STATE_LOCATION = "SELECT oid || '.' || $1::regclass::oid FROM pg_database WHERE datname = current_database()"
 # Whether a table was created before the checkpoint was written, as in a restore. No ALTER changes a system column.
 _IS_OLDER = """
 SELECT age(a.xmin) >= age(s.xmin) FROM pg_attribute a, {state} s
@@ -120,7 +120,7 @@ class Claim:
             db.execute("SET LOCAL lock_timeout = '5s'")
             saved = load(db, target.schema, runner.name, lock=True)
             runner.check_owner(None if saved is None else saved.run.partition("@")[0] or None)
-            self._run = f"{runner.id}@{one(db, _PLACE, _state_table(target.schema))}"
+            self._run = f"{runner.id}@{one(db, _STATE_LOCATION, _state_table(target.schema))}"
             checkpoint = resume(saved)
             if saved is not None:
                 self._update(db, target, checkpoint, saved.run)

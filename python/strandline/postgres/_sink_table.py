@@ -64,12 +64,12 @@ class TableMicroBatchLoop:
         pace = MicroBatchPace()
         written = None
         while True:
-            began = monotonic()
+            started_at = monotonic()
             version = self._source.await_current()
             if not version.is_same(written):
                 self._replicate(version)
                 written = version
-                pace.note_micro_batch(began, monotonic())
+                pace.note_micro_batch(started_at, monotonic())
             elif self._target is not None:
                 runner.check_claim(self._db, self._target)
             runner.note_success()

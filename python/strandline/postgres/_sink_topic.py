@@ -42,24 +42,24 @@ _OUT_OF_ORDER = " (sinks do not write rows in foreign key dependency order)"
 Rejection = tuple[int, int, str]
 
 
-def _why(error: psycopg.Error, target: Target, row: pa.Table) -> str:
-    why = reason(error)
-    for at, column in enumerate(target.written):
-        if column.is_array and (row[f"c{at}"][0].as_py() or "").startswith("["):
-            why += f" (an array column does not accept a JSON list: make column {column.name} jsonb)"
-    return why + _OUT_OF_ORDER if isinstance(error, psycopg.errors.ForeignKeyViolation) else why
+def _rejection_reason(error: psycopg.Error, target: Target, row: pa.Table) -> str:
+    message = reason(error)
+    for index, column in enumerate(target.written):
+        if column.is_array and (row[f"c{index}"][0].as_py() or "").startswith("["):
+            message += f" (an array column does not accept a JSON list: make column {column.name} jsonb)"
+    return message + _OUT_OF_ORDER if isinstance(error, psycopg.errors.ForeignKeyViolation) else message
 
 
-def _advice(why: str) -> str:
+def _advice(problem: str) -> str:
     """Return the remedies for a record that is invalid for this reason."""
     reject = 'errors="reject" to write such records to strandline_rejected'
-    if why.endswith(_OUT_OF_ORDER):
+    if problem.endswith(_OUT_OF_ORDER):
         return "Drop the foreign key, or insert the referenced row"
-    if why.startswith(UNREADABLE_TOMBSTONE):
+    if problem.startswith(UNREADABLE_TOMBSTONE):
         return f'Pass the format of the key, such as key_format="int64", or {reject} without deleting any row'
-    if why.startswith(UNDECODABLE):
+    if problem.startswith(UNDECODABLE):
         return f"Pass the value_format and key_format that match the record, or {reject}"
-    if why.startswith(NULL_KEY):
+    if problem.startswith(NULL_KEY):
         return f"Pass {reject}"
     return f"Change the table, or pass {reject}"
 
@@ -140,7 +140,7 @@ class TopicMicroBatchLoop:
         runner.note_begun()
         pace = MicroBatchPace()
         while True:
-            began = monotonic()
+            started_at = monotonic()
             now = time.time()
             ends = cursor.checked_log().positions
             if not cursor.unread(milestone[1]):
@@ -150,7 +150,7 @@ class TopicMicroBatchLoop:
                 ends = runner.goal = runner.goal or ends
             if unread := cursor.unread(ends):
                 self._run_micro_batch(unread, milestone)
-                pace.note_micro_batch(began, monotonic())
+                pace.note_micro_batch(started_at, monotonic())
             elif runner.until is None:
                 runner.check_claim(self._db, self._target)
             runner.note_success()
@@ -202,11 +202,11 @@ class TopicMicroBatchLoop:
             runner.newest = pa.table(newest_rows(rows).columns[: len(names)], names)
         runner.claim.note_committed(checkpoint)
 
-    def _check_chosen(self) -> bool:
+    def _check_selected_columns(self) -> bool:
         """Stop if `columns` has a field that the captured table lacks. Return whether the topic is a capture's."""
         if self._runner.spec.columns is None or (upstream := _upstream(self._runner)) is None:
             return False
-        if missing := [it for it in chosen_fields(self._runner.spec) if it not in upstream.columns]:
+        if missing := [field for field in chosen_fields(self._runner.spec) if field not in upstream.columns]:
             problem = f"the captured table {upstream.title} has no column {missing[0]!r}"
             advice = f"if it was dropped or renamed, change columns=. Its columns are {', '.join(upstream.columns)}"
             raise PipelineError(f"{self._runner.title} has stopped, because {problem}: {advice}")
@@ -217,7 +217,7 @@ class TopicMicroBatchLoop:
         if self._runner.spec.columns is None:
             if lacking := self._without_dropped(reader.left_out):
                 raise reader.lacks_columns(lacking)
-        elif not self._check_chosen() and reader.left_out:
+        elif not self._check_selected_columns() and reader.left_out:
             # Any other topic may have a field that is only rare.
             for field in sorted(reader.empty_fields):
                 others = ", ".join(reader.left_out[:10])
@@ -227,7 +227,7 @@ class TopicMicroBatchLoop:
     def _without_dropped(self, fields: list[str]) -> list[str]:
         """Return the fields that a copy needs. A later event replaces each row with a column that was dropped."""
         while fields and self._runner.spec.key and (upstream := _upstream(self._runner)) is not None:
-            if (needed := [it for it in fields if it in upstream.columns]) or not upstream.reading:
+            if (needed := [field for field in fields if field in upstream.columns]) or not upstream.reading:
                 self._runner.report(waits_for=None)
                 return needed
             if self._runner.until is not None:
@@ -242,7 +242,7 @@ class TopicMicroBatchLoop:
         if bad.num_rows:
             rows = rows[: pc.index(is_bad, True).as_py()] if stops else rows.filter(pc.invert(is_bad))
         rejected = []
-        for found in (self._misfits(db, target, rows), zip(*bad.to_pydict().values(), strict=True)):
+        for found in (self._write_valid_rows(db, target, rows), zip(*bad.to_pydict().values(), strict=True)):
             for partition, offset, why in found:
                 if stops:
                     raise self._cannot_write(partition, offset, why)
@@ -256,7 +256,7 @@ class TopicMicroBatchLoop:
         record = f"the record at offset {offset} of {spec.topic}-{partition}"
         return PipelineError(f"{self._runner.title} cannot write {record} to table {spec.table}: {why}. {_advice(why)}")
 
-    def _misfits(self, db: Connection, target: Target, rows: pa.Table) -> Iterator[Rejection]:
+    def _write_valid_rows(self, db: Connection, target: Target, rows: pa.Table) -> Iterator[Rejection]:
         """Write rows in their order. Halve a part that fails until a row that does not fit is alone, and yield that."""
         first = 0
         size = rows.num_rows
@@ -278,7 +278,7 @@ class TopicMicroBatchLoop:
             elif part.num_rows > 1:
                 suspect_end = first + part.num_rows
             else:
-                yield part["partition"][0].as_py(), part["offset"][0].as_py(), _why(error, target, part)
+                yield part["partition"][0].as_py(), part["offset"][0].as_py(), _rejection_reason(error, target, part)
                 first += 1
                 # The next misfit may well be as far away as this one was.
                 size = first - after_misfit
@@ -287,8 +287,12 @@ class TopicMicroBatchLoop:
     def _reject(self, db: Connection, target: Target, rejected: list[Rejection]) -> None:
         table = quoted(target.schema, "strandline_rejected")
         with db.cursor().copy(f'COPY {table} (name, topic, partition, "offset", reason, value) FROM STDIN') as copy:
-            for partition in sorted({it[0] for it in rejected}):
-                reasons = {offset: why.replace("\0", "\\u0000") for at, offset, why in rejected if at == partition}
+            for partition in sorted({rejection[0] for rejection in rejected}):
+                reasons = {
+                    offset: why.replace("\0", "\\u0000")
+                    for rejected_partition, offset, why in rejected
+                    if rejected_partition == partition
+                }
                 scan = self._cursor.scan({partition: (min(reasons), max(reasons) + 1)}, columns=["offset", "value"])
                 values: dict[int, bytes | None] = {}
                 for batch in scan.to_batches():

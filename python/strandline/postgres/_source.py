@@ -72,7 +72,7 @@ def publication(db: Connection, name: str) -> dict[str, Any] | None:
 
 def has_all_changes(options: dict[str, Any]) -> bool:
     """Return whether a publication has all kinds of changes."""
-    return all(options[f"pub{it}"] for it in ("insert", "update", "delete", "truncate"))
+    return all(options[f"pub{operation}"] for operation in ("insert", "update", "delete", "truncate"))
 
 
 def check_published(db: Connection, spec: CaptureSpec, tables: Sequence[Table]) -> None:

@@ -9,7 +9,7 @@ from typing import Any
 _KEY_FORMATS = ("auto", "text", "binary", "json", "schema", "int16", "int32", "int64", "float32", "float64")
 
 
-def _refuse(job: str, problems: list[tuple[bool, str]]) -> None:
+def _raise_first_problem(job: str, problems: list[tuple[bool, str]]) -> None:
     for is_wrong, sentence in problems:
         if is_wrong:
             raise ValueError(f"{job}: {sentence}")
@@ -48,7 +48,7 @@ class SinkSpec:
             (self.columns == {}, "columns must name at least one column"),
             (self.columns is not None and not {*self.key} <= {*self.columns}, "columns must include every key column"),
         ]
-        _refuse(f"sink {self.name!r}", problems)
+        _raise_first_problem(f"sink {self.name!r}", problems)
 
     def topic_options(self) -> list[str]:
         """Return the given options that apply only to a topic."""
@@ -80,4 +80,4 @@ class CaptureSpec:
             (not self.tables, "tables must name at least one table"),
             (self.publication == "", "publication must be the name of a publication, or None"),
         ]
-        _refuse(f"capture {self.name!r}", problems)
+        _raise_first_problem(f"capture {self.name!r}", problems)

@@ -129,7 +129,7 @@ def missing_index(db: Connection, target: Target) -> str | None:
 def create_stage(db: Connection, target: Target) -> None:
     """Create the temporary table for these columns, if they need it."""
     if target.is_staged:
-        columns = ", ".join(f"c{at} {column.staged}" for at, column in enumerate(target.written))
+        columns = ", ".join(f"c{index} {column.staged}" for index, column in enumerate(target.written))
         db.execute(f"DROP TABLE IF EXISTS {STAGE}")
         db.execute(f"CREATE TABLE {STAGE} ({columns}, deleted boolean, turn bigint) ON COMMIT DELETE ROWS")
 
@@ -157,7 +157,7 @@ def try_to_write(db: Connection, target: Target, rows: pa.Table, *, is_last: boo
     The rows have the columns `c0`, `c1` and so on, `deleted` and `turn`, which is their order. The search for a row
     that does not fit makes many small writes, so each has as few messages as it can.
     """
-    staged = [f"c{at}" for at in range(len(target.written))]
+    staged = [f"c{index}" for index in range(len(target.written))]
     try:
         db.execute("SAVEPOINT part")
         statements = []
@@ -180,7 +180,7 @@ def try_to_write(db: Connection, target: Target, rows: pa.Table, *, is_last: boo
 def _from_stage(target: Target, *, has_deletes: bool) -> list[str]:
     """Return the statements that apply the rows of the temporary table."""
     table, names = quoted(target.schema, target.name), ", ".join(quoted(column.name) for column in target.written)
-    staged = {column.name: f"c{at}" for at, column in enumerate(target.written)}
+    staged = {column.name: f"c{index}" for index, column in enumerate(target.written)}
     insert = f"INSERT INTO {table} ({names}) OVERRIDING SYSTEM VALUE SELECT {', '.join(staged.values())} FROM"
     if not target.key:
         return [f"{insert} {STAGE}"]
@@ -188,7 +188,11 @@ def _from_stage(target: Target, *, has_deletes: bool) -> list[str]:
     last = f"(SELECT DISTINCT ON ({keys}) * FROM {STAGE} ORDER BY {keys}, turn DESC) s"
     matches = " AND ".join(f"t.{quoted(name)} = s.{staged[name]}" for name in target.key)
     deletes = [f"DELETE FROM {table} t USING {last} WHERE s.deleted AND {matches}"] if has_deletes else []
-    others = [quoted(it.name) for it in target.written if it.name not in target.key and not it.is_always_identity]
+    others = [
+        quoted(column.name)
+        for column in target.written
+        if column.name not in target.key and not column.is_always_identity
+    ]
     action = "UPDATE SET " + ", ".join(f"{name} = excluded.{name}" for name in others) if others else "NOTHING"
     conflict = f"ON CONFLICT ({', '.join(map(quoted, target.key))}) DO {action}"
     return [*deletes, f"{insert} {last} WHERE NOT deleted ORDER BY turn {conflict}"]

@@ -38,9 +38,9 @@ class ResultDisplay:
 
     def html(self, checkpoint: ViewState, *, is_final: bool) -> str:
         """Render the result as of a checkpoint. A large result may lag behind until the checkpoint `is_final`."""
-        began = monotonic()
+        started_at = monotonic()
         version = (checkpoint["id"], checkpoint["ends"])
-        if version == self._shown or (began < self._next_read and not is_final):
+        if version == self._shown or (started_at < self._next_read and not is_final):
             return self._page
         try:
             rows, count = self._read(checkpoint)
@@ -51,7 +51,7 @@ class ResultDisplay:
         self._page = f"{html_table(_with_readable_floats(rows))}<p>{caption}</p>"
         self._shown = version
         if count > _LARGE_RESULT:
-            self._next_read = monotonic() + _REST_FACTOR * (monotonic() - began)
+            self._next_read = monotonic() + _REST_FACTOR * (monotonic() - started_at)
         return self._page
 
     def _read(self, checkpoint: ViewState) -> tuple[pa.Table, int]:

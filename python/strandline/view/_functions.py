@@ -53,15 +53,15 @@ def unstable_calls(query: str, expanding: frozenset[str] = frozenset()) -> Unsta
     volatile_functions, macros = _catalog()
     clock = volatile = None
     tokens = list(syntax.tokens(duckdb, query))
-    for at, token in enumerate(tokens):
+    for index, token in enumerate(tokens):
         name = token.text.lower()
-        previous = tokens[at - 1].text.lower() if at else ""
+        previous = tokens[index - 1].text.lower() if index else ""
         if name in _CLOCK_KEYWORDS and previous not in (".", "as"):
             clock = name
-        if at + 1 == len(tokens) or tokens[at + 1].text != "(":
+        if index + 1 == len(tokens) or tokens[index + 1].text != "(":
             continue
         # With one argument, `age` subtracts from the current date.
-        if name in _CLOCK_FUNCTIONS or (name == "age" and _has_one_argument(tokens[at + 1 :])):
+        if name in _CLOCK_FUNCTIONS or (name == "age" and _has_one_argument(tokens[index + 1 :])):
             clock = f"{name}()"
         elif name in volatile_functions:
             volatile = f"{name}()"

@@ -95,12 +95,12 @@ class Input(ABC):
         has_advanced = not must_load and not self._must_load(Scan(log)) and self._try_advance(records, since)
         self.was_loaded = not has_advanced or self._is_reinference_due()
         if self.was_loaded:
-            began = monotonic()
+            started_at = monotonic()
             self._topic_id = None
             self._load(records, wanted, is_thorough=must_load)
             self.has_changed = True
             self._has_lost_rows = False
-            self._next_reinference = monotonic() + _REINFERENCE_REST * (monotonic() - began)
+            self._next_reinference = monotonic() + _REINFERENCE_REST * (monotonic() - started_at)
         self._topic_id = topic_id(Scan(log))
         self._log_ranges = Scan(log)._ranges
         self.ranges = Scan(records)._ranges

@@ -82,8 +82,8 @@ class LiveQuery:
                     f"table {name[0]} is a topic in a data directory, which never changes: pass a DataFrame"
                 )
             sources[name] = TopicSource(topic, spec.start, spec.options, is_keyed=is_latest)
-        for name, of_job in found.of_jobs.items():
-            sources[name] = JobSource(client.topic(of_job.table.topic), of_job)
+        for name, job_table in found.of_jobs.items():
+            sources[name] = JobSource(client.topic(job_table.table.topic), job_table)
             for job, _ in job_tables.jobs_of(name, self.known_topics):
                 self._state_ends[state_topic_of(job)] = None
         for name, table in found.given.items():

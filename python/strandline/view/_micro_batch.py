@@ -29,7 +29,7 @@ if TYPE_CHECKING:
 
 LOG = logging.getLogger("strandline")
 # How often a view verifies that it still owns its topics, in seconds.
-_CHORES = 1.0
+_OWNERSHIP_CHECK_INTERVAL = 1.0
 
 
 class MicroBatchLoop:
@@ -100,7 +100,7 @@ class MicroBatchLoop:
 
     def _do_chores(self) -> None:
         self._log.heartbeat()
-        if monotonic() >= self._chores_at + _CHORES:
+        if monotonic() >= self._chores_at + _OWNERSHIP_CHECK_INTERVAL:
             self._runner.ownership.check()
             self._check_topic()
             self._chores_at = monotonic()
@@ -113,35 +113,35 @@ class MicroBatchLoop:
 
     def take(self) -> None:
         """Refresh the result, and verify it, if either is due."""
-        began = monotonic()
-        has_news = self._query.poll()
-        if has_news:
+        started_at = monotonic()
+        has_changes = self._query.poll()
+        if has_changes:
             self._check_topic()
-        is_full = self._is_first or self._pace.is_whole_due(began)
-        if has_news or (is_full and not self._lacks_records):
+        is_full = self._is_first or self._pace.is_whole_due(started_at)
+        if has_changes or (is_full and not self._lacks_records):
             self._lacks_records = False
-            self._refresh(began, is_full=is_full)
+            self._refresh(started_at, is_full=is_full)
         if self._pace.is_check_due(monotonic()) and not self._is_first:
             self.check()
 
-    def _refresh(self, began: float, *, is_full: bool) -> None:
+    def _refresh(self, started_at: float, *, is_full: bool) -> None:
         self._query.update()
         for warning in self._type_changes.detect(self._query):
             LOG.warning("%s: %s", self._runner.title, warning)
         if not is_full and self._refresh_groups():
-            self._pace.note_micro_batch(began, monotonic(), None)
+            self._pace.note_micro_batch(started_at, monotonic(), None)
             return
-        query_began = monotonic()
+        query_started_at = monotonic()
         try:
-            result = self._checked_whole() if self._is_first and self._spec.by else self._query.whole()
+            result = self._verified_full_result() if self._is_first and self._spec.by else self._query.whole()
         except duckdb.BinderException as error:
             raise duckdb.BinderException("\n".join([str(error), *self._type_changes.current])) from None
-        duration = monotonic() - query_began
-        self._write_whole(result)
-        self._pace.note_micro_batch(began, monotonic(), duration)
+        duration = monotonic() - query_started_at
+        self._write_full_result(result)
+        self._pace.note_micro_batch(started_at, monotonic(), duration)
         if not self._spec.by:
             # A full refresh leaves nothing to verify, and shows how long a check would take.
-            self._pace.note_check(query_began, monotonic())
+            self._pace.note_check(query_started_at, monotonic())
 
     def _refresh_groups(self) -> bool:
         """Refresh the changed groups. Return `False` if a full refresh is needed instead."""
@@ -170,7 +170,7 @@ class MicroBatchLoop:
         self._runner.fallback_reason = reason
         self._refresher.disable(reason)
 
-    def _write_whole(self, result: Result) -> None:
+    def _write_full_result(self, result: Result) -> None:
         try:
             self._refresher.plan(result)
             if self._runner.until is None:
@@ -199,34 +199,34 @@ class MicroBatchLoop:
             key = columns[0] if len(columns) == 1 else columns
             raise ValueError(f"{error}, such as the GROUP BY columns: key={key!r}") from None
 
-    def _checked_whole(self) -> Result:
+    def _verified_full_result(self) -> Result:
         """Return the full result, after verifying `by` against the results for two halves of the groups."""
-        began = monotonic()
+        started_at = monotonic()
         whole, halves = self._refresher.whole_and_halves()
         encoded = self._encoded(whole)
         if halves:
             in_parts = pa.concat_tables(map(self._encoded, halves))
             if (difference := results.first_difference(in_parts, encoded)) is not None:
                 raise self._wrong_declaration(difference)
-        self._pace.note_check(began, monotonic())
+        self._pace.note_check(started_at, monotonic())
         return whole
 
     def check(self) -> None:
         """Compare the incrementally maintained result with the full query, and correct it if they differ."""
         if self._spec.by and self._spec.every is not None:
             # The query may depend on the time, which has advanced since the last refresh.
-            self._checked_whole()
+            self._verified_full_result()
             return
-        began = monotonic()
+        started_at = monotonic()
         whole = self._query.whole()
         if (difference := results.first_difference(self._output.kept.rows(), self._encoded(whole))) is not None:
             if not self._spec.by:
                 self._fall_back("an incremental refresh disagreed with the full query", difference)
-            self._write_whole(whole)
+            self._write_full_result(whole)
             if self._spec.by:
                 self.settle()
                 raise self._wrong_declaration(difference)
-        self._pace.note_check(began, monotonic())
+        self._pace.note_check(started_at, monotonic())
 
     def _wrong_declaration(self, difference: str) -> ValueError:
         return ValueError(

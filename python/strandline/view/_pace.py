@@ -8,9 +8,9 @@ from strandline._jobs.arrivals import LOOK
 from strandline._jobs.pace import MicroBatchPace
 
 # The shortest wait for records, so that a whole query that is due and cannot run causes no busy loop.
-_LEAST_WAIT = 0.02
+_MIN_WAIT = 0.02
 # The minimum time between two checks against the full query.
-_CHECK = 1.0
+_MIN_CHECK_INTERVAL = 1.0
 # The pause after a check, as a multiple of its duration. A declared `by` is likelier to be wrong than derived groups.
 _CHECK_REST = 9
 _RARE_CHECK_REST = 49
@@ -40,7 +40,7 @@ class Pace:
 
     def note_check(self, began: float, ended: float) -> None:
         """Note a check."""
-        self._next_check = ended + max(_CHECK, self._check_rest * (ended - began))
+        self._next_check = ended + max(_MIN_CHECK_INTERVAL, self._check_rest * (ended - began))
         self._has_unchecked_micro_batches = False
 
     def rest(self, now: float) -> float:
@@ -49,7 +49,7 @@ class Pace:
 
     def longest_wait(self, now: float, look: float = LOOK) -> float:
         """Return how long to wait for records."""
-        return min(look, max(_LEAST_WAIT, self._next_whole - now))
+        return min(look, max(_MIN_WAIT, self._next_whole - now))
 
     def is_whole_due(self, now: float) -> bool:
         """Return whether the whole query must run, even without new records."""

@@ -162,7 +162,7 @@ class TopicSource(Source):
         """Return the chosen columns, without rows."""
         schema = reading.schema(self._with_positions(self.shape))
         return pa.Table.from_batches(
-            [self._named(pa.record_batch([pa.nulls(0, it.type) for it in schema], schema=schema))]
+            [self._named(pa.record_batch([pa.nulls(0, field.type) for field in schema], schema=schema))]
         )
 
     def _with_positions(self, records: NativeScan) -> NativeScan:
@@ -211,11 +211,11 @@ class ScanSource(TopicSource):
         return self._scan._native.over(records, [])
 
 
-def _from_offsets(log: NativeScan, of_topic: str, firsts: dict[int, int]) -> NativeScan:
+def _from_offsets(log: NativeScan, expected_topic_id: str, first_offsets: dict[int, int]) -> NativeScan:
     """Return the records from these offsets on. All records of another topic or of a later partition are new."""
-    if topic_id(Scan(log)) != of_topic:
+    if topic_id(Scan(log)) != expected_topic_id:
         return log
-    return log.within([(partition, firsts.get(partition, 0), end) for partition, _, end in log.ranges])
+    return log.within([(partition, first_offsets.get(partition, 0), end) for partition, _, end in log.ranges])
 
 
 class JobSource(Source):

@@ -47,15 +47,15 @@ def results_of(client: Connected, spec: QuerySpec, limit: int | None) -> Iterato
             if monotonic() >= next_stale_check:
                 stale_tables = stale.warn(client, _job_tables(query), query.known_topics, stale_tables)
                 next_stale_check = monotonic() + _STALE_CHECK
-            began = monotonic()
+            started_at = monotonic()
             with suppress(LacksRecords, NotReady):
-                if query.poll() or pace.is_whole_due(began):
+                if query.poll() or pace.is_whole_due(started_at):
                     query.update()
                     for warning in type_changes.detect(query):
                         warnings.warn(warning, stacklevel=1)
-                    query_began = monotonic()
+                    query_started_at = monotonic()
                     rows = query.whole().rows.slice(0, limit)
-                    pace.note_micro_batch(began, monotonic(), monotonic() - query_began)
+                    pace.note_micro_batch(started_at, monotonic(), monotonic() - query_started_at)
                     if shown is None or not rows.equals(shown):
                         shown = rows
                         yield rows
