@@ -1,7 +1,8 @@
-"""In the program's process: wraps the polls of the Python clients, so that the explorer learns what they return.
+"""Wrappers that run in the program's process and report the result of each consumer poll to the explorer.
 
-In a run with faults each consumer's timer for commits is short. A stall of a few intervals then stands for a stall of
-any length. For the same reason `flush(timeout)` of confluent-kafka times out at once while a Produce is held.
+Runs with faults shorten each consumer's auto-commit interval, so a stall of a few intervals is equivalent to an
+arbitrarily long stall. For the same reason, confluent-kafka's `flush(timeout)` times out immediately while a Produce
+request is held.
 """
 
 from __future__ import annotations
@@ -21,26 +22,26 @@ from strandline._base.clock import monotonic
 if TYPE_CHECKING:
     from strandline.explore._tracer import Tracer
 
-# In seconds: the interval of the clients' timers.
+# The shortened interval of the client timers, in seconds.
 INTERVAL = 0.05
-# The iterator of kafka-python calls its `poll`, and only the outer call counts.
+# Prevents double counting: kafka-python's iterator calls `poll`, and only the outer call is reported.
 _IS_POLLING = ContextVar("is_polling", default=False)
 
 
 class Watch:
-    """What an instance sets for the wrappers, which its fork server has installed."""
+    """Holds the instance's tracer for the wrappers, which the fork server installs before forking."""
 
     tracer: Tracer | None = None
 
 
 def _short_timer(key: str) -> dict[str, int]:
-    """Return the config that shortens the interval of auto-commit, unless the instance keeps its timers."""
+    """Return the config that shortens the auto-commit interval, unless this instance keeps its own timers."""
     return {key: 50} if Watch.tracer and not Watch.tracer.order.keeps_timers else {}
 
 
 def _record_labels(value: Any) -> list[str]:
-    """Return the partition and the offset of each record in the result of a poll."""
-    # A stream returns a plain tuple, and a record of kafka-python is a named one.
+    """Describe each record in a poll result by its partition and offset."""
+    # Streams return plain tuples, whereas kafka-python records are named tuples.
     if isinstance(value, Mapping | list) or type(value) is tuple:
         return [
             name for item in (value.values() if isinstance(value, Mapping) else value) for name in _record_labels(item)
@@ -61,7 +62,7 @@ def _watched(poll: Callable[..., Any]) -> Callable[..., Any]:
     def watched(consumer: object, /, *arguments: Any, **options: Any) -> Any:
         if (tracer := Watch.tracer) is None or _IS_POLLING.get():
             return poll(consumer, *arguments, **options)
-        # The poll of `process` appends the records to its first argument.
+        # `_poll`, which `process` uses, appends the records to its first argument.
         inbox = arguments[0] if poll.__name__ == "_poll" else None
         tracer.work.polls(consumer)
         token = _IS_POLLING.set(True)
@@ -94,7 +95,7 @@ def _wrap_keyword_consumer(consumer_class: Any, *polls: str) -> None:
 
 
 def _wrap_confluent(module: Any) -> None:
-    """Replace the classes of confluent-kafka, which cannot be changed, by subclasses."""
+    """Replace confluent-kafka's immutable extension classes with subclasses."""
 
     class Consumer(module.Consumer):  # type: ignore[misc]
         def __init__(self, config: Any = (), /, **options: Any) -> None:
@@ -115,10 +116,10 @@ def _wrap_confluent(module: Any) -> None:
 
 
 def _patch_uvloop(module: Any) -> None:
-    """Make uvloop create the event loop of asyncio, because only that loop can run inside a stalled task."""
+    """Make uvloop create a standard asyncio loop, the only kind that can run inside a stalled task."""
     module.Loop = asyncio.SelectorEventLoop
     if sys.version_info < (3, 14):
-        # That loop cannot start a subprocess under the policy of uvloop.
+        # The asyncio loop cannot start subprocesses under uvloop's event loop policy.
         module.EventLoopPolicy, module.install = asyncio.DefaultEventLoopPolicy, lambda: None
 
 
@@ -131,7 +132,7 @@ _WRAPPERS: dict[str, Callable[[Any], None]] = {
 
 
 class _Finder:
-    """Wraps a client as soon as it is imported."""
+    """An import hook that wraps a client library as soon as it is imported."""
 
     def find_spec(self, name: str, path: Sequence[str] | None, _target: object = None, /) -> ModuleSpec | None:
         spec = PathFinder.find_spec(name, path) if name in _WRAPPERS else None
@@ -142,7 +143,7 @@ class _Finder:
 
         def load_and_wrap(module: Any) -> None:
             load(module)
-            # The program may have a module of its own with the name `kafka`.
+            # The program may have its own module named `kafka`.
             if name != "kafka" or hasattr(module, "KafkaClient") or hasattr(module, "KafkaAdminClient"):
                 _WRAPPERS[name](module)
 
@@ -151,7 +152,7 @@ class _Finder:
 
 
 def install() -> None:
-    """Wrap Strandline's client, and the others when the program imports them."""
+    """Wrap Strandline's client immediately, and other client libraries when the program imports them."""
     sys.meta_path.insert(0, _Finder())
     _watch(_strandline.Consumer, "poll", "_poll", "__next__")
     _watch(_strandline.AsyncConsumer, "poll", "_poll", "__anext__")

@@ -1,8 +1,8 @@
-"""Compares what two versions of a program wrote.
+"""Compares the output of two versions of a program.
 
-`Cluster.diff` matches the records of a key in their order. Records in different partitions have no order, and clients
-spread those without a key at random. Neither have the results of records in different partitions of the input. So
-equal records of such a key are paired first, and each pair gets its own key.
+`Cluster.diff` matches each key's records in order. But there is no order across partitions, and clients spread keyless
+records at random. Results derived from different input partitions are unordered too. For such keys, equal records are
+paired first, and each pair is given a unique key.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ if TYPE_CHECKING:
 
 
 def chosen(topics: Sequence[str] | None, written: Collection[str], existing: Collection[str]) -> list[str]:
-    """Return the topics to compare. Refuse a choice that could not show a difference."""
+    """Return the topics to compare, rejecting a selection that could never show a difference."""
     if topics is None:
         return sorted(written)
     advice = f"the versions write to {', '.join(sorted(written))}"
@@ -43,13 +43,14 @@ def differences(
     recorded: Cluster,
     inputs: Collection[str],
 ) -> Differences:
-    """Return the differences of these topics in two forks of `recorded`. This may rewrite them in both."""
+    """Diff `topics` between two forks of `recorded`. This may rewrite the topics in both forks."""
     ignored = ["timestamp", "offset", *ignore]
     result = new.diff(old, topics=topics, ignore=ignored, by=by)
     if not result or by != "key":
         return result
     is_rewritten = False
-    # The input gives an order to a key that it has in one partition, and to all keys if it has one partition.
+    # A key is ordered if its input records are all in one partition. With a single input partition, all keys are
+    # ordered.
     input_messages = [message for topic in inputs for message in committed(recorded.bootstrap_servers, topic)]
     is_mixed = len({(message.topic, message.partition) for message in input_messages}) > 1
     ordered = {message.key for message in input_messages} - _multi_partition_keys(input_messages) if is_mixed else None
@@ -73,12 +74,16 @@ def pairs(
     ends: Sequence[int] = (),
     ordered: Collection[bytes | None] | None = None,
 ) -> dict[int, int]:
-    """Return the indexes of equal records whose key is written to several partitions after `ends`, or not `ordered`."""
+    """Pair equal records that have an unordered key, and map their indexes in `ours` to those in `theirs`.
+
+    A key is unordered if it was written to several partitions at or after the offsets in `ends`, or if `ordered` is
+    given and does not contain it.
+    """
     written = [
         [record for record in side if record.partition >= len(ends) or record.offset >= ends[record.partition]]
         for side in (ours, theirs)
     ]
-    # A key with older records has no order either if the versions have chosen different partitions.
+    # A key that has earlier records is also unordered if the two versions wrote it to different partitions.
     earlier_keys = {
         record.key for record in ours if record.partition < len(ends) and record.offset < ends[record.partition]
     }
@@ -110,7 +115,7 @@ def _multi_partition_keys(messages: Sequence[Message]) -> set[bytes | None]:
 
 
 def _content(message: Message, ignore: Sequence[str]) -> Hashable:
-    """Return the parts of a record that count."""
+    """Return the key, value and headers of a record, without the parts listed in `ignore`."""
     value: Hashable = None if "value" in ignore else message.value
     fields = [name for name in ignore if name not in ("timestamp", "offset", "key") and not name.startswith("header:")]
     if fields and isinstance(value, bytes):
@@ -133,7 +138,7 @@ def _remove(document: Any, path: list[str]) -> None:
 
 
 def _rewrite(cluster: Cluster, topic: str, messages: Sequence[Message], keys: Mapping[int, bytes]) -> None:
-    """Create a topic again with the same records, of which those with an index in `keys` get that key."""
+    """Recreate a topic with the same records, replacing the key of each record whose index is in `keys`."""
     partitions = cluster.topic(topic).num_partitions
     overrides = (entry for entry in cluster.topic(topic).configs().values() if entry.source == "DYNAMIC_TOPIC_CONFIG")
     config = {entry.name: entry.value for entry in overrides if entry.value is not None and not entry.read_only}

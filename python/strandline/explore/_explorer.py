@@ -1,4 +1,4 @@
-"""Runs the schedules of a program side by side, and repeats what it finds."""
+"""Runs a program's fault schedules concurrently, and repeats failed runs to confirm them."""
 
 from __future__ import annotations
 
@@ -52,7 +52,7 @@ class Options:
 
 
 class Written(NamedTuple):
-    """A record that the program wrote: an item of the default outcome."""
+    """A record that the program wrote. The default outcome is a list of these."""
 
     topic: str
     key: bytes | None
@@ -73,7 +73,7 @@ class Explorer:
     """One exploration of a program, on forks of a seeded cluster."""
 
     def __init__(self, seeded: Cluster, launcher: Launcher, folder: Path, rules: Rules, options: Options) -> None:
-        """Prepare it; the runs have their files in `folder`."""
+        """Set up an exploration whose runs store their files under `folder`."""
         self._seeded, self._launcher, self._folder = seeded, launcher, folder
         self._rules, self._options = rules, options
         self._habits = Habits()
@@ -82,9 +82,9 @@ class Explorer:
         self._report = Report(options.expect)
         self._expected: list[object] = []
         self._is_outcome_a_set = False
-        # The lines of each "function" that was called, each "line" that ran, and the "idle" ones.
+        # Traced lines by event type: "function" (in a called function), "line" (executed) and "idle".
         self._lines: dict[str, set[tuple[str, int]]] = defaultdict(set)
-        # How long lost or doubled work waits for the runs beside it, which may be stuck.
+        # After a run loses or duplicates work, how many seconds to wait for concurrent runs, which may be stuck.
         self._patience = 0.0
 
     def explore(self) -> Report:
@@ -101,7 +101,7 @@ class Explorer:
         return self._report
 
     def _run_schedules(self, schedules: Sequence[Schedule], *, until_failure: bool = False) -> list[_Played]:
-        """Run schedules side by side. Return the runs that have ended, in the order of their schedules."""
+        """Run schedules concurrently, and return the finished runs in schedule order."""
         waiting, deadline = list(enumerate(schedules)), math.inf
         running: dict[int, Iterator[_Played | None]] = {}
         ended: dict[int, _Played] = {}
@@ -116,7 +116,7 @@ class Explorer:
                     del running[index]
                     ended[index] = played
                     if until_failure and self._fails(played.result):
-                        # The runs that have begun go on, so that the same story is reported each time.
+                        # Let runs that have already started finish, so that the same failure is reported every time.
                         waiting.clear()
                         deadline = deadline if played.trial.stuck else monotonic() + self._patience
                 time.sleep(max(tick_start + TICK - monotonic(), 0))
@@ -134,7 +134,7 @@ class Explorer:
             yield trial
 
     def _work_at_start(self) -> list[object]:
-        """Return the outcome of a run that has not begun, if it can be read."""
+        """Return the outcome before the program has started, or an empty list if it cannot be read."""
         if self._options.outcome is not None:
             with self._trial() as trial, suppress(Exception):
                 return self._work(trial)
@@ -144,7 +144,7 @@ class Explorer:
         """Yield `None` for each tick of a run, and then its result."""
         with self._trial() as trial:
             yield from trial.play(schedule)
-            # If no work is missing, only a commit is. The outcome of a stuck run need not be readable.
+            # If all the work is done, only a commit is missing. Reading the outcome of a stuck run may fail.
             with suppress(Exception):
                 if trial.has_yielded and not judge.without(self._expected, self._work(trial)):
                     trial.stuck = ""
@@ -169,7 +169,7 @@ class Explorer:
         return list(trial.ask(items))
 
     def _add_caveats(self, points: search.Points) -> None:
-        """Add what no run has covered, and what makes a report without findings doubtful."""
+        """Add to the report what no run covered, and warnings that a clean result may be misleading."""
         if lines := search.unreached(self._lines["function"] - self._lines["line"]):
             self._report.not_tried.append(f"{some(lines)}, which no run reached")
         self._report.not_tried.append(_OUT_OF_SCOPE)
@@ -186,10 +186,10 @@ class Explorer:
             warnings.append(f"{missed} of {len(results)} schedules did not reach their crash points")
 
     def _run_baseline(self) -> search.Points:
-        """Run the program without faults, and take its outcome, its pace and its points from that."""
+        """Run the program without faults to learn its baseline outcome, its pace and its crash points."""
         before = self._work_at_start()
         baseline: list[_Played] = []
-        # The first run has the program's own timers, and shows how long it rests at its work.
+        # The first run keeps the program's own timers, and measures how long the program pauses while working.
         for count in (1, 2):
             started_at = monotonic()
             baseline += self._run_schedules([()] * count)
@@ -248,7 +248,7 @@ class Explorer:
             )
 
     def _try(self, schedules: list[Schedule], description: str) -> list[Trial]:
-        """Try schedules in their order until the search ends. Return the runs that had all their faults and passed."""
+        """Test schedules in order until the search ends, and return the runs that passed with all faults injected."""
         options, report = self._options, self._report
         allowed = schedules[: options.max_runs - len(report.results)]
         tried: dict[Schedule, _Played] = {}
@@ -268,7 +268,10 @@ class Explorer:
         return [trial for trial, _, result in tried.values() if not trial.pending and not self._fails(result)]
 
     def _confirm(self, suspects: list[_Played]) -> None:
-        """Repeat failed runs. Without `find_all`, keep the first that always fails, or else the most reliable one."""
+        """Repeat failed runs to confirm them.
+
+        Without `find_all`, report only the first that fails every time, or else the most reproducible one.
+        """
         found = []
         for trial, _, result in sorted(suspects, key=lambda played: bool(played.trial.stuck)):
             finding = self._finding(trial.schedule, result, self._repeats(trial.schedule))
@@ -306,7 +309,10 @@ class Explorer:
         return finding.result.verdict == "stuck" and self._options.allow_stuck
 
     def _finding(self, schedule: Schedule, result: Result, repeats: list[Result]) -> Finding:
-        """Return the finding of a run. Any failed repeat confirms it. It reports a stuck run only if all are stuck."""
+        """Build the finding for a failed run.
+
+        Any failed repeat confirms it. It is reported as stuck only if all the failures were stuck runs.
+        """
         expect, failures = self._options.expect, list(filter(self._fails, repeats))
         result = min([result, *failures], key=lambda candidate: candidate.verdict == "stuck")
         summary = judge.sentence(expect, self._expected, result.lost, result.doubled) or "the program is stuck"

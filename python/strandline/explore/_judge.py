@@ -1,4 +1,4 @@
-"""Compares the work of a run with that of the runs without faults, as multisets."""
+"""Compares a run's outcome with the fault-free baseline, treating both as multisets."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ _NAN = object()
 
 
 def _key(item: object) -> Hashable:
-    """Return a value that is equal for equal items, also for lists, dicts and NaN."""
+    """Return a hashable comparison key for an item, including lists, dicts and NaN."""
     if isinstance(item, Number) and item != item:
         return _NAN
     if isinstance(item, Mapping):
@@ -36,15 +36,15 @@ def _key(item: object) -> Hashable:
 
 
 def items_of(work: Any) -> list[object]:
-    """Return the items of an outcome. Those of a table are its rows, although iterating it returns its columns."""
+    """Return the items of an outcome. For a table these are the rows, even if iterating over it yields columns."""
     kind = type(work)
     if hasattr(kind, "reset_index") and hasattr(kind, "iloc"):
-        # An index of pandas counts if it has a name, as after `groupby`. Otherwise it only numbers the rows.
+        # A pandas index is included if it is named, as after `groupby`. An unnamed index only numbers the rows.
         is_named = any(name is not None for name in work.index.names)
         rows = list(work.itertuples(index=False, name=None)) if work.ndim == 2 else work.tolist()
         return list(zip(work.index.tolist(), rows, strict=True)) if is_named else list(rows)
     if not isinstance(work, str | bytes | bytearray | memoryview | Mapping):
-        # These are the methods of polars, Arrow and numpy.
+        # The conversion methods of Polars, Arrow and NumPy.
         method = next((name for name in ("to_dicts", "to_pylist", "to_list", "tolist") if hasattr(kind, name)), None)
         items = getattr(work, method)() if method else work
         if isinstance(items, Iterable) and not isinstance(items, str | bytes) and not hasattr(type(items), "columns"):
@@ -53,7 +53,7 @@ def items_of(work: Any) -> list[object]:
 
 
 def without(items: Iterable[object], others: Iterable[object]) -> list[object]:
-    """Return the items that are left if each of `others` removes one equal item."""
+    """Return the multiset difference of `items` and `others`."""
     counts = Counter(map(_key, others))
     remaining = []
     for item in items:
@@ -64,7 +64,7 @@ def without(items: Iterable[object], others: Iterable[object]) -> list[object]:
 
 
 def verdict_of(expected: list[object], work: list[object], *, is_stuck: bool, is_reached: bool) -> Verdict:
-    """Return how a run has ended. A program that is stuck may still do its work, so nothing counts as lost."""
+    """Classify a run. A stuck program might still finish its work, so nothing counts as lost."""
     if is_stuck:
         return "stuck"
     if without(expected, work):
@@ -75,12 +75,12 @@ def verdict_of(expected: list[object], work: list[object], *, is_stuck: bool, is
 
 
 def breaks(expect: Expectation, lost: list[object], doubled: list[object]) -> bool:
-    """Return whether this lost and doubled work breaks a guarantee."""
+    """Return whether the lost and duplicated work violates the `expect` guarantee."""
     return bool((lost and expect != "at_most_once") or (doubled and expect != "at_least_once"))
 
 
 def sentence(expect: Expectation, expected: list[object], lost: list[object], doubled: list[object]) -> str:
-    """Return what breaks the guarantee, such as "order 0 is lost"."""
+    """Describe how the guarantee was violated, such as "order 0 is lost"."""
     known = set(map(_key, expected))
     duplicated = [item for item in doubled if _key(item) in known and expect != "at_least_once"]
     new = [item for item in doubled if _key(item) not in known]
@@ -95,7 +95,7 @@ def sentence(expect: Expectation, expected: list[object], lost: list[object], do
 
 
 def listed(items: list[object]) -> str:
-    """Return the first few different items as text."""
+    """Format the first few distinct items as a list in prose."""
     texts = [text if len(text) <= 100 else f"{text[:97]}..." for text in _texts(items)]
     if len(texts) > 4:
         return f"{', '.join(texts[:3])} and {len(texts) - 3} more"

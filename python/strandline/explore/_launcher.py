@@ -1,4 +1,4 @@
-"""The test's side of the fork server: it passes the program, starts instances, and reads what they report."""
+"""The test's side of the fork server: sends the program, starts instances and reads their events."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ def _tail(path: Path, lines: int) -> str:
 
 
 def _serialize_program(program: Program) -> tuple[bytes, list[tuple[str, str]], list[str]]:
-    """Return a program as a pickle, the modules that this needs with their files, and the files of its code."""
+    """Return the pickled program, the names and paths of the modules it needs, and its source files."""
     if not callable(program):
         if isinstance(program, str | bytes) or not isinstance(program, Sequence) or not program:
             raise TypeError(
@@ -63,7 +63,7 @@ def _serialize_program(program: Program) -> tuple[bytes, list[tuple[str, str]], 
 
 
 def _pickle_by_value(program: Program) -> bytes:
-    """Return the pickle of a function that another process cannot import."""
+    """Pickle a function by value, for when another process cannot import it."""
     try:
         import cloudpickle
     except ImportError:
@@ -74,10 +74,10 @@ def _pickle_by_value(program: Program) -> bytes:
 
     class _Pickler(cloudpickle.Pickler):  # type: ignore[misc]
         def reducer_override(self, value: object) -> object:
-            # The classes of confluent-kafka name a module that does not exist.
+            # The `__module__` of confluent-kafka's classes names a module that does not exist.
             if isinstance(value, type) and value.__module__ == "cimpl":
                 return pkgutil.resolve_name, (f"confluent_kafka.cimpl:{value.__name__}",)
-            # cloudpickle would drop the name of the file, which the points need.
+            # cloudpickle would drop the file name, which is needed to identify crash points.
             if isinstance(value, CodeType):
                 return marshal.loads, (marshal.dumps(value),)
             return super().reducer_override(value)
@@ -126,19 +126,19 @@ class Launcher:
         self.check()
 
     def check(self) -> None:
-        """Raise an error if the server has ended."""
+        """Raise an error if the server has exited."""
         if (code := self._server.poll()) is not None:
             raise ExplorationError(
                 f"the process that imports the program ended with {code}:\n{_tail(self._output, 30)}"
             )
 
     def send(self, message: object) -> None:
-        """Send a message to the server. If the server has ended, `check` reports that."""
+        """Send a message to the server. If the server has exited, `check` reports the failure."""
         with suppress(ConnectionError):
             self._pipe.send(message)
 
     def close(self) -> None:
-        """End the server and all instances."""
+        """Stop the server and all instances."""
         self._pipe.close()
         try:
             self._server.wait(10 if self._is_ready else 0)
@@ -148,10 +148,10 @@ class Launcher:
 
 
 class Instance:
-    """One process of the program, from its start to its end."""
+    """A single process that runs the program, from launch to exit."""
 
     def __init__(self, launcher: Launcher, order: Order, since: int) -> None:
-        """Start it after the request `since`."""
+        """Start the process. `since` is the last request made before it started."""
         self._launcher, self.order, self.since = launcher, order, since
         for name in ("events", "output", "stack", "work"):
             order.file(name).touch()
@@ -159,7 +159,7 @@ class Instance:
         self.is_stopped = False
         self.exit_code: int | None = None
         self.events: list[dict[str, Any]] = []
-        # The last event of each kind.
+        # The latest event of each kind.
         self.latest: dict[str, dict[str, Any]] = {}
         launcher.send(order)
 
@@ -170,11 +170,11 @@ class Instance:
 
     @property
     def has_record(self) -> bool:
-        """Whether it is working on a record. For a command that is not known."""
+        """Whether the instance is processing a record. This is unknown, and so false, for a command."""
         return self.order.file("work").read_bytes() == b"1"
 
     def poll(self) -> list[dict[str, Any]]:
-        """Read its new events, and return them."""
+        """Read and return the instance's new events."""
         with self.order.file("events").open("rb") as file:
             file.seek(self._read)
             *lines, unfinished = file.read().split(b"\n")
@@ -190,26 +190,26 @@ class Instance:
         return events
 
     def signal(self, number: int, *, group: bool = True) -> None:
-        """Send a signal to its process group, or to its first process."""
+        """Send a signal to the instance's process group, or only to its main process."""
         self._launcher.send((self.order.file("events"), number, group))
 
     def stop(self) -> None:
-        """Request an orderly end."""
+        """Request a graceful shutdown."""
         self.is_stopped = True
         self.order.file("stop").touch()
         if self.gets_sigterm:
             self.signal(signal.SIGTERM)
 
     def stack(self) -> str:
-        """Return the stacks of its threads, which it writes when it gets the signal `STACK`."""
+        """Return the thread stacks that the instance dumps when it receives the `STACK` signal."""
         lines = self.order.file("stack").read_text(errors="replace").splitlines()
         explorer_paths = (os.path.dirname(__file__), '"<string>"')
         return "\n".join(line for line in lines if line and not any(part in line for part in explorer_paths))
 
     def output(self, lines: int = 20) -> str:
-        """Return the end of what it has printed."""
+        """Return the last lines of the instance's output."""
         return _tail(self.order.file("output"), lines)
 
     def ending(self) -> str:
-        """Return how it has ended, for a story."""
+        """Describe how the instance exited, for the run's event list."""
         return f"fails ({self.output(1)[:200]})" if self.exit_code else "ends"

@@ -16,7 +16,7 @@ if TYPE_CHECKING:
 
 
 class Position(NamedTuple):
-    """Where a group goes on in a partition, and how many committed records it has left there."""
+    """The offset at which a group resumes in a partition, and the number of committed records left to read."""
 
     partition: TopicPartition
     offset: int
@@ -24,7 +24,7 @@ class Position(NamedTuple):
 
 
 def positions(admin: Admin, inputs: Collection[Input]) -> list[Position]:
-    """Return the positions of the program's groups. Offsets in an open transaction do not count."""
+    """Return the positions of the program's groups, ignoring offsets in open transactions."""
     found = []
     for group_id, is_queue in sorted({(known.group_id, known.is_queue) for known in inputs}):
         partitions = sorted(TopicPartition(known.topic, known.partition) for known in inputs if known[0] == group_id)
@@ -39,7 +39,7 @@ def positions(admin: Admin, inputs: Collection[Input]) -> list[Position]:
                 starts = {name: committed.offset for name, committed in admin.list_offsets(group_id).items()}
             offsets = {name: max(first, starts.get(name, first)) for name, first in offsets.items()}
         ranges = {name: (offsets[name], ends[name]) for name in partitions if offsets[name] < ends[name]}
-        # Markers of transactions and aborted records may follow the last record.
+        # Transaction markers and aborted records may follow the last committed record.
         counts = admin.count_records(ranges) if ranges else {}
         found += [
             Position(name, offsets[name], 0 if lags.get(name) == 0 else counts.get(name, 0)) for name in partitions
@@ -48,13 +48,13 @@ def positions(admin: Admin, inputs: Collection[Input]) -> list[Position]:
 
 
 def filled_topics(cluster: Cluster) -> frozenset[str]:
-    """Return the topics that have records, apart from internal ones such as `_schemas`."""
+    """Return the non-empty topics, excluding internal topics such as `_schemas`."""
     topics = (cluster.topic(name) for name in cluster.admin().list_topics() if not name.startswith("_"))
     return frozenset(topic.name for topic in topics if topic.earliest_offsets() != topic.latest_offsets())
 
 
 def end_sessions(cluster: Cluster, admin: Admin, groups: Iterable[str]) -> None:
-    """Remove all members of these groups, as the timeouts of their sessions would."""
+    """Remove all members of these groups, as if their sessions had timed out."""
     for group_id in groups:
         with suppress(GroupIdNotFoundError):
             for member in admin.describe_groups([group_id])[0].members:
@@ -63,17 +63,17 @@ def end_sessions(cluster: Cluster, admin: Admin, groups: Iterable[str]) -> None:
 
 
 def abort_transactions(admin: Admin) -> bool:
-    """Abort all open transactions, as their timeouts would. Return whether one still lacks its markers."""
+    """Abort all open transactions, as if they had timed out, and return whether any is still incomplete."""
     for transaction in admin.list_transactions(["Ongoing"]):
         admin.abort_transaction(transaction.transactional_id)
     return bool(admin.list_transactions(["Ongoing", "PrepareCommit", "PrepareAbort"]))
 
 
 def rewind(admin: Admin) -> None:
-    """Set all groups back to the earliest records of the partitions that they have offsets in."""
+    """Reset every group to the earliest offset in each partition for which it has committed an offset."""
     for group in admin.list_groups():
         if group.protocol_type == "share":
-            # A queue begins at the earliest record.
+            # A new share group starts at the earliest record, so deleting the group rewinds it.
             admin.delete_groups([group.group_id])
             continue
         topics = set(admin.list_topics())

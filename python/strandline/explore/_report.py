@@ -1,4 +1,4 @@
-"""The results of an exploration, and their text."""
+"""Exploration results and their formatting."""
 
 from __future__ import annotations
 
@@ -77,7 +77,7 @@ class Finding:
     hint: str
 
     def __str__(self) -> str:
-        """Return the summary and the story."""
+        """Return the summary and the sequence of events."""
         repeated = f"failed in {self.failed} of {self.repeats} repeats"
         lines = [f'{self.summary} (schedule "{self.result.schedule}"; {repeated})']
         lines += [f"  {number}. {step}" for number, step in enumerate(self.result.story, 1)]
@@ -128,7 +128,7 @@ class Report:
             raise AssertionError(str(self))
 
     def __repr__(self) -> str:
-        """Return the findings, the number of runs by their verdicts, and what was not tried."""
+        """Return the findings, the number of runs per verdict, and the scenarios that were not tested."""
         lines = [str(finding) for finding in self.findings] or [f"no reproducible violation of {self.expect}"]
         lines += [f"not counted: {doubt}" for doubt in self.doubts]
         counts = Counter(result.verdict for result in self.results)
@@ -139,7 +139,7 @@ class Report:
 
 
 def some(names: list[str]) -> str:
-    """Return the first few names as text."""
+    """Join the first few names with commas."""
     return ", ".join(names[:8]) + (", ..." if len(names) > 8 else "")
 
 

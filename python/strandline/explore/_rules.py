@@ -1,4 +1,4 @@
-"""The limits of a run, and what the runs without faults show about a program."""
+"""Limits for a run, and the program behavior observed in the fault-free runs."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ if TYPE_CHECKING:
     from strandline.explore._run import Run
     from strandline.explore._trial import Trial
 
-# In seconds: a stall of this length lets each of the clients' timers fire several times.
+# A stall of this many seconds lets each client timer fire several times.
 _QUIET = 5 * INTERVAL
 
 
@@ -23,42 +23,42 @@ class Rules:
     """How the caller wants runs to be supervised."""
 
     timeout: float
-    """After this many seconds without progress a run is stuck."""
+    """A run is stuck after this many seconds without progress."""
     longest: float
-    """A run that makes progress for this long is stuck too."""
+    """A run is also stuck after this many seconds in total, even if it is making progress."""
     done: Callable[[Run], object] | None = None
     traces: bool = True
     seeded: frozenset[str] = frozenset()
-    """The topics with records. A program that does not read one of them gets a warning."""
+    """The topics that contain input. The report warns if the program does not read one of them."""
 
 
 class Habits:
-    """What the runs without faults have shown about a program."""
+    """The program's behavior, as observed in the fault-free runs."""
 
     def __init__(self, plain: Sequence[Trial] = (), steady: Collection[tuple[str, int]] = ()) -> None:
-        """Learn from these runs. `steady` are the lines that do work, unlike those of idle polls."""
+        """Summarize fault-free runs. `steady` holds the lines that do real work, as opposed to idle polling."""
         self.steady = steady
-        # In the first run the program's clients keep their own timers.
+        # In the first run, the program's clients keep their own timers.
         self.is_first = not plain
-        # After this long without progress, the program has done all that it can. A pause of the first run may be the
-        # interval of a timer that the other runs have shortened.
+        # After this many seconds without progress, the program has done all it can. The first run is excluded because
+        # its pauses may come from timers that later runs shorten.
         self.quiet = _QUIET + 1.25 * min((trial.longest_pause for trial in plain[1:]), default=0.0)
-        # The longest time that it rests before it goes on with its work, as when it fills a buffer.
+        # The longest pause after which the program resumed work, as when it waits to fill a buffer.
         self.pace: float = plain[0].pace if plain else 0.0
         inputs = {known for trial in plain for known in trial.traffic.inputs()}
-        # The inputs of the groups that have the same id in each run, and the topics that any group reads.
+        # The inputs of groups whose ID is the same in every run, and the topics that any group reads.
         self.inputs = frozenset(
             candidate for candidate in inputs if all(candidate.group_id in trial.traffic.groups for trial in plain)
         )
         self.topics = {known.topic for known in inputs}
         self.has_new_groups = self.inputs != inputs
         self.reaches_end = bool(plain) and all(trial.reaches_end for trial in plain)
-        # Whether the program seems to work for ever, so that waiting for its end is of no use.
+        # Whether the program always appears busy, so that waiting for it to go idle is pointless.
         self.is_never_idle = bool(plain) and all(trial.is_cut for trial in plain)
 
 
 def early_ends(name: str, rules: Rules, baseline: Sequence[Trial]) -> list[str]:
-    """Return the reasons to suspect that runs without faults were ended before the program had finished."""
+    """Return reasons to suspect that the fault-free runs were stopped before the program had finished."""
     reasons = []
     if not rules.done and (unread := rules.seeded.difference(*(trial.traffic.topics() for trial in baseline))):
         reasons.append(f"{name} has not read the records in {some(sorted(unread))}: if it reads them later, pass done=")

@@ -1,4 +1,4 @@
-"""The argument of the program and of the test's functions: where a run's cluster and folder are."""
+"""The `Run` object, which tells the program and the test's callbacks where a run's cluster and directory are."""
 
 from __future__ import annotations
 
@@ -53,7 +53,7 @@ class Run:
         schema_registry_url: str | None = None,
         is_stopping: Callable[[], bool] = bool,
     ) -> None:
-        """Describe a run; the explorer does this."""
+        """Create the run environment. This is called by the explorer."""
         self.bootstrap_servers = bootstrap_servers
         self.folder = Path(folder)
         self.schema_registry_url = schema_registry_url
@@ -79,7 +79,7 @@ class Run:
             arguments.
         """
         if style == "librdkafka":
-            # With group.protocol=consumer, librdkafka refuses heartbeat.interval.ms, so that is not shortened.
+            # librdkafka rejects heartbeat.interval.ms with group.protocol=consumer, so it is not shortened.
             timers = {"auto.commit.interval.ms": 50, "fetch.wait.max.ms": 50, "fetch.error.backoff.ms": 20}
             return {**self.producer_config(style), **timers, "auto.offset.reset": "earliest"}
         timers = {"auto_commit_interval_ms": 50, "fetch_max_wait_ms": 50, "heartbeat_interval_ms": 200}
@@ -96,8 +96,8 @@ class Run:
         """
         if style == "librdkafka":
             config = {"bootstrap.servers": self.bootstrap_servers, "retry.backoff.ms": 20, "reconnect.backoff.ms": 20}
-            # From 2.10 on librdkafka bootstraps again when its only broker closes a connection, after which
-            # send_offsets_to_transaction can hang. Earlier versions refuse this key.
+            # Since 2.10, librdkafka re-bootstraps when its only broker closes a connection, after which
+            # send_offsets_to_transaction can hang. Earlier versions reject this key.
             library = sys.modules.get("confluent_kafka")
             if library is not None and library.libversion()[1] >= 0x020A0000:
                 config["metadata.recovery.strategy"] = "none"
@@ -123,12 +123,12 @@ class Run:
         return committed(self.bootstrap_servers, topic)
 
     def __repr__(self) -> str:
-        """Show the address and the folder."""
+        """Show the address and the directory."""
         return f"<Run at {self.bootstrap_servers} in {self.folder}>"
 
 
 def committed(bootstrap_servers: str, topic: str) -> list[Message]:
-    """Return the committed records of a topic, by partition and offset."""
+    """Return the committed records of a topic, ordered by partition and offset."""
     with connect(bootstrap_servers, client_id=EXPLORER) as client:
         if topic not in client.admin().list_topics(internal=True):
             return []

@@ -7,8 +7,8 @@
 | `Produce#2` | the second request of this API |
 | `OffsetCommit:orders[0]@2` | the first request that commits offset 2 of this partition, or a later one |
 
-A fault is `kind:point`, and a schedule is faults joined by ` + `. Numbers count from the start of the instance of the
-program that gets the fault.
+A fault is written `kind:point`, and a schedule is a list of faults joined by ` + `. Counts start over with each
+instance of the program, and refer to the instance that receives the fault.
 """
 
 from __future__ import annotations
@@ -18,18 +18,18 @@ from typing import Literal, NamedTuple, TypeAlias
 
 Kind: TypeAlias = Literal["stall", "hold", "lose", "kill", "kill-after", "zombie", "raise", "refuse"]
 
-# In the order of the search: the first ones repeat most reliably.
+# In search order, with the most reproducible kinds first.
 KINDS: tuple[Kind, ...] = ("stall", "hold", "lose", "kill", "kill-after", "zombie", "raise", "refuse")
 AT_LINES: tuple[Kind, ...] = ("stall", "kill", "zombie", "raise")
 COMMITS = ("OffsetCommit", "TxnOffsetCommit")
-# The APIs whose requests are points.
+# The APIs whose requests are crash points.
 WRITES = ("Produce", *COMMITS, "InitProducerId", "AddPartitionsToTxn", "AddOffsetsToTxn", "EndTxn", "ShareAcknowledge")
 
 
 class Line(NamedTuple):
-    """The moment before a line runs for the time `number`; `file` is the end of its path.
+    """The point just before the `number`-th execution of a line. `file` is a suffix of the source path.
 
-    With `has_record`, only the passes count during which the program works on a record.
+    With `has_record`, only executions during which the program is processing a record are counted.
     """
 
     file: str
@@ -42,7 +42,7 @@ class Line(NamedTuple):
 
 
 class Nth(NamedTuple):
-    """A request by its API and its number among the requests of that API."""
+    """The `number`-th request to an API."""
 
     api: str
     number: int
@@ -52,7 +52,10 @@ class Nth(NamedTuple):
 
 
 class Commit(NamedTuple):
-    """The first request that commits at least this offset. Timers send commits, so their numbers differ by run."""
+    """The first request that commits at least this offset.
+
+    Commits are sent by timers, so their sequence numbers differ between runs.
+    """
 
     api: str
     topic: str
@@ -80,13 +83,13 @@ Schedule: TypeAlias = tuple[Fault, ...]
 
 
 def name_of(schedule: Schedule) -> str:
-    """Return the text that `parse` reads."""
+    """Format a schedule in the syntax that `parse` accepts."""
     return " + ".join(map(str, schedule))
 
 
 def parse(text: str) -> Schedule:
-    """Return the schedule with this name."""
-    # The name of a file may have " + " too, but a fault ends with its number.
+    """Parse a schedule from its name."""
+    # A file name may also contain " + ", so split only after the number that ends a fault.
     return tuple(_fault(part.strip()) for part in re.sub(r"([#@]\d+) +\+ ", "\\1\0", text).split("\0"))
 
 
@@ -115,6 +118,9 @@ def _fault(text: str) -> Fault:
 
 
 def for_one_instance(pending: Schedule) -> Schedule:
-    """Return the first faults, up to the first that is not a lost response: the next instance gets the others."""
+    """Return the faults up to and including the first that is not a lost response.
+
+    The remaining faults are left for the next instance.
+    """
     last = next((index for index, fault in enumerate(pending) if fault.kind != "lose"), len(pending))
     return pending[: last + 1]

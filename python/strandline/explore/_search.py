@@ -1,6 +1,6 @@
-"""Chooses the points of a program from its runs, and the order in which schedules are tried.
+"""Selects a program's crash points from its runs, and orders the schedules to test.
 
-The order gives the smallest story first: single faults before pairs, and the first record before the second.
+The simplest failures come first: single faults before pairs, and the first record before the second.
 """
 
 from __future__ import annotations
@@ -19,17 +19,18 @@ if TYPE_CHECKING:
 
 T = TypeVar("T")
 
-# The program reports a line this many times. A line that reaches the limit is no steady line.
+# The maximum number of executions reported per line. A line that reaches this limit is not steady.
 MOST_HITS = 50
-# Of the other lines, this many passes with a record are points.
+# For a line that is not steady, the number of executions with a record that become crash points.
 MOST_WITH_RECORD = 3
 
 
 class Points(NamedTuple):
-    """The points that all runs without faults have in common.
+    """The crash points common to all fault-free runs.
 
-    `files` has the short name of each traced file, `steady` the lines that run equally often, `working` those that
-    run with a record, by their short names, and `varying` the names of the lines and requests that are no points.
+    `files` maps each traced file to its short name. `steady` holds the lines that execute equally often in every run,
+    and `working` the lines that execute while a record is being processed (by short file name). `varying` names the
+    lines and requests that cannot be used as crash points.
     """
 
     points: list[Point]
@@ -40,7 +41,7 @@ class Points(NamedTuple):
 
 
 def short_names(paths: Collection[str]) -> dict[str, str]:
-    """Return for each path its shortest end that no other one has."""
+    """Map each path to its shortest unique suffix."""
     names = {}
     for path in paths:
         parts = PurePath(path).parts
@@ -53,10 +54,10 @@ def short_names(paths: Collection[str]) -> dict[str, str]:
 
 
 def common(runs: Sequence[Sequence[Point]], idle: Collection[tuple[str, int]] = ()) -> Points:
-    """Return the points of the runs without faults, whose lines have whole paths.
+    """Return the crash points common to the fault-free `runs`, whose lines are given with full paths.
 
-    A line counts if it runs equally often in all of them, and is not `idle`. Of the other lines, the passes with a
-    record count.
+    A line qualifies if it executes equally often in every run and is not `idle`. For other lines, only executions with
+    a record qualify.
     """
     lines = [[point for point in run if isinstance(point, Line) and not point.has_record] for run in runs]
     shared = set(runs[0]).intersection(*runs)
@@ -68,7 +69,7 @@ def common(runs: Sequence[Sequence[Point]], idle: Collection[tuple[str, int]] = 
     ).difference(idle)
     files = short_names({point.file for run in runs for point in run if isinstance(point, Line)})
     varying = [f"{files[file]}:{line}" for file, line in known if (file, line) not in steady | working]
-    # A commit of only some runs is still a point, because a commit of a later offset reaches it too.
+    # A commit seen in only some runs is still a crash point, because committing a later offset also triggers it.
     seen = dict.fromkeys(chain.from_iterable(runs))
     varying += [str(point) for point in seen if isinstance(point, Nth) and point not in shared]
     points = [point for point in seen if point in shared or isinstance(point, Commit)]
@@ -76,7 +77,7 @@ def common(runs: Sequence[Sequence[Point]], idle: Collection[tuple[str, int]] = 
 
 
 def named(points: Iterable[Point], files: Mapping[str, str], steady: Collection[tuple[str, int]]) -> list[Point]:
-    """Return the requests, the steady lines, and the other lines' passes with a record; files get short names."""
+    """Filter `points` to requests, steady lines and other lines' executions with a record, and shorten file names."""
     return [
         point._replace(file=files[point.file]) if isinstance(point, Line) else point
         for point in points
@@ -85,7 +86,7 @@ def named(points: Iterable[Point], files: Mapping[str, str], steady: Collection[
 
 
 def unreached(lines: Collection[tuple[str, int]]) -> list[str]:
-    """Return the names of lines that have never run, with ranges for those that follow each other."""
+    """Return the names of lines that never ran, merging consecutive lines into ranges."""
     files, names = short_names({file for file, _ in lines}), []
     for file, line in sorted(lines):
         if (file, line - 1) not in lines:
@@ -96,7 +97,11 @@ def unreached(lines: Collection[tuple[str, int]]) -> list[str]:
 
 
 def singles(points: Iterable[Point], kinds: Collection[Kind], working: Collection[object] = ()) -> list[Fault]:
-    """Return all faults at these points: each kind in turn at the first pass of each line and API, then the second."""
+    """Return every single fault at these points.
+
+    The first occurrence of each line and API comes first, then the second, and so on. Within each round, the kinds are
+    interleaved.
+    """
     passes: Counter[object] = Counter()
     rounds: dict[int, dict[Kind, list[Fault]]] = defaultdict(lambda: {kind: [] for kind in KINDS})
     for point in points:
@@ -112,9 +117,9 @@ def singles(points: Iterable[Point], kinds: Collection[Kind], working: Collectio
 def pairs(
     firsts: Iterable[tuple[Schedule, Sequence[Point]]], kinds: Collection[Kind], working: Collection[object] = ()
 ) -> list[Schedule]:
-    """Return each schedule with one more fault, at the points that its run had afterwards.
+    """Extend each schedule with a second fault, at each point that its run reached after the first.
 
-    The schedules take turns, so that a budget is spread over all of them.
+    The schedules are interleaved so that a limited budget covers all of them.
     """
     return _interleave([[(*first, second) for second in singles(points, kinds, working)] for first, points in firsts])
 

@@ -1,8 +1,8 @@
-"""The fork server: a process that imports the program once, and forks an instance of it for each order.
+"""The fork server: a process that imports the program once, and forks an instance for each `Order`.
 
-The test's process has a broker with threads, so it cannot fork. Orders arrive as pickles on the standard input. Each
-instance leads a process group, which is killed when the instance ends, and when the test's end of the pipe closes.
-On Linux the server also adopts and kills the processes that have left such a group.
+The test process cannot fork, because it runs a multithreaded broker. Orders arrive as pickles on stdin. Each instance
+leads a process group, which is killed when the instance exits or the test closes its end of the pipe. On Linux, the
+server also adopts and kills processes that have left their group.
 """
 
 from __future__ import annotations
@@ -30,16 +30,16 @@ from strandline._strandline import _commit_soon
 from strandline.explore import _clients as clients
 from strandline.explore._tracer import Order, Tracer, emit, give_up
 
-# Set in the server and its children.
+# An environment variable that is set in the server and its children.
 INSIDE = "STRANDLINE_EXPLORED"
-# An instance prints the stacks of its threads when it gets this signal. Windows lacks it, and starts no instance.
+# The signal that makes an instance dump its thread stacks. Windows has no SIGUSR2, but never starts instances.
 STACK = 0 if sys.platform == "win32" else signal.SIGUSR2
 _PR_SET_PDEATHSIG = 1
 _PR_SET_CHILD_SUBREAPER = 36
 
 
 def _import(name: str, file: str) -> None:
-    """Import a module, also a script or a test that pytest has imported by its path."""
+    """Import a module, including a script or a test file that pytest imported by path."""
     if name != "__main__":
         with suppress(ImportError, ValueError):
             found = importlib.util.find_spec(name)
@@ -50,7 +50,7 @@ def _import(name: str, file: str) -> None:
     if spec is None or spec.loader is None:
         raise ImportError(f"could not import {name} from {file}")
     module = sys.modules[name] = sys.modules[spec.name] = importlib.util.module_from_spec(spec)
-    # Unpickling imports the packages above a module too.
+    # Unpickling also imports the module's parent packages.
     parent = name
     while parent := parent.rpartition(".")[0]:
         sys.modules.setdefault(parent, types.ModuleType(parent))
@@ -66,24 +66,24 @@ def serve() -> None:
     for name, file in modules:
         _import(name, file)
     program = pickle.loads(pickled)
-    # Otherwise the collector of each instance would copy all pages of the server.
+    # Otherwise each instance's garbage collector would trigger copy-on-write of all the server's pages.
     gc.freeze()
     server = os.getpid()
     with pipe:
         pipe.send(True)
         order = _fork_on_orders(pipe, parent)
     if order is not None:
-        # The instance ends as any Python program does: threads are joined, and exit handlers run.
+        # The instance exits like any Python program: threads are joined and exit handlers run.
         _run_instance(program, order, traced, server)
 
 
 def _fork_on_orders(pipe: Connection, parent: int) -> Order | None:
-    """Return its order in each new instance, and `None` in the server at its end."""
-    # The file of events names an instance.
+    """Fork for each order. Return the order in the child, or `None` in the server when it shuts down."""
+    # Instances are identified by the path of their events file.
     children: dict[Path, int] = {}
     signal.signal(signal.SIGCHLD, signal.SIG_DFL)
     _prctl(_PR_SET_CHILD_SUBREAPER, 1)
-    # Processes that the import has started serve all instances.
+    # Processes started while importing the program are shared by all instances.
     shared = _child_processes()
     with suppress(EOFError, ConnectionError):
         while os.getppid() == parent:
@@ -106,14 +106,14 @@ def _fork() -> int:
     sys.stdout.flush()
     sys.stderr.flush()
     pid = os.fork()
-    # Both processes do this, so that the group exists whichever runs first.
+    # Both the parent and the child call this, so the group exists no matter which runs first.
     with suppress(PermissionError, ProcessLookupError):
         os.setpgid(pid, 0)
     return pid
 
 
 def _signal(pid: int, number: int, is_for_group: bool) -> None:
-    # macOS refuses a signal to a group that has only ended processes.
+    # macOS raises PermissionError when signaling a group in which every process has exited.
     with suppress(ProcessLookupError, PermissionError):
         (os.killpg if is_for_group else os.kill)(pid, number)
 
@@ -124,7 +124,7 @@ def _prctl(option: int, value: int) -> None:
 
 
 def _child_processes() -> set[int]:
-    """Return the children of this process; none on a system without `/proc`."""
+    """Return the PIDs of this process's children, or an empty set on a system without `/proc`."""
     children, own_pid = set(), os.getpid()
     for name in filter(str.isdigit, os.listdir("/proc") if os.path.exists("/proc/self/stat") else ()):
         with suppress(OSError, IndexError), open(f"/proc/{name}/stat", "rb") as stat:
@@ -134,7 +134,7 @@ def _child_processes() -> set[int]:
 
 
 def _kill_orphans(spared: set[int]) -> None:
-    """Kill the other children of the server. It adopts their children then, and kills those too."""
+    """Kill the server's children except `spared`, and then any descendants that it adopts as a result."""
     spared = set(spared)
     while orphans := _child_processes() - spared:
         for pid in orphans:
@@ -152,14 +152,14 @@ def _reap(children: dict[Path, int], options: int, shared: set[int]) -> None:
             del children[events]
             _signal(pid, signal.SIGKILL, True)
             _kill_orphans({*children.values(), *shared})
-            # The run's folder may be deleted already.
+            # The run's directory may already have been deleted.
             with suppress(FileNotFoundError), open(events, "ab") as file:
                 emit(file.fileno(), "exit", code=os.waitstatus_to_exitcode(status))
 
 
 def _run_instance(program: Any, order: Order, traced: list[str], server: int) -> None:
     _prctl(_PR_SET_PDEATHSIG, signal.SIGKILL)
-    # The instance adopts its own daemons, so that the server gets only those of instances that have ended.
+    # The instance adopts its own daemons, so the server inherits them only after the instance has exited.
     _prctl(_PR_SET_CHILD_SUBREAPER, 1)
     if os.getppid() != server:
         os._exit(1)
@@ -171,7 +171,7 @@ def _run_instance(program: Any, order: Order, traced: list[str], server: int) ->
     if isinstance(program, list):
         for name, value in values.items():
             program = [argument.replace(f"{{{name}}}", value) for argument in program]
-        # Python ignores this signal, and a command would inherit that.
+        # Python ignores SIGPIPE, and the command would inherit that setting.
         signal.signal(signal.SIGPIPE, signal.SIG_DFL)
         os.execvp(program[0], program)
     events = os.open(order.file("events"), os.O_WRONLY | os.O_APPEND)
@@ -181,7 +181,7 @@ def _run_instance(program: Any, order: Order, traced: list[str], server: int) ->
     def stop_file() -> Path:
         emit(events, "reads stopping")
         if not order.traces:
-            # The program ends its work by itself, so there is no need to follow it.
+            # The program shuts down on its own when asked, so its work does not need to be tracked.
             sys.settrace(None)
             clients.Watch.tracer = None
         return order.file("stop")
@@ -204,7 +204,10 @@ def _run_instance(program: Any, order: Order, traced: list[str], server: int) ->
 
 
 def takes_run(program: Any) -> bool:
-    """Return whether a function gets the `Run`. An optional parameter, as in `main(argv=None)`, must name it."""
+    """Return whether to pass the `Run` to a function.
+
+    An optional parameter, as in `main(argv=None)`, receives it only if named `run` or annotated as `Run`.
+    """
     try:
         signature = inspect.signature(program)
         [name] = signature.bind(None).arguments
@@ -212,6 +215,6 @@ def takes_run(program: Any) -> bool:
         return False
     first = signature.parameters[name]
     if first.kind is first.VAR_POSITIONAL:
-        # A decorator's wrapper passes it on, but a command of click would parse it.
+        # A decorator's wrapper forwards the argument, but a Click command would try to parse it.
         return inspect.isfunction(program)
     return first.default is first.empty or name == "run" or re.search(r"\bRun\b", str(first.annotation)) is not None

@@ -1,4 +1,4 @@
-"""The steps of a run as sentences: from the last poll before its first fault to the effect of its last one."""
+"""Describes a run's events in prose, from the last poll before the first fault to the effect of the last fault."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ if TYPE_CHECKING:
     from strandline.results import Request
 
 _MAX_STEPS = 16
-# The error of the fault "refuse", which no client retries.
+# The error code that the "refuse" fault returns. No client retries it.
 REFUSAL = "INVALID_RECORD"
 _FAULTS = {
     "refused": "the broker rejects the request that {}",
@@ -23,10 +23,10 @@ _FAULTS = {
 
 
 class Step(NamedTuple):
-    """Something that happened. A "fault" begins a story, and an "end" is its result: a restart."""
+    """An event in a run. A "fault" step starts a story, and an "end" step is its consequence: a restart."""
 
     place: float
-    """Its place among the numbers of the broker's requests."""
+    """The step's position in the broker's sequence of request numbers."""
     kind: Literal["poll", "request", "fault", "end"]
     text: str
 
@@ -49,11 +49,11 @@ def _action(row: Request, has_one_input: bool) -> str | None:
 
 
 def of_requests(rows: Iterable[Request], stalls: Sequence[tuple[float, float]], has_one_input: bool) -> list[Step]:
-    """Return the steps for the program's writes. `stalls` are the places between which it was slow."""
+    """Return the steps for the program's write requests. `stalls` holds the position ranges in which it was stalled."""
     steps: list[Step] = []
     for row in rows:
         action = _action(row, has_one_input)
-        # A request that waits after a held one has had no effect.
+        # A request queued behind a held request had no effect.
         if action is None or not (row.done or row.fault):
             continue
         if row.fault:
@@ -63,7 +63,7 @@ def of_requests(rows: Iterable[Request], stalls: Sequence[tuple[float, float]], 
         is_stalled = any(start <= row.number <= end for start, end in stalls)
         text = f"its client {action} in the background" if is_stalled else f"the program {action}"
         text += f", which fails with {row.error}" if row.error else ""
-        # Some clients commit the same offset at each tick of their timer.
+        # Some clients commit the same offset every time their timer fires.
         if not steps or steps[-1].text != text or row.api != "OffsetCommit":
             steps.append(Step(row.number, "request", text))
     return steps
@@ -77,7 +77,7 @@ def story(steps: Iterable[Step]) -> list[str]:
         return []
     polls = [index for index, step in enumerate(ordered[: marks[0]]) if step.kind == "poll"]
     first = polls[-1] if polls else max(marks[0] - 2, 0)
-    # If the program lives on, its next steps show the effect.
+    # If the program survives the last fault, its next steps show the effect.
     after = ordered[marks[-1] + 1 :] if ordered[marks[-1]].kind == "fault" else []
     texts = [step.text for step in [*ordered[first : marks[-1] + 1], *after[:3]]]
     if len(texts) > _MAX_STEPS:

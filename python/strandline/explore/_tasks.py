@@ -1,7 +1,8 @@
-"""In the program's process: stalls one task of asyncio, while the other tasks of its event loop go on.
+"""Stalls one asyncio task in the program's process, while the other tasks on its event loop keep running.
 
-The stall begins when the task next calls asyncio or a library's coroutine. At its `await` it would be too late, because
-the work is in a thread or a database by then. A stalled program is always killed, so the task never has to go on.
+The stall starts when the task next calls into asyncio or a library coroutine. Waiting until the task suspends would be
+too late, because the work has reached a thread or a database by then. A stalled program is always killed, so the task
+never needs to resume.
 """
 
 from __future__ import annotations
@@ -16,7 +17,7 @@ if TYPE_CHECKING:
 
 
 def offsets_of(frame: FrameType, *names: str) -> list[int]:
-    """Return where the frame's line has one of these instructions."""
+    """Return the bytecode offsets of the named instructions on the frame's current line."""
     line_offsets = {
         offset for start, end, line in frame.f_code.co_lines() if line == frame.f_lineno for offset in range(start, end)
     }
@@ -28,18 +29,21 @@ def offsets_of(frame: FrameType, *names: str) -> list[int]:
 
 
 def awaiting(frame: FrameType) -> asyncio.Task[Any] | None:
-    """Return the current task if it can stall alone, and the frame's line has `await`, `async for` or `async with`."""
+    """Return the current task if it can be stalled individually and the frame's line awaits something.
+
+    That includes `await`, `async for` and `async with`.
+    """
     is_asyncio = isinstance(asyncio._get_running_loop(), asyncio.BaseEventLoop)
     return asyncio.current_task() if is_asyncio and offsets_of(frame, "GET_AWAITABLE", "GET_ANEXT") else None
 
 
 def stall(task: asyncio.Task[Any]) -> None:
-    """Stall the current task for ever, from inside a trace function."""
+    """Stall the current task forever. This must be called from a trace function."""
     asyncio.tasks._leave_task(task.get_loop(), task)
     sys.call_tracing(_run_other_tasks, (task.get_loop(),))
 
 
 def _run_other_tasks(loop: Any) -> None:
-    # `run_forever` refuses a loop that is already running.
+    # `run_forever` rejects a loop that is already running.
     while True:
         loop._run_once()

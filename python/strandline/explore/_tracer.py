@@ -1,6 +1,7 @@
-"""In the program's process: reports the lines of the user's files as they run, and applies a fault at one of them.
+"""Runs in the program's process, reporting each executed line of user code and injecting a fault at a given line.
 
-It uses `sys.settrace`, so neither coverage nor a debugger sees the program's process. The test's process is not traced.
+It uses `sys.settrace`, so coverage tools and debuggers cannot see the program's process. The test process is not
+traced.
 """
 
 from __future__ import annotations
@@ -40,7 +41,7 @@ _LIBRARIES = Path(sysconfig.get_path("stdlib")).resolve(), Path(__file__).resolv
 
 
 class Order(NamedTuple):
-    """The request to start an instance of the program, with a fault at a line or without one."""
+    """A request to start an instance of the program, optionally with a fault at a line."""
 
     prefix: Path
     run: Run
@@ -49,19 +50,19 @@ class Order(NamedTuple):
     keeps_timers: bool
 
     def file(self, name: Literal["events", "output", "stack", "work", "stop", "held"]) -> Path:
-        """Return one of the files that the instance shares with the test."""
+        """Return the path of a file that the instance shares with the test."""
         return self.prefix.with_suffix(f".{name}")
 
 
 class InjectedError(Exception):
-    """The exception of the fault "raise"."""
+    """The exception raised by the "raise" fault."""
 
 
 def _injected_error_type() -> type[Exception]:
-    """Return an `InjectedError` that is also the `OperationalError` of each imported database driver (PEP 249)."""
+    """Return an `InjectedError` type that also inherits each imported DB-API (PEP 249) driver's `OperationalError`."""
     error_type: type = InjectedError
     for module in list(sys.modules.values()):
-        # `getattr` could import a lazy module. Python refuses two base classes with different layouts.
+        # Avoid `getattr`, which could import a lazy module. Base classes with conflicting layouts raise TypeError.
         with suppress(AttributeError, KeyError, TypeError):
             if "apilevel" in (names := object.__getattribute__(module, "__dict__")):
                 error_type = type(error_type.__name__, (error_type, names["OperationalError"]), {})
@@ -69,21 +70,21 @@ def _injected_error_type() -> type[Exception]:
 
 
 def emit(descriptor: int, event: str, **values: object) -> None:
-    """Append an event to the file that the test reads. One write keeps the lines of several processes apart."""
+    """Append an event to the file that the test reads, in a single write so that processes do not interleave."""
     os.write(descriptor, json.dumps({"event": event, **values}).encode() + b"\n")
 
 
 def give_up(descriptor: int) -> NoReturn:
-    """Report the current exception as the explorer's own, and end before the program can catch it."""
+    """Report the current exception as an internal error, and exit before the program can catch it."""
     emit(descriptor, "error", text=traceback.format_exc())
     os._exit(1)
 
 
 class Tracer:
-    """Traces the files outside the installed packages, and the files and folders in `also`."""
+    """Traces code outside installed packages, plus the files and directories in `also`."""
 
     def __init__(self, events: int, also: Sequence[str], order: Order) -> None:
-        """Report to the file descriptor `events`. If the order has no `traces`, only the work is followed."""
+        """Write events to the file descriptor `events`. If `order.traces` is false, only track work in progress."""
         self._events, self.order = events, order
         self.work = Work(os.open(order.file("work"), os.O_WRONLY))
         self._also = [os.path.realpath(path) for path in also]
@@ -93,15 +94,15 @@ class Tracer:
         self._is_traced = functools.cache(self._selects)
         self._functions: set[CodeType] = set()
         self._hits: Counter[tuple[str, int, bool]] = Counter()
-        # After which poll each line has last run, and the lines that run after each empty poll.
+        # The poll count at each line's last execution, and the lines that run after every empty poll.
         self._rounds: dict[tuple[str, int], int] = {}
         self._idle: set[tuple[str, int]] = set()
         self._marks = itertools.count()
-        # The task that stalls when it next calls a library that can suspend it.
+        # The task to stall when it next calls library code that can suspend it.
         self._slow_task: Task[Any] | None = None
 
     def polled(self, consumer: object, records: list[str]) -> None:
-        """Note the records that a poll returns."""
+        """Report the records that a poll returned."""
         if os.getpid() != self._pid:
             return
         self.work.polled(consumer, bool(records))
@@ -109,19 +110,19 @@ class Tracer:
             self._mark("poll", record=records[0] + (f" and {len(records) - 1} more" if records[1:] else ""))
 
     def _mark(self, event: str, **values: object) -> None:
-        """Report an event, and give it a place in the broker's list by a request whose client id names it."""
+        """Emit an event, and send a marker request whose client ID positions the event in the broker's request log."""
         if (number := next(self._marks)) > 10 * MOST_HITS and event == "poll":
             return
         host, _, port = self.order.run.bootstrap_servers.rpartition(":")
         name = f"{EXPLORER} {self._pid} {number}".encode()
         with socket.create_connection((host, int(port))) as broker:
-            # This is ApiVersions in version 0.
+            # An ApiVersions v0 request.
             broker.sendall(struct.pack(">ihhih", 10 + len(name), 18, 0, 0, len(name)) + name)
             broker.recv(1)
         emit(self._events, event, mark=name.decode(), **values)
 
     def start(self) -> None:
-        """Trace this thread and all new ones."""
+        """Trace this thread and all new threads."""
         threading.settrace(self._call)
         sys.settrace(self._call)
 
@@ -132,8 +133,8 @@ class Tracer:
             is_asyncio = str(frame.f_globals.get("__name__")).startswith("asyncio.")
             if is_asyncio or code.co_flags & (inspect.CO_COROUTINE | inspect.CO_ASYNC_GENERATOR):
                 tasks.stall(self._slow_task)
-        # A comprehension would count the line that contains it again, but only before Python 3.12. A process that the
-        # program forks has no points.
+        # Skip comprehensions, which would count their enclosing line again, but only before Python 3.12. Processes
+        # forked by the program have no crash points.
         if not is_traced or code.co_name.endswith(("comp>", "<genexpr>")) or os.getpid() != self._pid:
             return None
         if self.order.traces and code not in self._functions:
@@ -159,7 +160,7 @@ class Tracer:
             elif event == "return":
                 self.work.leaves()
         except Exception as error:
-            # The program's signal handlers and its recursion can raise an exception here too.
+            # The program's own signal handlers, or its recursion depth, can also raise an exception here.
             files = (inner.f_code.co_filename for inner, _ in traceback.walk_tb(error.__traceback__))
             if isinstance(error, RecursionError | InjectedError) or any(map(self._selects, files)):
                 raise
@@ -187,17 +188,17 @@ class Tracer:
     def _apply(self, fault: Fault, frame: FrameType) -> None:
         entries = tasks.offsets_of(frame, "SETUP_WITH", "BEFORE_WITH", "BEFORE_ASYNC_WITH", "LOAD_SPECIAL")
         if fault.kind == "raise" and any(offset < frame.f_lasti for offset in entries):
-            # The line of a `with` runs again at the block's end. No real error skips `__exit__` there.
+            # A `with` line runs again when its block exits. No real error could skip `__exit__` at that point.
             return
         task = tasks.awaiting(frame) if fault.kind == "stall" else None
         self._mark("fault", file=frame.f_code.co_filename, awaits=task is not None)
         if task is not None:
-            # Blocking the thread would also stop the timers of a client in the same event loop.
+            # Blocking the thread would also stop the timers of a client on the same event loop.
             self._slow_task = task
         elif fault.kind == "stall":
             threading.Event().wait()
         elif fault.kind == "raise":
-            # Python stops tracing this thread, so the returns of its functions are not seen.
+            # Raising makes Python stop tracing this thread, so no further return events will arrive.
             self.work.ends(actor())
             raise _injected_error_type()("injected by the explorer to simulate a failed write")
         else:

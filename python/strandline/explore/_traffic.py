@@ -1,7 +1,7 @@
-"""What the broker's list of requests shows about a run: the program's inputs, outputs, points and progress.
+"""Derives a run's inputs, outputs, crash points and progress from the broker's request log.
 
-The numbers of that list are the only order in a run. The program's own events get a place in it by a request that marks
-them, so no two clocks are compared.
+Request numbers are the only ordering within a run. The program's own events are positioned in the log by marker
+requests, so clocks are never compared.
 """
 
 from __future__ import annotations
@@ -17,13 +17,13 @@ if TYPE_CHECKING:
     from strandline.explore._schedule import Point
     from strandline.results import Request
 
-# The `client.id` of the explorer's own requests begins with this.
+# The `client.id` prefix of the explorer's own requests.
 EXPLORER = "strandline-explorer"
 _FETCHES = ("Fetch", "ShareFetch")
 
 
 class Input(NamedTuple):
-    """A partition that a group of the program reads."""
+    """A partition that one of the program's groups reads."""
 
     group_id: str
     topic: str
@@ -32,11 +32,11 @@ class Input(NamedTuple):
 
 
 class Traffic:
-    """The requests of the program in one run."""
+    """The requests that the program sent in one run."""
 
     def __init__(self) -> None:
-        """Begin without requests."""
-        # The number from which `add` needs the broker's list: earlier requests do not change any more.
+        """Start with an empty request log."""
+        # The first request number that `add` needs to see. Earlier requests can no longer change.
         self.start = 0
         self.last = -1
         self.marks: dict[str, int] = {}
@@ -46,7 +46,7 @@ class Traffic:
         self._open: list[Request] = []
         self._broken: set[int] = set()
         self._taken: set[int] = set()
-        # The first and the last request that has named each group.
+        # The numbers of the first and last requests that mention each group.
         self.groups: dict[str, tuple[int, int]] = {}
         self._fetches: list[int] = []
         self._fetched: set[tuple[str, int]] = set()
@@ -54,11 +54,14 @@ class Traffic:
         self._news: set[tuple[object, ...]] = set()
 
     def add(self, rows: Iterable[Request]) -> bool:
-        """Take the rows from `start` on. Return whether they show progress: idle polls and repeated commits do not."""
+        """Ingest the rows starting at `start`, and return whether they show progress.
+
+        Idle polls and repeated commits do not count as progress.
+        """
         requests: dict[int, list[Request]] = {}
         for row in rows:
             requests.setdefault(row.number, []).append(row)
-        # A request of a killed instance is never done, so the broker's list is only read for a while after it.
+        # A killed instance's request never completes, so stop tracking open requests once they are old enough.
         self.last = max(requests, default=self.last)
         self._open = [parts[0] for number, parts in requests.items() if not parts[0].done and number > self.last - 200]
         self.start = min((row.number for row in self._open), default=self.last + 1)
@@ -98,7 +101,7 @@ class Traffic:
             self._news.add((row.number, row.done))
 
     def inputs(self) -> set[Input]:
-        """Return the partitions whose offsets a group uses, and the fetched partitions of the same topics."""
+        """Return the partitions whose offsets a group uses, plus any fetched partitions of the same topics."""
         return self._inputs | {
             known._replace(partition=partition)
             for known in self._inputs
@@ -107,10 +110,10 @@ class Traffic:
         }
 
     def current_inputs(self, usual: frozenset[Input], since: int, has_new_groups: bool) -> frozenset[Input]:
-        """Return the inputs, without those of groups that the instance that started after `since` has replaced.
+        """Return the inputs, excluding groups that were replaced by the instance started after request `since`.
 
-        `usual` are those of the groups that all runs without faults have. If these runs had no other groups, a usual
-        id may still be one that changes slowly, such as the time.
+        `usual` holds the inputs of the groups common to all fault-free runs. If those runs had no other groups, a
+        common group ID may still be one that changes slowly, such as a timestamp.
         """
         inputs = usual | self.inputs()
         usual_groups = {known.group_id for known in usual}
@@ -128,11 +131,14 @@ class Traffic:
         return sorted({row.topic for row in self.writes() if row.api == "Produce" and row.topic and not row.error})
 
     def writes(self) -> list[Request]:
-        """Return the rows of the requests that can be points."""
+        """Return the rows of the requests that can be crash points."""
         return [row for parts in self._requests.values() if parts[0].api in WRITES for row in parts]
 
     def take_interrupted(self, api: str, fault: str) -> int | None:
-        """Return the next request that got this fault, each only once. A response is only taken from a done request."""
+        """Return the number of the next request affected by this fault, reporting each request only once.
+
+        A response fault counts only after the broker has executed the request.
+        """
         for number, (row, *_) in self._requests.items():
             if (row.api, row.fault) == (api, fault) and (row.done or fault == "held") and number not in self._taken:
                 self._taken.add(number)
@@ -140,16 +146,22 @@ class Traffic:
         return None
 
     def has_in_flight(self, since: int) -> bool:
-        """Return whether the broker is at work on a later write or join. One behind a fault may never be done."""
+        """Return whether a write or group join after `since` is in flight.
+
+        Connections with a fault are ignored, because their requests may never complete.
+        """
         waiting = (row for row in self._open if row.api in (*WRITES, "JoinGroup", "SyncGroup"))
         return any(row.number > since and row.connection not in self._broken for row in waiting)
 
     def first_fetch(self, since: int = -1) -> int | None:
-        """Return the first fetch after this request."""
+        """Return the number of the first fetch after request `since`."""
         return next((number for number in self._fetches if number > since), None)
 
     def points(self, since: int, until: float, after: float = -1) -> list[Point]:
-        """Return the requests of the instance between `since` and `until` that follow its first fetch and `after`."""
+        """Return the crash points among the requests between `since` and `until`.
+
+        Only requests that follow both the instance's first fetch and `after` are included.
+        """
         after = max(after, self.first_fetch(since) or -1)
         counts: Counter[str] = Counter()
         points: dict[Point, Request] = {}

@@ -1,11 +1,11 @@
-"""Supervises one run: starts the program, applies the faults of a schedule, and decides when the run has ended.
+"""Supervises one run: starts the program, injects a schedule's faults, and decides when the run is over.
 
-The work is finished when `done` says so, or when the program's groups have committed their inputs to the end. The
-program is stopped once the broker has no request of it in flight. After a kill or a failure it is started again, as a
-supervisor would do it.
+The work is finished when `done` returns true, or when the program's groups have committed all their input. The program
+is stopped once it has no requests in flight. After a kill or a failure it is restarted, as it would be under a process
+supervisor.
 
-A run is a generator that yields to wait for a tick, so the test's thread supervises all runs. Ticks are the only clock,
-and a busy machine delays them as it delays the program.
+A run is a generator that yields to wait for a tick, so the test's thread can supervise all runs. Ticks are the only
+clock, so a busy machine delays the timeouts along with the program.
 """
 
 from __future__ import annotations
@@ -40,25 +40,25 @@ if TYPE_CHECKING:
     from strandline.explore._launcher import Launcher
     from strandline.explore._schedule import Fault, Point, Schedule
 
-# How often a run is looked at, in seconds.
+# The polling interval for a run, in seconds.
 TICK = 0.02
 _RESTARTS = 5
 _NEEDS_DONE = "\nif it does not commit all of its input, pass done=, a function that returns whether it has finished"
 _NEEDS_ADDRESS = "\nit sent no request to this run's cluster: it must read the address from run.config"
-# The names of the faults in the broker's list of requests. A request is held until the broker is set to refuse it.
+# Each fault's label in the broker's request log. For "refuse", the request is held until the error is set up.
 _LABELS = {"hold": "held", "refuse": "held", "kill-after": "response held", "lose": "response lost"}
 _AT_LINES = {"stall": "stalls at", "kill": "is killed before", "zombie": "freezes before", "raise": "gets an error at"}
 
 
 class _Stuck(Exception):
-    """The run cannot end; the arguments are the reason, and advice if there is any."""
+    """The run cannot finish. The arguments are the reason and, optionally, advice."""
 
 
 class Trial:
-    """One run on a cluster of its own."""
+    """A single run on a dedicated cluster."""
 
     def __init__(self, cluster: Cluster, launcher: Launcher, folder: Path, rules: Rules, habits: Habits) -> None:
-        """Prepare a run that keeps its files in `folder`; `close` must follow."""
+        """Prepare a run that stores its files in `folder`. The caller must call `close`."""
         self._cluster, self._launcher, self._folder = cluster, launcher, folder
         self._rules, self._habits = rules, habits
         (folder / "run").mkdir()
@@ -78,28 +78,29 @@ class Trial:
         self._steps: list[Step] = []
         self._stalls: list[tuple[float, float]] = []
         self.schedule: Schedule = ()
-        # Why the run has not ended, and whether the program has still ended in an orderly way on request.
+        # Why the run is stuck, and whether the program nevertheless shut down cleanly when asked.
         self.stuck, self.has_yielded = "", False
-        # Whether it has committed its inputs to the end, and whether it got SIGTERM while it seemed to be working.
+        # Whether the program committed all its input, and whether it received SIGTERM while apparently busy.
         self.reaches_end = self.is_cut = False
-        # The instance and the request after which a further fault could come.
+        # The instance index and the request number after which another fault could be injected.
         self._after = 0, -1
         self._failures = 0
         self._ended_at: list[offsets.Position] | None = None
-        # These are sums of ticks. A silence has no progress, and a rest has no record in work either.
+        # Durations accumulated from ticks. Silence is time without progress; rest is silence with no record in
+        # progress.
         self._silence = self._rest = self._startup = self.longest_pause = 0.0
         self.pace = habits.pace
         self._age = self._progressed_at = self._checked_at = 0.0
         self._finished_at = math.inf
 
     def close(self) -> None:
-        """Kill what is left of the program."""
+        """Kill any instances that are still running."""
         for instance in self._running_instances():
             instance.signal(signal.SIGKILL)
         self._client.close()
 
     def play(self, schedule: Schedule) -> Iterator[None]:
-        """Run the program with these faults to its end. The caller waits for `TICK` after each item."""
+        """Run the program to completion with these faults. The caller waits for `TICK` after each yield."""
         self.schedule, self.pending = schedule, list(schedule)
         self._broker.record_requests()
         try:
@@ -111,11 +112,14 @@ class Trial:
         self.reaches_end = not schedule and self._is_at_end()
 
     def ask(self, function: Callable[[Run], Any]) -> Any:
-        """Return the result of one of the test's functions, which may use a connection of the test's thread."""
+        """Call one of the test's callbacks and return its result.
+
+        It runs on the test's thread if possible, because it may use connections that belong to that thread.
+        """
         try:
             if asyncio._get_running_loop() is None:
                 return function(self.run)
-            # In the thread of an event loop the function could not call `asyncio.run`.
+            # The callback could not call `asyncio.run` on a thread with a running event loop.
             with ThreadPoolExecutor(1) as pool:
                 return pool.submit(function, self.run).result()
         except Exception as error:
@@ -130,7 +134,7 @@ class Trial:
             raise ExplorationError("\n".join(lines)) from error
 
     def story(self) -> list[str]:
-        """Return what has happened so far."""
+        """Return the sequence of events so far."""
         return story([*self._steps, *of_requests(self.traffic.writes(), self._stalls, len(self._inputs()) == 1)])
 
     def _supervise(self) -> Iterator[None]:
@@ -141,14 +145,14 @@ class Trial:
             yield
 
     def _step(self, current: Instance) -> bool:
-        """Act on what the last tick has shown. Return whether the run has ended."""
-        # The stop may reach a program that is already ending because of the fault "raise".
+        """Act on the state observed in the last tick, and return whether the run is over."""
+        # The stop request may reach a program that is already exiting because of a "raise" fault.
         has_failed = bool(current.exit_code) and current is self._raised
         has_ended = has_failed or (current.exit_code is not None and not current.is_stopped)
         if has_ended and (current.exit_code or (self._habits.reaches_end and not self._is_at_end())):
             if not self._running_instances():
                 return not self._restart_if_unfinished(current)
-            # The second instance may have ended at a lock that the zombie holds, which does the work then.
+            # The second instance may have exited because the zombie holds a lock. The zombie then does the work.
             if self._replaced is not current:
                 self._replaced = current
                 offsets.end_sessions(self._cluster, self._admin, self.traffic.groups)
@@ -176,7 +180,7 @@ class Trial:
     def _tick(self) -> None:
         self._launcher.check()
         rules, current = self._rules, self.instances[-1]
-        # Events are read first, so that their marks and the requests before an exit are known with them.
+        # Read events first, so that the request log read next includes their markers and all requests before an exit.
         events = [event for instance in self.instances for event in instance.poll()]
         has_begun, produced = self.traffic.first_fetch() is not None, self.traffic.last_produce
         has_requests = self.traffic.add(self._broker.requests(self.traffic.start))
@@ -199,7 +203,7 @@ class Trial:
             self._rest = (
                 0.0 if any(instance.has_record for instance in self._running_instances()) else self._rest + TICK
             )
-        # While the explorer delays the stop of a finished program, that program is not stuck.
+        # A finished program is not stuck while the explorer is delaying its shutdown.
         is_waiting = self._finished_at < self._age and not current.is_stopped
         if self._age - self._progressed_at > rules.timeout + 2 * self._habits.quiet and not is_waiting:
             advice = "" if self.schedule or current.is_stopped else _NEEDS_DONE
@@ -232,14 +236,14 @@ class Trial:
         self._finished_at = math.inf
 
     def _start(self) -> None:
-        """Start an instance, and set the faults that it gets."""
+        """Start an instance and arm its faults."""
         faults = for_one_instance(tuple(self.pending))
         at_responses = {"kill-after": self._broker.hold_responses, "lose": self._broker.lose_responses}
         for fault in faults:
             if isinstance(point := fault.point, Line) or fault in self._armed:
                 continue
             interrupt = at_responses.get(fault.kind, self._broker.hold_requests)
-            # A commit that is sent again is the same point, so a pair may have it twice.
+            # A resent commit is the same crash point, so a pair of faults may contain it twice.
             times = faults.count(fault)
             if isinstance(point, Commit):
                 armed = interrupt(point.api, times, point.topic, partition=point.partition, min_offset=point.offset)
@@ -252,7 +256,7 @@ class Trial:
         self.instances.append(Instance(self._launcher, order, self._now()))
 
     def _apply_faults(self, current: Instance) -> Generator[None, None, bool]:
-        """Complete the faults whose points were reached. Return whether there was one."""
+        """Finish injecting a fault whose crash point was reached, and return whether there was one."""
         for fault, armed in self._armed.items():
             assert not isinstance(fault.point, Line)
             number = self.traffic.take_interrupted(fault.point.api, _LABELS[fault.kind])
@@ -292,7 +296,7 @@ class Trial:
             self._start()
         elif fault.kind == "stall":
             yield from self._wait_quiet()
-            # If another thread goes on polling, the requests are the program's own.
+            # If another thread keeps polling, the requests come from the program rather than a background timer.
             if not any(step.kind == "poll" and step.place > place for step in self._steps):
                 self._stalls.append((place, self._now()))
             yield from self._kill(current)
@@ -302,9 +306,9 @@ class Trial:
             self._raised = current
 
     def _wait_quiet(self) -> Iterator[None]:
-        """Let the program run on until it has done all that it can, because a kill at once would be a race."""
+        """Let the program run until it has done all it can. Killing it immediately would be a race."""
         self._progress()
-        # A program that writes while it has no input is never quiet.
+        # Limit the wait, because a program that writes without input is never quiet.
         deadline = self._age + min(10 * self._habits.quiet, self._rules.timeout)
         while self._silence < self._habits.quiet and self._age <= deadline:
             yield
@@ -324,9 +328,9 @@ class Trial:
         self._start()
 
     def _restart_if_unfinished(self, current: Instance) -> bool:
-        """Start a program again that has ended too early, and return whether it was."""
+        """Restart a program that exited too early, and return whether it was restarted."""
         if current.exit_code == 0 and self.traffic.first_fetch(current.since) is not None:
-            # If it ends at the same offsets twice, it has nothing left to do, and the outcome decides.
+            # If it exits twice at the same offsets, it has nothing left to do, and the outcome decides the verdict.
             before, self._ended_at = self._ended_at, offsets.positions(self._admin, self._inputs())
             if before == self._ended_at:
                 return False
@@ -356,25 +360,25 @@ class Trial:
     def _is_finished(self) -> bool:
         if self._rules.done is None:
             return self._is_at_end()
-        # If work is lost, `done` may never be true.
+        # If work was lost, `done` may never return true.
         is_over = bool(self.schedule) and self._rest > 2 * (self._habits.quiet + self.pace) and self._is_at_end()
         return bool(self.ask(self._rules.done)) or is_over
 
     def _is_settled(self, has_ended: bool) -> bool:
-        """Return whether the work is finished, and the program has rested for longer than it ever does at its work."""
+        """Return whether the work is finished and the program has been idle for longer than it pauses while working."""
         rules, current = self._rules, self.instances[-1]
-        # A new instance may have work although its offsets are at the end, if it keeps positions of its own.
+        # A new instance that tracks its own positions may have work left even if the committed offsets are at the end.
         is_starting = self.traffic.first_fetch(current.since) is None and self.traffic.first_fetch() is not None
         if is_starting and current.exit_code is None and self._silence < rules.timeout / 2:
             return False
-        # Reading the offsets takes several requests, and they seldom change without progress.
+        # Reading the offsets takes several requests, and they rarely change without progress.
         if self._age - self._checked_at > 16 * TICK or self._silence == TICK:
             self._checked_at = self._age
             self._finished_at = min(self._finished_at, self._age) if has_ended or self._is_finished() else math.inf
-        # The commit that has finished the work may be newer than the known requests, so one more tick must follow.
+        # The commit that finished the work may be newer than the requests seen so far, so wait one more tick.
         if self._finished_at >= self._age:
             return False
-        # Unlike `run.stopping`, SIGTERM may end a program in the middle of what no offset shows.
+        # Unlike `run.stopping`, SIGTERM can interrupt work that the offsets do not reflect.
         is_signalled = any(instance.gets_sigterm for instance in self._running_instances()) and self._zombie is None
         pause = 1.5 * self.pace + (2 * self._habits.quiet if is_signalled or self._habits.is_first else TICK)
         if self._rest >= pause:
@@ -385,7 +389,7 @@ class Trial:
         return is_overdue
 
     def points(self) -> list[Point]:
-        """Return the points of the instance that would get a further fault, from its first record on."""
+        """Return the crash points of the instance that would receive another fault, starting at its first record."""
         index, after = self._after
         if index == len(self.instances):
             return []
@@ -399,7 +403,7 @@ class Trial:
         return [*lines, *self.traffic.points(instance.since, until, after)]
 
     def _give_up(self, reason: str, advice: str = "") -> Iterator[None]:
-        """Note why the run is stuck, with the offsets, the stack and the output of the program."""
+        """Record why the run is stuck, along with the program's offsets, stack and output."""
         current = (self._running_instances() or self.instances)[-1]
         lines = [reason + (", although it was asked to stop" if current.is_stopped else "")]
         lines += [
@@ -416,7 +420,7 @@ class Trial:
         if output := current.output():
             lines += ["its output ends with:", output]
         self.stuck = "\n".join(lines) + advice
-        # A program that still polls may only have skipped a duplicate without a commit.
+        # A program that is still polling may simply have skipped a duplicate without committing.
         is_polling = self._running_instances() == self.instances[-1:] and not (
             current.gets_sigterm or current.is_stopped
         )

@@ -1,7 +1,8 @@
-"""In the program's process: follows which threads and tasks are working on a record.
+"""Tracks which threads and tasks in the program's process are processing a record.
 
-A commit does not show that, because a client may commit a record before its work. A thread or task that polls has a
-record from the return of a poll to its next poll. One that never polls is a handler, which others give records to.
+Commits do not reveal this, because a client may commit a record before processing it. A thread or task that polls is
+busy from the time a poll returns records until its next poll. A thread or task that never polls is a handler, which
+receives records from others.
 """
 
 from __future__ import annotations
@@ -18,30 +19,30 @@ def actor() -> object:
 
 
 class Work:
-    """The records in work. The first byte of a file shows the test whether there is one."""
+    """Tracks the records being processed. The first byte of a shared file tells the test whether there are any."""
 
     def __init__(self, descriptor: int) -> None:
-        """Report to this file."""
+        """Report the state to this file descriptor."""
         self._descriptor = descriptor
         self._lock = threading.RLock()
         self._has_begun = False
-        # The number of polls of each actor, and how many of the last ones were empty.
+        # For each actor, the total number of polls and the current streak of empty polls.
         self.rounds: dict[object, tuple[int, int]] = {}
-        # The actor of each consumer whose last poll has returned records, and each handler that is running.
+        # Busy actors, keyed by the consumer whose last poll returned records or, for a running handler, by itself.
         self._busy: dict[object, object] = {}
         self._depths: Counter[object] = Counter()
 
     def has_record(self, who: object) -> bool:
-        """Return whether the lines of an actor are part of the work."""
+        """Return whether an actor is processing a record."""
         return self.rounds[who][1] == 0 if who in self.rounds else self._has_begun
 
     def polls(self, consumer: object) -> None:
-        """Note that the work on the last records of this consumer and of this actor has ended."""
+        """Record the start of a poll, which ends the work on this consumer's and this actor's previous records."""
         self.rounds.setdefault(who := actor(), (0, 1))
         self.ends(who, id(consumer))
 
     def polled(self, consumer: object, has_records: bool) -> None:
-        """Note the result of a poll."""
+        """Record the result of a poll."""
         count, empty = self.rounds.get(who := actor(), (0, 0))
         self.rounds[who] = count + 1, 0 if has_records else empty + 1
         if has_records:
@@ -49,7 +50,10 @@ class Work:
             self._begins(id(consumer), who)
 
     def enters(self) -> None:
-        """Note a call of a traced function. A task that awaits leaves its functions, so it counts until it is done."""
+        """Record a call to a traced function.
+
+        A task counts as active until it is done, because each `await` looks like a return from its functions.
+        """
         is_task = isinstance(who := actor(), asyncio.Future)
         self._depths[who] += 1
         if self._depths[who] == 1 and self._has_begun and who not in self.rounds:
@@ -58,14 +62,14 @@ class Work:
             who.add_done_callback(self._forget)  # type: ignore[attr-defined]
 
     def leaves(self) -> None:
-        """Note the return of a traced function."""
+        """Record a return from a traced function."""
         if isinstance(who := actor(), int):
             self._depths[who] -= 1
             if not self._depths[who] and who in self._busy:
                 self.ends(who)
 
     def ends(self, who: object, consumer: int | None = None) -> None:
-        """Note that an actor has no record, and neither has a consumer."""
+        """Mark an actor, and optionally a consumer, as no longer processing a record."""
         with self._lock:
             self._busy = {key: other for key, other in self._busy.items() if other != who and key != consumer}
             os.pwrite(self._descriptor, b"1" if self._busy else b"0", 0)

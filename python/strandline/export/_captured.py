@@ -1,4 +1,4 @@
-"""Decodes the values that a capture writes as JSON strings, but that a declared schema reads as bytes or floats."""
+"""Decodes values that a capture writes as JSON strings but that the declared schema types as bytes or floats."""
 
 from __future__ import annotations
 

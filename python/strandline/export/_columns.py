@@ -1,4 +1,4 @@
-"""Keeps the types of the columns the same from step to step. A column or a field of a struct may be added."""
+"""Keeps column types stable across micro-batches, while allowing new columns and struct fields."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ import pyarrow as pa
 from strandline._base.arrow import empty_table
 from strandline.export._target import RELOCATE_OR_REBUILD
 
-# The note that `_schemas/columns.py` gives to a required field of a model.
+# The metadata key with which `_schemas/columns.py` marks a model's required fields.
 _REQUIRED = b"strandline.required"
 
 
@@ -19,7 +19,7 @@ def required(declared: pa.Schema) -> set[str]:
 
 
 def without_required(declared: pa.Schema) -> pa.Schema:
-    """Return the schema for the scan, which would otherwise warn that a required column is written as null."""
+    """Remove the required markers, so that the scan does not warn about nulls in required columns."""
     fields = []
     for field in declared:
         metadata = dict(field.metadata or {})
@@ -42,19 +42,19 @@ def _paths(path: str, data_type: pa.DataType) -> list[str]:
 
 
 def to_text(schema: pa.Schema) -> str:
-    """Return a schema as a state has it."""
+    """Serialize a schema for the checkpoint."""
     return base64.b64encode(schema.serialize()).decode()
 
 
 def from_text(text: str | None) -> pa.Schema:
-    """Return the schema of a state; without one, a schema without fields."""
+    """Deserialize a schema from the checkpoint. A missing schema is treated as empty."""
     return pa.ipc.read_schema(pa.py_buffer(base64.b64decode(text))) if text else pa.schema([])
 
 
 def continued(known: pa.Schema, rows: pa.Table) -> pa.Table:
-    """Return rows with all known columns in their types, followed by the new columns.
+    """Conform rows to the known columns and types, with any new columns at the end.
 
-    Raises `ValueError` if a known type would have to change, because readers take the type of the first file.
+    Raises `ValueError` if a known type would have to change, because readers use the types of the first file.
     """
     for field in rows.schema:
         if field.name in known.names and not _is_compatible(known.field(field.name).type, field.type):
@@ -67,7 +67,7 @@ def continued(known: pa.Schema, rows: pa.Table) -> pa.Table:
 
 
 def _is_compatible(known: pa.DataType, new: pa.DataType) -> bool:
-    """Return whether a known type holds each value of a new one exactly, once it has the new fields of its structs."""
+    """Return whether the `known` type can hold every value of the `new` type losslessly, allowing new struct fields."""
     types = pa.types
     if types.is_struct(known) and types.is_struct(new):
         known_fields = {field.name: field.type for field in known}

@@ -18,7 +18,7 @@ MOVED_KEY = "If the column is sent as the record key, use send_table(keep=True) 
 
 
 def sampled_fields(topic: Topic, records: NativeScan, value_format: str) -> list[pa.Field]:
-    """Return the top-level fields in a sample of the records; none if the values are not objects."""
+    """Return the top-level fields in a sample of the records, or an empty list if the values are not objects."""
     try:
         scan = latest.shaped(topic, records, value_format=value_format, columns=["value"], errors="null")
     except ValueError:

@@ -1,4 +1,4 @@
-"""The key columns of a tombstone, which has them only in the key of its record."""
+"""Extracts key columns from a tombstone, where they are available only in the record key."""
 
 from __future__ import annotations
 
@@ -8,22 +8,22 @@ from typing import Any
 
 import pyarrow as pa
 
-# The beginning of the reason why a tombstone does not fit.
+# The prefix of the error message for a tombstone whose key is unusable.
 LACKS_KEY = "it is a tombstone whose key has no value for"
 EXPECTED_KEY = "its key must be a JSON object with the key columns, or the value of the only key column"
 _NUMBER_FORMATS = ("int16", "int32", "int64", "float32", "float64")
 
 
 def key_values(key: Any, fields: list[str]) -> list[Any] | None:
-    """Return the values that a record's key has for these fields: those of its object, or else the key as the only one.
+    """Extract `fields` from a record key: its members if it is an object, or else the key itself for a single field.
 
-    Numbers in JSON stay text, so that none of their digits is lost.
+    JSON numbers are kept as strings, so that no precision is lost.
     """
     parsed = key
     if isinstance(key, str) and key.lstrip().startswith("{"):
         with suppress(ValueError, RecursionError):
             parsed = json.loads(key, parse_float=str, parse_int=str)
-    # Kafka Connect's JSON converter wraps a key with its schema.
+    # Kafka Connect's JSON converter wraps the key in a schema envelope.
     if isinstance(parsed, dict) and parsed.keys() == {"schema", "payload"}:
         parsed = parsed["payload"]
     if isinstance(parsed, dict):
@@ -32,9 +32,9 @@ def key_values(key: Any, fields: list[str]) -> list[Any] | None:
 
 
 def as_type(values: list[Any], kind: pa.DataType) -> pa.Array:
-    """Return such values in the type of their column. Raises `ValueError` if one does not fit."""
+    """Cast key values to their column's type. Raises `ValueError` if a value cannot be converted."""
     if "binary" in str(kind):
-        # JSON has bytes as hexadecimal digits.
+        # Bytes are hex-encoded in JSON.
         values = [bytes.fromhex(value) if isinstance(value, str) else value for value in values]
     try:
         return pa.array(values).cast(kind)
@@ -43,7 +43,7 @@ def as_type(values: list[Any], kind: pa.DataType) -> pa.Array:
 
 
 def reason(key: bytes | None, names: list[str], kinds: list[pa.DataType], key_format: str, has_schema: bool) -> str:
-    """Return why a tombstone with this key does not fit the key columns, and what would be right."""
+    """Explain why a tombstone's key does not match the key columns, and how to fix it."""
     problem = f"{LACKS_KEY} {', '.join(names)}"
     likely = key_format
     if key is not None:
@@ -54,7 +54,7 @@ def reason(key: bytes | None, names: list[str], kinds: list[pa.DataType], key_fo
 
 
 def _likely_format(key: bytes, kinds: list[pa.DataType]) -> str:
-    """Return the format that the bytes of a key suggest for columns of these types."""
+    """Guess the key format from a key's bytes and the types of the key columns."""
     if key.isascii() and key.decode().isprintable():
         return "text"
     if len(kinds) == 1:

@@ -1,4 +1,4 @@
-"""Appends or merges the micro-batches of a topic into a Delta table, whose own offsets say where the export resumes."""
+"""Appends or merges a topic's micro-batches into a Delta table, which also stores the offsets to resume from."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ if TYPE_CHECKING:
 
 
 def _payload_digest(records: list[dict[str, Any]]) -> int:
-    """Return a digest that stays the same if a program sends the same records again to an empty topic."""
+    """Return a digest that stays the same if an application resends the same records to an empty topic."""
     return digest([(record["offset"], record["key"], record["value"]) for record in records])
 
 
@@ -52,7 +52,7 @@ class DeltaTarget(Target):
         return positions
 
     def resume(self, state: ExportState, cursor: InputCursor, startup: Startup) -> None:
-        """Resume at the table's offsets. A failover or `reset(start=...)` first moves them in the table."""
+        """Resume at the table's offsets, first updating them in the table after a failover or `reset(start=...)`."""
         spec = self.spec
         store = self._store
         lineage = cursor.lineage
@@ -83,7 +83,7 @@ class DeltaTarget(Target):
         return f"[{', '.join(parts)}]"
 
     def _verify(self, state: ExportState, cursor: InputCursor, startup: Startup, offsets: dict[int, int]) -> None:
-        """Check that the table, which has these offsets, contains what the checkpoint says."""
+        """Check that the table, whose stored offsets are `offsets`, is consistent with the checkpoint."""
         target = self.spec.target
         finished = cursor.rewound(from_saved(state.get("finished") or state["unfinished"] or state["offsets"]))
         is_behind = startup == "checkpoint" and bool(cursor.unread(finished))
@@ -149,7 +149,7 @@ class DeltaTarget(Target):
         return output.append_column(DELETED, rows[DELETED]) if self.spec.key else output
 
     def write(self, rows: pa.Table | None, state: ExportState, cursor: InputCursor, ends: dict[int, int]) -> None:
-        """Append or merge the rows in one commit with the offsets after them."""
+        """Append or merge the rows, and store their end offsets in the same commit."""
         store = self._store
         key = self.spec.key
         is_blank = self._is_blank

@@ -8,7 +8,7 @@ from urllib.parse import urlsplit
 from strandline._strandline import NativeObjects
 
 _TRUE = ("1", "true", "on", "yes", "y")
-#: The variables of deltalake features that require its AWS SDK.
+#: The environment variables that enable deltalake features that require its AWS SDK.
 _SDK_VARIABLES = ("AWS_IAM_ROLE_ARN", "AWS_S3_ASSUME_ROLE_ARN", "AWS_FORCE_CREDENTIAL_LOAD", "AWS_S3_LOCKING_PROVIDER")
 _ACCESS_KEY = ("aws_access_key_id", "aws_secret_access_key", "aws_session_token")
 #: The options of each credential source that deltalake refreshes during a commit, in order of precedence.
@@ -17,15 +17,15 @@ _REFRESHED_SOURCES = (
     ("aws_container_credentials_relative_uri",),
     ("aws_container_credentials_full_uri", "aws_container_authorization_token_file"),
 )
-#: How long a request is retried. One attempt may take 30 s, so a silent store is reported within a minute.
+#: How long to retry a request. An attempt can take 30 s, so an unresponsive store is reported within a minute.
 _RETRY_TIMEOUT = "25s"
 
 
 class DeltaOptions:
-    """The options of one Delta target, whose URL is `None` if it is local."""
+    """The storage options for one Delta target. The URL is `None` for a local table."""
 
     def __init__(self, url: str | None, storage_options: dict[str, str]) -> None:
-        """Choose the source of credentials. Raises `ValueError` if there is none, before deltalake looks for any."""
+        """Choose the credential source. Raises `ValueError` if there is none, before deltalake can search for one."""
         self._target = urlsplit(url) if url else None
         self._objects = NativeObjects(url, storage_options) if url else None
         self._allows_metadata = storage_options.get("machine_identity") == "true"
@@ -46,13 +46,13 @@ class DeltaOptions:
         if sdk_features:
             _check_sdk_avoids_metadata(sdk_features[0])
         else:
-            # Without an endpoint, deltalake starts the AWS SDK, which asks instance metadata for a region.
+            # Without an endpoint, deltalake starts the AWS SDK, which queries instance metadata for the region.
             host = f"s3.{options['aws_region']}.amazonaws.com"
             if _is_true(options, "aws_virtual_hosted_style_request"):
                 host = f"{self._target.netloc}.{host}"
             options.setdefault("aws_endpoint", f"https://{host}")
             if not self._has_given_key and _is_refreshed_by_deltalake(options):
-                # A fixed key could expire during a long commit.
+                # Static credentials could expire during a long commit.
                 for name in _ACCESS_KEY:
                     options.pop(name, None)
         return options

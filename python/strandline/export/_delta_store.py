@@ -12,8 +12,8 @@ ORIGIN is the first id of the source topic.
 | `payload` | for a topic, the same digest without timestamps, to recognize the same data on a new cluster |
 | `end/PARTITION` | the offsets that `payload` refers to, under a name that does not depend on the origin |
 
-Crash: a commit contains its rows and its marks, or does not exist. It goes through the handle that has read the marks,
-so it fails if another process has committed them in the meantime.
+Crash: a commit is atomic, and contains both its rows and its marks. It uses the table handle that read the marks, so it
+fails if another process has committed them in the meantime.
 """
 
 from __future__ import annotations
@@ -89,12 +89,12 @@ class DeltaStore:
         self._spec = spec
         self._options = DeltaOptions(spec.target if spec.is_in_cloud else None, spec.storage_options)
         self._table = self._open()
-        # The marks that were read or written, and on which the next commit relies.
+        # The marks read or written so far, which the next commit assumes are unchanged.
         self._marks: dict[str, int | None] = {}
 
     @contextmanager
     def _translate_errors(self) -> Iterator[None]:
-        """Raise deltalake's errors as the types that decide whether a run retries."""
+        """Translate deltalake's errors into the exception types that determine whether a run retries."""
         try:
             yield
         except (DeltaError, OSError) as error:
@@ -165,7 +165,7 @@ class DeltaStore:
         return f"strandline/{self._spec.name}/{mark}"
 
     def mark(self, name: str) -> int | None:
-        """Return the value of a mark, if the table has it."""
+        """Return the value of a mark, or `None` if it is not set."""
         if name not in self._marks:
             with self._translate_errors():
                 table = self._table
@@ -173,7 +173,7 @@ class DeltaStore:
         return self._marks[name]
 
     def offsets(self, lineage: Lineage, partitions: Iterable[int]) -> dict[int, int]:
-        """Return the offsets that the table has for a topic."""
+        """Return the offsets that the table stores for a topic."""
         offsets: dict[int, int] = {}
         if self.mark("contents") == Contents.CLEARED:
             return offsets
@@ -184,7 +184,7 @@ class DeltaStore:
         return offsets
 
     def failovers(self, lineage: Lineage) -> int:
-        """Return how many failovers the topic had at the last commit, or has now if there was no commit."""
+        """Return the topic's failover count at the last commit, or its current count if there was no commit."""
         saved = self.mark(f"{lineage.ids[0]}/failovers")
         return len(lineage.failovers) if saved is None else saved
 
@@ -285,7 +285,7 @@ class DeltaStore:
         self._marks.update(marks)
 
     def clear(self, lineage: Lineage | None, partitions: Iterable[int]) -> None:
-        """Delete all rows, and the topic's offsets in the same commit."""
+        """Delete all rows, and clear the topic's offsets in the same commit."""
         if self._table is None:
             return
         marks = {"contents": int(Contents.CLEARED)}
@@ -297,7 +297,7 @@ class DeltaStore:
 def _join_condition(name: str, values: pa.ChunkedArray) -> str:
     """Return the join condition for one key column.
 
-    With `=`, deltalake skips files by their statistics. Those omit nulls and NaN, and round long decimals.
+    With `=`, deltalake prunes files using statistics, which omit nulls and NaN and round long decimals.
     """
     data_type = values.type
     has_exact_statistics = (

@@ -1,7 +1,8 @@
-"""A folder on this machine or in a cloud, in which a file appears whole or not at all.
+"""A local directory or object store prefix in which files are created atomically.
 
-Crash: a cloud shows an object only when its upload is complete. On Linux a file has no name until it is synced. On
-other systems it has a hidden name until then, which a kill leaves behind and the repeated step removes.
+Crash: an object store exposes an object only once its upload is complete. On Linux, a file has no name until it has
+been fsynced. On other systems it has a hidden temporary name until then; a kill leaves that file behind, and the
+retried micro-batch removes it.
 """
 
 from __future__ import annotations
@@ -18,32 +19,32 @@ if TYPE_CHECKING:
 
 
 class Files(Protocol):
-    """A folder. Names are relative to it, with `/` between their parts."""
+    """A directory. File names are relative to it, and use `/` as the separator."""
 
     def names(self) -> list[str]:
-        """Return the names of the files in the folder and below it."""
+        """List the files in the directory, recursively."""
 
     def put(self, name: str, content: bytes) -> None:
-        """Store a file. If it exists, either of the two stays."""
+        """Store a file. If it already exists, either the old or the new content is kept."""
 
     def delete(self, name: str) -> None:
         """Delete a file."""
 
 
 def files_of(spec: ExportSpec) -> Files:
-    """Return the folder of an export; sends no request."""
+    """Return the export's target directory, without sending a request."""
     return NativeObjects(spec.target, spec.storage_options) if spec.is_in_cloud else LocalFiles(Path(spec.target))
 
 
 class LocalFiles:
-    """A folder on this machine."""
+    """A local directory."""
 
     def __init__(self, root: Path) -> None:
-        """Create it; the folder itself is created with its first file."""
+        """Store the root path. The directory is created when the first file is written."""
         self._root = root
 
     def names(self) -> list[str]:
-        """Return the names of the files in the folder and below it."""
+        """List the files in the directory, recursively."""
 
         def fail(error: OSError) -> None:
             if not isinstance(error, FileNotFoundError):
@@ -56,7 +57,7 @@ class LocalFiles:
         return names
 
     def put(self, name: str, content: bytes) -> None:
-        """Store a file, and sync it and its name."""
+        """Store a file, and fsync both the file and its directory entry."""
         path = self._root / name
         _create_directory(path.parent)
         if not _has_linked(path, content):
@@ -64,7 +65,7 @@ class LocalFiles:
         _sync_directory(path.parent)
 
     def delete(self, name: str) -> None:
-        """Delete a file, and the folders that it leaves empty."""
+        """Delete a file, and any parent directories that become empty."""
         (self._root / name).unlink(missing_ok=True)
         with suppress(OSError):
             for directory in list(Path(name).parents)[:-1]:
@@ -79,7 +80,7 @@ def _create_directory(directory: Path) -> None:
 
 
 def _sync_directory(directory: Path) -> None:
-    # Windows cannot open a folder, and needs no sync of it.
+    # Windows cannot open a directory, and does not need to fsync it.
     if os.name != "nt":
         descriptor = os.open(directory, os.O_RDONLY)
         try:
@@ -89,7 +90,7 @@ def _sync_directory(directory: Path) -> None:
 
 
 def _has_linked(path: Path, content: bytes) -> bool:
-    """Write a file without a name, and then name it. Return `False` if the system or the file system cannot do that."""
+    """Write an unnamed `O_TMPFILE` file and link it at `path`. Return `False` if that is not supported."""
     try:
         descriptor = os.open(path.parent, os.O_WRONLY | os.O_TMPFILE, 0o666)
     except (AttributeError, OSError):
@@ -99,7 +100,8 @@ def _has_linked(path: Path, content: bytes) -> bool:
         file.flush()
         os.fsync(descriptor)
         try:
-            # With a descriptor of a folder, Python follows the link in /proc. The absolute path ignores that folder.
+            # Passing `src_dir_fd` makes Python follow the /proc symlink. The descriptor is unused, as the path is
+            # absolute.
             os.link(f"/proc/self/fd/{descriptor}", path, src_dir_fd=descriptor, follow_symlinks=True)
         except OSError as error:
             return isinstance(error, FileExistsError)
@@ -107,7 +109,7 @@ def _has_linked(path: Path, content: bytes) -> bool:
 
 
 def _write_hidden(path: Path, content: bytes) -> None:
-    """Write a file under a name that readers skip, and then rename it. A replaced process may write the same file."""
+    """Write a hidden file, which readers skip, and rename it. A superseded process may be writing the same file."""
     hidden = path.with_name(f".{path.name}.{os.getpid()}.part")
     try:
         with hidden.open("wb") as file:

@@ -1,4 +1,4 @@
-"""The values of `partition_by`, and the names of their folders, which are `COLUMN=VALUE` as in Hive."""
+"""Computes `partition_by` values and their Hive-style `COLUMN=VALUE` directory names."""
 
 from __future__ import annotations
 
@@ -18,14 +18,14 @@ if TYPE_CHECKING:
     from strandline.export._specs import ExportSpec
 
 _NULL = "__HIVE_DEFAULT_PARTITION__"
-# The most bytes in the name of a folder, on all common file systems.
+# The maximum length of a directory name on all common file systems, in bytes.
 _MAX_BYTES = 255
 TOO_LONG = f"is too long for a directory name, which is limited to {_MAX_BYTES} bytes"
 MEANS_NULL = "means null as a partition value"
 
 
 def with_time_parts(spec: ExportSpec, rows: pa.Table) -> pa.Table:
-    """Add a column for each `day` and `hour`, and check that each column of `partition_by` can name a folder."""
+    """Add a column for each `day` and `hour`, and check that each `partition_by` column can name a directory."""
     names = [name for name in rows.column_names if not name.startswith(OWN)]
     has_timestamps = TIMESTAMP in rows.column_names
     for part in spec.partition_by:
@@ -52,7 +52,7 @@ def _time_part(part: TimePart, times: pa.ChunkedArray) -> pa.ChunkedArray:
     if not pa.types.is_timestamp(times.type):
         advice = "declare it as a timestamp in the schema, or cast it in the view"
         raise ValueError(f"partition_by uses the {part.unit} of {part.column!r}, whose type is {times.type}: {advice}")
-    # A timestamp with a zone is stored in UTC.
+    # Timestamps with a time zone are stored in UTC, so dropping the zone gives UTC boundaries.
     starts = pc.floor_temporal(times.cast(pa.timestamp(times.type.unit)), unit=part.unit)
     if part.unit == "day":
         return starts.cast(pa.date32())
@@ -71,21 +71,21 @@ def _escaped(text: str, hive_paths: bool) -> str:
     for character in text:
         is_literal = character.isalnum() or (hive_paths and not character.isascii())
         escaped += character if is_literal else quote(character, safe="")
-    # Some readers take the text NULL for null, and Windows drops a dot at the end.
+    # Some readers treat the string NULL as null, and Windows strips a trailing dot.
     if escaped.lower() == "null":
         return f"%{ord(escaped[0]):02X}{escaped[1:]}"
     return escaped.removesuffix(".") + "%2E" if escaped.endswith(".") else escaped
 
 
 def misfits(spec: ExportSpec, rows: pa.Table, *, hive_paths: bool = True) -> Iterator[tuple[pa.ChunkedArray, str]]:
-    """Yield the rows whose text cannot be read back from the name of a folder, each time as a mask and the reason."""
+    """Yield a row mask and a reason for each partition value that cannot round-trip through a directory name."""
     for column in spec.folder_names:
         cells = rows[column]
         if "string" not in str(cells.type):
             continue
         cells = cells.cast(pa.string())
         for text in pc.unique(cells).drop_null().to_pylist():
-            # The library of Delta escapes each byte of other scripts, and stores an empty text as null.
+            # deltalake percent-encodes every non-ASCII byte, and stores an empty string as null.
             name = f"{column}={quote(text, safe='')}"
             if spec.format == "parquet":
                 name = folder_name(column, text, hive_paths=hive_paths)
@@ -99,7 +99,7 @@ def misfits(spec: ExportSpec, rows: pa.Table, *, hive_paths: bool = True) -> Ite
 
 
 def by_folder(spec: ExportSpec, rows: pa.Table, *, hive_paths: bool) -> Iterator[tuple[list[str], pa.Table]]:
-    """Yield the path of each folder and its rows, in their order and without the columns that the path has."""
+    """Yield each partition's path and its rows, in their original order and without the partition columns."""
     names = spec.folder_names
     if not names:
         yield [], rows
@@ -109,7 +109,7 @@ def by_folder(spec: ExportSpec, rows: pa.Table, *, hive_paths: bool) -> Iterator
     numbers = groups[f"{OWN}_list"].combine_chunks()
     rows = rows.drop_columns(names)
     if groups.num_rows > 1:
-        # One copy for all folders: each `take` of a column in several chunks costs as much as the whole column.
+        # Reorder once for all partitions, because each `take` on a chunked column costs as much as copying the column.
         rows = rows.take(numbers.flatten())
     value_strings = [groups[name].cast(pa.string()).to_pylist() for name in names]
     first = 0

@@ -1,12 +1,13 @@
-"""Writes a step as Parquet files: one for each of its folders, named `NAME-STEP.parquet` or `NAME-STEP-HASH.parquet`.
+"""Writes a micro-batch as Parquet files, one per partition directory.
 
-The hash is that of the folder's path, because some file systems take two paths that differ only in case for one. After
-N failovers, the steps count from N * `MICRO_BATCHES_PER_FAILOVER`. So the names show the last failover, and a run that
-continues at the old site never reuses a file name from the new site.
+Files are named `NAME-STEP.parquet` or `NAME-STEP-HASH.parquet`, where STEP is the micro-batch number. HASH is a hash of
+the directory path, because case-insensitive file systems merge paths that differ only in case. After N failovers,
+micro-batch numbers start at N * `MICRO_BATCHES_PER_FAILOVER`. File names therefore reveal the last failover, and a run
+that continues at the old site never reuses a file name from the new site.
 
-Crash: the state has the offsets of a step before its first file appears, and calls the step unfinished until its last
-one has. A start repeats an unfinished step. The same rows get the same names, so a repeat doubles nothing, and neither
-does a process that keeps writing after it was replaced.
+Crash: a micro-batch's offsets are checkpointed before its first file is written, and it stays marked as unfinished
+until its last file is written. On startup, an unfinished micro-batch is repeated. The same rows get the same file
+names, so neither the repeat nor a superseded process that keeps writing creates duplicates.
 """
 
 from __future__ import annotations
@@ -34,25 +35,25 @@ if TYPE_CHECKING:
 
 
 class ParquetTarget(Target):
-    """A folder of Parquet files."""
+    """A directory of Parquet files."""
 
     def __init__(self, spec: ExportSpec, runner: BaseRunner[Any]) -> None:
-        """Create it; sends no request."""
+        """Create the target without sending a request."""
         super().__init__(spec, runner)
         self._files = files_of(spec)
         self._own_name = re.compile(rf"(?:.*/)?{re.escape(spec.name)}-(\d{{10,}})(?:-[0-9a-f]{{8}})?\.parquet")
 
     def _micro_batches_of_files(self, names: list[str]) -> dict[str, int]:
-        """Return the step of each file that has the name of the export."""
+        """Map each file that belongs to this export to its micro-batch number."""
         matches = map(self._own_name.fullmatch, names)
         return {match[0]: int(match[1]) for match in matches if match}
 
     def positions(self, state: ExportState, lineage: Lineage, partitions: list[int]) -> dict[int, int]:
-        """Return the offsets after the last step that is finished."""
+        """Return the end offsets of the last finished micro-batch."""
         return from_saved(state.get("unfinished") or state["offsets"])
 
     def resume(self, state: ExportState, cursor: InputCursor, startup: Startup) -> None:
-        """Resume after the last finished step, unless the directory has files of a later one."""
+        """Resume after the last finished micro-batch, unless the directory contains files from a later one."""
         spec = self.spec
         names = self._files.names()
         batch_numbers = self._micro_batches_of_files(names)
@@ -76,10 +77,10 @@ class ParquetTarget(Target):
         cursor.positions = cursor.rewound(self.positions(state, cursor.lineage, []))
 
     def _count_files(self, state: ExportState, batch_numbers: dict[str, int]) -> None:
-        """Warn once if files of finished steps are gone. Another tool may have compacted or expired them."""
+        """Warn once if files from finished micro-batches are missing. Another tool may have compacted them."""
         is_finished = state["unfinished"] is None
         found = sum(is_finished or batch_number < state["step"] for batch_number in batch_numbers.values())
-        # A checkpoint without a count shows only whether there was any file.
+        # A checkpoint without a file count only tells us whether at least one file was written.
         expected = state.get("files", 1 if state["fields"] and is_finished else 0)
         if found < expected:
             problem = f"found that {self.spec.target} lacks files it had exported ({found:,} remain)"
@@ -91,7 +92,7 @@ class ParquetTarget(Target):
         return bool(self._micro_batches_of_files(self._files.names()))
 
     def columns(self, state: ExportState) -> pa.Schema:
-        """Return the columns of the earlier files."""
+        """Return the columns of the files written so far."""
         return columns.from_text(state["fields"])
 
     def _without_empty_partition_values(self, rows: pa.Table) -> pa.Table:
@@ -107,20 +108,20 @@ class ParquetTarget(Target):
         return rows
 
     def prepared(self, rows: pa.Table, state: ExportState) -> pa.Table:
-        """Return rows with the columns and the types of the earlier files."""
+        """Conform rows to the columns and types of the files written so far."""
         if state.get("hive_paths"):
             rows = self._without_empty_partition_values(rows)
         known = self.columns(state)
         if self.spec.schema is not None:
-            # A column that the declared schema has lost is left out. One of the registry is in its other versions.
+            # Omit columns that were removed from the declared schema. With a registry, other versions still have them.
             known = pa.schema([field for field in known if field.name in rows.column_names])
         rows = columns.continued(known, visible(rows))
-        # Fails for a type that Parquet lacks, before the step is saved.
+        # Fail on a type that Parquet does not support before the micro-batch is checkpointed.
         parquet.write_table(rows.slice(0, 0), pa.MockOutputStream())
         return rows
 
     def write(self, rows: pa.Table | None, state: ExportState, cursor: InputCursor, ends: dict[int, int]) -> None:
-        """Write a file for each folder of the rows."""
+        """Write one file per partition directory."""
         if rows is None:
             return
         for path, part in folders.by_folder(self.spec, rows, hive_paths=state.get("hive_paths", False)):
@@ -134,6 +135,6 @@ class ParquetTarget(Target):
             state["files"] += 1
 
     def clear(self, lineage: Lineage | None, partitions: list[int]) -> None:
-        """Delete the files that have the name of the export."""
+        """Delete the files that belong to this export."""
         for name in self._micro_batches_of_files(self._files.names()):
             self._files.delete(name)

@@ -1,4 +1,4 @@
-"""Reads the records of a step as rows, and finds those that do not fit. No type is inferred."""
+"""Decodes a micro-batch's records into rows, and identifies invalid records. Types are never inferred."""
 
 from __future__ import annotations
 
@@ -28,37 +28,40 @@ if TYPE_CHECKING:
     from strandline._strandline import NativeScan
     from strandline.export._specs import ExportSpec
 
-# A step ends early when its rows have so many bytes.
+# A micro-batch ends early once its rows reach this size.
 MICRO_BATCH_BYTES = 128 << 20
-# A step can end only after a batch.
+# The number of rows per Arrow batch. A micro-batch can end only at a batch boundary.
 BATCH_ROWS = 1 << 15
 NULL_KEY = "it has no value for the key column"
 _REASON = OWN + "reason"
 _POSITIONS = {"partition": PARTITION, "offset": OFFSET, "timestamp": TIMESTAMP}
 _STRUCTURED_FORMATS = ("auto", "json", "schema", "debezium")
-# The size above which a rejected record is only named. As JSON it may be six times as large.
+# A rejected record's key or value is omitted above this size, because JSON escaping can make it six times larger.
 _MAX_REJECTED_BYTES = 128 << 10
 
 
 class MicroBatch(NamedTuple):
-    """What a step has read."""
+    """The result of reading one micro-batch."""
 
-    # The offsets after its records.
+    # The end offsets of the records that were read.
     ends: dict[int, int]
     record_count: int
-    # The rows that fit, with `PARTITION`, `OFFSET`, `TIMESTAMP` and `DELETED`; `None` if there are none.
+    # The valid rows, including `PARTITION`, `OFFSET`, `TIMESTAMP` and `DELETED`, or `None` if there are none.
     rows: pa.Table | None
-    # The `partition`, the `offset` and the `reason` of each other record, in their order.
+    # The `partition`, `offset` and `reason` of each invalid record, in order.
     misfits: pa.Table
-    # Whether compaction has removed some of its records.
+    # Whether compaction has removed any records in the range.
     has_gaps: bool
 
 
 class Reader:
-    """Reads the topic of an export."""
+    """Reads an export's source topic."""
 
     def __init__(self, spec: ExportSpec, runner: BaseRunner[Any], decided_format: str | None) -> None:
-        """Create it. `decided_format` is what earlier records have resolved "auto" to, for a declared schema."""
+        """Create a reader.
+
+        With a declared schema, `decided_format` is the format that "auto" resolved to for earlier records.
+        """
         self.decided_format = decided_format
         self._spec = spec
         self._runner = runner
@@ -66,7 +69,7 @@ class Reader:
         declared = None if spec.schema is None else pa.schema(spec.schema)
         self._required = set() if declared is None else required(declared)
         self._schema = None if declared is None else without_required(declared)
-        # The declared type of each field that is scanned as text, and the fields that were reported as missing.
+        # The declared type of each field that is scanned as a string, and the fields already reported as missing.
         self._captured_types: dict[str, pa.DataType] = {}
         self._missing_fields: set[str] = set()
         if self._schema is not None and spec.value_format == "debezium" and is_captured(runner.client, spec.topic):
@@ -97,7 +100,7 @@ class Reader:
         return paths(self._without_change_columns(rows).schema)
 
     def read(self, records: NativeScan, *, is_whole: bool = False, hive_paths: bool = True) -> MicroBatch:
-        """Read records until the rows have `MICRO_BATCH_BYTES`; with `is_whole`, all of them."""
+        """Read records until the rows reach `MICRO_BATCH_BYTES`, or read all of them if `is_whole` is set."""
         if (scan := self._scan(records)) is None:
             ends = {partition: end for partition, _, end in records.ranges}
             return MicroBatch(ends, records.count(), None, pa.table({}), False)
@@ -116,7 +119,7 @@ class Reader:
         for field, is_null in self._required_nulls(scanned, scan, records):
             rows = _with_reason(rows, is_null, f"it has no value for the field {field}, which the schema requires")
         if not self._spec.key and pc.any(rows[DELETED]).as_py():
-            # Without a key, a tombstone is no row.
+            # Without a key, tombstones are skipped.
             rows = rows.filter(pc.invert(rows[DELETED]))
         rows = folders.with_time_parts(self._spec, rows)
         for mask, reason in folders.misfits(self._spec, rows, hive_paths=hive_paths):
@@ -134,7 +137,10 @@ class Reader:
         return MicroBatch(ends, count, rows if rows.num_rows else None, misfits, has_gaps)
 
     def _scan(self, records: NativeScan) -> NativeScan | None:
-        """Return the scan of the rows; `None` if the schema is the registry's, and the topic has only tombstones."""
+        """Return a scan that decodes the rows.
+
+        Returns `None` if the schema must come from the registry and the topic contains only tombstones.
+        """
         spec = self._spec
         if spec.schema is None and spec.value_format in _STRUCTURED_FORMATS:
             scan = self._with_registered_schema(records)
@@ -159,7 +165,7 @@ class Reader:
         return latest.shaped(self._topic, records, **options)._native
 
     def _with_registered_schema(self, records: NativeScan) -> NativeScan | None:
-        """Return a scan with the columns of the schemas that these records name, or else other records of the topic."""
+        """Return a scan typed by the registry schemas of these records, falling back to the topic's other records."""
         is_change = self._spec.value_format == "debezium"
         cause = None
         if self._spec.value_format == "json" or (is_change and self._detect_value_format(records) == "json"):
@@ -177,7 +183,7 @@ class Reader:
         return None
 
     def _missing_schema(self, records: NativeScan) -> ValueError:
-        """Return the error for values without a schema, with a declaration that is inferred from a sample."""
+        """Return the error for values without a schema, suggesting a declaration inferred from a sample."""
         topic = self._spec.topic
         problem = f"topic {topic} has no registered value schema, and exports do not infer schemas"
         advice = 'pass schema=, or pass a value_format such as "text"'
@@ -193,7 +199,10 @@ class Reader:
         return any(batch["value"].null_count < batch.num_rows for batch in batches)
 
     def _batches(self, scan: NativeScan, is_whole: bool) -> tuple[list[pa.RecordBatch] | None, dict[int, int], bool]:
-        """Return the batches, the offsets after them, and `has_gaps`. A record with new fields gives no batches."""
+        """Return the batches, their end offsets, and `has_gaps`.
+
+        The batches are `None` if a record has fields that the scan's schema lacks.
+        """
         names = {content: name for name, content in scan.columns}
         ends = {partition: end for partition, _, end in scan.ranges}
         reader = scan.batches(False, whole=True)
@@ -211,7 +220,7 @@ class Reader:
         return None if reader.outgrown else batches, ends, reader.has_gaps
 
     def _named(self, table: pa.Table, scan: NativeScan) -> pa.Table:
-        """Return the columns under the names that they are written with, and the reader's own columns."""
+        """Return the columns under their output names, followed by the reader's internal columns."""
         columns: dict[str, Any] = {}
         internal: dict[str, Any] = {}
         for name, content in scan.columns:
@@ -224,14 +233,14 @@ class Reader:
                 columns[name] = table[name]
                 if content in _POSITIONS:
                     internal[_POSITIONS[content]] = table[name]
-        # A field has the prefix only beside another column of its name.
+        # Keep a field's "value." prefix only if another column has the same name.
         for name in (*OF_RECORDS, "error"):
             if name not in columns and not isinstance(self._spec.columns, dict):
                 columns = {name if column == f"value.{name}" else column: cells for column, cells in columns.items()}
         return for_parquet(pa.table(columns | internal))
 
     def _declared_fields(self, scan: NativeScan) -> dict[str, str]:
-        """Return the declared top-level field that each column of a scan contains."""
+        """Map each scan column to the declared top-level field that it contains."""
         declared = [] if self._schema is None else self._schema.names
         sources = self._spec.columns if isinstance(self._spec.columns, dict) else {}
         fields = {}
@@ -256,7 +265,7 @@ class Reader:
         return rows
 
     def _warn_of_missing_fields(self, scanned: pa.Table, scan: NativeScan, records: NativeScan) -> None:
-        """Warn once of each declared field that is null in a whole micro-batch because the source lacks it."""
+        """Warn once per declared field that is null throughout a micro-batch because the source lacks it."""
         fields = self._declared_fields(scan)
         missing = {field for name, field in fields.items() if scanned[name].null_count == scanned.num_rows}
         missing -= self._missing_fields
@@ -278,7 +287,7 @@ class Reader:
     def _warn_of_dropped_columns(
         self, scanned: pa.Table, scan: NativeScan, records: NativeScan, rows: pa.Table
     ) -> None:
-        """Warn once of each declared field that the last change event lacks. Its old row may still have it."""
+        """Warn once per declared field missing from the last change event's new row. Its old row may still have it."""
         nullable = {field for name, field in self._declared_fields(scan).items() if scanned[name].null_count}
         if nullable <= self._missing_fields:
             return
@@ -294,7 +303,7 @@ class Reader:
     def _required_nulls(
         self, scanned: pa.Table, scan: NativeScan, records: NativeScan
     ) -> list[tuple[str, pa.ChunkedArray]]:
-        """Return each required field that has nulls, and a mask of the rows that lack it and are not deletions."""
+        """Return each required field that has nulls, with a mask of the affected rows, excluding deletions."""
         nulls = {}
         for name, field in self._declared_fields(scan).items():
             if field in self._required and scanned[name].null_count:
@@ -302,19 +311,19 @@ class Reader:
         if not nulls:
             return []
         if self._spec.value_format == "debezium":
-            # The event of a deletion may have only the key of its row.
+            # A delete event may contain only the row's key.
             has_row = pc.is_in(self._operations(records, scanned.num_rows), pa.array(["c", "r", "u"]))
         else:
             has_row = pc.invert(scanned[DELETED])
         return [(field, pc.and_(is_null, has_row)) for field, is_null in nulls.items()]
 
     def _operations(self, records: NativeScan, count: int) -> pa.ChunkedArray:
-        """Return the `op` of the first `count` events of Debezium."""
+        """Return the `op` of the first `count` Debezium events."""
         options = {"value_format": "debezium", "schema": pa.schema([]), "columns": ["op"], "errors": "null"}
         return latest.shaped(self._topic, records, limit=count, **options).to_pyarrow()["op"]
 
     def _with_deletions(self, rows: pa.Table, records: NativeScan) -> pa.Table:
-        """Give each tombstone its key columns."""
+        """Fill in the key columns of tombstones from their record keys."""
         spec = self._spec
         is_deletion = None
         if spec.key and spec.value_format == "debezium":
@@ -346,7 +355,7 @@ class Reader:
             return rows
         lacks_key = pc.replace_with_mask(is_tombstone, is_tombstone, pc.invert(fits))
         raw_keys = latest.shaped(self._topic, tombstones, columns=["key"]).to_pyarrow()["key"].to_pylist()
-        # A key in Avro may have as many bytes as a number, so the registry decides.
+        # An Avro key can have the same length as a number, so consult the registry.
         has_schema = latest.shaped(self._topic, tombstones, columns=["key"], key_format="auto").key_format == "schema"
         reasons = []
         for key, has_fit in zip(raw_keys, fits.to_pylist(), strict=True):
@@ -356,7 +365,7 @@ class Reader:
         return rows.set_column(rows.column_names.index(_REASON), _REASON, all_reasons)
 
     def _change_event_rows(self, rows: pa.Table, records: NativeScan) -> tuple[pa.Table, pa.ChunkedArray]:
-        """Return Debezium's events as rows of their table, and for each whether it deletes its key."""
+        """Return Debezium events as table rows, and a mask of the events that delete their key."""
         operations = self._operations(records, rows.num_rows)
         # Debezium's JSON converter may write a tombstone as `null`.
         is_tombstone = pc.and_(operations.is_null(), rows[_REASON].is_null())
@@ -372,12 +381,12 @@ class Reader:
         return rows
 
     def _key_options(self) -> dict[str, Any]:
-        # A key in JSON is parsed from its text, so that its numbers stay exact.
+        # Parse JSON keys from their text, so that numbers stay exact.
         key_format = "text" if self._spec.key_format == "json" else self._spec.key_format
         return {"columns": ["key"], "key_format": key_format, "errors": "null"}
 
     def rejections(self, records: NativeScan, misfits: pa.Table) -> pa.Table:
-        """Return the records for the topic of rejected records, which have the original key and value as text."""
+        """Build the records for the dead-letter topic, including each original key and value as a string."""
         scan = selected(records, misfits["partition"], misfits["offset"])
         originals = latest.shaped(self._topic, scan, columns=["key", "value"]).to_pyarrow()
         rejected = misfits.add_column(0, "topic", pa.repeat(self._spec.topic, misfits.num_rows))
@@ -392,7 +401,7 @@ def _as_text(data: bytes | None) -> str | None:
 
 
 def _key_columns(keys: list[list[Any] | None], kinds: list[pa.DataType]) -> tuple[list[pa.Array], pa.Array]:
-    """Return the key columns of tombstones in these types, and for each tombstone whether its key fits them."""
+    """Return the tombstones' key columns cast to `kinds`, and a mask of the keys that could be converted."""
 
     def converted(subset: list[list[Any] | None]) -> list[pa.Array]:
         return [deletions.as_type([key and key[index] for key in subset], kind) for index, kind in enumerate(kinds)]
@@ -412,6 +421,6 @@ def _key_columns(keys: list[list[Any] | None], kinds: list[pa.DataType]) -> tupl
 
 
 def _with_reason(rows: pa.Table, mask: Any, reason: str) -> pa.Table:
-    """Give these rows a reason why they do not fit, unless they have one."""
+    """Set the rejection reason for the rows in `mask`, unless they already have one."""
     reasons = pc.coalesce(rows[_REASON], pc.if_else(mask, reason, pa.scalar(None, pa.string())))
     return rows.set_column(rows.column_names.index(_REASON), _REASON, reasons)

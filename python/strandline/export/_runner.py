@@ -1,4 +1,4 @@
-"""One run of an export: resolves its source, classifies its failures, and delegates to the steps for that source."""
+"""One run of an export: resolves the source, classifies failures, and delegates to the source's micro-batch loop."""
 
 from __future__ import annotations
 
@@ -38,12 +38,12 @@ if TYPE_CHECKING:
     from strandline.export._specs import ExportSpec, ExportState
     from strandline.export._target import Startup, Target
 
-# While changes wait for `every`: how often to check for `catch_up`, and for their size and a takeover, in seconds.
+# Polling intervals in seconds while waiting for `every`: first for `catch_up`, then for backlog size and takeovers.
 _TICK = 0.1
 _HOUSEKEEPING_INTERVAL = 1.0
 # How many times in a row an `UnclassifiedFailure` is retried.
 _RETRIES = 2
-# How long the store's client retries one request, and how long an export waits for a silent store at startup.
+# How long the object store client retries a request, and how long startup waits for an unresponsive store.
 _REQUEST_RETRY_SECONDS = 25.0
 _STARTUP_RETRY_SECONDS = 180.0
 
@@ -54,7 +54,7 @@ class ExportRunner(BaseRunner[JobStatus]):
     kind = "export"
 
     def __init__(self, spec: ExportSpec, client: Connected, until: str | None) -> None:
-        """Create it without sending a request."""
+        """Create the runner without sending a request."""
         super().__init__(spec.name, client, until, JobStatus(), start=spec.start)
         self.spec = spec
         self.ownership = Ownership(self, FORMAT, ", which records what it has written")
@@ -67,7 +67,7 @@ class ExportRunner(BaseRunner[JobStatus]):
         self._chores_at = 0.0
 
     def describe(self) -> Description:
-        """Return what the job's status shows."""
+        """Return the description shown in the job's status."""
         spec = self.spec
         return Description(
             inputs=[self._input_topic],
@@ -79,7 +79,7 @@ class ExportRunner(BaseRunner[JobStatus]):
         )
 
     def new_target(self, target_format: str | None = None) -> Target:
-        """Open the target of a topic export. Each format imports only its own library."""
+        """Open the target of a topic export, importing only the library that its format needs."""
         if (target_format or self.spec.format) == "delta":
             from strandline.export._delta import DeltaTarget
 
@@ -93,7 +93,7 @@ class ExportRunner(BaseRunner[JobStatus]):
         return first_missing(self.client, [table_source.parse(self.spec.topic)], are_tables=self._table is not None)
 
     def await_inputs(self, pause: Callable[[float], object]) -> None:
-        """Wait until the target contains everything that the source contains now."""
+        """Wait until the target has caught up with the source's current contents."""
         super().await_inputs(pause)
         if self._table is not None:
             self._table.await_written(pause)
@@ -140,7 +140,7 @@ class ExportRunner(BaseRunner[JobStatus]):
         return isinstance(error, Overtaken | SourceChanged | errors.OffsetOutOfRangeError) or super().may_pass(error)
 
     def note_written(self) -> None:
-        """Note that a micro-batch has reached the target."""
+        """Record that a micro-batch was written to the target."""
         self._unclassified_failures = 0
         self.note_success()
 
@@ -150,7 +150,7 @@ class ExportRunner(BaseRunner[JobStatus]):
         self._do_chores(log)
 
     def _do_chores(self, log: StateLog[ExportState]) -> bool:
-        """Check for a takeover and send a heartbeat, if that is due. Return whether it was."""
+        """Check for a takeover and send a heartbeat if they are due, and return whether they were."""
         if monotonic() < self._chores_at:
             return False
         self.ownership.check()
@@ -174,7 +174,7 @@ class ExportRunner(BaseRunner[JobStatus]):
                 files_of(self.spec).names()
 
     def _await_target(self) -> None:
-        """Check the target, and retry while the store's client runs out of time. A wrong address fails sooner."""
+        """Check the target, retrying if the object store client times out. A wrong address fails sooner."""
         deadline = monotonic() + _STARTUP_RETRY_SECONDS
         while True:
             request_deadline = monotonic() + _REQUEST_RETRY_SECONDS
@@ -198,7 +198,7 @@ class ExportRunner(BaseRunner[JobStatus]):
             if self.until is not None:
                 raise
             if isinstance(self._start, str) and self._start == "latest":
-                # All records of a topic that is created later are new.
+                # If the topic is created later, all of its records are new.
                 self._start = "earliest"
             is_table = table_source.await_source(self, self.spec.topic)
         if is_table:
@@ -221,7 +221,7 @@ class ExportRunner(BaseRunner[JobStatus]):
                 TableMicroBatchLoop(self, log, self._table).run(arrivals)
 
     def state_to_resume(self, saved: ExportState | None) -> tuple[ExportState, Startup]:
-        """Return the checkpoint from which a topic export starts, and where it comes from."""
+        """Return the checkpoint that a topic export starts from, and the kind of startup."""
         if saved is not None and "offsets" in saved and saved["settings"]["topic"] == self.spec.topic:
             return saved, "position" if saved.get("is_reset") else "checkpoint"
         return self._first_state(self._start), "new" if saved is None or "run" in saved else "reset"
@@ -243,7 +243,7 @@ class ExportRunner(BaseRunner[JobStatus]):
         }
 
     def saved_status(self) -> JobStatus:
-        """Return how many records the target lacks."""
+        """Return a status with the number of records that have not been exported yet."""
         try:
             is_table = table_source.is_table(self.client, self.spec.topic)
         except errors.UnknownTopicOrPartitionError:

@@ -1,4 +1,4 @@
-"""The description of an export, and its state."""
+"""An export's configuration and checkpoint state."""
 
 from __future__ import annotations
 
@@ -8,33 +8,33 @@ from typing import Any, Literal
 from strandline._jobs.identity import JobId
 from strandline._jobs.log import State, StateFormat
 
-# The columns that the reader adds to each row. Fields may begin with underscores, so the prefix is a control code.
+# The prefix of the reader's internal columns. It is a control character because field names can start with underscores.
 OWN = "\x1f"
 PARTITION, OFFSET, TIMESTAMP, DELETED = (OWN + name for name in ("partition", "offset", "timestamp", "deleted"))
-# After N failovers of its topic, the steps of an export count from N times this number.
+# After N failovers of the source topic, an export's micro-batch numbers start at N times this value.
 MICRO_BATCHES_PER_FAILOVER = 10**10
 
 
 @dataclass(frozen=True)
 class TimePart:
-    """The day or the hour of a column in UTC, for `partition_by`; created by `day` and `hour`."""
+    """The UTC day or hour of a column, for `partition_by`. Created by `day` and `hour`."""
 
     column: str
     unit: Literal["day", "hour"]
 
     @property
     def name(self) -> str:
-        """The name of the column that it adds, such as `at_day`."""
+        """The name of the derived column, such as `at_day`."""
         return f"{self.column}_{self.unit}"
 
 
 @dataclass(frozen=True)
 class ExportSpec:
-    """An export."""
+    """An export's configuration."""
 
     name: str
     topic: str
-    # The URL of a cloud, or the absolute path of a folder.
+    # An object store URL, or the absolute path of a local directory.
     target: str
     format: str
     partition_by: list[str | TimePart]
@@ -68,7 +68,7 @@ class ExportSpec:
 
     @property
     def job(self) -> JobId:
-        """Its kind and its name."""
+        """The job's kind and name."""
         return JobId("export", self.name)
 
     @property
@@ -78,55 +78,55 @@ class ExportSpec:
 
     @property
     def folder_names(self) -> list[str]:
-        """The columns whose values name the folders."""
+        """The names of the partition columns."""
         return [part if isinstance(part, str) else part.name for part in self.partition_by]
 
     @property
     def rejected_topic(self) -> str:
-        """The topic for the records that do not fit."""
+        """The dead-letter topic for invalid records."""
         return f"{self.name}-rejected"
 
     def topic_options(self) -> list[str]:
-        """Return the given options that apply only to a topic."""
+        """Return the names of the options that were set but apply only to a topic source."""
         given = [name for name in ("schema", "partitions") if getattr(self, name) is not None]
         defaults = {"key_format": "text", "value_format": "auto", "errors": "raise", "start": "earliest"}
         return given + [name for name, default in defaults.items() if getattr(self, name) != default]
 
     def settings(self) -> dict[str, Any]:
-        """Return what decides which rows are in which file. It must not change while a state exists."""
+        """Return the settings that determine the file layout. They must not change while a checkpoint exists."""
         return {"topic": self.topic, "format": self.format, "partition_by": self.folder_names, "key": self.key}
 
 
 class ExportState(State, total=False):
-    """The state of an export. Its offsets are by partition. A reset writes only `layout`."""
+    """An export's checkpoint. Offsets are keyed by partition. A reset writes only `layout`."""
 
     settings: dict[str, Any]
     target: str
-    # The id of the topic, as `Lineage.saved_id` spells it.
+    # The topic ID, in the format of `Lineage.saved_id`.
     id: str
-    # Where a target without rows begins.
+    # The offsets to start from if the target is empty.
     first: dict[str, int]
-    # The offsets after the last step. Its rejected records were committed with them, and its rows are written next.
+    # The last micro-batch's end offsets, committed with its rejected records and before its rows are written.
     offsets: dict[str, int]
-    # The number of that step, and its first offsets for as long as its rows may be incomplete.
+    # That micro-batch's number, and its start offsets while its rows may still be incomplete.
     step: int
     unfinished: dict[str, int] | None
-    # The columns that were written so far, as a schema in Arrow's format and in Base64.
+    # The columns written so far, as a Base64-encoded Arrow schema.
     fields: str | None
-    # The format that the records have decided in place of "auto".
+    # The format that "auto" resolved to.
     value_format: str | None
-    # A time, in seconds since 1970, at which the topic had no record after the offsets.
+    # A Unix timestamp at which the topic had no records beyond the offsets.
     unread_since: float
 
     # Checkpoints written by earlier releases lack the remaining fields.
 
-    # The offsets before which the target is known to have all rows.
+    # The offsets up to which the target is known to be complete.
     finished: dict[str, int]
-    # The number of Parquet files in the finished steps.
+    # The number of Parquet files written by finished micro-batches.
     files: int
-    # Whether the last step names its directories as Hive does. A repeat must use the same names.
+    # Whether the last micro-batch used Hive-compatible directory names. A repeat must use the same names.
     hive_paths: bool
-    # With a key: the paths of the declared columns, and the offsets up to which added columns are filled in.
+    # For keyed exports: the declared column paths, and the offsets up to which added columns are backfilled.
     declared: list[str]
     backfill: dict[str, int]
     # Set by `reset(start=...)`: the next run starts at `first`, whatever the target contains.

@@ -18,11 +18,11 @@ if TYPE_CHECKING:
 
 
 class Superseded:
-    """The superseded records of a scan. Its memory grows with the number of keys."""
+    """The superseded records in a scan. Memory usage grows with the number of keys."""
 
     def __init__(self, reader: Reader, key: list[str], records: NativeScan) -> None:
         """Read the records with a reader from `Reader.for_keys`."""
-        # The partitions and offsets of the records that are the last of their key, or have no readable key.
+        # The partitions and offsets of records that are the latest for their key, or whose key is unreadable.
         self._kept: list[pa.Table] = []
         latest: pa.Table | None = None
         while records.ranges:

@@ -39,7 +39,7 @@ def bookmark_of(store: DeltaStore, version: TableVersion) -> Bookmark | None:
 
 
 def check_written(spec: ExportSpec, store: DeltaStore, version: TableVersion | None) -> None:
-    """Raise if a Delta table has rows, and this export has written none of them."""
+    """Raise if a Delta table contains rows, none of which this export wrote."""
     if store.mark("contents") in (Contents.TOPIC, Contents.TABLE) or not store.has_rows:
         return
     if version is None or not store.offsets(version.cursor.lineage, version.ends):
@@ -48,7 +48,7 @@ def check_written(spec: ExportSpec, store: DeltaStore, version: TableVersion | N
 
 
 class TableMicroBatchLoop:
-    """The micro-batches of one attempt."""
+    """The micro-batch loop for one attempt."""
 
     def __init__(self, runner: ExportRunner, log: StateLog[ExportState], source: TableSource) -> None:
         """Load the checkpoint, and open the Delta table."""

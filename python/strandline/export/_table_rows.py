@@ -30,7 +30,7 @@ MERGE_BYTES = 128 << 20
 
 
 def _shown(batch: pa.RecordBatch, column: str, index: int) -> str:
-    """Return one value for an error message."""
+    """Format one value for an error message."""
     [row] = printable(pa.Table.from_batches([batch.select([column]).slice(index, 1)]))
     return f"{row[column]!s:.100}"
 
@@ -71,7 +71,7 @@ class TableRows:
         return rows
 
     def _problem(self, column: pa.RecordBatch) -> str | None:
-        """Return why some value of a single column cannot be stored, if that is so."""
+        """Return why a value in this single-column batch cannot be stored, or `None` if all can."""
         try:
             self._storable(column)
         except JobError:

@@ -1,4 +1,4 @@
-"""The interface between the export of a topic and its two output formats."""
+"""The interface between a topic export and its two output formats."""
 
 from __future__ import annotations
 
@@ -34,22 +34,22 @@ class UnclassifiedFailure(OSError):
 
 
 class Target(ABC):
-    """Where the export of a topic writes. A micro-batch commits its checkpoint first, and then calls `write`."""
+    """The destination of a topic export. Each micro-batch commits its checkpoint first, and then calls `write`."""
 
     def __init__(self, spec: ExportSpec, runner: BaseRunner[Any]) -> None:
-        """Create it."""
+        """Store the export's configuration and runner."""
         self.spec = spec
         self.runner = runner
 
     @abstractmethod
     def positions(self, state: ExportState, lineage: Lineage, partitions: list[int]) -> dict[int, int]:
-        """Return the offsets before which the target has all rows. This changes nothing."""
+        """Return the offsets up to which the target is complete, without modifying anything."""
 
     @abstractmethod
     def resume(self, state: ExportState, cursor: InputCursor, startup: Startup) -> None:
         """Verify the target against the checkpoint, and set the cursor's positions.
 
-        It may change `state`, which the run commits next, and whose offsets are not rewound for a failover yet.
+        This may modify `state`, which the run commits next. Its offsets have not been rewound for a failover yet.
         """
 
     @abstractmethod
@@ -70,7 +70,7 @@ class Target(ABC):
 
     @abstractmethod
     def clear(self, lineage: Lineage | None, partitions: list[int]) -> None:
-        """Delete what the export has written."""
+        """Delete the export's output."""
 
     def would_duplicate(self, problem: str, restart: object) -> ValueError:
         """Return the error for a target that contains output which the checkpoint does not account for."""

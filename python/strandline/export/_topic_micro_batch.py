@@ -26,15 +26,15 @@ if TYPE_CHECKING:
     from strandline.export._runner import ExportRunner
     from strandline.export._specs import ExportState
 
-# How often to check whether a restarted broker shows all committed records, in seconds.
+# How often to check whether a restarted broker has made all committed records visible, in seconds.
 _POLL = 0.1
 
 
 class TopicMicroBatchLoop:
-    """The micro-batches of one attempt."""
+    """The micro-batch loop for one attempt."""
 
     def __init__(self, runner: ExportRunner, log: StateLog[ExportState]) -> None:
-        """Verify the checkpoint and the target, and save the id of the run."""
+        """Verify the checkpoint and the target, and save the run ID."""
         self._runner = runner
         self._spec = runner.spec
         self._log = log
@@ -125,7 +125,7 @@ class TopicMicroBatchLoop:
         state["declared"] = declared
 
     def _commit(self) -> None:
-        """Commit the checkpoint, with the offsets before which the target has all rows."""
+        """Commit the checkpoint, including the offsets up to which the target is complete."""
         positions = self._cursor.positions
         self._state["finished"] = to_saved(positions)
         self._runner.ownership.check_topic()
@@ -173,7 +173,7 @@ class TopicMicroBatchLoop:
         self._runner.await_interval(self._log, lambda: self._unread().estimated_size() >= MICRO_BATCH_BYTES)
 
     def _export_until(self, ends: dict[int, int], ends_at: float, records: NativeScan) -> None:
-        """Write micro-batches up to these offsets, which were the ends of the topic at that time.
+        """Write micro-batches up to `ends`, which were the topic's end offsets at time `ends_at`.
 
         `records` are the unread records before those offsets.
         """
@@ -204,7 +204,7 @@ class TopicMicroBatchLoop:
     def _repeat(self) -> None:
         """Write the rows of the last micro-batch again. Its rejected records are already committed."""
         ends = from_saved(self._state["offsets"])
-        # A broker that has just started may not show all committed records yet.
+        # On a broker that has just started, some committed records may not be visible yet.
         for partition, (_, end) in self._cursor.unread(ends).items():
             while _ends(self._unread(ends)).get(partition, 0) < end:
                 if (log_end := topics.ends(self._cursor.topic).get(partition, 0)) < end:
@@ -215,7 +215,7 @@ class TopicMicroBatchLoop:
         self._write(batch, self._prepared(batch))
 
     def _check_tombstones(self, batch: MicroBatch) -> None:
-        """Stop if compaction may have removed a tombstone for a key that the table has."""
+        """Fail if compaction may have removed a tombstone for a key that is in the table."""
         if not batch.has_gaps or self._state["fields"] is None:
             return
         applied = from_saved(self._state["backfill"])
@@ -246,7 +246,7 @@ class TopicMicroBatchLoop:
         return batch
 
     def _prepared(self, batch: MicroBatch) -> pa.Table | None:
-        """Return the rows that a micro-batch writes, and note their columns in the checkpoint."""
+        """Return the rows that a micro-batch writes, and record their columns in the checkpoint."""
         if batch.misfits.num_rows and self._spec.errors == "raise":
             partition, offset, reason = (column[0].as_py() for column in batch.misfits.columns)
             record = f"the record at offset {offset} of {self._spec.topic}-{partition}"
@@ -274,7 +274,7 @@ class TopicMicroBatchLoop:
         return f"{reason}. Change the schema or value_format to match the record, or pass {reject}"
 
     def _send_rejected(self, records: NativeScan, batch: MicroBatch) -> int:
-        """Send the invalid records, unless an earlier attempt has passed them. Return their number."""
+        """Send the invalid records, except those that an earlier attempt already handled, and return the count."""
         if not batch.misfits.num_rows:
             return 0
         saved = from_saved(self._state["offsets"])
@@ -296,7 +296,7 @@ class TopicMicroBatchLoop:
         self._target.write(rows, self._state, self._cursor, positions)
         self._cursor.positions = positions
         if not self._target.columns(self._state).names:
-            # The target has no row yet, and so may have no offsets.
+            # The target has no rows yet, so it may not store any offsets.
             self._state["first"] = to_saved(positions)
         if rows is not None:
             self._runner.newest = newest_rows(visible(rows))

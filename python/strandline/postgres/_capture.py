@@ -1,4 +1,4 @@
-"""A run of a capture: its checks, its attempts and its reset."""
+"""One run of a capture, including its preflight checks, retries and reset."""
 
 from __future__ import annotations
 
@@ -34,7 +34,8 @@ if TYPE_CHECKING:
 
 # The time between measurements of the slot, in seconds. A measurement expires after three intervals.
 MEASURE = 1.0
-# A step is too small for the producer to let its batches grow. It splits a batch that a broker finds too large.
+# A micro-batch is too small for the producer's batches to grow adaptively. The producer splits any batch that a broker
+# rejects as too large.
 _BATCH_BYTES = 256 << 10
 _BLOCKER = """
 SELECT (pg_blocking_pids(pid))[1] FROM pg_stat_activity
@@ -48,14 +49,14 @@ class CaptureRunner(DatabaseRunner):
     kind = "capture"
 
     def __init__(self, spec: CaptureSpec, client: Connected, until: str | None) -> None:
-        """Create it; sends no request yet."""
+        """Create the runner without sending a request."""
         super().__init__(spec.name, spec.url, client, until)
         self.spec = spec
         self.ownership = Ownership(self, FORMAT, ": call reset() to take a new snapshot of its tables")
-        # Held while the status is changed, which the thread of `watch` does too.
+        # Guards status updates, which the `watch` thread also makes.
         self.reporting = threading.RLock()
         self.report(wal_bytes=0)
-        # The LSN at which a run with `until` ends, and the last one that was saved.
+        # The LSN at which a run with `until` ends, and the last checkpointed LSN.
         self.goal: int | None = None
         self.saved: int | None = None
         self._has_slot = False
@@ -77,7 +78,7 @@ class CaptureRunner(DatabaseRunner):
         return name.startswith(f"{self.name}.")
 
     def report(self, **counts: Any) -> None:
-        """Replace some counts of the status."""
+        """Update counters in the status."""
         with self.reporting:
             super().report(**counts)
 
@@ -112,7 +113,7 @@ class CaptureRunner(DatabaseRunner):
             self.awaited.remove(goal)
 
     def run_attempts(self) -> None:
-        """Run the capture, while a second thread measures the slot even if a step is stuck."""
+        """Run the capture, with a second thread that keeps measuring the slot even if a micro-batch is stuck."""
         done = threading.Event()
         watcher = threading.Thread(target=self._keep_watching, args=[done], name="strandline-lag", daemon=True)
         watcher.start()
@@ -124,19 +125,19 @@ class CaptureRunner(DatabaseRunner):
 
     def _keep_watching(self, done: threading.Event) -> None:
         while not done.wait(MEASURE):
-            # The job's own thread reports an outage.
+            # Outages are reported by the job's main thread.
             with suppress(psycopg.Error, PipelineError):
                 self.watch(done)
 
     def lost(self, problem: str) -> JobError:
-        """Return the error for changes that the capture cannot get any more."""
+        """Return the error for changes that the capture can no longer retrieve."""
         return self.needs_reset(problem, "reread its tables and delete the keys that no longer exist")
 
     def _last_state(self) -> CaptureState:
         return FORMAT.last(self.job, self.client) or {}
 
     def _check_unused(self, db: Connection) -> None:
-        """Refuse to begin without a state if the name is in use, or the server has no room."""
+        """Reject a first run if the slot or publication name is in use, or the server has no capacity for the slot."""
         publication = source.publication(db, self.name) if self.spec.publication is None else None
         for object_type, existing in [("slot", source.slot(db, self.name)), ("publication", publication)]:
             if existing is not None:
@@ -148,7 +149,7 @@ class CaptureRunner(DatabaseRunner):
         source.check_room(db, self.spec)
 
     def measure(self, db: Connection) -> source.Slot | None:
-        """Report the lag and the WAL that the slot holds, and return the slot."""
+        """Report the lag and the amount of WAL that the slot retains, and return the slot."""
         slot = source.slot(db, self.name)
         self._has_slot = slot is not None and not slot.is_lost
         if slot is not None:
@@ -159,7 +160,7 @@ class CaptureRunner(DatabaseRunner):
         return slot
 
     def watch(self, done: threading.Event) -> None:
-        """Measure the slot, and name a backend for which a statement waits, as the creation of the slot may."""
+        """Keep measuring the slot, and report any backend that blocks a statement, such as slot creation."""
         descriptions = self.watchdog.descriptions
         try:
             with self.connect() as db:
@@ -175,14 +176,14 @@ class CaptureRunner(DatabaseRunner):
             descriptions.pop("PostgreSQL", None)
 
     def left_behind(self) -> str | None:
-        """Return what it means for the server that the slot has no reader."""
+        """Return a warning that the slot retains WAL while the capture is stopped, if there is a slot."""
         if not self._has_slot:
             return None
         effect = f"its replication slot {self.name} retains all new WAL and can fill the server's disk"
         return f"while {self.title} is stopped, {effect}: restart it soon, or drop the slot with reset()"
 
     def saved_status(self) -> PipelineStatus:
-        """Return the lag of the saved LSN, and the WAL that the slot holds."""
+        """Return a status with the lag of the checkpointed LSN and the amount of WAL that the slot retains."""
         self.saved = self._last_state().get("lsn")
         with self.explained(), self.connect() as db:
             self.measure(db)
@@ -203,17 +204,17 @@ class CaptureRunner(DatabaseRunner):
                 source.check_published(db, self.spec, tables)
             if not state:
                 self._check_unused(db)
-        # A pooler may refuse only this kind of connection.
+        # A connection pooler may accept regular connections but reject replication connections.
         with self.connect(replication="database"):
             pass
 
     def attempt(self) -> None:
-        """Continue from the state with a new producer and new connections."""
+        """Resume from the checkpoint with a new producer and new connections."""
         try:
             with self.connect() as db:
                 self._attempt(db)
         except PipelineError:
-            # A reset or another run explains a missing slot or publication.
+            # A missing slot or publication may be due to a reset or a takeover, so check for those first.
             with suppress(errors.KafkaError):
                 self.ownership.check()
             raise
@@ -236,13 +237,13 @@ class CaptureRunner(DatabaseRunner):
                 with closing(Session(writer, db)) as session:
                     session.run()
             finally:
-                # Each further attempt may fail alike, so the log names the cause.
+                # Every retry may fail the same way, so log the cause.
                 if writer.began_at is not None and (monotonic() - writer.began_at) * 1000 >= limit_ms:
                     problem = f"exceeded the brokers' transaction timeout ({limit_ms} ms)"
                     self.log_once("overdue", f"{problem}: increase their transaction.max.timeout.ms")
 
     def reset(self) -> None:
-        """Forget the state, which stops the run that owns it, and drop the slot and its own publication."""
+        """Discard the checkpoint, which stops its owner, and drop the slot and the capture's own publication."""
         with self.explained(), self.connect() as db:
             state = self._last_state()
             if exists(self.client, self.job.state_topic):

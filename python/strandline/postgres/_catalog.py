@@ -1,4 +1,4 @@
-"""The tables of a capture as the catalog describes them, and the checks that keep it from harming the application."""
+"""Describes captured tables from the system catalog, and checks that capturing them is safe for the application."""
 
 from __future__ import annotations
 
@@ -16,21 +16,23 @@ if TYPE_CHECKING:
     from strandline.postgres._database import Connection
     from strandline.postgres._specs import CaptureSpec
 
-# The first version that publishes generated columns, and the first that publishes schemas.
+# The first PostgreSQL versions that can publish generated columns and whole schemas, respectively.
 GENERATED, _SCHEMAS = 180000, 150000
-# The first version that has all changes of a partitioned table. In 14, an old row lacks the default of an added column,
-# and a table that was written before it was attached may stay unpublished.
+# The first version that publishes all changes to a partitioned table. In 14, an old row omits the default of an added
+# column, and a table that was written to before being attached may stay unpublished.
 _PARTITIONED_TABLES_VERSION = 150000
-# A statement of the application that needs the table alone waits behind a lock, and all others wait behind that one.
+# Keep lock waits short: an application statement that needs an exclusive lock queues behind ours, and blocks all
+# others.
 _LOCK_TIMEOUT = "50ms"
-# A lock is refused, or the table or one of its columns has another name by now.
+# The lock was not granted, or the table or one of its columns has been renamed.
 OUT_OF_REACH = (
     psycopg.errors.LockNotAvailable,
     psycopg.errors.UndefinedTable,
     psycopg.errors.InvalidSchemaName,
     psycopg.errors.UndefinedColumn,
 )
-# One statement, so that all parts are of one moment. It locks no table, as `pg_partition_tree` and the views would.
+# A single statement, so that all parts come from one snapshot. Unlike `pg_partition_tree` and the system views, it
+# locks no table.
 _TABLE = """
 WITH RECURSIVE
     own AS (SELECT * FROM pg_class WHERE oid = (SELECT to_regclass({table}))),
@@ -85,7 +87,7 @@ _SCHEMA_ENTRY = "(SELECT s.oid FROM pg_publication_namespace s WHERE pnpubid = p
 class Table:
     """A captured table."""
 
-    # Its name in `tables`.
+    # The table's name as given in `tables`.
     given: str
     oid: int
     schema: str
@@ -95,43 +97,44 @@ class Table:
     chosen: list[str] | None
     shape: Shape
     is_partitioned: bool
-    # The columns that were added with a value for the rows that existed.
+    # The columns that were added with a default value for existing rows.
     filled: list[str]
-    # The names of the tables that inherit from it, by their ids.
+    # The names of the tables that inherit from this one, by OID.
     children: dict[int, str]
-    # Why the publication lacks changes of it, and why the role cannot read all its rows; each with the advice.
+    # Why the publication misses changes to the table, and why the role cannot read all rows. Both include advice.
     unpublished: str | None
     unreadable: str | None
 
     @property
     def title(self) -> str:
-        """Its name in messages and in the state."""
+        """The qualified name used in messages and in the checkpoint."""
         return f"{self.schema}.{self.name}"
 
     @property
     def sql(self) -> str:
-        """Its name in a statement, with its partitions, but without the tables that inherit from it."""
+        """The table reference for SQL statements, which includes partitions but excludes inheritance children."""
         return f"{'' if self.is_partitioned else 'ONLY '}{quoted(self.schema, self.name)}"
 
     @property
     def oids(self) -> list[int]:
-        """Its id, and those of its partitions."""
+        """The OIDs of the table and its partitions."""
         return [oid for oid, _, _ in self.shape["files"]]
 
     @property
     def columns(self) -> list[Column]:
-        """The columns of its events."""
+        """The columns included in the table's change events."""
         return columns_of(self.shape, "kept")
 
     @property
     def spelling(self) -> list[list[int]] | None:
-        """What decides the JSON of its keys."""
+        """The key column properties that determine how keys are encoded as JSON."""
         return spelling_of(self.key, {column.name: (column.type, column.modifier) for column in self.columns})
 
     def has_rows_of(self, earlier: Shape) -> bool:
-        """Return whether the JSON of each row is what it was with an earlier shape, unless the stream has its change.
+        """Return whether each row has the same JSON as under the `earlier` shape, apart from streamed changes.
 
-        That is so if the files are the same, and only modifiers have changed, or empty columns were added.
+        This holds if the files are the same, and the only changes are to type modifiers or the addition of empty
+        columns.
         """
         if (earlier["files"], earlier["entries"]) != (self.shape["files"], self.shape["entries"]):
             return False
@@ -150,7 +153,10 @@ def refusal(spec: CaptureSpec, problem: str) -> PipelineError:
 
 
 def describe_all(db: Connection, spec: CaptureSpec) -> list[Table]:
-    """Return the tables. Refuse one whose changes the log would lack, or whose updates a publication would stop."""
+    """Describe all the captured tables.
+
+    Rejects a table if the WAL would miss its changes, or if publishing it would make its updates fail.
+    """
     tables = [describe(db, spec, given) for given in spec.tables]
     by_topic: dict[str, Table] = {}
     by_oid: dict[int, Table] = {}
@@ -166,16 +172,16 @@ def describe_all(db: Connection, spec: CaptureSpec) -> list[Table]:
 
 
 def describe(db: Connection, spec: CaptureSpec, given: str) -> Table:
-    """Return a table without locking it. A migration that is in the WAL may not be visible yet."""
+    """Describe a table without locking it. A migration that is already in the WAL may not be visible yet."""
     [rows] = results(db, _query(db, spec, given))
     return _table(db, spec, given, rows)
 
 
 def describe_locked(db: Connection, spec: CaptureSpec, table: Table, *statements: str) -> tuple[Table, list[Any]]:
-    """Return a table as it is under a lock, and the rows of the last of some statements that run under that lock.
+    """Lock and describe a table, run `statements` under the lock, and also return the last statement's rows.
 
-    All is one message and one transaction, so the server never waits for this process while it holds the lock. Raises
-    one of `OUT_OF_REACH` if the table cannot be locked.
+    Everything is sent as one message and runs in one transaction, so the server never waits for this process while
+    holding the lock. Raises one of `OUT_OF_REACH` if the table cannot be locked.
     """
     lock = [f"SET LOCAL lock_timeout = '{_LOCK_TIMEOUT}'", f"LOCK {table.sql} IN ACCESS SHARE MODE"]
     found = results(db, *lock, _query(db, spec, table.given), *statements)
@@ -233,7 +239,7 @@ def _column(found: list[Any], chosen: list[str] | None, sends_generated: bool) -
 def _problem(
     db: Connection, spec: CaptureSpec, found: dict[str, Any], columns: list[Column], chosen: list[str] | None
 ) -> str | None:
-    """Return why a table cannot be captured, with the statement that helps."""
+    """Return why a table cannot be captured, including the SQL statement that fixes it."""
     alter = f"run ALTER TABLE {quoted(found['schema'], found['name'])}"
     key = found["key"]
     if found["kind"] not in ("r", "p"):

@@ -1,6 +1,6 @@
-"""Removes what a deleted capture or sink keeps in its database.
+"""Removes the database objects that belong to a deleted capture or sink.
 
-After a fork or a migration, a job on another cluster may have taken these objects over. They are then left alone.
+After a fork or a migration, a job on another cluster may have taken these objects over, in which case they are kept.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ if TYPE_CHECKING:
     from strandline.postgres._database import Connection
 
 LOG = logging.getLogger("strandline")
-# How long to wait for a lock, or for the server to notice that a slot's reader has left, in seconds.
+# How long to wait for a lock, or for the server to notice that a slot's reader has disconnected, in seconds.
 _WAIT_SECONDS = 5
 _SINK_TABLES = ("strandline_rejected", "strandline_state")
 

@@ -1,4 +1,4 @@
-"""Connections to PostgreSQL, and which of its errors may pass."""
+"""PostgreSQL connections, and the classification of transient errors."""
 
 from __future__ import annotations
 
@@ -23,13 +23,13 @@ if TYPE_CHECKING:
 
 Connection: TypeAlias = psycopg.Connection[tuple[Any, ...]]
 
-# Without these, a connection to a host that has vanished would wait for hours. The URL may set others.
+# Without these, a connection to an unreachable host would hang for hours. The URL can override them.
 _NETWORK = {"connect_timeout": "10", "keepalives_idle": "30", "keepalives_interval": "10", "keepalives_count": "3"}
 # Keepalives cover only idle connections. This limits the wait for data to be acknowledged, in milliseconds.
 _TCP_USER_TIMEOUT = "30000"
-# The minimum time between checks that the server of a blocked job still responds, in seconds.
+# The minimum time between liveness probes of the server while a job is blocked, in seconds.
 _PROBE_INTERVAL = 10.0
-# The texts of values must not depend on the server's defaults, and timeouts for applications must not end a long step.
+# Value formatting must not depend on server defaults, and application timeouts must not abort a long micro-batch.
 _SETTINGS = {
     "timezone": "UTC",
     "datestyle": "ISO, YMD",
@@ -40,32 +40,32 @@ _SETTINGS = {
     "statement_timeout": "0",
     "idle_in_transaction_session_timeout": "0",
 }
-# The timeouts that later versions have too, with the first of those versions.
+# Timeouts that exist only in newer PostgreSQL versions, and the version that introduced each.
 _LATER_TIMEOUTS = {"idle_session_timeout": 140000, "transaction_timeout": 170000}
-# The SQLSTATEs that may pass: a lost connection, a deadlock, a lack of resources, a shutdown, a failed disk, a lock or
-# a slot that another backend holds, and a standby that has not been promoted yet.
+# SQLSTATE prefixes of transient errors: a lost connection, a deadlock, insufficient resources, a shutdown, a disk
+# failure, a lock or slot held by another backend, and a standby that has not been promoted yet.
 _TRANSIENT_SQLSTATES = ("08", "40", "53", "57", "58", "55P03", "55006", "25006")
 SCHEMA_OF = "SELECT nspname FROM pg_class c JOIN pg_namespace n ON n.oid = relnamespace WHERE c.oid = to_regclass($1)"
 
 
 def quoted(*names: str) -> str:
-    """Return an identifier of these parts."""
+    """Return a quoted, dot-separated SQL identifier."""
     return ".".join('"' + name.replace('"', '""') + '"' for name in names)
 
 
 def table_name(given: str) -> str:
-    """Return the identifier of `table` or `schema.table`."""
+    """Return the quoted identifier for `table` or `schema.table`."""
     return quoted(*given.split(".", 1))
 
 
 def one(db: Connection, query: str, *values: object) -> Any:
-    """Return the first value of a query's result, or `None` if it has no row."""
+    """Return the first column of a query's first row, or `None` if there are no rows."""
     row = db.execute(query, values or None).fetchone()
     return None if row is None else row[0]
 
 
 def results(db: Connection, *statements: str) -> list[list[Any]]:
-    """Send statements in one message, which is one transaction, and return the rows of each query among them."""
+    """Run statements in a single message and transaction, and return the rows of each one that is a query."""
     cursor = db.execute("; ".join(statements))
     return [result.fetchall() for result in cursor.results() if result.description is not None]
 
@@ -77,7 +77,7 @@ def reason(error: psycopg.Error) -> str:
 
 
 def end_other_backends(db: Connection, pid: int | None = None) -> None:
-    """End the other connections of this job, or one of them, because a frozen process keeps its locks."""
+    """Terminate this job's other backends, or only `pid`, because a frozen process keeps holding its locks."""
     query = """
         SELECT pg_terminate_backend(pid) FROM pg_stat_activity
         WHERE pid <> pg_backend_pid() AND pid = coalesce($1::integer, pid) AND usename = session_user
@@ -96,7 +96,7 @@ def _parse_url(url: str) -> dict[str, Any] | None:
 
 
 def _sets_timeouts(url_parts: dict[str, Any]) -> bool:
-    """Return whether a URL configures how a silent server is detected."""
+    """Return whether a URL sets its own keepalive or TCP timeout options."""
     return any(name == "tcp_user_timeout" or name.startswith("keepalives") for name in url_parts)
 
 
@@ -122,7 +122,7 @@ class DatabaseRunner(BaseRunner[PipelineStatus]):
     """A run of a job that uses a database."""
 
     def __init__(self, name: str, url: str, client: Connected, until: str | None, start: object = None) -> None:
-        """Create it; sends no request yet."""
+        """Create the runner without sending a request."""
         super().__init__(name, client, until, PipelineStatus(), start)
         self._url = url
         self._url_parts = _parse_url(url) or {}
@@ -143,7 +143,7 @@ class DatabaseRunner(BaseRunner[PipelineStatus]):
 
     @contextmanager
     def connect(self, **options: Any) -> Iterator[Connection]:
-        """Open a connection, whose statements have the placeholders `$1`, `$2` and so on."""
+        """Open a connection whose statements use the placeholders `$1`, `$2` and so on."""
         with closing(psycopg.connect(self._url, **connection_options(self.job, self._url), **options)) as db:
             self._connections.append(db)
             try:
@@ -156,7 +156,7 @@ class DatabaseRunner(BaseRunner[PipelineStatus]):
                 self._connections.remove(db)
 
     def interrupt(self) -> None:
-        """Cancel the statements that run, such as one that waits for a lock."""
+        """Cancel any running statements, such as one that is waiting for a lock."""
         for db in list(self._connections):
             with suppress(psycopg.Error):
                 db.cancel_safe(timeout=2)
@@ -190,7 +190,7 @@ class DatabaseRunner(BaseRunner[PipelineStatus]):
 
     @contextmanager
     def explained(self) -> Iterator[None]:
-        """Raise the errors of the database as those of a job."""
+        """Translate database errors into job errors."""
         try:
             yield
         except psycopg.Error as error:

@@ -1,4 +1,4 @@
-"""Turns the messages of a stream into the events of the open step."""
+"""Decodes replication stream messages into change events for the open micro-batch."""
 
 from __future__ import annotations
 
@@ -20,22 +20,22 @@ _KEEPALIVE, _BEGIN, _COMMIT, _RELATION, _TRUNCATE, _INSERT, _UPDATE, _DELETE = b
 
 
 class Doubt(Exception):
-    """The topics of some tables may differ from them within the open step, which must be aborted for their reads."""
+    """Raised when some tables' topics may be out of sync, so the micro-batch must be aborted and the tables reread."""
 
     def __init__(self, tables: list[Table]) -> None:
-        """Create it."""
+        """Record the affected tables."""
         super().__init__()
         self.tables = tables
 
 
 def _is_described_by(relation: Relation, table: Table) -> bool:
-    """Return whether a Relation has the first columns of a table, with their types."""
+    """Return whether a Relation message matches the names and types of a table's leading columns."""
     sent = [(name, kind) for name, (kind, _) in relation.columns.items()]
     return sent == [(column.name, column.type) for column in columns_of(table.shape, "kept", "omitted")][: len(sent)]
 
 
 class Decoder:
-    """Follows one stream for some tables. Each skips the transactions before its own LSN."""
+    """Decodes one replication stream for a set of tables. Each table skips transactions before its own LSN."""
 
     def __init__(
         self,
@@ -46,37 +46,37 @@ class Decoder:
         reads: Mapping[str, Read],
         end: int | None,
     ) -> None:
-        """Create it. It reads no transaction that commits at the LSN `end` or later."""
+        """Create a decoder that stops before the first transaction that commits at or after the LSN `end`."""
         self._writer = writer
         self._db = db
         self._stream = stream
         self._reads = reads
         self._end = end
         self.tables = {table.oid: table for table in tables}
-        # By the id of a table: its last Relation, that of the partition after it, and the changes that they describe.
+        # By table OID: the last Relation message, the partition's Relation that followed it, and the buffered changes.
         self._relations: dict[int, Relation] = {}
         self._partitions: dict[int, Relation] = {}
         self._changes: dict[int, events.Changes] = {}
         # The partitioned table whose Relation has just arrived.
         self._root: int | None = None
-        # The LSN before which all transactions are decoded, and the transaction that is open.
+        # The LSN up to which all transactions have been decoded, and the transaction currently being decoded.
         self.position = writer.lsn
         self.origin: events.Origin | None = None
         # The position at the last commit.
         self.committed = writer.lsn
-        # The bytes of the messages whose events are not sent yet, and whether the open step has changes that are.
+        # The size of the buffered, unsent messages, and whether the open micro-batch has already sent changes.
         self._size = 0
         self._has_flushed = False
-        # Whether the server waits for its LSN to be confirmed, as it does before a shutdown.
+        # Whether the server is waiting for its LSN to be confirmed, as it does before a shutdown.
         self.is_urgent = False
 
     @property
     def has_changes(self) -> bool:
-        """Whether the open step has changes."""
+        """Whether the open micro-batch contains any changes."""
         return self._size > 0 or self._has_flushed
 
     def read(self, wait: float, *, stops_at_commit: bool) -> bool:
-        """Decode the messages that arrive within so many seconds, and return whether there were any."""
+        """Decode the messages that arrive within `wait` seconds, and return whether there were any."""
         kind = None
         for message in self._stream.messages(wait):
             kind = _KEEPALIVE if message[0] == _KEEPALIVE else message[replication.START]
@@ -100,7 +100,8 @@ class Decoder:
                             f"table {changes.table.title} was modified without REPLICA IDENTITY FULL"
                         )
                     changes.add(old, new, self.origin)
-                    # A null takes one byte of a message, but its name in the event.
+                    # Add a per-column overhead: a null takes one byte in the message, but the event includes the column
+                    # name.
                     self._size += len(message) + 64 * len(old or new or ())
                     if self._size >= events.BATCH_BYTES:
                         self._flush()
@@ -116,7 +117,7 @@ class Decoder:
         return kind is not None
 
     def commit(self) -> None:
-        """Commit the step, which has the transactions before the position."""
+        """Commit the micro-batch, which contains all transactions before `position`."""
         self._flush()
         for table in self.tables.values():
             saved = self._writer.tables[table.title]
@@ -142,7 +143,10 @@ class Decoder:
             read.take(taken)
 
     def _describe(self, relation: Relation) -> None:
-        """Keep a Relation until its first change. That of a partitioned table is followed by that of the partition."""
+        """Store a Relation message until the table's next change arrives.
+
+        A partitioned table's Relation message is followed by one for the partition.
+        """
         root = self._root
         self._root = None
         if (table := self.tables.get(relation.oid)) is not None:
@@ -154,14 +158,20 @@ class Decoder:
             self._partitions[root] = relation
 
     def _skips(self, table: Table, lsn: int) -> bool:
-        """Return whether the topic has a transaction's changes of a table, or gets their rows from the pieces."""
+        """Return whether to skip a transaction's changes to a table.
+
+        They are skipped if they are already in the topic, or if a table read will supply their rows.
+        """
         read = self._reads.get(table.title)
         if read is not None and read.is_held and not read.is_fresh(lsn):
             return True
         return lsn < self._writer.tables[table.title]["lsn"]
 
     def _admit(self, oid: int, lsn: int) -> events.Changes | None:
-        """Check a table at its first change after a Relation. Return its collector, unless the change is skipped."""
+        """Validate a table at its first change after a Relation message.
+
+        Returns the table's change buffer, or `None` if the change is skipped.
+        """
         partition = self._partitions.pop(oid, None)
         table = self.tables.get(oid)
         if table is None or self._skips(table, lsn):
@@ -189,9 +199,9 @@ class Decoder:
         return self._changes[oid]
 
     def _refresh_table(self, table: Table) -> tuple[Table, bool]:
-        """Return a table as it is now, and whether a migration may be in the WAL that the catalog does not show yet.
+        """Return a table's current definition, and whether the WAL may contain a migration not yet in the catalog.
 
-        The Relation alone would not do, because `ALTER ... USING` to the same type leaves it as it was.
+        The Relation message alone is not enough, because `ALTER ... USING` to the same type leaves it unchanged.
         """
         spec = self._writer.runner.spec
         try:
@@ -208,7 +218,7 @@ class Decoder:
         self._partitions.clear()
         tables = [self.tables[oid] for oid in oids if oid in self.tables]
         tables = [table for table in tables if not self._skips(table, origin.lsn)]
-        # Only the file of a read knows the keys.
+        # Deleting every key requires the list of keys, which only a table read's row file has.
         if unread := [table for table in tables if table.title not in self._reads]:
             raise Doubt(unread)
         self._flush()

@@ -1,9 +1,10 @@
-"""Converts PostgreSQL's texts to Debezium's events in plain JSON, a column at a time. There is no I/O here.
+"""Converts PostgreSQL text values to Debezium events in plain JSON, one column at a time, without any I/O.
 
-The pieces of a read and the stream share this conversion, so a row has the same key and the same JSON in both.
+Table reads and the replication stream share this conversion, so a row has the same key and the same JSON in both.
 
-**Events add up.** Each `before` is the last `after` of its key, where a null equals a missing field. A key that the
-topic has gets `u` or `d`, and any other key gets `c` for an insert, and otherwise `r`.
+**Events form a consistent changelog.** Each event's `before` equals the previous `after` for its key, treating a null
+and a missing field as equal. A key that is already in the topic gets the operation `u` or `d`. Any other key gets `c`
+for an insert, and `r` otherwise.
 """
 
 from __future__ import annotations
@@ -24,13 +25,13 @@ if TYPE_CHECKING:
     from strandline.postgres._catalog import Table
     from strandline.postgres._replication import Row
 
-# A batch ends at so many values or bytes.
+# The maximum number of values and bytes in a batch.
 BATCH_VALUES, BATCH_BYTES = 120_000, 8 << 20
-# Stands for the row of a key whose last record has a value but no row, as one of another program may.
+# The placeholder row for a key whose last record has a value but no row, as records from other applications may.
 NO_ROW = b"null"
 _UNESCAPED = bytes(byte for byte in range(32, 256) if byte not in b'"\\')
 _NO_TEXT = pa.scalar(None, pa.string())
-# The operation of a tombstone within a batch.
+# The internal operation code that marks a tombstone within a batch.
 _TOMBSTONE = "-"
 
 
@@ -41,14 +42,14 @@ def _joined(*parts: Any) -> pa.Array:
 def _string(texts: pa.Array) -> pa.Array:
     data = texts.buffers()[2]
     special = {*data.to_pybytes().translate(None, _UNESCAPED)} if data else set()
-    # The backslash is the largest of these bytes, and must be replaced first.
+    # The backslash has the highest code of these bytes, so descending order escapes it first.
     for character in map(chr, sorted(special, reverse=True)):
         texts = pc.replace_substring(texts, character, json.dumps(character)[1:-1])
     return _joined('"', texts, '"')
 
 
 def _json(texts: pa.Array, kind: int) -> pa.Array:
-    """Return the JSON of each value of a column."""
+    """Encode each value of a column as JSON."""
     if kind == BOOLEAN:
         texts = pc.if_else(pc.equal(texts, "t"), "true", "false")
     elif kind in FLOATS:
@@ -81,9 +82,9 @@ def _values(table: Table, before: Any, after: Any, operations: pa.Array, origin:
 
 
 def row_of(value: bytes | None) -> bytes | None:
-    """Return the JSON of an event's `after`; `None` for a tombstone.
+    """Extract the JSON of an event's `after` field, or return `None` for a tombstone.
 
-    No value of a column is an object, and a text has its quotes escaped, so these marks cannot be within a row.
+    Column values are never objects and quotes in strings are escaped, so these delimiters cannot occur inside a row.
     """
     if value is None:
         return None
@@ -94,12 +95,12 @@ def row_of(value: bytes | None) -> bytes | None:
     return head[start + len(b',"after":') : -len(b',"op":"r"')]
 
 
-# A number keeps its digits, and differs from a text with these digits.
+# Parse numbers as bytes, which preserves their digits and distinguishes them from strings with the same digits.
 _fields = json.JSONDecoder(parse_int=str.encode, parse_float=str.encode).decode
 
 
 def is_same_row(old: bytes, new: bytes) -> bool:
-    """Return whether two rows have the same values, where a null equals a missing field."""
+    """Return whether two rows have the same values, treating a null and a missing field as equal."""
     if old == new:
         return True
     old_fields, new_fields = _fields(old.decode()), _fields(new.decode())
@@ -107,19 +108,19 @@ def is_same_row(old: bytes, new: bytes) -> bool:
 
 
 class Origin(NamedTuple):
-    """The LSN of a transaction's commit, and the part of `source` that is the same for all its events."""
+    """A transaction's commit LSN, and the JSON fragment of `source` that all its events share."""
 
     lsn: int
     text: str
 
 
 def origin(lsn: int, millis: int) -> Origin:
-    """Return the origin of a transaction or of a step of a read."""
+    """Return the origin of a transaction, or of a micro-batch written by a table read."""
     return Origin(lsn, f'"lsn":{lsn},"ts_ms":{millis}')
 
 
 class Change(NamedTuple):
-    """The new row of a key, or `None` if it is gone. The cause is `c`, `u` or `d` in the stream, and `r` in a read."""
+    """A key's new row, or `None` if it was deleted. `cause` is `c`, `u` or `d` from the stream, or `r` from a read."""
 
     cause: str
     key: bytes
@@ -128,15 +129,18 @@ class Change(NamedTuple):
 
 
 class Events:
-    """Collects events that continue the rows which the topic has."""
+    """Builds change events relative to the rows that are already in the topic."""
 
     def __init__(self, table: Table) -> None:
-        """Create it without events."""
+        """Start with no events."""
         self._table = table
         self._events: list[tuple[bytes, bytes, bytes, str, str]] = []
 
     def add(self, before: bytes | None, change: Change) -> None:
-        """Add the events of a change. An UPDATE that changes nothing has one, because programs send a row again so."""
+        """Add the events for a change.
+
+        An UPDATE that changes nothing still produces an event, because applications use that to resend a row.
+        """
         cause, key, after, (_, where) = change
         if after is None:
             if before is not None and before != NO_ROW:
@@ -149,21 +153,21 @@ class Events:
             self._events.append((key, before, after, "u", where))
 
     def take(self) -> pa.Table | None:
-        """Return the keys and the values."""
+        """Return the events as a table of keys and values, or `None` if there are none."""
         if not self._events:
             return None
         raw_keys, *parts = zip(*self._events, strict=True)
         keys = pa.array(raw_keys, pa.binary())
-        # Only a key that another program has written may be no text.
+        # Keys are valid UTF-8, unless another application wrote them.
         with suppress(pa.ArrowInvalid):
             keys = keys.cast(pa.string())
         return pa.table({"key": keys, "value": _values(self._table, *(pa.array(part, pa.string()) for part in parts))})
 
 
 def of_piece(table: Table, rows: bytes) -> Iterator[pa.Table]:
-    """Yield the `key` and the JSON of each row, as `after`. `rows` has the text of a `ROW` in each line."""
+    """Yield tables of each row's `key` and JSON (`after`). `rows` contains one `ROW(...)` literal per line."""
     columns = table.columns
-    # The first and the last field are parentheses.
+    # The first and last CSV fields hold the parentheses.
     names = [str(index) for index in range(len(columns) + 2)]
     texts = pyarrow.csv.read_csv(
         pa.BufferReader(rows + b"\n"),
@@ -182,17 +186,17 @@ def of_piece(table: Table, rows: bytes) -> Iterator[pa.Table]:
 
 
 def of_part(table: Table, rows: pa.Table, where: Origin) -> pa.Table:
-    """Return the keys and values for rows with a `key`, an `after`, and a `before` that is null for a new key."""
+    """Build event keys and values from rows with `key`, `after` and `before` (null for a new key) columns."""
     operations = pc.if_else(rows["before"].is_null(), "r", "u")
     values = _values(table, rows["before"].fill_null("null"), rows["after"], operations, where.text)
     return pa.table({"key": rows["key"], "value": values})
 
 
 class Changes:
-    """Collects the changes of a table, which have the columns of one Relation message."""
+    """Buffers the changes to a table that share the column layout of one Relation message."""
 
     def __init__(self, table: Table, columns: Mapping[str, list[int]]) -> None:
-        """Create it for the type and modifier of each column of the Relation."""
+        """Create an empty buffer. `columns` holds the type OID and modifier of each column in the Relation."""
         self.table, self._width = table, len(columns)
         self._captured = {
             name: (index, kind)
@@ -203,11 +207,11 @@ class Changes:
         self._nothing: Row = [None] * self._width
         self._operations: list[str] = []
         self._origins: list[Origin] = []
-        # The values of the old row and of the new row of each event, one after another.
+        # A flat list of values: each event's old row followed by its new row.
         self._values: Row = []
 
     def add(self, old: Row | None, new: Row | None, where: Origin) -> None:
-        """Add an insert, an update or a delete. A changed key is a delete and an insert."""
+        """Add an insert, update or delete. An update that changes the key becomes a delete and an insert."""
         if old and new and [old[index] for index in self._key] == [new[index] for index in self._key]:
             return self._add("u", old, new, where)
         if old:
@@ -224,7 +228,7 @@ class Changes:
         self._values += new
 
     def _take(self) -> tuple[pa.Array, pa.Array, pa.Array, pa.Array, list[Origin]]:
-        """Return the operations, keys, old rows, new rows and origins of the changes so far, and forget them."""
+        """Drain the buffer, and return its operations, keys, old rows, new rows and origins."""
         operations, origins = pa.array(self._operations, pa.string()), self._origins
         old, new = (
             {
@@ -241,7 +245,7 @@ class Changes:
         return operations, keys, before, after, origins
 
     def take_events(self) -> pa.Table | None:
-        """Return the keys and values of the changes so far, for a topic that has their old rows."""
+        """Drain the buffer into event keys and values, assuming that the topic contains the old rows."""
         if not self._operations:
             return None
         operations, keys, before, after, origins = self._take()
@@ -249,7 +253,7 @@ class Changes:
         return pa.table({"key": keys, "value": _values(self.table, before, after, operations, texts)})
 
     def take_rows(self) -> list[Change]:
-        """Return the changes so far, for a topic that may have other rows."""
+        """Drain the buffer into `Change` objects, for when the topic may not contain the old rows."""
         if not self._operations:
             return []
         operations, keys, _, after, origins = self._take()

@@ -1,4 +1,4 @@
-"""Writes the events of a capture and its state, in one Kafka transaction for each micro-batch."""
+"""Writes a capture's events and checkpoint in one Kafka transaction per micro-batch."""
 
 from __future__ import annotations
 
@@ -20,18 +20,18 @@ if TYPE_CHECKING:
 
 
 class CaptureWriter:
-    """The state of one attempt, with the changes of its open micro-batch."""
+    """Holds one attempt's checkpoint state, including the changes made by the open micro-batch."""
 
     def __init__(self, runner: CaptureRunner, log: StateLog[CaptureState], state: CaptureState) -> None:
-        """Continue a state."""
+        """Resume from a checkpoint."""
         self.runner = runner
         self.log = log
         self.tables = saved_tables(state)
-        # The lowest LSN of the tables in the last state.
+        # The lowest table LSN in the last checkpoint.
         self.lsn = state.get("lsn", 0)
         self.state_topic_id = state.get("topic_id")
         self.saved_at = monotonic()
-        # When the open micro-batch began, and how many records it has.
+        # When the open micro-batch started, and how many records it contains.
         self.began_at: float | None = None
         self._count = 0
 
@@ -60,7 +60,7 @@ class CaptureWriter:
         runner.newest = newest_rows(records)
 
     def commit(self) -> None:
-        """Write the state, and commit the micro-batch."""
+        """Write the checkpoint and commit the micro-batch."""
         runner = self.runner
         self.lsn = min((table["lsn"] for table in self.tables.values()), default=self.lsn)
         state = CaptureState(run=runner.id, lsn=self.lsn, tables=self.tables, publication=runner.spec.publication)
@@ -79,7 +79,7 @@ class CaptureWriter:
         self._count = 0
 
     def abort(self) -> None:
-        """Drop the events of the open micro-batch, and go back to the last state."""
+        """Discard the open micro-batch's events, and roll back to the last checkpoint."""
         self.log.abort()
         state = self.runner.ownership.load(self.log)
         self.tables = saved_tables(state or {})
@@ -88,7 +88,7 @@ class CaptureWriter:
         self._count = 0
 
     def follow_shape(self, table: Table) -> bool:
-        """Note the shape of a table if its rows are the same with it, and return whether they are."""
+        """Save a table's new shape if it leaves the existing rows unchanged, and return whether it does."""
         saved = self.tables[table.title]
         if saved["oid"] != table.oid:
             raise self.runner.lost(f"table {table.title} was replaced by a different table")

@@ -1,7 +1,7 @@
-"""Reads a table in pieces by `ctid`, each in a short transaction of its own.
+"""Reads a table in pieces (`ctid` ranges), each in its own short transaction.
 
-The server collects a piece in a cursor that outlasts the transaction, and sends it only after it has released the lock.
-So neither a slow network nor a frozen process can hold up a migration, and the application behind it.
+The server materializes a piece in a `WITH HOLD` cursor, and sends it only after releasing the lock. So neither a slow
+network nor a frozen process can block a migration, or the application statements queued behind that migration.
 """
 
 from __future__ import annotations
@@ -18,25 +18,25 @@ if TYPE_CHECKING:
     from strandline.postgres._database import Connection
     from strandline.postgres._specs import CaptureSpec
 
-# A piece that takes longer is given up, and tried again with fewer rows.
+# A piece that takes longer than this is canceled and retried with fewer rows.
 TIMEOUT = "200ms"
-# The pages of the first piece and of the largest one, and the bytes that a piece should have.
+# The initial and maximum piece sizes in pages, and the target piece size in bytes.
 FIRST_PAGES, MOST_PAGES, PIECE_BYTES = 8, 256, 4 << 20
-# A row takes at least so many bytes of its page.
+# The minimum number of bytes that a row occupies in its page.
 _SMALLEST_ROW = 28
-# A policy must raise an error and not hide rows, and the plan must read only the pages of the piece.
+# Row security policies must raise an error instead of hiding rows, and the plan must read only the piece's pages.
 _SETTINGS = [f"SET LOCAL {name} = off" for name in ("row_security", "enable_seqscan", "jit")]
 
 
 class Pieces:
-    """The pieces of one pass over a table, up to the size that it has at the first piece.
+    """One pass over a table in pieces, up to the table's size when the first piece was read.
 
-    A position counts the places for rows, so a piece can be smaller than a page, whose TOASTed rows may be huge.
-    The piece of a partitioned table has the same places of each partition.
+    Positions count row slots, so a piece can be smaller than a page, whose TOASTed rows may be huge. For a partitioned
+    table, a piece covers the same range of slots in every partition.
     """
 
     def __init__(self, db: Connection, spec: CaptureSpec) -> None:
-        """Begin at the first page."""
+        """Start at the first page."""
         self._db = db
         self._spec = spec
         self._page_bytes: int = one(db, "SELECT current_setting('block_size')::int")
@@ -51,10 +51,10 @@ class Pieces:
         return self._end is not None and self._position >= self._end
 
     def read(self, table: Table) -> tuple[Table, bytes | None]:
-        """Return the table as it is now, and its next rows as `events.of_piece` takes them.
+        """Return the table's current definition, and the next rows in the format that `events.of_piece` accepts.
 
-        There are no rows if the piece must be tried again, because it was too large, or the shape is another one.
-        Raises one of `catalog.OUT_OF_REACH` if the table cannot be locked.
+        The rows are `None` if the piece must be retried, because it timed out or the table's shape has changed. Raises
+        one of `catalog.OUT_OF_REACH` if the table cannot be locked.
         """
         try:
             found, [(size,)] = catalog.describe_locked(self._db, self._spec, table, *self._statements(table))
@@ -77,7 +77,7 @@ class Pieces:
         return f"'({page},{slot})'::tid"
 
     def _statements(self, table: Table) -> list[str]:
-        # The text of a row is CSV in parentheses. The two nulls give each parenthesis a field of its own.
+        # A row literal is CSV in parentheses. The two nulls put each parenthesis in a separate field.
         row = f"ROW(NULL::int, {', '.join(quoted('t', column.name) for column in table.columns)}, NULL::int)::text"
         ctid_range = f"t.ctid >= {self._ctid(self._position)} AND t.ctid < {self._ctid(self._position + self._length)}"
         query = f"SELECT string_agg({row}, chr(10)) FROM {table.sql} t WHERE {ctid_range}"
@@ -85,7 +85,7 @@ class Pieces:
             *_SETTINGS,
             f"SELECT coalesce(max(pg_relation_size(id)), 0) FROM unnest(ARRAY{table.oids}::oid[]) id",
             f"DECLARE piece SCROLL CURSOR WITH HOLD FOR {query}",
-            # The timeout does not apply to the commit, so the query must run before. One row may take any time.
+            # The timeout does not apply at commit, so run the query before it. A single-row piece has no time limit.
             f"SET LOCAL statement_timeout = '{TIMEOUT if self._length > 1 else 0}'",
             "MOVE ALL IN piece",
         ]

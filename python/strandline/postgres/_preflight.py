@@ -1,4 +1,4 @@
-"""What a sink cannot do with its table or its role. It says so at its start, with the statement that helps."""
+"""Startup checks of a sink's target table and role. Each problem is reported with the SQL statement that fixes it."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ if TYPE_CHECKING:
     from strandline.postgres._specs import SinkSpec
     from strandline.postgres._target import Target
 
-# The foreign keys from and to a table, each with the table at its other end, and the states in that table's schema.
+# The foreign keys from and to a table, with the table at the other end and the checkpoint table in its schema.
 _FOREIGN_KEYS = """
 SELECT conname, conrelid::regclass::text, other.oid::bigint, other.oid::regclass::text, state.oid::regclass::text,
     has_table_privilege(state.oid, 'SELECT') AND has_schema_privilege(state.relnamespace, 'USAGE')
@@ -28,7 +28,7 @@ WHERE inhparent = $1::oid AND relkind = 'r' ORDER BY 1"""
 
 
 def _grant(db: Connection, table: str, privileges: Sequence[str]) -> str | None:
-    """Return the statement that grants those of these privileges on a table which the role lacks, if it lacks one."""
+    """Return a GRANT statement for any of these table privileges that the role lacks, or `None` if it has all."""
     missing = []
     for privilege in privileges:
         function = "has_table_privilege" if privilege == "DELETE" else "has_any_column_privilege"
@@ -38,14 +38,14 @@ def _grant(db: Connection, table: str, privileges: Sequence[str]) -> str | None:
 
 
 def _can_save(db: Connection, spec: SinkSpec, state: str) -> bool:
-    """Return whether the role can save the state. Only a first start inserts it, and only a reset deletes it."""
+    """Return whether the role can save the checkpoint. Only the first run inserts it, and only a reset deletes it."""
     if _grant(db, state, ["SELECT", "UPDATE"]):
         return False
     return bool(one(db, f"SELECT 1 FROM {state} WHERE name = $1", spec.name)) or not _grant(db, state, ["INSERT"])
 
 
 def check_permissions(db: Connection, spec: SinkSpec, target: Target, more_tables: Iterable[str] = ()) -> None:
-    """Reject a role with which no micro-batch could succeed. `more_tables` are further bookkeeping tables."""
+    """Reject a role under which no micro-batch could succeed. `more_tables` lists additional bookkeeping tables."""
     role = quoted(db.info.user)
     state, rejected = (quoted(target.schema, name) for name in ("strandline_state", "strandline_rejected"))
     statements = [_grant(db, quoted(target.schema, target.name), ["INSERT"])]
@@ -69,7 +69,7 @@ def check_permissions(db: Connection, spec: SinkSpec, target: Target, more_table
 
 
 def _later_grants(db: Connection, spec: SinkSpec, target: Target, has_rejected: bool) -> list[str]:
-    """Return the statements for permissions that only some records need."""
+    """Return GRANT statements for the missing permissions that only some records need."""
     statements = []
     if target.key:
         statements.append(_grant(db, quoted(target.schema, target.name), ["SELECT", "UPDATE", "DELETE"]))
@@ -79,7 +79,7 @@ def _later_grants(db: Connection, spec: SinkSpec, target: Target, has_rejected: 
 
 
 def cautions(db: Connection, spec: SinkSpec, target: Target) -> Iterator[str]:
-    """Yield a sentence for each thing at which the sink may fail later. Its own state must be saved."""
+    """Yield a warning for each reason that the sink may fail later. Its checkpoint must already be saved."""
     table = quoted(target.schema, target.name)
     if statements := _later_grants(db, spec, target, True):
         yield f"will stop at a record for which its role lacks a permission: run {'; '.join(statements)}"

@@ -1,23 +1,25 @@
-"""A read of a table beside the stream, which writes only the differences between the table and its topic.
+"""Table reads: incremental snapshots that run alongside the stream and write only what differs from the topic.
 
-With `REPLICA IDENTITY FULL` each change has the whole row. So a row that changes during a read comes from the stream,
-and every other row is the same whenever it is read. A read therefore needs no snapshot and no long lock:
+With `REPLICA IDENTITY FULL`, each change contains the whole row. A row that changes during a read therefore comes from
+the stream, and every other row is the same whenever it is read. So a read needs neither a database snapshot nor a
+long-held lock. It has four phases:
 
-1. It loads the topic's latest rows into a file. Meanwhile the table's LSN stands still, because otherwise its changes
-   would be merged, and a row that is inserted and deleted would have no event. Afterwards each change takes its
-   `before` from the file.
-2. It writes a first marker into the WAL. A key that changes after it is fresh, also if its JSON stays the same, because
-   the row moves to another place. It waits until the stream has passed the marker, because an older change must not
-   replace the row of a piece. It also waits for the transactions that have written the table: a commit may be in the
-   WAL but not yet visible, and the stream lacks what was written before the table was published.
-3. It reads the pieces, writes a second marker, and waits for that, because a piece may be ahead of the stream.
-4. It writes the differences, deletions first. If the topic's keys may have another spelling, the table's changes are
-   held back until then. Otherwise the key `"5"` could precede the tombstone of `5`, and a sink would delete the row.
+1. Load the topic's latest rows into a file. The table's LSN does not advance during the load, because its changes would
+   otherwise be merged, and a row that is inserted and then deleted would produce no event. After the load, each change
+   takes its `before` from the file.
+2. Write the first marker to the WAL. A key that changes after it is *fresh*, even if its JSON stays the same, because
+   the row moves to another `ctid`. Wait until the stream has passed the marker, because an older change must not
+   replace a row read from the table. Also wait for the transactions that have written to the table: a commit may be in
+   the WAL but not yet visible, and the stream omits writes made before the table was published.
+3. Read the table in pieces. Then write a second marker and wait for it, because a piece may be ahead of the stream.
+4. Write the differences, deletions first. If the topic's keys may use a different encoding (`spelling`), the table's
+   changes are held back until this phase. Otherwise the key `"5"` could precede the tombstone for `5`, and a sink would
+   delete the row.
 
-Any doubt about the table's shape sends it back to step 2.
+If the table's shape may have changed, the read restarts at phase 2.
 
-Crash: the state has the table as `reading` until the last step, so the next run repeats the load and the pieces. It
-repeats no event, because the topic has those that were committed.
+Crash: the checkpoint marks the table as `reading` until the last micro-batch, so the next run repeats the load and the
+pieces. No event is duplicated, because the committed events are already in the topic.
 """
 
 from __future__ import annotations
@@ -40,26 +42,30 @@ if TYPE_CHECKING:
     from strandline.postgres._database import Connection
     from strandline.postgres._micro_batch import CaptureWriter
 
-# In seconds: the time between tries to get a lock or to see the writers end, and the wait after which the log names it.
+# In seconds: the retry interval when waiting for a lock or for writers to finish, and the delay before logging the
+# wait.
 RETRY, SLOW = 0.05, 2.0
 _LOADED_ROWS = 8192
 
 
 class Read:
-    """The read of one table. Its generators do one part of the work at a time, and yield whether they can go on."""
+    """An incremental snapshot of one table.
+
+    Its generators do one unit of work at a time, and yield whether they can continue without waiting.
+    """
 
     def __init__(self, writer: CaptureWriter, db: Connection, table: Table) -> None:
-        """Begin with the load."""
+        """Start by loading the topic."""
         self._writer = writer
         self._runner = writer.runner
         self._db = db
         self.table = table
         self.file = RowFile()
         self.is_loaded = False
-        # The first marker, and the one that the stream has yet to pass.
+        # The LSN of the first marker, and of the marker that the stream has yet to pass.
         self.marker: int | None = None
         self.awaited: int | None = None
-        # What has kept it waiting for long.
+        # The reason for the current wait, once it has become slow.
         self.waits_for: str | None = None
         self._next_try = 0.0
         self._work = self._load()
@@ -75,15 +81,15 @@ class Read:
 
     @property
     def can_follow(self) -> bool:
-        """Whether it can take the changes of a stream."""
+        """Whether the read is ready to accept changes from the stream."""
         return self.is_loaded or self.is_held
 
     def is_fresh(self, lsn: int) -> bool:
-        """Return whether a transaction has committed after the first marker."""
+        """Return whether a transaction committed after the first marker."""
         return self.marker is not None and lsn >= self.marker
 
     def advance(self) -> bool:
-        """Do the next part of the work between two steps of the stream. Return whether more can be done at once."""
+        """Do one unit of work between the stream's micro-batches, and return whether more can be done immediately."""
         if monotonic() < self._next_try:
             return False
         can_continue = next(self._work, False)
@@ -91,7 +97,7 @@ class Read:
         return can_continue
 
     def review(self, table: Table, *, is_doubtful: bool = False) -> None:
-        """Take a new description of the table, and begin again unless its rows are the same."""
+        """Adopt a new table definition, and restart the read if the table's rows may have changed."""
         has_same_rows = self._writer.follow_shape(table)
         self.table = table
         if is_doubtful or not has_same_rows:
@@ -99,7 +105,7 @@ class Read:
             self._restart_read()
 
     def hold(self) -> None:
-        """Hold the table's changes back from this place of the stream on."""
+        """Hold back the table's changes, starting at the current stream position."""
         self._saved["spelling"] = None
         self._restart_read()
 
@@ -109,7 +115,7 @@ class Read:
             self._work = self._read()
 
     def take(self, changes: Sequence[Change]) -> None:
-        """Write the events of changes from the stream within its open step, or hold them back."""
+        """Write the events for streamed changes in the open micro-batch, or hold the changes back."""
         fresh = [change for change in changes if self.is_fresh(change.origin.lsn)]
         self.file.note_fresh(fresh)
         if self.is_held:
@@ -118,7 +124,7 @@ class Read:
             self._write(changes)
 
     def truncate(self, origin: events.Origin, progress: Callable[[], object]) -> None:
-        """Delete each key within the open step. `progress` is called for each part."""
+        """Delete every key in the open micro-batch, calling `progress` after each batch of keys."""
         self._restart_read()
         if not self.is_held:
             for keys in self.file.keys(only_gone=False):
@@ -160,7 +166,7 @@ class Read:
         self._writer.commit()
 
     def _wait(self, since: float, reason: str) -> bool:
-        """Put off the next try, and name the reason of a wait that is long. Returns what a waiting generator yields."""
+        """Schedule a retry, and report the reason if the wait is long. Returns `False` for the generator to yield."""
         self._next_try = monotonic() + RETRY
         if monotonic() >= since + SLOW:
             self.waits_for = f"{reason}, to read table {self.table.title}"
@@ -195,7 +201,7 @@ class Read:
             pid = next(iter(writers.values()))
             yield self._wait(since, "a prepared transaction" if pid is None else f"the transaction of backend {pid}")
         self.waits_for = None
-        # The stream shows another spelling only if the table has changed since the migration.
+        # Check the key encoding here too: the stream reveals a new one only if a row has changed since the migration.
         if self._saved["spelling"] != self.table.spelling and not self.is_held:
             self._saved["spelling"] = None
             self._writer.commit()

@@ -1,7 +1,7 @@
 """The statements that make a PostgreSQL table a replica of a view or captured table.
 
-A replica never deletes a row that it has not written, so it lists the keys of its rows in `strandline_keys`. A snapshot
-deletes the listed rows that the source no longer has. `strandline_replicas` stores the `Layout` of each replica.
+A replica never deletes a row that it did not write, so it tracks its rows' keys in `strandline_keys`. A snapshot
+deletes the tracked rows that are no longer in the source. `strandline_replicas` stores each replica's `Layout`.
 
 Rows are matched with UPDATE and INSERT instead of ON CONFLICT, because a unique index does not match null keys.
 """
@@ -25,23 +25,23 @@ if TYPE_CHECKING:
     from strandline.postgres._database import Connection
     from strandline.postgres._target import Column, Target
 
-# `key` has the text of each key column. `id` is the text of that array, or its hash if an index cannot hold it.
+# `key` holds each key column as text. `id` is that array as text, or its hash if it is too long to index.
 TABLES = {
     "strandline_keys": 'name text COLLATE "C", id text COLLATE "C", key text[] NOT NULL, PRIMARY KEY (name, id)',
     "strandline_replicas": "name text PRIMARY KEY, layout jsonb NOT NULL",
 }
 _REMOVED = "pg_temp.strandline_removed"
-# From this many rows on, the planner needs statistics for a temporary table.
+# A temporary table with at least this many rows is analyzed, so that the planner has statistics.
 _ANALYZED_ROWS = 1000
 
 
 class Layout(TypedDict):
-    """What a replica last wrote. A change in anything but `digest` requires a snapshot."""
+    """The table layout at a replica's last write. A change in anything but `digest` requires a snapshot."""
 
     table_oid: int
-    # The table's file, which TRUNCATE replaces.
+    # The table's file node, which TRUNCATE changes.
     file: int | None
-    # The number, the type and the source's type of each written column.
+    # The attribute number, type and source type of each written column.
     columns: dict[str, list[Any]]
     key: list[str]
     # `Bookmark.digest`; `None` before the first snapshot.
@@ -51,7 +51,7 @@ class Layout(TypedDict):
 def load_layout(db: Connection, schema: str, name: str) -> Layout | None:
     """Return the layout of a sink that replicates a table."""
     table = quoted(schema, "strandline_replicas")
-    # Null if the table is missing. The sink of a topic needs no access to it.
+    # This is null if the table is missing. A sink that reads a topic does not need access to it.
     if not one(db, "SELECT has_table_privilege(to_regclass($1), 'SELECT')", table):
         return None
     layout: Layout | None = one(db, f"SELECT layout FROM {table} WHERE name = $1", name)
@@ -82,10 +82,13 @@ def create_work_table(db: Connection) -> None:
 
 
 class Replica:
-    """Writes one transaction. In its statements, `t` is the table, `s` a temporary table, and `k` the list of keys."""
+    """Writes one transaction.
+
+    In its SQL, `t` is the target, `s` a temporary table, and `k` the table of tracked keys.
+    """
 
     def __init__(self, db: Connection, name: str, target: Target) -> None:
-        """Create it for the sink with this name."""
+        """Prepare the SQL fragments for the sink called `name`."""
         self._db = db
         self._name = name
         self._target = target
@@ -136,7 +139,7 @@ class Replica:
         return True
 
     def delete_unstaged(self, layout: Layout) -> None:
-        """Delete the written rows that a staged snapshot lacks. If the key has changed, that is all of them."""
+        """Delete previously written rows that are not in the staged snapshot, or all of them if the key has changed."""
         key = [column and column.name for column in self._key_columns(layout)]
         if key == self._target.key:
             self.delete_written(layout, f"NOT EXISTS (SELECT FROM {STAGE} s WHERE {self._id} = k.id)")
@@ -144,14 +147,14 @@ class Replica:
             self.delete_written(layout)
 
     def _key_columns(self, layout: Layout) -> list[Column | None]:
-        """Return the columns that the listed keys refer to, following renames; `None` for a dropped one."""
+        """Return the columns that the tracked keys refer to, following renames. A dropped column is `None`."""
         by_name = {column.name: column for column in self._target.columns}
         by_number = {column.number: column for column in self._target.columns}
         names = layout["key"] or sorted(layout["columns"])
         return [by_name.get(name) or by_number.get(layout["columns"][name][0]) for name in names]
 
     def delete_written(self, layout: Layout, condition: str = "true") -> None:
-        """Delete the rows whose listed key meets a condition, and unlist them."""
+        """Delete the rows whose tracked key meets a condition, and stop tracking them."""
         db = self._db
         create_work_table(db)
         unlist = f"DELETE FROM {self._keys} k WHERE name = $1 AND {condition} RETURNING key"

@@ -1,4 +1,4 @@
-"""The statements that a replica's errors recommend. A sink never runs them itself."""
+"""Builds the DDL statements that a replica's error messages suggest. A sink never runs them itself."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ def create_table(db: Connection, table: str, version: TableVersion, types: Mappi
     """Return the statement that creates a replica's table."""
     parts = [f"{quoted(name)} {kind}" for name, kind in types.items()]
     if version.key:
-        # The key of a view may be null.
+        # A view's key may be null.
         constraint = "UNIQUE" if version.table.captured is None else "PRIMARY KEY"
         parts.append(f"{constraint} ({', '.join(map(quoted, version.key))})")
     return create_statement(db, table, parts)
@@ -54,7 +54,7 @@ def _allow_nulls(db: Connection, target: Target, names: Collection[str]) -> list
 def add_columns(
     db: Connection, target: Target, types: Mapping[str, str], retired: Collection[str], previous_key: list[str]
 ) -> str:
-    """Return the statement that adds columns, allows nulls in dropped ones, and follows a key that gained a column."""
+    """Return a statement that adds columns, makes retired columns nullable, and extends the key if it has grown."""
     actions = [f"ADD COLUMN {quoted(name)} {kind}" for name, kind in types.items()]
     if types.keys() & {*target.key}:
         numbers = [column.number for column in target.columns if column.name in previous_key]
@@ -69,7 +69,7 @@ def rename_column(target: Target, old: str, new: str) -> str:
 
 
 def change_type(db: Connection, target: Target, column: Column, kind: str) -> str:
-    """Return the statement that gives a column the source's type. This scans the table, outside any transaction."""
+    """Return a statement that converts a column to the source's type. This scans the table, outside any transaction."""
     table = quoted(target.schema, target.name)
     name = quoted(column.name)
     retype = f"ALTER COLUMN {name} TYPE {kind} USING"
@@ -87,7 +87,7 @@ def change_type(db: Connection, target: Target, column: Column, kind: str) -> st
 
 
 def _resolution(kind: str) -> float | None:
-    """Return the number of fractional digits that a type keeps, if it is one that PostgreSQL rounds to."""
+    """Return how many digits of precision a type keeps, or `None` if PostgreSQL does not round to that type."""
     if match := re.match(r"numeric\(\d+,(-?\d+)\)|time(?:stamp)?\((\d)\)", kind):
         return int(match[1] or match[2])
     if kind.startswith("time"):
@@ -105,7 +105,7 @@ def is_lossy(column: Column, source_type: str) -> bool:
 
 
 def remedy(db: Connection, target: Target, types: Mapping[str, str], error: psycopg.Error) -> str | None:
-    """Return the statement after which the table accepts a row that it has rejected, if one is known."""
+    """Return a statement that makes the table accept a row that it rejected, if one is known."""
     details = error.diag
     if isinstance(error, psycopg.errors.NotNullViolation) and details.column_name:
         actions = _allow_nulls(db, target, [details.column_name])

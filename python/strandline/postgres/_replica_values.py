@@ -1,4 +1,4 @@
-"""The PostgreSQL type and the input text for each column of a view or captured table."""
+"""Derives the PostgreSQL type and input text for each column of a view or captured table."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ if TYPE_CHECKING:
     from strandline.postgres._target import Target
 
 _NESTED = ("list", "array", "struct", "tuple", "map")
-# By the id of a DuckDB type. Any other type becomes text.
+# Keyed by DuckDB type ID. Any other type becomes text.
 _POSTGRES_TYPES = {
     **{name: name for name in ("boolean", "smallint", "integer", "bigint", "date", "interval", "uuid")},
     **{name: name for name in ("timestamp with time zone", "time with time zone")},
@@ -35,7 +35,7 @@ _POSTGRES_TYPES = {
     "time": "time without time zone",
     "blob": "bytea",
 }
-# Only built-in types have the same id in every database.
+# Only built-in types have the same OID in every database.
 _CAPTURED_TYPES = """
 SELECT CASE WHEN id < 10000 THEN format_type(id::oid, modifier) ELSE 'text' END
 FROM unnest($1::bigint[], $2::integer[]) WITH ORDINALITY AS types (id, modifier, place) ORDER BY place"""
@@ -63,7 +63,7 @@ class Values:
     """Converts rows to text. A capture's events already contain PostgreSQL's own text, and need no DuckDB."""
 
     def __init__(self) -> None:
-        """Create it without opening DuckDB."""
+        """Create the converter. DuckDB is opened on first use."""
         self._opened: Converter | None = None
 
     @property
@@ -89,14 +89,14 @@ class Values:
         return dict(zip(version.columns, types, strict=True))
 
     def rows(self, version: TableVersion, target: Target, records: NativeScan) -> Iterator[pa.Table]:
-        """Yield the text of the rows, batch by batch, under their target names."""
+        """Yield batches of rows as text, under their target column names."""
         table = version.table
         read = table.rows if table.captured is None else table.captured.texts
         for batch in read(version.cursor.topic, records, list(dict.fromkeys(version.columns.values()))):
             yield self._texts(version, target, pa.Table.from_batches([batch]))
 
     def keys(self, version: TableVersion, target: Target, deleted_keys: pa.Table) -> pa.Table | None:
-        """Return the text of `Changes.deleted_keys`; `None` if a key has an earlier type."""
+        """Return `Changes.deleted_keys` as text, or `None` if a key was written with an earlier type."""
         if version.table.captured is not None:
             return self._texts(version, target, deleted_keys)
         keys = self._converter.decode_keys(version.table, deleted_keys)
@@ -116,7 +116,7 @@ class Values:
                 value = f"CAST({quoted(column.name)} AS {sql_type})"
                 expressions[column.name] = _text_of(value, sql_type, is_array=column.is_array)
             elif table.captured.postgres_type(source)[0] == BYTEA:
-                # Only a domain over bytea is captured with its prefix.
+                # Add the hex prefix if it is missing. Only domains over bytea are captured with it.
                 columns[column.name] = pc.replace_substring_regex(rows[source], r"^(?:\\x)?", r"\\x")
         texts = pa.Table.from_arrays(list(columns.values()), list(columns))
         return self._converter.convert(texts, expressions) if expressions else texts

@@ -1,4 +1,4 @@
-"""PostgreSQL's streaming replication protocol, and version 1 of the messages of pgoutput."""
+"""PostgreSQL's streaming replication protocol, and version 1 of the pgoutput message format."""
 
 from __future__ import annotations
 
@@ -18,20 +18,21 @@ if TYPE_CHECKING:
 
     from strandline.postgres._database import Connection
 
-# The server ends a connection that sends no reply for so long. A batch may wait for the brokers meanwhile.
+# The server closes a connection that sends no reply for this long. A batch may be waiting on the brokers during that
+# time.
 SENDER_TIMEOUT = "60s"
-# How long the server may ignore requests for a keepalive, in seconds. A busy one answers after half its own timeout.
+# How long the server may ignore keepalive requests, in seconds. A busy server responds after half its own timeout.
 SILENCE_LIMIT = 50.0
-# The time between replies, in seconds.
+# The interval between status replies, in seconds.
 REPLY = 0.25
-# The milliseconds from 1970 to 2000, where PostgreSQL's clock begins.
+# PostgreSQL's epoch, 2000-01-01, in Unix milliseconds.
 _EPOCH = 946_684_800_000
-# A message of pgoutput follows the byte `w`, two LSNs and a time.
+# The offset of the pgoutput payload, which follows the byte `w`, two LSNs and a timestamp.
 START = 25
 _LENGTH = struct.Struct(">I").unpack_from
 _NULL, _UNCHANGED = b"nu"
 
-# The texts of a row's columns.
+# A row's column values, in text format.
 Row = list[bytes | None]
 
 
@@ -42,10 +43,10 @@ def _error(result: Any) -> psycopg.Error:
 
 
 class Stream:
-    """The changes of a slot after an LSN. `confirmed` is the LSN up to which the server may forget them."""
+    """Streams a slot's changes after an LSN. `confirmed` is the LSN up to which the server may discard them."""
 
     def __init__(self, db: Connection, name: str, publication: str, lsn: int) -> None:
-        """Start to stream on a replication connection."""
+        """Start streaming on a replication connection."""
         db.execute(f"SET wal_sender_timeout = '{SENDER_TIMEOUT}'")
         names = quoted(publication).replace("'", "''")
         options = f"(proto_version '1', publication_names '{names}')"
@@ -57,7 +58,7 @@ class Stream:
             raise _error(result)
 
     def messages(self, wait: float) -> Iterator[bytes]:
-        """Wait at most so many seconds for data, and yield the messages that one read of the socket completes."""
+        """Wait up to `wait` seconds for data, and yield the messages completed by a single socket read."""
         if monotonic() > self._replied_at + REPLY:
             self.reply()
         read = self._connection.get_copy_data
@@ -78,7 +79,7 @@ class Stream:
             raise _error(self._connection.get_result())
 
     def reply(self) -> None:
-        """Confirm the LSN, and ask for a keepalive, which has the LSN that the server has decoded."""
+        """Confirm the LSN and request a keepalive, which reports how far the server has decoded."""
         now = int(time.time() * 1000 - _EPOCH) * 1000
         self._connection.put_copy_data(struct.pack(">cQQQq?", b"r", *[self.confirmed] * 3, now, True))
         self._connection.flush()
@@ -86,39 +87,39 @@ class Stream:
 
 
 def keepalive(message: bytes) -> tuple[int, bool]:
-    """Return the LSN of a keepalive, and whether the server waits for a reply."""
+    """Parse a keepalive into its LSN and whether the server requests an immediate reply."""
     lsn, _, is_urgent = struct.unpack_from(">Qq?", message, 1)
     return lsn, is_urgent
 
 
 def begin(message: bytes) -> tuple[int, int]:
-    """Return the LSN of a transaction's commit, and its time in milliseconds since 1970."""
+    """Parse a Begin message into the transaction's commit LSN and its commit time in Unix milliseconds."""
     lsn, micros = struct.unpack_from(">Qq", message, START + 1)
     return lsn, micros // 1000 + _EPOCH
 
 
 def commit(message: bytes) -> int:
-    """Return the LSN after a transaction."""
+    """Parse a Commit message into the transaction's end LSN."""
     return int(struct.unpack_from(">Q", message, START + 10)[0])
 
 
 def table_of(message: bytes) -> int:
-    """Return the id of the table of a Relation, Insert, Update or Delete."""
+    """Return the table OID of a Relation, Insert, Update or Delete message."""
     return int(_LENGTH(message, START + 1)[0])
 
 
 class Relation(NamedTuple):
-    """A table as it is for the changes that follow."""
+    """A Relation message: the table definition that applies to subsequent changes."""
 
     oid: int
-    # Whether it has `REPLICA IDENTITY FULL`.
+    # Whether the table has `REPLICA IDENTITY FULL`.
     has_whole_rows: bool
-    # The type and its modifier for each column.
+    # Each column's type OID and type modifier.
     columns: dict[str, list[int]]
 
 
 def relation(message: bytes) -> Relation:
-    """Return the contents of a Relation."""
+    """Parse a Relation message."""
     offset = message.index(0, message.index(0, START + 5) + 1) + 2
     has_whole_rows = message[offset - 1 : offset] == b"f"
     count, offset, columns = struct.unpack_from(">H", message, offset)[0], offset + 2, {}
@@ -130,12 +131,12 @@ def relation(message: bytes) -> Relation:
 
 
 def truncated(message: bytes) -> tuple[int, ...]:
-    """Return the ids of the tables of a Truncate."""
+    """Return the table OIDs in a Truncate message."""
     return struct.unpack_from(f">{_LENGTH(message, START + 1)[0]}I", message, START + 6)
 
 
 def rows(message: bytes) -> tuple[Row | None, Row | None]:
-    """Return the whole old row and the new row of a change. An unchanged TOASTed value is taken from the old row."""
+    """Return a change's complete old row and its new row. Unchanged TOASTed values are copied from the old row."""
     part, offset, old = message[START + 5 : START + 6], START + 6, None
     if part != b"N":
         old, offset = _row(message, offset, None)

@@ -1,14 +1,14 @@
-"""The temporary file of a read, in which the rows of a table are compared with the latest rows of its topic.
+"""A table read's temporary SQLite file, used to compare the table's rows with the latest rows in its topic.
 
-| table | what it has |
+| table | contents |
 |---|---|
-| `topic` | the latest row of each key of the topic, with the events of the open step |
-| `fresh` | the keys that have changed after the first marker, for which the stream counts and no piece does |
-| `held` | the rows of the fresh keys whose changes are held back; null for a deleted row |
-| `seen` | the rows of `topic` whose keys a piece has had |
-| `parts` | the rows of the pieces that differ from `topic`, as tables of Arrow |
+| `topic` | the latest row for each key in the topic, including the open micro-batch's events |
+| `fresh` | the keys that changed after the first marker, for which the stream overrides any piece |
+| `held` | the rows of fresh keys whose changes are held back; null for a deleted row |
+| `seen` | the rows of `topic` whose keys have appeared in a piece |
+| `parts` | the rows from pieces that differ from `topic`, as Arrow tables |
 
-Crash: the file is lost, and the next read fills another one.
+Crash: the file is lost, and the next read builds a new one.
 """
 
 from __future__ import annotations
@@ -34,12 +34,12 @@ CREATE TABLE held (key BLOB UNIQUE, row BLOB);
 CREATE TABLE seen (id INTEGER PRIMARY KEY);
 CREATE TABLE parts (id INTEGER PRIMARY KEY, rows BLOB);"""
 _UPSERT = "INSERT INTO topic (key, row) VALUES {} ON CONFLICT (key) DO UPDATE SET row = excluded.row"
-# An even number of parameters that an old SQLite takes in a statement, and the most rows of a step.
+# The parameters per statement (even, and within old SQLite's limit), and the maximum rows per micro-batch.
 _PARAMETERS, MICRO_BATCH_ROWS = 998, 20_000
 
 
 def _take_micro_batch(rows: Iterable[Any]) -> list[Any]:
-    """Return as many rows of a query as fit into a step. Each has a key and then rows of the table."""
+    """Return as many query results as fit in a micro-batch. Each result is a key followed by encoded table rows."""
     taken = []
     size = 0
     for row in rows:
@@ -51,17 +51,17 @@ def _take_micro_batch(rows: Iterable[Any]) -> list[Any]:
 
 
 def _parameters(values: Iterable[Any]) -> Iterator[list[bytearray]]:
-    """Yield the parameters of one statement after another. `sqlite3` binds a `bytearray` much faster than `bytes`."""
+    """Yield the values in chunks, one per statement. `sqlite3` binds a `bytearray` much faster than `bytes`."""
     remaining = map(bytearray, values)
     while chunk := list(itertools.islice(remaining, _PARAMETERS)):
         yield chunk
 
 
 class RowFile:
-    """See the module. Keys and rows are the bytes of their JSON."""
+    """The temporary SQLite database of one table read. Keys and rows are stored as JSON bytes."""
 
     def __init__(self) -> None:
-        """Create it without rows."""
+        """Create an empty temporary database."""
         self._db = sqlite3.connect("", cached_statements=16)
         self._db.executescript(_TABLES)
 
@@ -70,15 +70,15 @@ class RowFile:
         self._db.close()
 
     def commit(self) -> None:
-        """Keep the changes of a step that was committed."""
+        """Keep the changes made by a committed micro-batch."""
         self._db.commit()
 
     def rollback(self) -> None:
-        """Undo the changes of a step that was aborted."""
+        """Undo the changes made by an aborted micro-batch."""
         self._db.rollback()
 
     def release_memory(self) -> None:
-        """Empty the cache, because many tables may wait for their turn."""
+        """Release the page cache, because many tables may be waiting for their turn."""
         self._db.execute("PRAGMA shrink_memory")
 
     def _find(self, columns: str, table: str, keys: Sequence[bytes]) -> Iterator[Any]:
@@ -92,27 +92,27 @@ class RowFile:
             self._db.execute(_UPSERT.format(",".join(["(?,?)"] * (len(chunk) // 2))), chunk)
 
     def store(self, rows: dict[bytes, bytes | None]) -> None:
-        """Note the rows that the topic has for some keys. `None` is a tombstone."""
+        """Record the topic's latest row for each of these keys. `None` is a tombstone."""
         self._db.executemany("DELETE FROM topic WHERE key = ?", [(key,) for key, row in rows.items() if row is None])
         self._upsert((key, row) for key, row in rows.items() if row is not None)
 
     def forget_table(self) -> None:
-        """Forget all that is known of the table, and keep the rows of the topic."""
+        """Discard everything read from the table, but keep the topic's rows."""
         for table in ("fresh", "held", "seen", "parts"):
             self._db.execute(f"DELETE FROM {table}")
 
     def note_fresh(self, changes: Iterable[Change]) -> None:
-        """Note that the stream counts for the keys of these changes."""
+        """Mark the keys of these changes as fresh, so that the stream overrides any piece."""
         self._db.executemany("INSERT OR IGNORE INTO fresh VALUES (?)", [(change.key,) for change in changes])
 
     def hold(self, changes: Iterable[Change]) -> None:
-        """Keep the last of these changes of each key for later."""
+        """Hold back the latest of these changes for each key."""
         self._db.executemany(
             "INSERT OR REPLACE INTO held VALUES (?, ?)", [(change.key, change.row) for change in changes]
         )
 
     def apply(self, changes: Sequence[Change], out: Events) -> None:
-        """Add the events of changes, each of which continues the row that the topic has."""
+        """Add the events for `changes` to `out`, using the topic's current row for each key as `before`."""
         keys = [*{change.key: None for change in changes}]
         rows: dict[bytes, bytes | None] = dict(self._find("key, row", "topic", keys))
         for change in changes:
@@ -122,7 +122,7 @@ class RowFile:
         self._db.executemany("DELETE FROM held WHERE key = ?", [*self._find("key", "held", keys)])
 
     def compare(self, piece: pa.Table) -> None:
-        """Keep those rows of a piece that differ from the topic's. It has the columns `key` and `after`."""
+        """Store the rows of a piece that differ from the topic. `piece` has the columns `key` and `after`."""
         keys = piece["key"].cast(pa.binary()).to_pylist()
         known = [*self._find("key, row, id", "topic", keys)]
         self._db.executemany("INSERT OR IGNORE INTO seen VALUES (?)", [(match[2],) for match in known])
@@ -141,7 +141,7 @@ class RowFile:
             self._db.execute("INSERT INTO parts (rows) VALUES (?)", [memoryview(stream.getvalue())])
 
     def keys(self, *, only_gone: bool) -> Iterator[list[bytes]]:
-        """Yield the keys of the topic in parts; with `only_gone`, those that neither a piece nor the stream has had."""
+        """Yield the topic's keys in batches. With `only_gone`, skip keys seen in a piece or in the stream."""
         query = "SELECT key, row, id FROM topic WHERE id BETWEEN ? AND ?"
         if only_gone:
             query += " AND id NOT IN seen AND key NOT IN fresh"
@@ -156,8 +156,8 @@ class RowFile:
             yield [key for key, _, _ in rows]
 
     def held(self, *, only_deleted: bool) -> tuple[list[tuple[bytes, bytes | None]], bool]:
-        """Return some keys that are held back with their rows, and whether they are the last ones."""
-        # The topic's row only counts for the size of the step.
+        """Return a batch of held-back keys with their rows, and whether it is the last batch."""
+        # The topic's row is selected only so that it counts toward the micro-batch size.
         query = "SELECT key, held.row, topic.row FROM held LEFT JOIN topic USING (key)"
         cursor = self._db.execute(f"{query} WHERE held.row IS NULL" if only_deleted else query)
         rows = _take_micro_batch(cursor)
@@ -166,7 +166,7 @@ class RowFile:
         return [(key, row) for key, row, _ in rows], are_last
 
     def take_part(self) -> pa.Table | None:
-        """Return the next rows that differ, without the fresh ones, and note that the topic has them."""
+        """Return the next batch of differing rows, excluding fresh keys, and record them as written to the topic."""
         part = self._db.execute("SELECT id, rows FROM parts ORDER BY id LIMIT 1").fetchone()
         if part is None:
             return None

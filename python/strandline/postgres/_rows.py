@@ -1,4 +1,4 @@
-"""Reads the records of a sink's step as one text for each column of its table. Nothing is inferred."""
+"""Decodes a sink's micro-batch into one string per target column. No types are inferred."""
 
 from __future__ import annotations
 
@@ -25,20 +25,20 @@ if TYPE_CHECKING:
     from strandline.postgres._target import Target
     from strandline.scan import Scan
 
-# A step ends early when its rows have so many bytes.
+# A micro-batch ends early once its rows reach this size.
 MICRO_BATCH_BYTES = 128 << 20
 _SCANNED_ROWS = 8192
-# The columns that a scan adds to the row of a change.
+# The metadata columns that a scan adds to the row of a change event.
 _CHANGE_COLUMNS = ("op", "source_time")
 _NO_TEXT = null(pa.string())
-# How the reasons begin for invalid records that no change to the table can fix.
+# Prefixes of the rejection reasons for records that no change to the table can fix.
 UNDECODABLE = "it cannot be decoded"
 NULL_KEY = "it has no value for the key column"
 UNREADABLE_TOMBSTONE = "it is a tombstone whose key has no value for the key column"
 
 
 def _text(value: object) -> str | None:
-    """Return the text of a part of a record's key or headers."""
+    """Convert a value from a record's key or headers to a string."""
     if isinstance(value, dict | list | bool):
         return json.dumps(value, default=_text)
     return None if value is None else value.hex() if isinstance(value, bytes) else str(value)
@@ -53,7 +53,7 @@ def _texts(column: pa.Array) -> pa.Array:
 
 
 def with_formats(spec: SinkSpec, scan: Callable[..., Scan]) -> SinkSpec:
-    """Return a sink with the formats that the records of a step decide in place of "auto"."""
+    """Return the spec with each "auto" format resolved from a micro-batch's records."""
     if spec.value_format == "auto" and (found := formats.of_fields(scan, reads_all=True)):
         spec = replace(spec, value_format=found)
     uses_keys = bool(spec.key) or "key" in (spec.columns or {}).values()
@@ -63,7 +63,7 @@ def with_formats(spec: SinkSpec, scan: Callable[..., Scan]) -> SinkSpec:
 
 
 def chosen_fields(spec: SinkSpec) -> list[str]:
-    """Return the fields of the value that `columns` names, without the columns that a scan adds."""
+    """Return the value fields that `columns` names, excluding the columns that a scan adds."""
     fields = [source.removeprefix("value.") for source in (spec.columns or {}).values() if source not in OF_RECORDS]
     if spec.value_format == "debezium":
         return [source for source in fields if source.removeprefix("debezium.") not in _CHANGE_COLUMNS]
@@ -71,32 +71,32 @@ def chosen_fields(spec: SinkSpec) -> list[str]:
 
 
 class Reader:
-    """Reads rows for a table.
+    """Reads records as rows for the target table.
 
-    They have the columns `c0`, `c1` and so on, `deleted`, `partition`, `offset`, and `reason`, which is null unless
-    the record is known not to fit.
+    The rows have the columns `c0`, `c1` and so on, followed by `deleted`, `partition`, `offset` and `reason`. `reason`
+    is null unless the record is known to be invalid.
     """
 
     def __init__(self, spec: SinkSpec, target: Target, scan: Callable[..., Scan]) -> None:
-        """Create it. `scan` takes ranges and the options of `Topic.scan`."""
-        # A key in JSON is parsed from its text.
+        """Create a reader. `scan` accepts offset ranges and the options of `Topic.scan`."""
+        # JSON keys are read as text and parsed later.
         key_format = "text" if spec.key_format in ("auto", "json") else spec.key_format
         value_format = "json" if spec.value_format == "auto" else spec.value_format
         self.spec = replace(spec, key_format=key_format, value_format=value_format)
         self.target, self.scan = target, scan
-        # What each column gets: a column of the record, or `value.` and a field.
+        # The source of each target column: a record column, or `value.` followed by a field name.
         given = spec.columns or {column.name: f"value.{column.name}" for column in target.written}
         self.sources = {
             name: source if source in OF_RECORDS else f"value.{source.removeprefix('value.')}"
             for name, source in given.items()
         }
         self.is_change = spec.value_format == "debezium"
-        # After `read`: the fields that no column gets, and those of `columns` for which no row has a value.
+        # Set by `read`: the fields without a target column, and the fields in `columns` that are null in every row.
         self.left_out: list[str] = []
         self.empty_fields: set[str] = set()
 
     def read(self, ranges: Ranges) -> tuple[pa.Table, int, dict[int, int]]:
-        """Return the rows at these offsets or at the first of them, the number of records, and the next offsets."""
+        """Return the rows in `ranges` up to the size limit, the number of records read, and the next offsets."""
         fields = [
             source_name.removeprefix("value.") for source_name in self.sources.values() if source_name not in OF_RECORDS
         ]
@@ -110,7 +110,7 @@ class Reader:
         declared = [name for name in dict.fromkeys(fields) if name not in metadata_columns]
         while True:
             batches, left_out, ends = self._batches(ranges, declared)
-            # If the changed row has its own field `op`, a column of that name gets the field.
+            # If the changed row has its own `op` field, a column with that name receives the field.
             shadowed = [
                 source_name
                 for source_name in _CHANGE_COLUMNS
@@ -138,7 +138,7 @@ class Reader:
         return rows.append_column("turn", turns), count, ends
 
     def _batches(self, ranges: Ranges, declared: list[str]) -> tuple[list[pa.RecordBatch], list[str], dict[int, int]]:
-        """Return the converted batches, the fields that are not declared, and the next offsets."""
+        """Return the converted batches, the undeclared fields, and the next offsets."""
         sources = dict(self.sources)
         if self.is_change:
             added = {
@@ -150,7 +150,7 @@ class Reader:
             }
         operation = [added["op"]] if self.is_change else []
         selected = ["partition", "offset", *["key"] * bool(self.spec.key), *operation, *sources.values()]
-        # Unless a column gets the key, only the key of a tombstone must be text.
+        # Unless the key is written to a column, only tombstone keys need to be valid text.
         is_raw = self.spec.key_format == "text" and "key" not in sources.values()
         scan = self.scan(
             ranges,
@@ -199,11 +199,11 @@ class Reader:
         for index, column in enumerate(self.target.written):
             cells = texts[column.name]
             if column.type == BYTEA:
-                # A capture writes a domain over `bytea` as PostgreSQL's text, which has the prefix already.
+                # A capture writes a domain over `bytea` in PostgreSQL's text format, which already has the prefix.
                 prefixed = pc.binary_join_element_wise(text("\\x"), cells, text(""))
                 cells = pc.if_else(pc.starts_with(cells, "\\x"), cells, prefixed)
             elif column.type in (TIMESTAMP, TIMESTAMPTZ):
-                # The server would read the seconds 1700000101 as the first of January of the year 170000.
+                # The server would parse the Unix timestamp 1700000101 as January 1 of the year 170000.
                 is_count = pc.and_(pc.ascii_is_decimal(cells), pc.greater(pc.binary_length(cells), integer(8)))
                 problem = f"column {column.name} has a number, but a time must be ISO 8601"
                 reasons = pc.coalesce(reasons, pc.if_else(is_count, text(problem), _NO_TEXT))
@@ -212,7 +212,7 @@ class Reader:
         return pa.record_batch(columns | metadata)
 
     def _key_of(self, key: Any) -> dict[str, str | None]:
-        """Return the key columns of a tombstone: the fields of its key, or else the key as the one column."""
+        """Return a tombstone's key columns: the fields of its key, or else the whole key for a single key column."""
         fields = key
         if self.spec.key_format == "text" and isinstance(key, bytes):
             try:
@@ -226,7 +226,7 @@ class Reader:
             with suppress(ValueError, RecursionError):
                 fields = json.loads(key, parse_float=str, parse_int=str)
         if isinstance(fields, dict):
-            # Kafka Connect's JSON converter wraps a key with its schema.
+            # Kafka Connect's JSON converter wraps the key in a schema envelope.
             fields = fields["payload"] if fields.keys() == {"schema", "payload"} else fields
             names = {name: self.sources[name].removeprefix("value.") for name in self.spec.key}
             if isinstance(fields, dict) and {*names.values()} <= fields.keys():
@@ -234,7 +234,7 @@ class Reader:
         return {self.spec.key[0]: _text(key)} if len(self.spec.key) == 1 else {}
 
     def lacks_columns(self, fields: list[str]) -> PipelineError:
-        """Return the error for fields that have no column."""
+        """Return the error for fields that have no target column."""
         spec, added = self.spec, ", ".join(f"ADD COLUMN {quoted(name)} <type>" for name in fields[:10])
         advice = (
             f"run ALTER TABLE {quoted(self.target.schema, self.target.name)} {added}, or choose fields with columns="

@@ -1,7 +1,7 @@
-"""One attempt of a capture: it follows the stream, and gives the reads of tables their turns between its steps.
+"""One attempt of a capture: follows the replication stream, and advances table reads between micro-batches.
 
-Crash: a step has whole transactions of the database, and the LSN after them for each table. The slot is confirmed only
-afterwards, up to the lowest of these LSNs, and the next run streams from there.
+Crash: a micro-batch contains whole database transactions, and each table's LSN after them. The slot is confirmed only
+after the commit, up to the lowest of these LSNs, and the next run streams from there.
 """
 
 from __future__ import annotations
@@ -26,18 +26,18 @@ if TYPE_CHECKING:
     from strandline.postgres._database import Connection
     from strandline.postgres._micro_batch import CaptureWriter
 
-# In seconds: the least time between steps, which is also the turn of the reads, and the longest time until the catalog
-# is compared and an LSN without changes is saved.
+# In seconds: the minimum time between micro-batches, which is also the time slice for table reads, and the maximum time
+# between catalog checks, at which an LSN that advanced without changes is also checkpointed.
 MICRO_BATCH_SECONDS, CHORES = 0.2, 10.0
-# Compaction leaves a week of changes alone, so that a reader which lags gets each of them.
+# Delay compaction by a week, so that a lagging consumer still sees every change.
 _TOPIC_CONFIGS = TopicConfigs(COMPACTED, tuning={"min.compaction.lag.ms": str(7 * 86_400_000)})
 
 
 class Session:
-    """See the module."""
+    """One attempt of a capture, which interleaves the replication stream with table reads."""
 
     def __init__(self, writer: CaptureWriter, db: Connection) -> None:
-        """Create it; sends no request yet."""
+        """Create the session without sending a request."""
         self.writer = writer
         self.db = db
         self.runner = writer.runner
@@ -45,11 +45,11 @@ class Session:
         self.tables: dict[str, Table] = {}
         self.reads: dict[str, Read] = {}
         self._compared_at = monotonic()
-        # Whether a read can go on without waiting for the stream or the database.
+        # Whether a table read can continue without waiting for the stream or the database.
         self._has_work = False
 
     def close(self) -> None:
-        """Delete the files of the reads, and clear the session's obstacles."""
+        """Delete the table reads' temporary files, and clear the session's obstacles."""
         self._set_obstacle("stream", None)
         self._set_obstacle("read", None)
         for read in self.reads.values():
@@ -66,7 +66,7 @@ class Session:
             raise psycopg.OperationalError(f"the replication stream was silent for {replication.SILENCE_LIMIT:g} s")
 
     def run(self) -> None:
-        """Take over the state, and follow the stream until the goal is reached."""
+        """Take ownership of the checkpoint, and follow the stream until the goal is reached."""
         runner = self.runner
         self.writer.commit()
         self.writer.log.settle(runner.job.state_topic)
@@ -99,7 +99,7 @@ class Session:
         return self.runner.goal is not None and self.writer.lsn >= self.runner.goal and not self.reads
 
     def _create_slot(self) -> None:
-        """Create the publication and then the slot, which fails on changes from before its publication."""
+        """Create the publication before the slot, because a slot fails on changes that predate its publication."""
         self._published_tables()
         if source.slot(self.db, self.name) is None:
             self.db.execute("SELECT pg_create_logical_replication_slot($1, 'pgoutput')", [self.name])
@@ -121,10 +121,10 @@ class Session:
             raise self.runner.lost("the server's WAL ends before the saved LSN, as after a restore")
 
     def _handle_failover(self) -> None:
-        """Note the ids that the topics have in this cluster. After a failover, all tables must be read.
+        """Record the topics' IDs in this cluster, and mark all tables for rereading after a failover.
 
-        The state may then be older than the slot, and each topic may be ahead of the state or behind it. The changes
-        that the slot still has continue whatever rows the topic has.
+        After a failover, the checkpoint may be older than the slot, and each topic may be ahead of or behind the
+        checkpoint. The changes that remain in the slot are applied on top of whatever rows the topic contains.
         """
         writer, client = self.writer, self.runner.client
         state_topic = self.runner.job.state_topic
@@ -153,12 +153,12 @@ class Session:
             saved["reading"] = True
         for table in tables:
             saved = writer.tables[table.title]
-            # The topic may be before or after a change of the keys' spelling, on the other side than the state.
+            # The topic and the checkpoint may be on opposite sides of a change in key encoding.
             if saved["respelled"] or saved["spelling"] != table.spelling:
                 saved["spelling"] = None
 
     def _published_tables(self) -> list[Table]:
-        """Return the tables, once the publication has all their changes."""
+        """Return the tables, after ensuring that the publication covers all their changes."""
         db, spec = self.db, self.runner.spec
         tables = catalog.describe_all(db, spec)
         if spec.publication is None:
@@ -167,7 +167,7 @@ class Session:
             if self.writer.lsn and not is_whole:
                 raise self.runner.lost(f"publication {self.name} was dropped or altered")
             if statements := source.statements_to_publish(db, self.name, tables):
-                # This commit fails if another run has taken over, whose tables may be others.
+                # This commit fails if another run, which may capture different tables, has taken over.
                 self.writer.commit()
                 for statement in statements:
                     db.execute(statement)
@@ -176,7 +176,7 @@ class Session:
         return tables
 
     def _compare(self) -> bool:
-        """Compare the catalog and the topics with the state. Return whether the stream must be started again."""
+        """Reconcile the checkpoint with the catalog and the topics, and return whether to restart the stream."""
         writer = self.writer
         self.runner.ownership.check_topic()
         earlier = set(self.tables)
@@ -219,7 +219,7 @@ class Session:
                 log_once(sentence, f"{sentence}: add these child tables to tables=")
 
     def _has_same_topic(self, table: Table) -> bool:
-        """Create the topic of a table unless it exists, and return whether it is the one that the state describes."""
+        """Create a table's topic if needed, and return whether it is the topic that the checkpoint describes."""
         client = self.runner.client
         if not topics.exists(client, table.topic):
             self.writer.log.forget(table.topic)
@@ -230,7 +230,7 @@ class Session:
         return saved["topic_id"] is None or saved["topic_id"].rpartition("/")[2] == topic_id(scan)
 
     def _add(self, table: Table) -> None:
-        """Put a table into the state, for a topic of which nothing is known."""
+        """Add a table to the checkpoint, assuming nothing about the contents of its topic."""
         writer, client = self.writer, self.runner.client
         self._end_read(table.title)
         writer.log.forget(table.topic)
@@ -243,7 +243,7 @@ class Session:
             lsn=max((saved["lsn"] for saved in writer.tables.values()), default=writer.lsn),
             shape=table.shape,
             reading=True,
-            # An empty topic has no key of another spelling.
+            # An empty topic cannot contain keys in a different encoding.
             spelling=None if any(ends.values()) else table.spelling,
             respelled=False,
         )
@@ -260,7 +260,10 @@ class Session:
             read.file.close()
 
     def _advance_reads(self) -> None:
-        """Give the reads their turn. Loads come first, because the slot cannot advance until they have ended."""
+        """Give the table reads a time slice.
+
+        Topic loads come first, because the slot cannot advance until they finish.
+        """
         deadline = monotonic() + MICRO_BATCH_SECONDS
         self._has_work = False
         for title, read in sorted(self.reads.items(), key=lambda item: item[1].is_loaded):
@@ -275,9 +278,9 @@ class Session:
         self._set_obstacle("read", self.runner.status.waits_for)
 
     def _follow(self) -> None:
-        """Follow one stream from the lowest LSN, until the goal is reached or another stream is needed."""
+        """Stream from the lowest LSN until the goal is reached or the stream must be restarted."""
         runner, writer = self.runner, self.writer
-        # A small topic is loaded at once, so that its table need not stand still.
+        # A small topic finishes loading here, so its table does not have to be excluded from the stream.
         self._advance_reads()
         paused = {title: read for title, read in self.reads.items() if not read.can_follow}
         followed = [table for title, table in self.tables.items() if title not in paused]
@@ -285,7 +288,7 @@ class Session:
         self._check_slot()
         with runner.connect(replication="database") as db:
             stream = replication.Stream(db, self.name, runner.spec.publication_name, writer.lsn)
-            # The server would skip to the slot's LSN without a word, if another reader had just advanced it.
+            # If another reader had just advanced the slot, the server would silently skip to the slot's LSN.
             self._check_slot()
             decoder = Decoder(writer, self.db, stream, followed, self.reads, None if self.reads else runner.goal)
             while not self._has_ended():
@@ -300,7 +303,7 @@ class Session:
                     return
 
     def _run_micro_batch(self, decoder: Decoder, stream: replication.Stream) -> None:
-        """Decode whole transactions until it is time for a commit or for the reads, and commit what needs it."""
+        """Decode whole transactions until a commit or a table read is due, and then commit if necessary."""
         writer, runner = self.writer, self.runner
         awaited = [read.awaited for read in self.reads.values()] if self.reads else [runner.goal, *runner.awaited]
         marks = [lsn for lsn in awaited if lsn is not None and lsn > decoder.committed]

@@ -1,4 +1,4 @@
-"""One run of a sink: resolves its source, and delegates to the steps for a topic or for a table."""
+"""One run of a sink: resolves its source, and delegates to the micro-batch loop for a topic or a table."""
 
 from __future__ import annotations
 
@@ -46,7 +46,7 @@ class SinkRunner(DatabaseRunner):
     kind = "sink"
 
     def __init__(self, spec: SinkSpec, client: Connected, until: str | None) -> None:
-        """Create it without sending a request."""
+        """Create the runner without sending a request."""
         super().__init__(spec.name, spec.url, client, until, start=spec.start)
         self.spec = spec
         self.claim = Claim(self)
@@ -58,7 +58,7 @@ class SinkRunner(DatabaseRunner):
         self._claim_checked_at = monotonic()
 
     def describe(self) -> Description:
-        """Return what the job's status shows."""
+        """Return the description shown in the job's status."""
         return self.description([self._input_topic], [self.table_label(self.spec.table)], table=self.spec.table)
 
     def missing_input(self) -> Obstacle | None:
@@ -66,7 +66,7 @@ class SinkRunner(DatabaseRunner):
         return first_missing(self.client, [table_source.parse(self.spec.topic)], are_tables=self._table is not None)
 
     def await_inputs(self, pause: Callable[[float], object]) -> None:
-        """Wait until the target contains everything that the source contains now."""
+        """Wait until the target has caught up with the source's current contents."""
         super().await_inputs(pause)
         if self._table is not None:
             self._table.await_written(pause)
@@ -110,12 +110,12 @@ class SinkRunner(DatabaseRunner):
         """Check the database, and wait for the source."""
         source = self.spec.topic
         is_table = self._is_table()
-        # The target of a table source can be checked only once its columns are known.
+        # If the source is a table, the target can be checked only once the source's columns are known.
         may_be_table = is_table is not False and "." in source and not self.spec.topic_options()
         self._check_database(has_topic_source=not is_table and not may_be_table)
         if is_table is None:
             if isinstance(self._start, str) and self._start == "latest":
-                # All records of a topic that is created later are new.
+                # If the topic is created later, all of its records are new.
                 self._start = "earliest"
             if self.until is None:
                 is_table = table_source.await_source(self, source)
@@ -198,7 +198,7 @@ class SinkRunner(DatabaseRunner):
         self.note_reset()
 
     def _clear(self, db: Connection, target: Target, saved: Saved | None) -> None:
-        """Delete the rows that a replica has written, or all rows for a topic, whose sink does not track them."""
+        """Delete the rows that a replica wrote. A topic sink does not track its rows, so delete all of them."""
         if (layout := replicas.load_layout(db, target.schema, self.name)) is not None:
             if layout["table_oid"] == target.oid:
                 replicas.Replica(db, self.name, target).delete_written(layout)

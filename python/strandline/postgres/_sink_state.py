@@ -1,7 +1,7 @@
-"""A sink's checkpoint: one row in the table `strandline_state`, beside the table that the sink writes.
+"""A sink's checkpoint: one row in the `strandline_state` table, in the same schema as the target table.
 
-Crash: a micro-batch is one database transaction with the next offsets, the rows and the rejected rows. It first updates
-the checkpoint where the run's id matches, so a run that was replaced writes nothing.
+Crash: a micro-batch is one database transaction that contains the next offsets, the rows and the rejected rows. It
+starts by updating the checkpoint only if the run ID matches, so a superseded run writes nothing.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ if TYPE_CHECKING:
     from strandline.postgres._database import Connection
     from strandline.postgres._target import Target
 
-# `run` is the owner's id, `@`, and the place where it found the checkpoint, by which a later run detects a restore.
+# `run` is the owner's ID, `@`, and the OIDs of the database and this table, which let a later run detect a restore.
 _TABLES = {
     "strandline_state": "name text PRIMARY KEY, run text NOT NULL, topic text NOT NULL, topic_id text, "
     "table_oid bigint NOT NULL, offsets jsonb NOT NULL, unread_since double precision NOT NULL",
@@ -27,7 +27,8 @@ _TABLES = {
 }
 _COLUMNS = "run, table_oid, topic, topic_id, offsets, unread_since"
 _STATE_LOCATION = "SELECT oid || '.' || $1::regclass::oid FROM pg_database WHERE datname = current_database()"
-# Whether a table was created before the checkpoint was written, as in a restore. No ALTER changes a system column.
+# Whether a table was created before the checkpoint row was written, as in a restore. ALTER never changes a system
+# column.
 _IS_OLDER = """
 SELECT age(a.xmin) >= age(s.xmin) FROM pg_attribute a, {state} s
 WHERE attrelid = $1::oid AND attname = 'ctid' AND s.name = $2"""
@@ -39,7 +40,7 @@ class Checkpoint(NamedTuple):
     topic: str
     topic_id: str | None
     offsets: dict[int, int]
-    # A time, in seconds since 1970, at which the topic had no record after the offsets.
+    # A Unix timestamp at which the topic had no records beyond the offsets.
     unread_since: float
 
 
@@ -71,7 +72,7 @@ def _state_table(schema: str) -> str:
 
 
 def load(db: Connection, schema: str, name: str, *, lock: bool = False) -> Saved | None:
-    """Return a sink's row, if it has one."""
+    """Return a sink's checkpoint row, if it has one."""
     if not table_exists(db, _state_table(schema)):
         return None
     query = f"SELECT {_COLUMNS} FROM {_state_table(schema)} WHERE name = $1 {'FOR UPDATE' if lock else ''}"
@@ -87,13 +88,13 @@ def _values(saved: Saved) -> list[object]:
 
 
 def insert(db: Connection, schema: str, name: str, saved: Saved) -> bool:
-    """Insert a sink's row. Return `False` if it already has one."""
+    """Insert a sink's checkpoint row. Return `False` if it already has one."""
     statement = f"INSERT INTO {_state_table(schema)} (name, {_COLUMNS}) VALUES ($1, $2, $3, $4, $5, $6, $7)"
     return bool(db.execute(f"{statement} ON CONFLICT DO NOTHING", [name, *_values(saved)]).rowcount)
 
 
 def delete(db: Connection, schema: str, name: str) -> None:
-    """Delete a sink's row."""
+    """Delete a sink's checkpoint row."""
     db.execute(f"DELETE FROM {_state_table(schema)} WHERE name = $1", [name])
 
 
@@ -101,10 +102,10 @@ class Claim:
     """A run's ownership of the checkpoint, across all of its attempts."""
 
     def __init__(self, runner: BaseRunner[Any]) -> None:
-        """Create it without sending a request."""
+        """Create the claim without sending a request."""
         self._runner = runner
         self._run = runner.id
-        # The backend of the last attempt, which keeps its locks if only this side has lost the connection.
+        # The previous attempt's backend, which keeps its locks if only the client saw the connection drop.
         self._backend: int | None = None
         # The offsets and counts of a micro-batch whose commit has not been acknowledged yet.
         self._pending: tuple[dict[int, int], dict[str, int]] | None = None
@@ -116,7 +117,7 @@ class Claim:
         end_other_backends(db, self._backend if runner.has_loaded_state else None)
         self._backend = db.info.backend_pid
         with db.transaction():
-            # If another process has taken the lock in the meantime, the next attempt ends that one too.
+            # If another process has taken the lock in the meantime, the next attempt terminates its backend too.
             db.execute("SET LOCAL lock_timeout = '5s'")
             saved = load(db, target.schema, runner.name, lock=True)
             runner.check_owner(None if saved is None else saved.run.partition("@")[0] or None)
@@ -131,7 +132,7 @@ class Claim:
         return checkpoint
 
     def check_table(self, db: Connection, target: Target, saved: Saved) -> None:
-        """Reject a table with another id, unless it was restored together with the checkpoint."""
+        """Reject a table with a different OID, unless it was restored together with the checkpoint."""
         if saved.table_oid == target.oid:
             return
         runner = self._runner
@@ -163,7 +164,7 @@ class Claim:
         self._pending = checkpoint.offsets, counts
 
     def note_committed(self, checkpoint: Checkpoint) -> None:
-        """Publish the checkpoint that the database has."""
+        """Publish the checkpoint that is committed in the database."""
         if self._pending is not None and self._pending[0] == checkpoint.offsets:
             self._runner.count(**self._pending[1])
         self._pending = None

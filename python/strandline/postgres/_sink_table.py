@@ -40,10 +40,10 @@ def bookmark_of(checkpoint: Checkpoint | None, layout: Layout | None) -> Bookmar
 
 
 class TableMicroBatchLoop:
-    """The micro-batches of one connection."""
+    """The micro-batch loop for one database connection."""
 
     def __init__(self, runner: SinkRunner, db: Connection, source: TableSource) -> None:
-        """Create it without sending a request."""
+        """Create the loop without sending a request."""
         self._runner = runner
         self._spec = runner.spec
         self._db = db
@@ -55,7 +55,7 @@ class TableMicroBatchLoop:
         self._layout: Layout
 
     def close(self) -> None:
-        """Release its resources."""
+        """Release the value converter's resources."""
         self._values.close()
 
     def run(self, arrivals: Arrivals) -> None:
@@ -138,7 +138,7 @@ class TableMicroBatchLoop:
         return Checkpoint(version.table.topic, version.cursor.id_to_save, dict.fromkeys(version.ends, 0), time.time())
 
     def _check_site(self, version: TableVersion, checkpoint: Checkpoint) -> None:
-        """Stop on a cluster that a failover has left behind."""
+        """Fail if this cluster is no longer the primary after a failover."""
         lineage = version.cursor.lineage
         if lineage.continues(checkpoint.topic_id):
             lineage.check_failovers(self._runner.job, f"table {self._spec.table}", failovers_in(checkpoint.topic_id))
@@ -180,7 +180,7 @@ class TableMicroBatchLoop:
         statement = ddl.change_type(self._db, target, column, kind)
         if is_lossy:
             problem += ", which rounds or alters values"
-            # That may be intended in a table that was created that way, but a migration must not introduce it.
+            # A lossy type may be intentional if the table was created that way, but a migration must not introduce one.
             if previous_kind is not None and not ddl.is_lossy(column, previous_kind):
                 raise self._error(problem, statement)
         self._runner.log_once(statement, f"found that {problem}. To match the source, run {statement}")

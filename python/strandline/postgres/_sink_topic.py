@@ -38,7 +38,7 @@ if TYPE_CHECKING:
     from strandline.typing import ValueReading
 
 _OUT_OF_ORDER = " (sinks do not write rows in foreign key dependency order)"
-# A partition, an offset, and why the record there is invalid.
+# The partition and offset of an invalid record, and the reason.
 Rejection = tuple[int, int, str]
 
 
@@ -91,7 +91,7 @@ def describe_target(runner: SinkRunner, db: Connection) -> Target:
 
 
 class TopicMicroBatchLoop:
-    """The micro-batches of one connection."""
+    """The micro-batch loop for one database connection."""
 
     def __init__(self, runner: SinkRunner, db: Connection) -> None:
         """Verify the checkpoint, and take ownership of it."""
@@ -133,7 +133,7 @@ class TopicMicroBatchLoop:
         """Write micro-batches until the run is stopped, or has reached `until`."""
         runner = self._runner
         cursor = self._cursor
-        # The ends of the topic at an earlier time. Once they are read, all other records are newer than that time.
+        # A time and the topic's end offsets at that time. Once they are reached, all unread records are newer.
         milestone = time.time(), cursor.checked_log().positions
         for sentence in cautions(self._db, runner.spec, self._target):
             runner.log_once(sentence, sentence)
@@ -190,7 +190,7 @@ class TopicMicroBatchLoop:
             checkpoint = checkpoint._replace(unread_since=milestone[0])
         with db.transaction():
             runner.claim.save(db, target, checkpoint)
-            # A deferred constraint would fail at the commit, where no row can be named.
+            # A deferred constraint would fail at commit, where the offending row cannot be identified.
             db.execute("SET CONSTRAINTS ALL IMMEDIATE")
             rejected = len(self._write(db, target, rows)) if rows.num_rows else 0
             self._check_same_table(targets.oid_of(db, runner.spec.table))
@@ -203,7 +203,7 @@ class TopicMicroBatchLoop:
         runner.claim.note_committed(checkpoint)
 
     def _check_selected_columns(self) -> bool:
-        """Stop if `columns` has a field that the captured table lacks. Return whether the topic is a capture's."""
+        """Fail if `columns` names a field that the captured table lacks. Return whether that could be checked."""
         if self._runner.spec.columns is None or (upstream := _upstream(self._runner)) is None:
             return False
         if missing := [field for field in chosen_fields(self._runner.spec) if field not in upstream.columns]:
@@ -213,19 +213,19 @@ class TopicMicroBatchLoop:
         return True
 
     def _check_fields(self, reader: Reader) -> None:
-        """Stop before a step that would lose a field, or write nulls for a column that is gone."""
+        """Fail before a micro-batch that would lose a field, or write nulls for a column that no longer exists."""
         if self._runner.spec.columns is None:
             if lacking := self._without_dropped(reader.left_out):
                 raise reader.lacks_columns(lacking)
         elif not self._check_selected_columns() and reader.left_out:
-            # Any other topic may have a field that is only rare.
+            # In a topic that is not from a capture, the field may just be rare, so only warn.
             for field in sorted(reader.empty_fields):
                 others = ", ".join(reader.left_out[:10])
                 sentence = f"found no value for the field {field!r} of columns=, but the records have {others}"
                 self._runner.log_once(f"field {field}", f"{sentence}. It writes null, so check the name")
 
     def _without_dropped(self, fields: list[str]) -> list[str]:
-        """Return the fields that a copy needs. A later event replaces each row with a column that was dropped."""
+        """Exclude the fields that the captured table has dropped, because later events replace those rows."""
         while fields and self._runner.spec.key and (upstream := _upstream(self._runner)) is not None:
             if (needed := [field for field in fields if field in upstream.columns]) or not upstream.reading:
                 self._runner.report(waits_for=None)
@@ -236,7 +236,7 @@ class TopicMicroBatchLoop:
         return fields
 
     def _write(self, db: Connection, target: Target, rows: pa.Table) -> list[Rejection]:
-        """Write the rows that fit, and return the others. Without ``errors="reject"`` the first of those stops it."""
+        """Write the valid rows and return the invalid ones. Without ``errors="reject"``, raise on the first."""
         is_bad, stops = rows["reason"].is_valid(), self._runner.spec.errors == "raise"
         bad = rows.select(["partition", "offset", "reason"]).filter(is_bad)
         if bad.num_rows:
@@ -257,12 +257,12 @@ class TopicMicroBatchLoop:
         return PipelineError(f"{self._runner.title} cannot write {record} to table {spec.table}: {why}. {_advice(why)}")
 
     def _write_valid_rows(self, db: Connection, target: Target, rows: pa.Table) -> Iterator[Rejection]:
-        """Write rows in their order. Halve a part that fails until a row that does not fit is alone, and yield that."""
+        """Write rows in order, bisecting any failed chunk to isolate and yield each invalid row."""
         first = 0
         size = rows.num_rows
-        # The end of the last part that has failed, and the place after the last row that did not fit.
+        # The end of the last failed chunk, and the index after the last invalid row.
         suspect_end = after_misfit = 0
-        # The rows in the temporary table, where also those of a failed part slow down each later one.
+        # The number of rows in the temporary table. Dead rows from failed chunks also slow down later writes.
         staged = 0
         while first < rows.num_rows:
             self._runner.pause(0)
@@ -280,7 +280,7 @@ class TopicMicroBatchLoop:
             else:
                 yield part["partition"][0].as_py(), part["offset"][0].as_py(), _rejection_reason(error, target, part)
                 first += 1
-                # The next misfit may well be as far away as this one was.
+                # Assume that the next invalid row is about as far away as this one was.
                 size = first - after_misfit
                 suspect_end = after_misfit = first
 

@@ -1,4 +1,4 @@
-"""The server, the publication and the slot of a capture."""
+"""Checks and manages a capture's source server, publication and replication slot."""
 
 from __future__ import annotations
 
@@ -28,7 +28,10 @@ WHERE mode = 'RowExclusiveLock' AND granted AND relation::bigint = ANY ($1::bigi
 
 
 class Slot(NamedTuple):
-    """A replication slot. `current` is the server's LSN, and `held` the bytes of WAL that the slot keeps."""
+    """A replication slot.
+
+    `current` is the server's current LSN, and `held` is the bytes of WAL that the slot retains.
+    """
 
     confirmed: int | None
     is_lost: bool | None
@@ -38,7 +41,7 @@ class Slot(NamedTuple):
 
 
 def check_server(db: Connection, spec: CaptureSpec) -> None:
-    """Refuse a server or a role that cannot have the publication and the slot."""
+    """Reject a server or role that cannot support logical replication."""
     if db.info.server_version < 140000:
         raise refusal(spec, f"the server is PostgreSQL {db.info.server_version // 10000}: it must be 14 or later")
     query = """
@@ -55,7 +58,7 @@ def check_server(db: Connection, spec: CaptureSpec) -> None:
 
 
 def check_room(db: Connection, spec: CaptureSpec) -> None:
-    """Refuse to begin if the publication or the slot could not be created."""
+    """Reject a first run if the publication or the slot could not be created."""
     if spec.publication is None and not one(db, "SELECT has_database_privilege(current_database(), 'CREATE')"):
         statement = f"GRANT CREATE ON DATABASE {quoted(db.info.dbname)} TO {quoted(db.info.user)}"
         advice = f"run {statement}, or select an existing publication with publication="
@@ -71,12 +74,12 @@ def publication(db: Connection, name: str) -> dict[str, Any] | None:
 
 
 def has_all_changes(options: dict[str, Any]) -> bool:
-    """Return whether a publication has all kinds of changes."""
+    """Return whether a publication publishes inserts, updates, deletes and truncates."""
     return all(options[f"pub{operation}"] for operation in ("insert", "update", "delete", "truncate"))
 
 
 def check_published(db: Connection, spec: CaptureSpec, tables: Sequence[Table]) -> None:
-    """Refuse a publication that lacks changes of these tables."""
+    """Reject a publication that does not cover all changes to these tables."""
     name = spec.publication_name
     if (options := publication(db, name)) is None:
         statement = f"CREATE PUBLICATION {quoted(name)} FOR TABLE {', '.join(table.sql for table in tables)}"
@@ -90,9 +93,10 @@ def check_published(db: Connection, spec: CaptureSpec, tables: Sequence[Table]) 
 
 
 def statements_to_publish(db: Connection, name: str, tables: Sequence[Table]) -> list[str]:
-    """Return the statements that give the capture's own publication exactly these tables.
+    """Return the statements that make the capture's own publication contain exactly these tables.
 
-    Each has one table, so none holds a lock while it waits for another. A column list would make updates fail.
+    Each statement covers one table, so none holds a lock while waiting for another. Column lists are not used, because
+    they would make updates fail.
     """
     alter = f"ALTER PUBLICATION {quoted(name)}"
     options = publication(db, name)
@@ -110,23 +114,23 @@ def statements_to_publish(db: Connection, name: str, tables: Sequence[Table]) ->
 
 
 def slot(db: Connection, name: str) -> Slot | None:
-    """Return a slot of the server, if it exists."""
+    """Return a replication slot, if it exists."""
     row = db.execute(_SLOT, [name]).fetchone()
     return None if row is None else Slot(*row)
 
 
 def free_slot(db: Connection, name: str) -> None:
-    """End the backend that has a slot, and wait until it is gone."""
+    """Terminate the backend that is using a slot, and wait for it to exit."""
     db.execute("SELECT pg_terminate_backend(active_pid, 5000) FROM pg_replication_slots WHERE slot_name = $1", [name])
 
 
 def flushed_end(db: Connection) -> int:
-    """Return an LSN after all commits so far, also asynchronous ones, which the stream is sure to reach."""
+    """Return an LSN after all commits so far, including asynchronous ones, that the stream is certain to reach."""
     with db.transaction():
         db.execute("SET LOCAL synchronous_commit = local")
         return int(one(db, "SELECT pg_logical_emit_message(true, 'strandline', ''::text) - '0/0'"))
 
 
 def writers(db: Connection, table: Table) -> dict[str, int | None]:
-    """Return the backend of each transaction that has written a table and has not ended. A prepared one has none."""
+    """Map each open transaction that has written to a table to its backend PID, or `None` if it is prepared."""
     return dict(db.execute(_WRITERS, [table.oids]).fetchall())

@@ -1,4 +1,4 @@
-"""The descriptions of a sink and a capture."""
+"""The configuration of sinks and captures."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ class SinkSpec:
     batch_rows: int
 
     def __post_init__(self) -> None:
-        """Refuse what cannot work together."""
+        """Reject invalid arguments and combinations."""
         problems = [
             (not re.fullmatch(r"[\w.-]{1,240}", self.name, re.ASCII), "its name must be a valid topic name"),
             (
@@ -51,14 +51,14 @@ class SinkSpec:
         _raise_first_problem(f"sink {self.name!r}", problems)
 
     def topic_options(self) -> list[str]:
-        """Return the given options that apply only to a topic."""
+        """Return the names of the options that were set but apply only to a topic source."""
         defaults = {"key_format": "auto", "value_format": "auto", "errors": "raise", "start": "earliest"}
         return [name for name, default in defaults.items() if getattr(self, name) != default]
 
 
 @dataclass(frozen=True)
 class CaptureSpec:
-    """The arguments of `Capture`. `tables` has the chosen columns of each table, or `None` for all of them."""
+    """The arguments of `Capture`. `tables` maps each table to its selected columns, or `None` for all columns."""
 
     name: str
     url: str = field(repr=False)
@@ -67,11 +67,11 @@ class CaptureSpec:
 
     @property
     def publication_name(self) -> str:
-        """The publication that it streams: the given one, or else its own."""
+        """The publication to stream: the user's if one was given, and otherwise the capture's own."""
         return self.publication or self.name
 
     def __post_init__(self) -> None:
-        """Refuse what cannot work together."""
+        """Reject invalid arguments."""
         problems = [
             (
                 not re.fullmatch(r"[a-z0-9_]{1,63}", self.name),

@@ -1,7 +1,8 @@
-"""The table of a sink: its columns, and the statements that write rows to it.
+"""A sink's target table: its columns, and the statements that write rows to it.
 
-Rows go in by COPY as CSV, so the server parses each text. Upserts go through a temporary table, in which the server
-compares the keys. So do the rows of a table with a `timestamp`, whose own parser would drop an offset.
+Rows are loaded with COPY in CSV format, so the server parses each value. Upserts are staged in a temporary table, where
+the server compares the keys. Rows are also staged if the table has a `timestamp` column, because that type's parser
+would drop a UTC offset.
 """
 
 from __future__ import annotations
@@ -24,7 +25,7 @@ if TYPE_CHECKING:
 
 STAGE = "pg_temp.strandline_stage"
 _COPIED_ROWS = 16_384
-# A TRUNCATE of the temporary table costs about as much as passing over so many dead rows for some writes.
+# Truncating the temporary table costs about as much as skipping this many dead rows over a few writes.
 STALE_ROWS = 2000
 
 # A domain is resolved to its base type, because a delete leaves nulls in the other columns of the temporary table.
@@ -62,7 +63,7 @@ class Column(NamedTuple):
 
 @dataclass(frozen=True)
 class Target:
-    """A table as the catalog describes it. `written` has the columns that get values."""
+    """A target table as described by the catalog. `written` lists the columns that the sink writes."""
 
     oid: int
     schema: str
@@ -78,7 +79,7 @@ class Target:
 
 
 def oid_of(db: Connection, table: str) -> int | None:
-    """Return the id of a table, which changes if the table is recreated."""
+    """Return a table's OID, which changes if the table is recreated."""
     oid: int | None = one(db, "SELECT to_regclass($1)::oid::bigint", table_name(table))
     return oid
 
@@ -94,7 +95,7 @@ def describe_all(db: Connection, spec: SinkSpec) -> Target | None:
 
 
 def describe(db: Connection, spec: SinkSpec) -> Target | None:
-    """Return the table for a topic, if it exists. Reject one that does not match `columns` and `key`."""
+    """Return a topic sink's target table, if it exists. Reject a table that does not match `columns` and `key`."""
     if (target := describe_all(db, spec)) is None:
         return None
     writable = [column.name for column in target.written]
@@ -127,7 +128,7 @@ def missing_index(db: Connection, target: Target) -> str | None:
 
 
 def create_stage(db: Connection, target: Target) -> None:
-    """Create the temporary table for these columns, if they need it."""
+    """Create the temporary staging table, if the target needs one."""
     if target.is_staged:
         columns = ", ".join(f"c{index} {column.staged}" for index, column in enumerate(target.written))
         db.execute(f"DROP TABLE IF EXISTS {STAGE}")
@@ -135,14 +136,14 @@ def create_stage(db: Connection, target: Target) -> None:
 
 
 def truncate_stage(db: Connection, target: Target) -> None:
-    """Free the temporary table of the rows of earlier writes in the same transaction."""
+    """Clear the dead rows that earlier writes in this transaction left in the temporary table."""
     if target.is_staged:
         db.execute(f"TRUNCATE {STAGE}")
 
 
 def copy_rows(db: Connection, destination: str, rows: pa.Table) -> None:
-    """Copy text columns into a table, which may be followed by a column list."""
-    # Each text is quoted, so only a null is an empty field.
+    """Copy string columns into `destination`, which is a table name with an optional column list."""
+    # Every string is quoted, so only a null becomes an empty field.
     options = pyarrow.csv.WriteOptions(include_header=False)
     with db.cursor().copy(f"COPY {destination} FROM STDIN (FORMAT csv)") as copy:
         for batch in rows.to_batches(_COPIED_ROWS):
@@ -152,10 +153,10 @@ def copy_rows(db: Connection, destination: str, rows: pa.Table) -> None:
 
 
 def try_to_write(db: Connection, target: Target, rows: pa.Table, *, is_last: bool) -> psycopg.Error | None:
-    """Write all rows or none under a savepoint, and return the error if one of them does not fit.
+    """Write the rows atomically under a savepoint, and return the error if any row is invalid.
 
-    The rows have the columns `c0`, `c1` and so on, `deleted` and `turn`, which is their order. The search for a row
-    that does not fit makes many small writes, so each has as few messages as it can.
+    The rows have the columns `c0`, `c1` and so on, `deleted`, and the sequence number `turn`. Bisecting for an invalid
+    row makes many small writes, so each write uses as few round trips as possible.
     """
     staged = [f"c{index}" for index in range(len(target.written))]
     try:

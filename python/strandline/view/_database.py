@@ -21,9 +21,9 @@ from strandline._sql.tables import quoted
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
-# The name of the attached file. It has a space, so that no query means it by accident.
+# The name of the attached database. The space keeps queries from referring to it by accident.
 _FILE = "strandline inputs"
-# After so many changed rows the file is written, which compresses new rows and frees the room of deleted ones.
+# Checkpoint the file after this many changed rows, which compresses new rows and reclaims the space of deleted ones.
 _CHECKPOINT_ROWS = 500_000
 
 
@@ -60,7 +60,7 @@ class Slot:
 
 
 class Database:
-    """A connection, and the file with its tables."""
+    """A DuckDB connection and the temporary file that stores its tables."""
 
     def __init__(self) -> None:
         """Create the file."""
@@ -78,7 +78,7 @@ class Database:
             }
             self.connection = stack.enter_context(duckdb.connect(config=config))
             self.connection.execute("SET TimeZone = 'UTC'")
-            # In a notebook that cannot show a progress bar, DuckDB refuses even to switch it off.
+            # In a notebook that cannot show a progress bar, DuckDB raises an error even when disabling it.
             with suppress(duckdb.InvalidInputException):
                 self.connection.execute("SET enable_progress_bar = false")
             file = directory / "inputs.duckdb"
@@ -102,7 +102,7 @@ class Database:
 
     def spill(self, rows: pa.Table) -> pa.Table:
         """Return a memory-mapped copy of a table, which the operating system can page out."""
-        # A cleaner of temporary files may have removed the directory, which is usually empty.
+        # A temp file cleaner may have removed the directory, because it is usually empty.
         self._directory.mkdir(mode=0o700, exist_ok=True)
         path = self._directory / f"rows-{next(self._numbers)}.arrow"
         with pa.OSFile(str(path), "wb") as file, pa.ipc.new_stream(file, rows.schema) as writer:
@@ -123,20 +123,20 @@ class Database:
 
     @contextmanager
     def _registered(self, **tables: Any) -> Iterator[None]:
-        """Give rows the names `"strandline KEYWORD"` within the block."""
+        """Register each table under the name `"strandline KEYWORD"` for the duration of the block."""
         for name, rows in tables.items():
             self.connection.register(f"strandline {name}", rows)
         try:
             yield
         finally:
-            # After an error, the transaction takes no further statement, and its rollback drops the names.
+            # After an error, the transaction rejects further statements, and its rollback drops the names.
             with suppress(duckdb.Error):
                 for name in tables:
                     self.connection.unregister(f"strandline {name}")
 
     @contextmanager
     def rolled_back(self) -> Iterator[None]:
-        """Undo all that the block creates. Within it, `now()` is one and the same time."""
+        """Run the block in a transaction that is rolled back afterwards. `now()` is constant within it."""
         self.connection.begin()
         try:
             yield
@@ -144,7 +144,7 @@ class Database:
             self.connection.rollback()
 
     def note_changed(self, rows: int) -> None:
-        """Count rows that were added or deleted, and write the file if they are many."""
+        """Count added or deleted rows, and checkpoint the file once there are enough."""
         self._changed_rows += rows
         if self._changed_rows >= _CHECKPOINT_ROWS:
             self.connection.execute(f"CHECKPOINT {quoted(_FILE)}")

@@ -20,7 +20,7 @@ if TYPE_CHECKING:
     from strandline._base.clients import Connected
     from strandline._sql.view_tables import ViewState
 
-# A display spends at most a tenth of its time on a result with more rows than this.
+# For a result with more rows than this, a display spends at most a tenth of its time reading.
 _LARGE_RESULT = 10_000
 _REST_FACTOR = 9
 

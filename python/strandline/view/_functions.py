@@ -27,7 +27,7 @@ _CLOCK_FUNCTIONS = {
 
 
 class UnstableCalls(NamedTuple):
-    """The name of one function of each kind that a query calls, directly or through a macro."""
+    """The name of one clock function and one volatile function that a query calls, directly or through a macro."""
 
     clock: str | None
     volatile: str | None

@@ -1,4 +1,4 @@
-"""Keeps an input in step with its topic. When in doubt, the input is reloaded.
+"""Keeps a query input in sync with its topic, falling back to a full reload when in doubt.
 
 An input stores only the columns that the query uses. A keyed input reads keys first and then decodes only the current
 records, so that superseded records affect neither its types nor its errors.
@@ -32,7 +32,7 @@ if TYPE_CHECKING:
 
 # New batches are stored together until they reach this size, because each partition yields its own small batch.
 _APPEND_BYTES = 1 << 20
-# The number of deleted keys that never justifies a reload.
+# Up to this many deleted keys never trigger a reload.
 _TOLERATED_TOMBSTONES = 1_000_000
 # The pause before types are inferred again, as a multiple of the duration of the last load.
 _REINFERENCE_REST = 19

@@ -36,23 +36,24 @@ _T = TypeVar("_T")
 
 
 class LacksRecords(Exception):
-    """The query cannot be bound, and an input has no value that would show its columns. The message names it."""
+    """The query cannot be bound, and an input has no records to infer columns from. The message names that input."""
 
 
 class LiveQuery:
     """A query and its inputs."""
 
     def __init__(self, client: Connected, spec: QuerySpec, by: list[str], pause: Callable[[float], object]) -> None:
-        """Resolve the names of the query; reads no records yet.
+        """Resolve the query's table names, without reading any records.
 
-        Raises `UnknownTopicOrPartitionError` for a table that does not exist, and `NotReady` for that of a job.
+        Raises `UnknownTopicOrPartitionError` if a table does not exist, and `NotReady` if a job's table is not
+        available yet.
         """
         self._client = client
         self.spec = spec
         self.by = by
         self.database = Database()
         self.inputs: dict[Name, Input] = {}
-        # The topic with the state of each job whose tables it reads, and its end when those tables were found.
+        # For each upstream job's state topic: its ID and offset ranges when the job's tables were last resolved.
         self._state_ends: dict[str, tuple[str, Ranges] | None] = {}
         # The number of times that an input has been loaded.
         self.load_count = 0
@@ -97,7 +98,7 @@ class LiveQuery:
         self.table_names = {*sources, *found.given}
 
     def _topic_of(self, name: Name, scan: Scan) -> Any:
-        """Return the topic of a scan that a keyword gives."""
+        """Return the topic of a scan that was passed as a keyword argument."""
         topic = self._client.topic(scan.topic)
         if scan._native.most is not None:
             raise ValueError(f"table {name[0]} is a scan with a limit, which cannot follow a topic: pass a DataFrame")
@@ -107,21 +108,21 @@ class LiveQuery:
         return topic
 
     def close(self) -> None:
-        """Delete its tables."""
+        """Close the database, which deletes the input tables."""
         self.database.close()
 
     def interrupt(self) -> None:
-        """End the statement that runs. Any thread may call this."""
+        """Interrupt the running statement. This may be called from any thread."""
         self.database.connection.interrupt()
 
     def poll(self) -> bool:
-        """Fix the ends of all inputs, and return whether one of them has news. Raises `NotReady`."""
+        """Snapshot the end offsets of all inputs, and return whether any input has changed. Raises `NotReady`."""
         self._find_job_tables()
         self._logs = {name: table.source.log() for name, table in self.inputs.items()}
         return any(table.has_news(self._logs[name]) for name, table in self.inputs.items())
 
     def _find_job_tables(self) -> None:
-        """Take the tables of jobs from their last states, if one of those has changed."""
+        """Resolve upstream jobs' tables from their latest checkpoints, if any checkpoint has changed."""
         scans = {topic: self._client.topic(topic).scan(columns=["offset"]) for topic in self._state_ends}
         ends = {topic: (topic_id(scan), scan._ranges) for topic, scan in scans.items()}
         if ends == self._state_ends:
@@ -136,7 +137,7 @@ class LiveQuery:
         self._state_ends.update(ends)
 
     def seen_ends(self) -> dict[tuple[str, int], int]:
-        """Return the ends that the last `poll` has fixed. The tables of a job change only with its state."""
+        """Return the end offsets seen by the last `poll`. For a job's tables, use those of its state topic."""
         ends = {}
         for name, log in self._logs.items():
             if not isinstance(self.inputs[name].source, JobSource):
@@ -147,14 +148,14 @@ class LiveQuery:
         return ends
 
     def lost_offsets(self) -> Iterator[tuple[str, int, int]]:
-        """Yield the topic, the partition and the log start wherever an input would begin earlier than its log."""
+        """Yield the topic, partition and log start offset wherever an input's start has been deleted from the log."""
         for name, table in self.inputs.items():
             for partition, first, _ in () if isinstance(table.source, JobSource) else self._logs[name].ranges:
                 if first > 0 and table.ranges[partition][0] == first:
                     yield table.source.topic.name, partition, first
 
     def update(self, *, must_load: bool = False) -> None:
-        """Read the inputs up to the ends of the last `poll`."""
+        """Read the inputs up to the end offsets seen by the last `poll`."""
         for name, table in self.inputs.items():
             table.update(self._logs[name], self._wanted, must_load=must_load)
             if not table.was_loaded:

@@ -33,7 +33,7 @@ _OWNERSHIP_CHECK_INTERVAL = 1.0
 
 
 class MicroBatchLoop:
-    """The refreshes of one producer. Discard it after any failure, because its memory may be ahead of the topic."""
+    """The refresh loop for one producer. Discard it after any failure, because its state may be ahead of the topic."""
 
     def __init__(self, runner: ViewRunner, log: StateLog[ViewState], query: LiveQuery) -> None:
         """Save the run's ID, which stops any other run, and load the stored result."""
@@ -107,12 +107,12 @@ class MicroBatchLoop:
 
     def _check_topic(self) -> None:
         if self._output.was_deleted():
-            # Another program may have recreated the topic for its own records.
+            # Another application may have recreated the topic for its own records.
             self._runner.prepare()
             self._load_topic()
 
     def take(self) -> None:
-        """Refresh the result, and verify it, if either is due."""
+        """Run a refresh and a consistency check, if either is due."""
         started_at = monotonic()
         has_changes = self._query.poll()
         if has_changes:
@@ -238,7 +238,7 @@ class MicroBatchLoop:
         )
 
     def _commit(self, result: Result, changes: Changes, counter: str) -> None:
-        """Commit the open transaction with a new checkpoint, and increment a counter of the status."""
+        """Commit the open transaction with a new checkpoint, and increment the status counter named `counter`."""
         runner = self._runner
         refresher = self._refresher
         for kind, warning in view_warnings.after_refresh(self._spec, self._query, refresher):

@@ -50,7 +50,7 @@ def _last_statement(connection: Any, query: str) -> Node | None:
 
 
 def _final_order_by(query: str) -> str:
-    """Return the last statement from its top-level ORDER BY on, for statements without a syntax tree."""
+    """Return the text of the last statement starting at its top-level ORDER BY, for when it has no syntax tree."""
     start = None
     depth = 0
     for token, following in pairwise(syntax.tokens(duckdb, query)):

@@ -1,4 +1,4 @@
-"""Decides whether a view may overwrite the topic with its name."""
+"""Decides whether a view may overwrite the topic that has the view's name."""
 
 from __future__ import annotations
 

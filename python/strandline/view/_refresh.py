@@ -40,7 +40,7 @@ class Refresher:
         self.ordering = Ordering([])
         # The cached statement that refreshes derived groups.
         self._statement: str | None = None
-        # The result columns, the input loads and the largest input on which the plan is based.
+        # The plan's basis: the result columns, the number of input loads, and the largest input.
         self._columns: list[list[str]] = []
         self._load_count = 0
         self._largest: Name | None = None
@@ -57,7 +57,7 @@ class Refresher:
 
     @property
     def reason(self) -> str:
-        """Why the view has its mode."""
+        """The reason for the view's refresh mode."""
         if self.grouping is None:
             return self._obstacle or (
                 "no GROUP BY column in the result is computed from one input that occurs once "
@@ -203,7 +203,7 @@ class Refresher:
     def whole_and_halves(self) -> tuple[Result, list[Result]]:
         """Run the query on all rows, and on each half of the groups of `by`. All three runs see the same `now()`.
 
-        No halves are returned if they have other columns, because such a result always leads to a full refresh.
+        The halves are omitted if their columns differ from the full result's, since that always forces a full refresh.
         """
         query = self._query
 
@@ -223,7 +223,7 @@ class Refresher:
         return whole, [lower.filter(pc.less_equal(lower.groups, bound)), upper.filter(pc.greater(upper.groups, bound))]
 
     def _middle_group(self, declared: Grouping) -> int:
-        """Return a hash with groups on both sides, if there are at least two groups."""
+        """Return a hash value that splits the groups into two non-empty halves, if there are at least two groups."""
         tables = [self._query.inputs[name].rows.table_sql for name in declared.inputs]
         groups = " UNION ALL ".join(f"SELECT {declared.result_hash} FROM ({table})" for table in tables)
         ends = self._query.database.fetch(f"SELECT min(hash), max(hash) FROM ({groups}) AS groups(hash)")

@@ -37,7 +37,7 @@ class Result(NamedTuple):
 
     # The name and DuckDB type of each column.
     columns: list[list[str]]
-    # The rows, in the carriers of those types.
+    # The rows, with each column in the Arrow carrier type for its DuckDB type.
     rows: pa.Table
     # The group of each row, if the view is incremental.
     groups: pa.ChunkedArray | None = None
@@ -50,7 +50,7 @@ class Result(NamedTuple):
 class Changes(NamedTuple):
     """What a refresh must write."""
 
-    # Whether each row of the result is new or changed, and the encoded rows for which that is true.
+    # A mask of the result rows that are new or changed, and those rows in encoded form.
     is_changed: pa.ChunkedArray
     upserts: pa.Table
     deleted_keys: pa.ChunkedArray
@@ -64,7 +64,7 @@ def json_of(rows: pa.Table) -> pa.Array:
 
 
 def column_of(names: list[str], name: str, argument: str) -> str:
-    """Return the column of a result that an argument names. Case does not matter, as in SQL."""
+    """Return the result column that an argument names, matching case-insensitively as in SQL."""
     for column in names:
         if column.lower() == name.lower():
             return column

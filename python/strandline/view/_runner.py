@@ -52,7 +52,7 @@ class ViewRunner(BaseRunner[ViewStatus]):
         # Why this run has stopped deriving groups, if it has.
         self.fallback_reason: str | None = None
         self._query: LiveQuery | None = None
-        # The input topics, and the partitions of those that a scan restricts; `None` until they are needed or resolved.
+        # The input topics (`None` until first needed), and the partitions of any topic that a scan restricts.
         self._inputs: list[str] | None = None
         self._partitions: dict[str, list[int]] = {}
 
@@ -115,7 +115,7 @@ class ViewRunner(BaseRunner[ViewStatus]):
         if not topics.exists(self.client, self.name):
             return
         if not clear and stored.FORMAT.last(self.job, self.client) is None:
-            # There is nothing to forget, and a checkpoint would claim the topic.
+            # There is nothing to reset, and writing a checkpoint would claim the topic.
             return
         timeout = longest_transaction(self.client)
         with closing(StateLog(self.job, self.client, stored.FORMAT, transaction_timeout_ms=timeout)) as log:
@@ -147,14 +147,14 @@ class ViewRunner(BaseRunner[ViewStatus]):
             raise errors.JobError(f"{self.title} failed: {error}") from error
 
     def may_pass(self, error: Exception) -> bool:
-        """Return whether another attempt may succeed, as it does if records were deleted while they were read."""
+        """Return whether the error may be transient, such as records being deleted while they were read."""
         return isinstance(error, errors.OffsetOutOfRangeError) or super().may_pass(error)
 
     def attempt(self) -> None:
         """Load the inputs and the result with a new producer, and start refreshing."""
         self.ownership.check()
         with self._explained(), closing(self._resolved_query()) as query:
-            # Another program may have filled the result topic while the view waited for its inputs.
+            # Another application may have written to the result topic while the view waited for its inputs.
             self.prepare()
             self._query = query
             self._note_inputs(query)

@@ -1,4 +1,4 @@
-"""Where the records of an input come from, and how they become rows."""
+"""The sources of a view's inputs, which select records and decode them into rows."""
 
 from __future__ import annotations
 
@@ -21,34 +21,34 @@ if TYPE_CHECKING:
     from strandline._sql.job_tables import Found
     from strandline._strandline import NativeScan, Topic
 
-# The columns that an input adds for itself. Fields may begin with underscores, so the prefix is a control code.
+# An input's internal columns. The prefix is a control character because field names can start with underscores.
 PARTITION, OFFSET, TIMESTAMP = (f"\x1f{name}" for name in ("partition", "offset", "timestamp"))
 _POSITIONS = {"partition": PARTITION, "offset": OFFSET, "timestamp": TIMESTAMP}
 
 
 class Outgrown(Exception):
-    """A record does not fit the columns or the formats that earlier records have given."""
+    """A record does not match the columns or formats that were inferred from earlier records."""
 
 
 class Source(ABC):
-    """The records of an input."""
+    """The source of an input's records."""
 
     def __init__(self, topic: Topic, *, is_keyed: bool) -> None:
-        """Create it. A keyed input has the last record of each key, and any other input has all records."""
+        """Create a source. A keyed input keeps the last record for each key, and any other input keeps all records."""
         self.topic = topic
         self.is_keyed = is_keyed
         # The partitions to read; `None` means all.
         self.partitions: list[int] | None = None
-        # Whether no record has a value yet, so that the columns are not known.
+        # Whether no record has a value yet, in which case the columns are unknown.
         self.lacks_values = False
         self._has_warned_of_configs = False
 
     @abstractmethod
     def log(self) -> NativeScan:
-        """Return the committed records that exist now."""
+        """Return a scan of the currently committed records."""
 
     def since_start(self, log: NativeScan) -> tuple[NativeScan, int | None]:
-        """Return the records from the input's start on, and that start in milliseconds if it is a time."""
+        """Return the records at or after the input's start, and that start in milliseconds if it is a time."""
         return log, None
 
     def snapshot(self, records: NativeScan) -> NativeScan:
@@ -61,11 +61,11 @@ class Source(ABC):
 
     @abstractmethod
     def choose_columns(self, records: NativeScan, wanted: Collection[str] | None) -> None:
-        """Choose the columns and their types for these records. `wanted` has names in lower case; `None` means all."""
+        """Choose the columns and types for these records. `wanted` holds lowercase names, or `None` for all."""
 
     @abstractmethod
     def widen(self, records: NativeScan) -> None:
-        """Choose types that fit every value of these records."""
+        """Widen the column types to fit every value in these records."""
 
     @abstractmethod
     def empty(self) -> pa.Table:
@@ -76,7 +76,7 @@ class Source(ABC):
         """Yield a row for each record. Raises `Outgrown`."""
 
     def select_list(self) -> str:
-        """Return the expressions that give the chosen columns their types in SQL."""
+        """Return the SQL select list that casts the chosen columns to their types."""
         return "*"
 
     def is_compacted(self) -> bool:
@@ -91,10 +91,10 @@ class Source(ABC):
 
 
 class TopicSource(Source):
-    """A topic, with the columns that `sql` gives it."""
+    """A topic input, with the same columns as in `sql`."""
 
     def __init__(self, topic: Topic, start: Any, options: dict[str, Any], *, is_keyed: bool) -> None:
-        """Create it with the `ReadOptions` of the query."""
+        """Create a source with the query's `ReadOptions`."""
         super().__init__(topic, is_keyed=is_keyed)
         self._start = None if is_keyed else start
         self._options = {"key_format": "auto", "value_format": "auto", **options}
@@ -102,20 +102,21 @@ class TopicSource(Source):
             # A dict's field names would be checked against every micro-batch, which may lack optional fields.
             self._options["schema"] = for_scan(options["schema"])
         self.partitions = self._options.pop("partitions", None)
-        # A start that is no time, as offsets, because "latest" would move with each step; and the id of their topic.
+        # The topic ID and offsets of a start that is not a time. It is resolved once, because "latest" would keep
+        # moving.
         self._first_offsets: tuple[str, dict[int, int]] | None = None
         self.shape: NativeScan
         # Whether the types come from the values, rather than from a schema.
         self.is_inferred = False
-        # "key" and "value", if they were only null, so that the format "auto" had nothing to choose by.
+        # "key" or "value" if that part has only been null so far, so that "auto" could not detect its format.
         self._blank_parts: list[str] = []
 
     def log(self) -> NativeScan:
-        """Return the committed records that exist now."""
+        """Return a scan of the currently committed records."""
         return self.topic.scan(partitions=self.partitions, columns=["offset"])._native
 
     def since_start(self, log: NativeScan) -> tuple[NativeScan, int | None]:
-        """Return the records from the input's start on. A duration counts back from the time of this call."""
+        """Return the records at or after the input's start. A duration is relative to the time of this call."""
         if self._start is None:
             return log, None
         if self._first_offsets is None:
@@ -149,12 +150,12 @@ class TopicSource(Source):
         self.lacks_values = "value" in self._blank_parts
 
     def _has_any(self, records: NativeScan, part: str) -> bool:
-        """Return whether a record has a key, or a value."""
+        """Return whether any record has a non-null `part`, which is "key" or "value"."""
         batches = latest.shaped(self.topic, records, columns=[part]).to_batches()
         return any(batch[part].null_count < batch.num_rows for batch in batches)
 
     def widen(self, records: NativeScan) -> None:
-        """Choose types that fit every value of these records."""
+        """Widen the column types to fit every value in these records."""
         if self.shape.is_inferred:
             self.shape = self.shape.over(records, []).widened()
 
@@ -178,7 +179,7 @@ class TopicSource(Source):
         return batch
 
     def rows(self, records: NativeScan) -> Iterator[pa.RecordBatch]:
-        """Yield a row for each record; unless the input is keyed, with `PARTITION`, `OFFSET` and `TIMESTAMP`."""
+        """Yield a row for each record, adding `PARTITION`, `OFFSET` and `TIMESTAMP` unless the input is keyed."""
         if any(self._has_any(records, part) for part in self._blank_parts):
             raise Outgrown
         reader = self._with_positions(records).batches(False, whole=True)
@@ -189,10 +190,10 @@ class TopicSource(Source):
 
 
 class ScanSource(TopicSource):
-    """The topic of a scan, with the columns and the start of that scan. Its end is ignored."""
+    """An input defined by a scan, which supplies the topic, columns and start. The scan's end is ignored."""
 
     def __init__(self, topic: Topic, scan: Scan) -> None:
-        """Create it. A scan from `Topic.latest` is keyed."""
+        """Create a source from a scan, which is keyed if the scan comes from `Topic.latest`."""
         state = scan._native.state()
         has_all_partitions = len(scan._ranges) == len(topic.scan(columns=["offset"])._ranges)
         options = {} if has_all_partitions else {"partitions": list(scan._ranges)}
@@ -202,7 +203,7 @@ class ScanSource(TopicSource):
         self._scan_offsets = state["topic_id"], {partition: first for partition, (first, _) in scan._ranges.items()}
 
     def since_start(self, log: NativeScan) -> tuple[NativeScan, int | None]:
-        """Return the records from the scan's start on."""
+        """Return the records at or after the scan's start."""
         if self._since is not None:
             return log.since(self._since), self._since
         return log if self.is_keyed else _from_offsets(log, *self._scan_offsets), None
@@ -212,29 +213,29 @@ class ScanSource(TopicSource):
 
 
 def _from_offsets(log: NativeScan, expected_topic_id: str, first_offsets: dict[int, int]) -> NativeScan:
-    """Return the records from these offsets on. All records of another topic or of a later partition are new."""
+    """Return the records at or after these offsets. A recreated topic or a new partition is read from its start."""
     if topic_id(Scan(log)) != expected_topic_id:
         return log
     return log.within([(partition, first_offsets.get(partition, 0), end) for partition, _, end in log.ranges])
 
 
 class JobSource(Source):
-    """A table of another job: a view, or a table of a capture."""
+    """A table maintained by another job: a view or a captured table."""
 
     def __init__(self, topic: Topic, found: Found) -> None:
-        """Create it for the table as the job's last state has it."""
+        """Create a source for the table as of the job's last checkpoint."""
         super().__init__(topic, is_keyed=True)
-        # Replaced for each new state, together with the other tables of the job.
+        # Replaced at each new checkpoint, together with the job's other tables.
         self.found = found
         self._table = found.table
         self._columns: list[str] = []
 
     def log(self) -> NativeScan:
-        """Return the records up to the offsets of the job's state."""
+        """Return the records up to the offsets in the job's checkpoint."""
         return self.found.records
 
     def snapshot(self, records: NativeScan) -> NativeScan:
-        """Return the records from the oldest live row on."""
+        """Return the records starting at the oldest live row."""
         return self.found.live_records
 
     def order_by(self) -> str:
@@ -243,13 +244,13 @@ class JobSource(Source):
 
     @property
     def has_other_columns(self) -> bool:
-        """Whether the job's state has other columns than those that were chosen from."""
+        """Whether the table's columns or order have changed since `choose_columns` was last called."""
         table = self.found.table
         known = self._table
         return (table.schema, table.sql_types, table.order) != (known.schema, known.sql_types, known.order)
 
     def choose_columns(self, records: NativeScan, wanted: Collection[str] | None) -> None:
-        """Choose among the columns of the job's state."""
+        """Choose from the columns in the job's checkpoint."""
         self._table = self.found.table
         self._columns = self._table.columns_for_query(wanted)
 
@@ -265,5 +266,5 @@ class JobSource(Source):
         yield from self.found.table.rows(self.topic, records, self._columns)
 
     def select_list(self) -> str:
-        """Return the expressions that give the chosen columns their types in SQL."""
+        """Return the SQL select list that casts the chosen columns to their types."""
         return self._table.select_list(self._columns)

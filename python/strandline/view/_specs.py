@@ -1,4 +1,4 @@
-"""The description of a view."""
+"""A view's configuration."""
 
 from __future__ import annotations
 
@@ -14,11 +14,11 @@ _FORMATS = ("json", "json-schema", "avro", "protobuf")
 
 @dataclass(frozen=True)
 class QuerySpec:
-    """A query, with the arguments that `sql` takes for it."""
+    """A query and the arguments that `sql` would take for it."""
 
     text: str
     start: Any = None
-    # The `ReadOptions` of the topics that it names.
+    # The `ReadOptions` for the topics that the query reads.
     options: dict[str, Any] = field(default_factory=dict)
     tables: dict[str, Any] = field(default_factory=dict)
     params: Any = None
@@ -37,7 +37,7 @@ class QuerySpec:
 
 @dataclass(frozen=True)
 class ViewSpec:
-    """A view."""
+    """A view's configuration."""
 
     name: str
     query: QuerySpec

@@ -43,7 +43,8 @@ class InputRows:
         self._select_list = "*"
         self._store: RowStore | None = None
         self._group_hash: GroupHash | None = None
-        # The rows before these numbers are in the DuckDB table, and have been assigned to groups.
+        # The row numbers up to which rows have been inserted into the DuckDB table and assigned to groups,
+        # respectively.
         self._table_end = 0
         self._grouped_end = 0
         # The removed rows that the DuckDB table may still contain.

@@ -1,4 +1,4 @@
-"""`strandline sql --watch`: the result of a query, again after each change. It writes nothing."""
+"""Implements `strandline sql --watch`, which reruns a query after each change without writing anything."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ if TYPE_CHECKING:
     from strandline._sql.syntax import Name
     from strandline.view._specs import QuerySpec
 
-# A person watches, so a query with `now()` runs this often, in seconds, unless it takes longer.
+# How often to rerun the query without new records, in seconds, so that results that use `now()` stay current.
 _EVERY = 1.0
 # How often to check the jobs behind the query's tables, in seconds.
 _STALE_CHECK = 5.0
