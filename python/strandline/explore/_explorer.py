@@ -201,11 +201,11 @@ class Explorer:
             self._habits = Habits(trials, points.steady if count == 2 else ())
         self._expected = baseline[0].work
         for played in baseline[1:]:
-            differences = judge.without(self._expected, played.work), judge.without(played.work, self._expected)
-            if any(differences):
+            only = judge.without(self._expected, played.work), judge.without(played.work, self._expected)
+            if any(only):
                 raise ExplorationError(
-                    f"two runs without faults have different outcomes: only one contains {judge.listed(differences[0])}, and "
-                    f"only the other {judge.listed(differences[1])}. Pass an outcome= that excludes timestamps and random "
+                    f"two runs without faults have different outcomes: only one contains {judge.listed(only[0])}, and "
+                    f"only the other {judge.listed(only[1])}. Pass an outcome= that excludes timestamps and random "
                     "IDs, and reset= if the program stores data outside run.folder"
                 )
         if not self._expected:
@@ -214,9 +214,9 @@ class Explorer:
                 "input with seed=, and pass outcome= if the program does not write its results to topics"
             )
         after = self._work_at_start()
-        if leftover := judge.without(after, before) or (after if not judge.without(self._expected, after) else []):
+        if kept := judge.without(after, before) or (after if not judge.without(self._expected, after) else []):
             self._report.warnings.append(
-                f"the outcome contains {judge.listed(leftover)} before the program has started, so losing that work cannot "
+                f"the outcome contains {judge.listed(kept)} before the program has started, so losing that work cannot "
                 "be detected: store results in run.folder, or pass a reset= that removes them"
             )
         self._report.warnings += early_ends("the program", self._rules, trials)
@@ -230,12 +230,12 @@ class Explorer:
                 f"the program has no crash point for the faults {', '.join(options.kinds)}: it must send a write "
                 "request, or execute a traced line the same number of times in every run"
             )
-        passed = self._try(schedules, "single faults")
+        passed = self._test_schedules(schedules, "single faults")
         if options.faults == 1:
             not_tried.append("pairs of faults; pass faults=2 to test them")
         else:
             firsts = [(trial.schedule, search.named(trial.points(), points.files, points.steady)) for trial in passed]
-            self._try(search.pairs(firsts, options.kinds, points.working), "pairs of faults")
+            self._test_schedules(search.pairs(firsts, options.kinds, points.working), "pairs of faults")
         if left_out := [kind for kind in KINDS if kind not in options.kinds]:
             not_tried.append(f"the faults {', '.join(left_out)}, which kinds= excludes")
         if self._launcher.is_command:
@@ -247,7 +247,7 @@ class Explorer:
                 f"{some(points.varying)}, whose execution counts differ between runs or reach {search.MOST_HITS}"
             )
 
-    def _try(self, schedules: list[Schedule], description: str) -> list[Trial]:
+    def _test_schedules(self, schedules: list[Schedule], description: str) -> list[Trial]:
         """Test schedules in order until the search ends, and return the runs that passed with all faults injected."""
         options, report = self._options, self._report
         allowed = schedules[: options.max_runs - len(report.results)]

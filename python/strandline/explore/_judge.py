@@ -96,15 +96,15 @@ def sentence(expect: Expectation, expected: list[object], lost: list[object], do
 
 def listed(items: list[object]) -> str:
     """Format the first few distinct items as a list in prose."""
-    texts = [text if len(text) <= 100 else f"{text[:97]}..." for text in _texts(items)]
+    texts = [text if len(text) <= 100 else f"{text[:97]}..." for text in _distinct_labels(items)]
     if len(texts) > 4:
         return f"{', '.join(texts[:3])} and {len(texts) - 3} more"
     return " and ".join(filter(None, [", ".join(texts[:-1]), *texts[-1:]])) or "nothing"
 
 
-def _texts(items: list[object]) -> list[str]:
+def _distinct_labels(items: list[object]) -> list[str]:
     return list(dict.fromkeys(item if isinstance(item, str) else repr(item) for item in items))
 
 
 def _verb(items: list[object]) -> str:
-    return "is" if len(_texts(items)) == 1 else "are"
+    return "is" if len(_distinct_labels(items)) == 1 else "are"

@@ -77,7 +77,7 @@ class ParquetTarget(Target):
         cursor.positions = cursor.rewound(self.positions(state, cursor.lineage, []))
 
     def _count_files(self, state: ExportState, batch_numbers: dict[str, int]) -> None:
-        """Warn once if files from finished micro-batches are missing. Another tool may have compacted them."""
+        """Warn once if exported files are missing. Another tool may have compacted or expired them."""
         is_finished = state["unfinished"] is None
         found = sum(is_finished or batch_number < state["step"] for batch_number in batch_numbers.values())
         # A checkpoint without a file count only tells us whether at least one file was written.

@@ -64,7 +64,7 @@ class ExportRunner(BaseRunner[JobStatus]):
         self._input_topic = spec.topic
         self._table: TableSource | None = None
         self._unclassified_failures = 0
-        self._chores_at = 0.0
+        self._housekeeping_at = 0.0
 
     def describe(self) -> Description:
         """Return the description shown in the job's status."""
@@ -147,22 +147,22 @@ class ExportRunner(BaseRunner[JobStatus]):
     def idle(self, log: StateLog[ExportState]) -> None:
         """Report that there is nothing to write, and stop if another run has taken over."""
         self.note_success()
-        self._do_chores(log)
+        self._do_housekeeping(log)
 
-    def _do_chores(self, log: StateLog[ExportState]) -> bool:
+    def _do_housekeeping(self, log: StateLog[ExportState]) -> bool:
         """Check for a takeover and send a heartbeat if they are due, and return whether they were."""
-        if monotonic() < self._chores_at:
+        if monotonic() < self._housekeeping_at:
             return False
         self.ownership.check()
         log.heartbeat()
-        self._chores_at = monotonic() + _HOUSEKEEPING_INTERVAL
+        self._housekeeping_at = monotonic() + _HOUSEKEEPING_INTERVAL
         return True
 
     def await_interval(self, log: StateLog[ExportState], is_full: Callable[[], bool] = bool) -> None:
         """Wait for `every`, unless the micro-batch is full or `catch_up` is waiting."""
         due = monotonic() + self.spec.every
         while (remaining := due - monotonic()) > 0 and not self.is_hurried:
-            if self._do_chores(log) and is_full():
+            if self._do_housekeeping(log) and is_full():
                 return
             self.rest(min(_TICK, remaining))
 

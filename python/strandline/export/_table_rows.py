@@ -29,7 +29,7 @@ if TYPE_CHECKING:
 MERGE_BYTES = 128 << 20
 
 
-def _shown(batch: pa.RecordBatch, column: str, index: int) -> str:
+def _format_value(batch: pa.RecordBatch, column: str, index: int) -> str:
     """Format one value for an error message."""
     [row] = printable(pa.Table.from_batches([batch.select([column]).slice(index, 1)]))
     return f"{row[column]!s:.100}"
@@ -84,7 +84,7 @@ class TableRows:
     def _describe_row(self, batch: pa.RecordBatch, index: int) -> str:
         version = self._version
         key = [version.columns[name] for name in version.key]
-        values = ", ".join(f"{name}={_shown(batch, name, index)}" for name in key)
+        values = ", ".join(f"{name}={_format_value(batch, name, index)}" for name in key)
         return f"the row of {version.name} with {values}" if key else f"the row of {version.name}"
 
     def _check_column(self, batch: pa.RecordBatch, name: str) -> None:
@@ -98,7 +98,7 @@ class TableRows:
         advice = "Change the value in the source"
         if name not in map(version.columns.get, [*version.key, *partitioning]):
             advice += ", convert the source column to text, or exclude the column with columns="
-        value = f"column {name!r} is {_shown(batch, name, index)} in {self._describe_row(batch, index)}"
+        value = f"column {name!r} is {_format_value(batch, name, index)} in {self._describe_row(batch, index)}"
         raise ValueError(f"{value}, and {self._problem(column.slice(index, 1))}. {advice}") from None
 
     def _complete(self, batch: pa.RecordBatch) -> pa.Table:

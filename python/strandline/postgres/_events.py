@@ -96,14 +96,14 @@ def row_of(value: bytes | None) -> bytes | None:
 
 
 # Parse numbers as bytes, which preserves their digits and distinguishes them from strings with the same digits.
-_fields = json.JSONDecoder(parse_int=str.encode, parse_float=str.encode).decode
+_parse_fields = json.JSONDecoder(parse_int=str.encode, parse_float=str.encode).decode
 
 
 def is_same_row(old: bytes, new: bytes) -> bool:
     """Return whether two rows have the same values, treating a null and a missing field as equal."""
     if old == new:
         return True
-    old_fields, new_fields = _fields(old.decode()), _fields(new.decode())
+    old_fields, new_fields = _parse_fields(old.decode()), _parse_fields(new.decode())
     return all(old_fields.get(name) == new_fields.get(name) for name in old_fields.keys() | new_fields.keys())
 
 

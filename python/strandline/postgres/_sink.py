@@ -37,7 +37,7 @@ if TYPE_CHECKING:
     from strandline.postgres._target import Target
 
 # How often an idle sink checks whether it still owns its checkpoint, in seconds.
-CHORES = 5.0
+_CLAIM_CHECK_INTERVAL = 5.0
 
 
 class SinkRunner(DatabaseRunner):
@@ -98,7 +98,7 @@ class SinkRunner(DatabaseRunner):
 
     def check_claim(self, db: Connection, target: Target) -> None:
         """Stop an idle sink if another run has taken over."""
-        if monotonic() > self._claim_checked_at + CHORES:
+        if monotonic() > self._claim_checked_at + _CLAIM_CHECK_INTERVAL:
             self.claim.check(db, target)
             self._claim_checked_at = monotonic()
 

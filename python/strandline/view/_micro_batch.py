@@ -43,7 +43,7 @@ class MicroBatchLoop:
         self._query = query
         self._refresher = Refresher(query, runner.fallback_reason)
         self._pace = Pace(self._spec.every, checks_rarely=not self._spec.by)
-        self._chores_at = monotonic()
+        self._housekeeping_at = monotonic()
         # Whether the next refresh must be a full one, and whether it must wait for new records.
         self._is_first = True
         self._lacks_records = False
@@ -88,7 +88,7 @@ class MicroBatchLoop:
                 runner.rest(seconds)
             else:
                 arrivals.wait(self._query.seen_ends(), self._pace.longest_wait(monotonic(), arrivals.look))
-            self._do_chores()
+            self._do_housekeeping()
 
     def settle(self) -> None:
         """Wait until readers can see the last commit."""
@@ -98,12 +98,12 @@ class MicroBatchLoop:
         self._runner.show_wait(reason)
         self._is_first = True
 
-    def _do_chores(self) -> None:
+    def _do_housekeeping(self) -> None:
         self._log.heartbeat()
-        if monotonic() >= self._chores_at + _OWNERSHIP_CHECK_INTERVAL:
+        if monotonic() >= self._housekeeping_at + _OWNERSHIP_CHECK_INTERVAL:
             self._runner.ownership.check()
             self._check_topic()
-            self._chores_at = monotonic()
+            self._housekeeping_at = monotonic()
 
     def _check_topic(self) -> None:
         if self._output.was_deleted():

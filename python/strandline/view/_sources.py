@@ -172,7 +172,7 @@ class TopicSource(Source):
         return self.shape.over(records, [] if self.is_keyed else missing)
 
     def _named(self, batch: pa.RecordBatch) -> pa.RecordBatch:
-        """Add the positions that a batch has only as columns of the query, unless the input is keyed."""
+        """Copy any selected position columns to their internal names, unless the input is keyed."""
         for name, content in () if self.is_keyed else self.shape.columns:
             if content in _POSITIONS:
                 batch = batch.append_column(_POSITIONS[content], batch[name])
