@@ -1,7 +1,8 @@
-"""In the program's process: wraps the polls of the Python clients, so that the explorer learns what they return.
+"""Wrappers that run in the program's process and report the result of each consumer poll to the explorer.
 
-In a run with faults each consumer's timer for commits is short. A stall of a few intervals then stands for a stall of
-any length. For the same reason `flush(timeout)` of confluent-kafka times out at once while a Produce is held.
+Runs with faults shorten each consumer's auto-commit interval, so a stall of a few intervals is equivalent to an
+arbitrarily long stall. For the same reason, confluent-kafka's `flush(timeout)` times out immediately while a Produce
+request is held.
 """
 
 from __future__ import annotations
@@ -21,28 +22,30 @@ from strandline._base.clock import monotonic
 if TYPE_CHECKING:
     from strandline.explore._tracer import Tracer
 
-# In seconds: the interval of the clients' timers.
+# The shortened interval of the client timers, in seconds.
 INTERVAL = 0.05
-# The iterator of kafka-python calls its `poll`, and only the outer call counts.
+# Prevents double counting: kafka-python's iterator calls `poll`, and only the outer call is reported.
 _IS_POLLING = ContextVar("is_polling", default=False)
 
 
 class Watch:
-    """What an instance sets for the wrappers, which its fork server has installed."""
+    """Holds the instance's tracer for the wrappers, which the fork server installs before forking."""
 
     tracer: Tracer | None = None
 
 
 def _short_timer(key: str) -> dict[str, int]:
-    """Return the config that shortens the interval of auto-commit, unless the instance keeps its timers."""
+    """Return the config that shortens the auto-commit interval, unless this instance keeps its own timers."""
     return {key: 50} if Watch.tracer and not Watch.tracer.order.keeps_timers else {}
 
 
-def _names(value: Any) -> list[str]:
-    """Return the partition and the offset of each record in the result of a poll."""
-    # A stream returns a plain tuple, and a record of kafka-python is a named one.
+def _record_labels(value: Any) -> list[str]:
+    """Describe each record in a poll result by its partition and offset."""
+    # Streams return plain tuples, whereas kafka-python records are named tuples.
     if isinstance(value, Mapping | list) or type(value) is tuple:
-        return [name for item in (value.values() if isinstance(value, Mapping) else value) for name in _names(item)]
+        return [
+            name for item in (value.values() if isinstance(value, Mapping) else value) for name in _record_labels(item)
+        ]
     parts = (getattr(value, name, None) for name in ("topic", "partition", "offset", "error"))
     topic, partition, offset, error = (part() if callable(part) else part for part in parts)
     if isinstance(value, _strandline.NativeBatch):
@@ -52,14 +55,14 @@ def _names(value: Any) -> list[str]:
 
 def _watched(poll: Callable[..., Any]) -> Callable[..., Any]:
     async def later(tracer: Tracer, consumer: object, result: Awaitable[object], inbox: object) -> object:
-        tracer.polled(consumer, _names([value := await result, inbox]))
+        tracer.polled(consumer, _record_labels([value := await result, inbox]))
         return value
 
     @functools.wraps(poll)
     def watched(consumer: object, /, *arguments: Any, **options: Any) -> Any:
         if (tracer := Watch.tracer) is None or _IS_POLLING.get():
             return poll(consumer, *arguments, **options)
-        # The poll of `process` appends the records to its first argument.
+        # `_poll`, which `process` uses, appends the records to its first argument.
         inbox = arguments[0] if poll.__name__ == "_poll" else None
         tracer.work.polls(consumer)
         token = _IS_POLLING.set(True)
@@ -69,30 +72,30 @@ def _watched(poll: Callable[..., Any]) -> Callable[..., Any]:
             _IS_POLLING.reset(token)
         if inspect.isawaitable(result):
             return later(tracer, consumer, result, inbox)
-        tracer.polled(consumer, _names([result, inbox]))
+        tracer.polled(consumer, _record_labels([result, inbox]))
         return result
 
     return watched
 
 
-def _watch(kind: type, *names: str) -> None:
+def _watch(consumer_class: type, *names: str) -> None:
     for name in names:
-        setattr(kind, name, _watched(getattr(kind, name)))
+        setattr(consumer_class, name, _watched(getattr(consumer_class, name)))
 
 
-def _with_keywords(kind: Any, *polls: str) -> None:
+def _wrap_keyword_consumer(consumer_class: Any, *polls: str) -> None:
     """Wrap the consumer of kafka-python or aiokafka."""
-    create = kind.__init__
+    original_init = consumer_class.__init__
 
     def hastened(self: object, *topics: str, **config: Any) -> None:
-        create(self, *topics, **config | _short_timer("auto_commit_interval_ms"))
+        original_init(self, *topics, **config | _short_timer("auto_commit_interval_ms"))
 
-    kind.__init__ = functools.wraps(create)(hastened)
-    _watch(kind, *polls)
+    consumer_class.__init__ = functools.wraps(original_init)(hastened)
+    _watch(consumer_class, *polls)
 
 
-def _confluent(module: Any) -> None:
-    """Replace the classes of confluent-kafka, which cannot be changed, by subclasses."""
+def _wrap_confluent(module: Any) -> None:
+    """Replace confluent-kafka's immutable extension classes with subclasses."""
 
     class Consumer(module.Consumer):  # type: ignore[misc]
         def __init__(self, config: Any = (), /, **options: Any) -> None:
@@ -102,34 +105,34 @@ def _confluent(module: Any) -> None:
         def flush(self, timeout: float | None = -1) -> Any:
             if timeout is None or timeout <= 0 or Watch.tracer is None:
                 return super().flush(timeout)
-            until, held = monotonic() + timeout, Watch.tracer.order.file("held")
-            while (left := super().flush(min(timeout, INTERVAL))) and not held.exists():
-                if monotonic() >= until:
+            deadline, held = monotonic() + timeout, Watch.tracer.order.file("held")
+            while (unsent := super().flush(min(timeout, INTERVAL))) and not held.exists():
+                if monotonic() >= deadline:
                     break
-            return left
+            return unsent
 
     _watch(Consumer, "poll", "consume")
     module.Consumer, module.Producer = Consumer, Producer
 
 
-def _uvloop(module: Any) -> None:
-    """Make uvloop create the event loop of asyncio, because only that loop can run inside a stalled task."""
+def _patch_uvloop(module: Any) -> None:
+    """Make uvloop create a standard asyncio loop, the only kind that can run inside a stalled task."""
     module.Loop = asyncio.SelectorEventLoop
     if sys.version_info < (3, 14):
-        # That loop cannot start a subprocess under the policy of uvloop.
+        # The asyncio loop cannot start subprocesses under uvloop's event loop policy.
         module.EventLoopPolicy, module.install = asyncio.DefaultEventLoopPolicy, lambda: None
 
 
 _WRAPPERS: dict[str, Callable[[Any], None]] = {
-    "confluent_kafka.cimpl": _confluent,
-    "kafka": lambda module: _with_keywords(module.KafkaConsumer, "poll", "__next__"),
-    "aiokafka": lambda module: _with_keywords(module.AIOKafkaConsumer, "getone", "getmany"),
-    "uvloop": _uvloop,
+    "confluent_kafka.cimpl": _wrap_confluent,
+    "kafka": lambda module: _wrap_keyword_consumer(module.KafkaConsumer, "poll", "__next__"),
+    "aiokafka": lambda module: _wrap_keyword_consumer(module.AIOKafkaConsumer, "getone", "getmany"),
+    "uvloop": _patch_uvloop,
 }
 
 
 class _Finder:
-    """Wraps a client as soon as it is imported."""
+    """An import hook that wraps a client library as soon as it is imported."""
 
     def find_spec(self, name: str, path: Sequence[str] | None, _target: object = None, /) -> ModuleSpec | None:
         spec = PathFinder.find_spec(name, path) if name in _WRAPPERS else None
@@ -140,7 +143,7 @@ class _Finder:
 
         def load_and_wrap(module: Any) -> None:
             load(module)
-            # The program may have a module of its own with the name `kafka`.
+            # The program may have its own module named `kafka`.
             if name != "kafka" or hasattr(module, "KafkaClient") or hasattr(module, "KafkaAdminClient"):
                 _WRAPPERS[name](module)
 
@@ -149,7 +152,7 @@ class _Finder:
 
 
 def install() -> None:
-    """Wrap Strandline's client, and the others when the program imports them."""
+    """Wrap Strandline's client immediately, and other client libraries when the program imports them."""
     sys.meta_path.insert(0, _Finder())
     _watch(_strandline.Consumer, "poll", "_poll", "__next__")
     _watch(_strandline.AsyncConsumer, "poll", "_poll", "__anext__")

@@ -1,4 +1,4 @@
-"""Runs the schedules of a program side by side, and repeats what it finds."""
+"""Runs a program's fault schedules concurrently, and repeats failed runs to confirm them."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ if TYPE_CHECKING:
     from strandline.explore._run import Run
     from strandline.explore._schedule import Kind, Schedule
 
-_NEVER = (
+_OUT_OF_SCOPE = (
     "scenarios outside the explorer's scope: input other than the seed, such as a larger batch; other thread "
     "interleavings; broker failures; library-specific exceptions, except a database driver's OperationalError; "
     "SIGTERM, Ctrl-C or cancellation during processing; and crashes within a line or a library"
@@ -52,7 +52,7 @@ class Options:
 
 
 class Written(NamedTuple):
-    """A record that the program wrote: an item of the default outcome."""
+    """A record that the program wrote. The default outcome is a list of these."""
 
     topic: str
     key: bytes | None
@@ -73,7 +73,7 @@ class Explorer:
     """One exploration of a program, on forks of a seeded cluster."""
 
     def __init__(self, seeded: Cluster, launcher: Launcher, folder: Path, rules: Rules, options: Options) -> None:
-        """Prepare it; the runs have their files in `folder`."""
+        """Set up an exploration whose runs store their files under `folder`."""
         self._seeded, self._launcher, self._folder = seeded, launcher, folder
         self._rules, self._options = rules, options
         self._habits = Habits()
@@ -82,45 +82,45 @@ class Explorer:
         self._report = Report(options.expect)
         self._expected: list[object] = []
         self._is_outcome_a_set = False
-        # The lines of each "function" that was called, each "line" that ran, and the "idle" ones.
+        # Traced lines by event type: "function" (in a called function), "line" (executed) and "idle".
         self._lines: dict[str, set[tuple[str, int]]] = defaultdict(set)
-        # How long lost or doubled work waits for the runs beside it, which may be stuck.
+        # After a run loses or duplicates work, how many seconds to wait for concurrent runs, which may be stuck.
         self._patience = 0.0
 
     def explore(self) -> Report:
         """Run the program without faults, and then with each schedule."""
-        began = monotonic()
+        started_at = monotonic()
         with self._closer:
-            points = self._learn()
+            points = self._run_baseline()
             if self._options.schedule is None:
                 self._search(points)
             else:
                 self._repeat_one(self._options.schedule)
-        self._add_doubts(points)
-        self._report.seconds = monotonic() - began
+        self._add_caveats(points)
+        self._report.seconds = monotonic() - started_at
         return self._report
 
-    def _play_all(self, schedules: Sequence[Schedule], *, until_failure: bool = False) -> list[_Played]:
-        """Run schedules side by side. Return the runs that have ended, in the order of their schedules."""
+    def _run_schedules(self, schedules: Sequence[Schedule], *, until_failure: bool = False) -> list[_Played]:
+        """Run schedules concurrently, and return the finished runs in schedule order."""
         waiting, deadline = list(enumerate(schedules)), math.inf
         running: dict[int, Iterator[_Played | None]] = {}
         ended: dict[int, _Played] = {}
         with ExitStack() as stack:
-            while (waiting or running) and (began := monotonic()) < deadline:
+            while (waiting or running) and (tick_start := monotonic()) < deadline:
                 if waiting and len(running) < self._options.workers:
-                    at, schedule = waiting.pop(0)
-                    running[at] = stack.enter_context(closing(self._play(schedule)))
-                for at in list(running):
-                    if (played := next(running[at])) is None:
+                    index, schedule = waiting.pop(0)
+                    running[index] = stack.enter_context(closing(self._play(schedule)))
+                for index in list(running):
+                    if (played := next(running[index])) is None:
                         continue
-                    del running[at]
-                    ended[at] = played
+                    del running[index]
+                    ended[index] = played
                     if until_failure and self._fails(played.result):
-                        # The runs that have begun go on, so that the same story is reported each time.
+                        # Let runs that have already started finish, so that the same failure is reported every time.
                         waiting.clear()
                         deadline = deadline if played.trial.stuck else monotonic() + self._patience
-                time.sleep(max(began + TICK - monotonic(), 0))
-        return [ended[at] for at in sorted(ended)]
+                time.sleep(max(tick_start + TICK - monotonic(), 0))
+        return [ended[index] for index in sorted(ended)]
 
     @contextmanager
     def _trial(self) -> Iterator[Trial]:
@@ -134,7 +134,7 @@ class Explorer:
             yield trial
 
     def _work_at_start(self) -> list[object]:
-        """Return the outcome of a run that has not begun, if it can be read."""
+        """Return the outcome before the program has started, or an empty list if it cannot be read."""
         if self._options.outcome is not None:
             with self._trial() as trial, suppress(Exception):
                 return self._work(trial)
@@ -144,7 +144,7 @@ class Explorer:
         """Yield `None` for each tick of a run, and then its result."""
         with self._trial() as trial:
             yield from trial.play(schedule)
-            # If no work is missing, only a commit is. The outcome of a stuck run need not be readable.
+            # If all the work is done, only a commit is missing. Reading the outcome of a stuck run may fail.
             with suppress(Exception):
                 if trial.has_yielded and not judge.without(self._expected, self._work(trial)):
                     trial.stuck = ""
@@ -168,11 +168,11 @@ class Explorer:
 
         return list(trial.ask(items))
 
-    def _add_doubts(self, points: search.Points) -> None:
-        """Add what no run has covered, and what makes a report without findings doubtful."""
+    def _add_caveats(self, points: search.Points) -> None:
+        """Add to the report what no run covered, and warnings that a clean result may be misleading."""
         if lines := search.unreached(self._lines["function"] - self._lines["line"]):
             self._report.not_tried.append(f"{some(lines)}, which no run reached")
-        self._report.not_tried.append(_NEVER)
+        self._report.not_tried.append(_OUT_OF_SCOPE)
         options, results, warnings = self._options, self._report.results, self._report.warnings
         if self._is_outcome_a_set and options.expect != "at_least_once":
             warnings.append("outcome returns a set, which hides duplicate work: return a list")
@@ -185,22 +185,22 @@ class Explorer:
         if 2 * (missed := sum(result.verdict == "not reached" for result in results)) > len(results):
             warnings.append(f"{missed} of {len(results)} schedules did not reach their crash points")
 
-    def _learn(self) -> search.Points:
-        """Run the program without faults, and take its outcome, its pace and its points from that."""
+    def _run_baseline(self) -> search.Points:
+        """Run the program without faults to learn its baseline outcome, its pace and its crash points."""
         before = self._work_at_start()
-        plain: list[_Played] = []
-        # The first run has the program's own timers, and shows how long it rests at its work.
+        baseline: list[_Played] = []
+        # The first run keeps the program's own timers, and measures how long the program pauses while working.
         for count in (1, 2):
-            began = monotonic()
-            plain += self._play_all([()] * count)
-            self._patience = 4 * (monotonic() - began)
-            trials = [played.trial for played in plain]
+            started_at = monotonic()
+            baseline += self._run_schedules([()] * count)
+            self._patience = 4 * (monotonic() - started_at)
+            trials = [played.trial for played in baseline]
             if stuck := [trial.stuck for trial in trials if trial.stuck]:
                 raise ExplorationError(f"the program does not finish even without faults: {stuck[0]}")
             points = search.common([trial.points() for trial in trials], self._lines["idle"])
             self._habits = Habits(trials, points.steady if count == 2 else ())
-        self._expected = plain[0].work
-        for played in plain[1:]:
+        self._expected = baseline[0].work
+        for played in baseline[1:]:
             only = judge.without(self._expected, played.work), judge.without(played.work, self._expected)
             if any(only):
                 raise ExplorationError(
@@ -214,9 +214,9 @@ class Explorer:
                 "input with seed=, and pass outcome= if the program does not write its results to topics"
             )
         after = self._work_at_start()
-        if left := judge.without(after, before) or (after if not judge.without(self._expected, after) else []):
+        if kept := judge.without(after, before) or (after if not judge.without(self._expected, after) else []):
             self._report.warnings.append(
-                f"the outcome contains {judge.listed(left)} before the program has started, so losing that work cannot "
+                f"the outcome contains {judge.listed(kept)} before the program has started, so losing that work cannot "
                 "be detected: store results in run.folder, or pass a reset= that removes them"
             )
         self._report.warnings += early_ends("the program", self._rules, trials)
@@ -230,12 +230,12 @@ class Explorer:
                 f"the program has no crash point for the faults {', '.join(options.kinds)}: it must send a write "
                 "request, or execute a traced line the same number of times in every run"
             )
-        passed = self._try(schedules, "single faults")
+        passed = self._test_schedules(schedules, "single faults")
         if options.faults == 1:
             not_tried.append("pairs of faults; pass faults=2 to test them")
         else:
-            firsts = [(one.schedule, search.named(one.points(), points.files, points.steady)) for one in passed]
-            self._try(search.pairs(firsts, options.kinds, points.working), "pairs of faults")
+            firsts = [(trial.schedule, search.named(trial.points(), points.files, points.steady)) for trial in passed]
+            self._test_schedules(search.pairs(firsts, options.kinds, points.working), "pairs of faults")
         if left_out := [kind for kind in KINDS if kind not in options.kinds]:
             not_tried.append(f"the faults {', '.join(left_out)}, which kinds= excludes")
         if self._launcher.is_command:
@@ -247,26 +247,31 @@ class Explorer:
                 f"{some(points.varying)}, whose execution counts differ between runs or reach {search.MOST_HITS}"
             )
 
-    def _try(self, schedules: list[Schedule], what: str) -> list[Trial]:
-        """Try schedules in their order until the search ends. Return the runs that had all their faults and passed."""
+    def _test_schedules(self, schedules: list[Schedule], description: str) -> list[Trial]:
+        """Test schedules in order until the search ends, and return the runs that passed with all faults injected."""
         options, report = self._options, self._report
         allowed = schedules[: options.max_runs - len(report.results)]
         tried: dict[Schedule, _Played] = {}
-        while (waiting := [one for one in allowed if one not in tried]) and (options.find_all or not report.findings):
-            ended = self._play_all(waiting, until_failure=not options.find_all)
+        while (waiting := [candidate for candidate in allowed if candidate not in tried]) and (
+            options.find_all or not report.findings
+        ):
+            ended = self._run_schedules(waiting, until_failure=not options.find_all)
             tried |= {played.trial.schedule: played for played in ended}
             self._confirm([played for played in ended if self._fails(played.result)])
         report.results += [played.result for played in tried.values()]
-        if left := sum(schedule not in tried for schedule in schedules):
+        if skipped := sum(schedule not in tried for schedule in schedules):
             is_found = report.findings and not options.find_all
             reason = "the search ends at its first finding" if is_found else f"max_runs is {options.max_runs}"
-            report.not_tried.append(f"{left} of {len(schedules)} {what}, because {reason}")
+            report.not_tried.append(f"{skipped} of {len(schedules)} {description}, because {reason}")
             if not is_found and len(schedules[0]) == 1:
-                report.warnings.append(f"max_runs={options.max_runs} skips {left} single faults")
+                report.warnings.append(f"max_runs={options.max_runs} skips {skipped} single faults")
         return [trial for trial, _, result in tried.values() if not trial.pending and not self._fails(result)]
 
     def _confirm(self, suspects: list[_Played]) -> None:
-        """Repeat failed runs. Without `find_all`, keep the first that always fails, or else the most reliable one."""
+        """Repeat failed runs to confirm them.
+
+        Without `find_all`, report only the first that fails every time, or else the most reproducible one.
+        """
         found = []
         for trial, _, result in sorted(suspects, key=lambda played: bool(played.trial.stuck)):
             finding = self._finding(trial.schedule, result, self._repeats(trial.schedule))
@@ -277,7 +282,9 @@ class Explorer:
             if finding.failed == finding.repeats and not self._options.find_all:
                 break
         if found:
-            self._report.findings += found if self._options.find_all else [max(found, key=lambda one: one.failed)]
+            self._report.findings += (
+                found if self._options.find_all else [max(found, key=lambda candidate: candidate.failed)]
+            )
 
     def _repeat_one(self, schedule: Schedule) -> None:
         results = self._repeats(schedule)
@@ -293,7 +300,7 @@ class Explorer:
         self._report.not_tried.append("all other schedules, because schedule= is given")
 
     def _repeats(self, schedule: Schedule) -> list[Result]:
-        return [played.result for played in self._play_all([schedule] * self._options.repeats)]
+        return [played.result for played in self._run_schedules([schedule] * self._options.repeats)]
 
     def _fails(self, result: Result) -> bool:
         return result.verdict == "stuck" or judge.breaks(self._options.expect, result.lost, result.doubled)
@@ -302,9 +309,12 @@ class Explorer:
         return finding.result.verdict == "stuck" and self._options.allow_stuck
 
     def _finding(self, schedule: Schedule, result: Result, repeats: list[Result]) -> Finding:
-        """Return the finding of a run. Any failed repeat confirms it. It reports a stuck run only if all are stuck."""
+        """Build the finding for a failed run.
+
+        Any failed repeat confirms it. It is reported as stuck only if all the failures were stuck runs.
+        """
         expect, failures = self._options.expect, list(filter(self._fails, repeats))
-        result = min([result, *failures], key=lambda one: one.verdict == "stuck")
+        result = min([result, *failures], key=lambda candidate: candidate.verdict == "stuck")
         summary = judge.sentence(expect, self._expected, result.lost, result.doubled) or "the program is stuck"
         is_loss = bool(result.lost) and expect != "at_most_once"
         return Finding(result, summary, len(failures), len(repeats), hint(schedule, result, is_loss))

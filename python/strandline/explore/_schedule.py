@@ -7,8 +7,8 @@
 | `Produce#2` | the second request of this API |
 | `OffsetCommit:orders[0]@2` | the first request that commits offset 2 of this partition, or a later one |
 
-A fault is `kind:point`, and a schedule is faults joined by ` + `. Numbers count from the start of the instance of the
-program that gets the fault.
+A fault is written `kind:point`, and a schedule is a list of faults joined by ` + `. Counts start over with each
+instance of the program, and refer to the instance that receives the fault.
 """
 
 from __future__ import annotations
@@ -18,18 +18,18 @@ from typing import Literal, NamedTuple, TypeAlias
 
 Kind: TypeAlias = Literal["stall", "hold", "lose", "kill", "kill-after", "zombie", "raise", "refuse"]
 
-# In the order of the search: the first ones repeat most reliably.
+# In search order, with the most reproducible kinds first.
 KINDS: tuple[Kind, ...] = ("stall", "hold", "lose", "kill", "kill-after", "zombie", "raise", "refuse")
 AT_LINES: tuple[Kind, ...] = ("stall", "kill", "zombie", "raise")
 COMMITS = ("OffsetCommit", "TxnOffsetCommit")
-# The APIs whose requests are points.
+# The APIs whose requests are crash points.
 WRITES = ("Produce", *COMMITS, "InitProducerId", "AddPartitionsToTxn", "AddOffsetsToTxn", "EndTxn", "ShareAcknowledge")
 
 
 class Line(NamedTuple):
-    """The moment before a line runs for the time `number`; `file` is the end of its path.
+    """The point just before the `number`-th execution of a line. `file` is a suffix of the source path.
 
-    With `has_record`, only the passes count during which the program works on a record.
+    With `has_record`, only executions during which the program is processing a record are counted.
     """
 
     file: str
@@ -42,7 +42,7 @@ class Line(NamedTuple):
 
 
 class Nth(NamedTuple):
-    """A request by its API and its number among the requests of that API."""
+    """The `number`-th request to an API."""
 
     api: str
     number: int
@@ -52,7 +52,10 @@ class Nth(NamedTuple):
 
 
 class Commit(NamedTuple):
-    """The first request that commits at least this offset. Timers send commits, so their numbers differ by run."""
+    """The first request that commits at least this offset.
+
+    Commits are sent by timers, so their sequence numbers differ between runs.
+    """
 
     api: str
     topic: str
@@ -80,13 +83,13 @@ Schedule: TypeAlias = tuple[Fault, ...]
 
 
 def name_of(schedule: Schedule) -> str:
-    """Return the text that `parse` reads."""
+    """Format a schedule in the syntax that `parse` accepts."""
     return " + ".join(map(str, schedule))
 
 
 def parse(text: str) -> Schedule:
-    """Return the schedule with this name."""
-    # The name of a file may have " + " too, but a fault ends with its number.
+    """Parse a schedule from its name."""
+    # A file name may also contain " + ", so split only after the number that ends a fault.
     return tuple(_fault(part.strip()) for part in re.sub(r"([#@]\d+) +\+ ", "\\1\0", text).split("\0"))
 
 
@@ -98,15 +101,15 @@ def _fault(text: str) -> Fault:
             f"the schedule contains {text!r}: a fault must begin with one of {', '.join(KINDS)}, followed by a colon"
         )
     if kind in AT_LINES:
-        if found := re.fullmatch(r"(.+):(\d+)([#@])([1-9]\d*)", point):
-            return Fault(kind, Line(found[1], int(found[2]), int(found[4]), found[3] == "@"))
+        if match := re.fullmatch(r"(.+):(\d+)([#@])([1-9]\d*)", point):
+            return Fault(kind, Line(match[1], int(match[2]), int(match[4]), match[3] == "@"))
         raise ValueError(f'the schedule contains {text!r}: {kind} needs a line, as in "{kind}:billing.py:23#1"')
     if kind == "refuse" and not point.startswith("Produce#"):
         raise ValueError(f'the schedule contains {text!r}: refuse needs a Produce request, as in "refuse:Produce#1"')
-    if (found := re.fullmatch(r"(\w+)#([1-9]\d*)", point)) and found[1] in WRITES:
-        return Fault(kind, Nth(found[1], int(found[2])))
-    if (found := re.fullmatch(r"(\w+):([\w.-]+)\[(\d+)\]@(\d+)", point)) and found[1] in COMMITS:
-        return Fault(kind, Commit(found[1], found[2], int(found[3]), int(found[4])))
+    if (match := re.fullmatch(r"(\w+)#([1-9]\d*)", point)) and match[1] in WRITES:
+        return Fault(kind, Nth(match[1], int(match[2])))
+    if (match := re.fullmatch(r"(\w+):([\w.-]+)\[(\d+)\]@(\d+)", point)) and match[1] in COMMITS:
+        return Fault(kind, Commit(match[1], match[2], int(match[3]), int(match[4])))
     raise ValueError(
         f'the schedule contains {text!r}: {kind} needs a request, as in "{kind}:Produce#1" or '
         f'"{kind}:OffsetCommit:orders[0]@1". The APIs are '
@@ -115,6 +118,9 @@ def _fault(text: str) -> Fault:
 
 
 def for_one_instance(pending: Schedule) -> Schedule:
-    """Return the first faults, up to the first that is not a lost response: the next instance gets the others."""
-    last = next((at for at, fault in enumerate(pending) if fault.kind != "lose"), len(pending))
+    """Return the faults up to and including the first that is not a lost response.
+
+    The remaining faults are left for the next instance.
+    """
+    last = next((index for index, fault in enumerate(pending) if fault.kind != "lose"), len(pending))
     return pending[: last + 1]

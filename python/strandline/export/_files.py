@@ -1,7 +1,8 @@
-"""A folder on this machine or in a cloud, in which a file appears whole or not at all.
+"""A local directory or object store prefix in which files are created atomically.
 
-Crash: a cloud shows an object only when its upload is complete. On Linux a file has no name until it is synced. On
-other systems it has a hidden name until then, which a kill leaves behind and the repeated step removes.
+Crash: an object store exposes an object only once its upload is complete. On Linux, a file has no name until it has
+been fsynced. On other systems it has a hidden temporary name until then; a kill leaves that file behind, and the
+retried micro-batch removes it.
 """
 
 from __future__ import annotations
@@ -20,56 +21,56 @@ if TYPE_CHECKING:
 
 
 class Files(Protocol):
-    """A folder. Names are relative to it, with `/` between their parts."""
+    """A directory. File names are relative to it, and use `/` as the separator."""
 
     def names(self) -> list[str]:
-        """Return the names of the files in the folder and below it."""
+        """List the files in the directory, recursively."""
 
     def put(self, name: str, content: bytes) -> None:
-        """Store a file. If it exists, either of the two stays."""
+        """Store a file. If it already exists, either the old or the new content is kept."""
 
     def delete(self, name: str) -> None:
         """Delete a file."""
 
 
 def files_of(spec: ExportSpec) -> Files:
-    """Return the folder of an export; sends no request."""
+    """Return the export's target directory, without sending a request."""
     return NativeObjects(spec.target, spec.storage_options) if spec.is_in_cloud else LocalFiles(Path(spec.target))
 
 
 class LocalFiles:
-    """A folder on this machine."""
+    """A local directory."""
 
     def __init__(self, root: Path) -> None:
-        """Create it; the folder itself is created with its first file."""
+        """Store the root path. The directory is created when the first file is written."""
         self._root = root
-        # The paths that are known to exist with exactly this spelling.
-        self._spelled_exactly: set[Path] = set()
+        # The paths that are known to exist with exactly this spelling. On Windows, `Path` objects ignore case.
+        self._spelled_exactly: set[str] = set()
 
     def names(self) -> list[str]:
-        """Return the names of the files in the folder and below it."""
+        """List the files in the directory, recursively."""
 
         def fail(error: OSError) -> None:
             if not isinstance(error, FileNotFoundError):
                 raise error
 
         names = []
-        for folder, _, files in os.walk(self._root, onerror=fail):
-            relative = Path(folder).relative_to(self._root)
+        for directory, _, files in os.walk(self._root, onerror=fail):
+            relative = Path(directory).relative_to(self._root)
             names += [(relative / name).as_posix() for name in files]
         return names
 
     def put(self, name: str, content: bytes) -> None:
-        """Store a file, and sync it and its name."""
+        """Store a file, and fsync both the file and its directory entry."""
         path = self._root / name
         self._check_spelling(name)
         if os.path.lexists(path) and not self.is_parquet(name):
             raise ValueError(f"the export needs the name {path}, but did not create that file: move it elsewhere")
 
-        _create_folder(path.parent)
+        _create_directory(path.parent)
         if not _has_linked(path, content):
             _write_hidden(path, content)
-        _sync_folder(path.parent)
+        _sync_directory(path.parent)
 
     def is_parquet(self, name: str) -> bool:
         """Return whether `name` is a regular file that starts like a Parquet file. An export writes nothing else."""
@@ -87,36 +88,36 @@ class LocalFiles:
             path /= part
             if not path.exists():
                 return
-            if path not in self._spelled_exactly:
-                self._spelled_exactly.update(path.parent / entry for entry in os.listdir(path.parent))
+            if str(path) not in self._spelled_exactly:
+                self._spelled_exactly.update(str(path.parent / entry) for entry in os.listdir(path.parent))
 
             # HFS+ lists every name in its decomposed form.
             decomposed = path.with_name(unicodedata.normalize("NFD", part))
-            if self._spelled_exactly.isdisjoint((path, decomposed)):
+            if self._spelled_exactly.isdisjoint((str(path), str(decomposed))):
                 raise ValueError(
                     f"{path} would be merged with a name that differs only in case, because this volume ignores case: "
                     "export to a case-sensitive volume, or partition by another column"
                 )
 
     def delete(self, name: str) -> None:
-        """Delete a file, and the folders that it leaves empty."""
+        """Delete a file, and any parent directories that become empty."""
         (self._root / name).unlink(missing_ok=True)
         with suppress(OSError):
-            for folder in list(Path(name).parents)[:-1]:
-                (self._root / folder).rmdir()
+            for directory in list(Path(name).parents)[:-1]:
+                (self._root / directory).rmdir()
 
 
-def _create_folder(folder: Path) -> None:
-    if not folder.is_dir():
-        _create_folder(folder.parent)
-        folder.mkdir(exist_ok=True)
-        _sync_folder(folder.parent)
+def _create_directory(directory: Path) -> None:
+    if not directory.is_dir():
+        _create_directory(directory.parent)
+        directory.mkdir(exist_ok=True)
+        _sync_directory(directory.parent)
 
 
-def _sync_folder(folder: Path) -> None:
-    # Windows cannot open a folder, and needs no sync of it.
+def _sync_directory(directory: Path) -> None:
+    # Windows cannot open a directory, and does not need to fsync it.
     if os.name != "nt":
-        descriptor = os.open(folder, os.O_RDONLY)
+        descriptor = os.open(directory, os.O_RDONLY)
         try:
             os.fsync(descriptor)
         finally:
@@ -124,7 +125,7 @@ def _sync_folder(folder: Path) -> None:
 
 
 def _has_linked(path: Path, content: bytes) -> bool:
-    """Write a file without a name, and then name it. Return `False` if the system or the file system cannot do that."""
+    """Write an unnamed `O_TMPFILE` file and link it at `path`. Return `False` if that is not supported."""
     try:
         descriptor = os.open(path.parent, os.O_WRONLY | os.O_TMPFILE, 0o666)
     except (AttributeError, OSError):
@@ -134,7 +135,8 @@ def _has_linked(path: Path, content: bytes) -> bool:
         file.flush()
         os.fsync(descriptor)
         try:
-            # With a descriptor of a folder, Python follows the link in /proc. The absolute path ignores that folder.
+            # Passing `src_dir_fd` makes Python follow the /proc symlink. The descriptor is unused, as the path is
+            # absolute.
             os.link(f"/proc/self/fd/{descriptor}", path, src_dir_fd=descriptor, follow_symlinks=True)
         except OSError as error:
             return isinstance(error, FileExistsError)
@@ -142,7 +144,7 @@ def _has_linked(path: Path, content: bytes) -> bool:
 
 
 def _write_hidden(path: Path, content: bytes) -> None:
-    """Write a file under a name that readers skip, and then rename it. A replaced process may write the same file."""
+    """Write a hidden file, which readers skip, and rename it. A superseded process may be writing the same file."""
     hidden = path.with_name(f".{path.name}.{os.getpid()}.part")
     try:
         with hidden.open("wb") as file:

@@ -1,4 +1,4 @@
-"""The tables of a capture as the catalog describes them, and the checks that keep it from harming the application."""
+"""Describes captured tables from the system catalog, and checks that capturing them is safe for the application."""
 
 from __future__ import annotations
 
@@ -16,21 +16,23 @@ if TYPE_CHECKING:
     from strandline.postgres._database import Connection
     from strandline.postgres._specs import CaptureSpec
 
-# The first version that publishes generated columns, and the first that publishes schemas.
+# The first PostgreSQL versions that can publish generated columns and whole schemas, respectively.
 GENERATED, _SCHEMAS = 180000, 150000
-# The first version that has all changes of a partitioned table. In 14, an old row lacks the default of an added column,
-# and a table that was written before it was attached may stay unpublished.
-_ROOTS = 150000
-# A statement of the application that needs the table alone waits behind a lock, and all others wait behind that one.
+# The first version that publishes all changes to a partitioned table. In 14, an old row omits the default of an added
+# column, and a table that was written to before being attached may stay unpublished.
+_PARTITIONED_TABLES_VERSION = 150000
+# Keep lock waits short: an application statement that needs an exclusive lock queues behind ours, and blocks all
+# others.
 _LOCK_TIMEOUT = "50ms"
-# A lock is refused, or the table or one of its columns has another name by now.
+# The lock was not granted, or the table or one of its columns has been renamed.
 OUT_OF_REACH = (
     psycopg.errors.LockNotAvailable,
     psycopg.errors.UndefinedTable,
     psycopg.errors.InvalidSchemaName,
     psycopg.errors.UndefinedColumn,
 )
-# One statement, so that all parts are of one moment. It locks no table, as `pg_partition_tree` and the views would.
+# A single statement, so that all parts come from one snapshot. Unlike `pg_partition_tree` and the system views, it
+# locks no table.
 _TABLE = """
 WITH RECURSIVE
     own AS (SELECT * FROM pg_class WHERE oid = (SELECT to_regclass({table}))),
@@ -78,14 +80,14 @@ SELECT json_build_object(
             LEFT JOIN pg_publication_rel r ON prpubid = pub.oid AND prrelid = id
         ORDER BY id))
 FROM own JOIN pg_namespace n ON n.oid = relnamespace"""
-_OF_SCHEMA = "(SELECT s.oid FROM pg_publication_namespace s WHERE pnpubid = pub.oid AND pnnspid = c.relnamespace)"
+_SCHEMA_ENTRY = "(SELECT s.oid FROM pg_publication_namespace s WHERE pnpubid = pub.oid AND pnnspid = c.relnamespace)"
 
 
 @dataclass(frozen=True)
 class Table:
     """A captured table."""
 
-    # Its name in `tables`.
+    # The table's name as given in `tables`.
     given: str
     oid: int
     schema: str
@@ -95,51 +97,54 @@ class Table:
     chosen: list[str] | None
     shape: Shape
     is_partitioned: bool
-    # The columns that were added with a value for the rows that existed.
+    # The columns that were added with a default value for existing rows.
     filled: list[str]
-    # The names of the tables that inherit from it, by their ids.
+    # The names of the tables that inherit from this one, by OID.
     children: dict[int, str]
-    # Why the publication lacks changes of it, and why the role cannot read all its rows; each with the advice.
+    # Why the publication misses changes to the table, and why the role cannot read all rows. Both include advice.
     unpublished: str | None
     unreadable: str | None
 
     @property
     def title(self) -> str:
-        """Its name in messages and in the state."""
+        """The qualified name used in messages and in the checkpoint."""
         return f"{self.schema}.{self.name}"
 
     @property
     def sql(self) -> str:
-        """Its name in a statement, with its partitions, but without the tables that inherit from it."""
+        """The table reference for SQL statements, which includes partitions but excludes inheritance children."""
         return f"{'' if self.is_partitioned else 'ONLY '}{quoted(self.schema, self.name)}"
 
     @property
     def oids(self) -> list[int]:
-        """Its id, and those of its partitions."""
+        """The OIDs of the table and its partitions."""
         return [oid for oid, _, _ in self.shape["files"]]
 
     @property
     def columns(self) -> list[Column]:
-        """The columns of its events."""
+        """The columns included in the table's change events."""
         return columns_of(self.shape, "kept")
 
     @property
     def spelling(self) -> list[list[int]] | None:
-        """What decides the JSON of its keys."""
-        return spelling_of(self.key, {it.name: (it.type, it.modifier) for it in self.columns})
+        """The key column properties that determine how keys are encoded as JSON."""
+        return spelling_of(self.key, {column.name: (column.type, column.modifier) for column in self.columns})
 
     def has_rows_of(self, earlier: Shape) -> bool:
-        """Return whether the JSON of each row is what it was with an earlier shape, unless the stream has its change.
+        """Return whether each row has the same JSON as under the `earlier` shape, apart from streamed changes.
 
-        That is so if the files are the same, and only modifiers have changed, or empty columns were added.
+        This holds if the files are the same, and the only changes are to type modifiers or the addition of empty
+        columns.
         """
         if (earlier["files"], earlier["entries"]) != (self.shape["files"], self.shape["entries"]):
             return False
-        old = [Column(*it) for it in earlier["columns"]]
-        new = [Column(*it) for it in self.shape["columns"]]
-        if [it._replace(modifier=0) for it in old] != [it._replace(modifier=0) for it in new[: len(old)]]:
+        old = [Column(*column) for column in earlier["columns"]]
+        new = [Column(*column) for column in self.shape["columns"]]
+        if [column._replace(modifier=0) for column in old] != [
+            column._replace(modifier=0) for column in new[: len(old)]
+        ]:
             return False
-        return not any(it.use == "dropped" or it.name in self.filled for it in new[len(old) :])
+        return not any(column.use == "dropped" or column.name in self.filled for column in new[len(old) :])
 
 
 def refusal(spec: CaptureSpec, problem: str) -> PipelineError:
@@ -148,7 +153,10 @@ def refusal(spec: CaptureSpec, problem: str) -> PipelineError:
 
 
 def describe_all(db: Connection, spec: CaptureSpec) -> list[Table]:
-    """Return the tables. Refuse one whose changes the log would lack, or whose updates a publication would stop."""
+    """Describe all the captured tables.
+
+    Rejects a table if the WAL would miss its changes, or if publishing it would make its updates fail.
+    """
     tables = [describe(db, spec, given) for given in spec.tables]
     by_topic: dict[str, Table] = {}
     by_oid: dict[int, Table] = {}
@@ -164,16 +172,16 @@ def describe_all(db: Connection, spec: CaptureSpec) -> list[Table]:
 
 
 def describe(db: Connection, spec: CaptureSpec, given: str) -> Table:
-    """Return a table without locking it. A migration that is in the WAL may not be visible yet."""
+    """Describe a table without locking it. A migration that is already in the WAL may not be visible yet."""
     [rows] = results(db, _query(db, spec, given))
     return _table(db, spec, given, rows)
 
 
 def describe_locked(db: Connection, spec: CaptureSpec, table: Table, *statements: str) -> tuple[Table, list[Any]]:
-    """Return a table as it is under a lock, and the rows of the last of some statements that run under that lock.
+    """Lock and describe a table, run `statements` under the lock, and also return the last statement's rows.
 
-    All is one message and one transaction, so the server never waits for this process while it holds the lock. Raises
-    one of `OUT_OF_REACH` if the table cannot be locked.
+    Everything is sent as one message and runs in one transaction, so the server never waits for this process while
+    holding the lock. Raises one of `OUT_OF_REACH` if the table cannot be locked.
     """
     lock = [f"SET LOCAL lock_timeout = '{_LOCK_TIMEOUT}'", f"LOCK {table.sql} IN ACCESS SHARE MODE"]
     found = results(db, *lock, _query(db, spec, table.given), *statements)
@@ -184,7 +192,7 @@ def _query(db: Connection, spec: CaptureSpec, given: str) -> str:
     return _TABLE.format(
         table=sql.quote(table_name(given), db),
         publication=sql.quote(spec.publication_name, db),
-        of_schema=_OF_SCHEMA if db.info.server_version >= _SCHEMAS else "NULL",
+        of_schema=_SCHEMA_ENTRY if db.info.server_version >= _SCHEMAS else "NULL",
     )
 
 
@@ -194,11 +202,11 @@ def _table(db: Connection, spec: CaptureSpec, given: str, rows: list[Any]) -> Ta
     [(found,)] = rows
     options = found["publication"] or {}
     sends_generated = db.info.server_version >= GENERATED and options.get("pubgencols") != "n"
-    columns = [_column(it, spec.tables[given], sends_generated) for it in found["columns"]]
+    columns = [_column(attribute, spec.tables[given], sends_generated) for attribute in found["columns"]]
     if problem := _problem(db, spec, found, columns, spec.tables[given]):
         raise refusal(spec, f"table {given} {problem}")
     shape = Shape(
-        files=[it[:3] for it in found["tree"]],
+        files=[relation[:3] for relation in found["tree"]],
         entries=[options.get("version", 0), *(entry for _, _, entry, _ in found["entries"] if entry)],
         columns=[list(column) for column in columns],
     )
@@ -231,12 +239,12 @@ def _column(found: list[Any], chosen: list[str] | None, sends_generated: bool) -
 def _problem(
     db: Connection, spec: CaptureSpec, found: dict[str, Any], columns: list[Column], chosen: list[str] | None
 ) -> str | None:
-    """Return why a table cannot be captured, with the statement that helps."""
+    """Return why a table cannot be captured, including the SQL statement that fixes it."""
     alter = f"run ALTER TABLE {quoted(found['schema'], found['name'])}"
     key = found["key"]
     if found["kind"] not in ("r", "p"):
         return "is not a regular table"
-    if found["kind"] == "p" and db.info.server_version < _ROOTS:
+    if found["kind"] == "p" and db.info.server_version < _PARTITIONED_TABLES_VERSION:
         return "is partitioned, which needs PostgreSQL 15 or later: name its partitions in tables="
     for oid, _, _, name, kind, persistence, _ in found["tree"]:
         subject = "" if oid == found["oid"] else f"has the partition {name}, which "
@@ -272,7 +280,7 @@ def _problem(
 def _unpublished(spec: CaptureSpec, found: dict[str, Any]) -> str | None:
     name = quoted(found["schema"], found["name"])
     alter = f"ALTER PUBLICATION {quoted(spec.publication_name)}"
-    entries = [it for it in found["entries"] if it[2] is not None]
+    entries = [entry for entry in found["entries"] if entry[2] is not None]
     if not entries:
         return f"does not include table {name}: run {alter} ADD TABLE {name}"
     by_root = found["publication"]["pubviaroot"]

@@ -1,4 +1,4 @@
-"""The descriptions of a sink and a capture."""
+"""The configuration of sinks and captures."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from typing import Any
 _KEY_FORMATS = ("auto", "text", "binary", "json", "schema", "int16", "int32", "int64", "float32", "float64")
 
 
-def _refuse(job: str, problems: list[tuple[bool, str]]) -> None:
+def _raise_first_problem(job: str, problems: list[tuple[bool, str]]) -> None:
     for is_wrong, sentence in problems:
         if is_wrong:
             raise ValueError(f"{job}: {sentence}")
@@ -32,7 +32,7 @@ class SinkSpec:
     batch_rows: int
 
     def __post_init__(self) -> None:
-        """Refuse what cannot work together."""
+        """Reject invalid arguments and combinations."""
         problems = [
             (not re.fullmatch(r"[\w.-]{1,240}", self.name, re.ASCII), "its name must be a valid topic name"),
             (
@@ -48,17 +48,17 @@ class SinkSpec:
             (self.columns == {}, "columns must name at least one column"),
             (self.columns is not None and not {*self.key} <= {*self.columns}, "columns must include every key column"),
         ]
-        _refuse(f"sink {self.name!r}", problems)
+        _raise_first_problem(f"sink {self.name!r}", problems)
 
     def topic_options(self) -> list[str]:
-        """Return the given options that apply only to a topic."""
+        """Return the names of the options that were set but apply only to a topic source."""
         defaults = {"key_format": "auto", "value_format": "auto", "errors": "raise", "start": "earliest"}
         return [name for name, default in defaults.items() if getattr(self, name) != default]
 
 
 @dataclass(frozen=True)
 class CaptureSpec:
-    """The arguments of `Capture`. `tables` has the chosen columns of each table, or `None` for all of them."""
+    """The arguments of `Capture`. `tables` maps each table to its selected columns, or `None` for all columns."""
 
     name: str
     url: str = field(repr=False)
@@ -67,11 +67,11 @@ class CaptureSpec:
 
     @property
     def publication_name(self) -> str:
-        """The publication that it streams: the given one, or else its own."""
+        """The publication to stream: the user's if one was given, and otherwise the capture's own."""
         return self.publication or self.name
 
     def __post_init__(self) -> None:
-        """Refuse what cannot work together."""
+        """Reject invalid arguments."""
         problems = [
             (
                 not re.fullmatch(r"[a-z0-9_]{1,63}", self.name),
@@ -80,4 +80,4 @@ class CaptureSpec:
             (not self.tables, "tables must name at least one table"),
             (self.publication == "", "publication must be the name of a publication, or None"),
         ]
-        _refuse(f"capture {self.name!r}", problems)
+        _raise_first_problem(f"capture {self.name!r}", problems)

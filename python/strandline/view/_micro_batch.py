@@ -29,11 +29,11 @@ if TYPE_CHECKING:
 
 LOG = logging.getLogger("strandline")
 # How often a view verifies that it still owns its topics, in seconds.
-_CHORES = 1.0
+_OWNERSHIP_CHECK_INTERVAL = 1.0
 
 
 class MicroBatchLoop:
-    """The refreshes of one producer. Discard it after any failure, because its memory may be ahead of the topic."""
+    """The refresh loop for one producer. Discard it after any failure, because its state may be ahead of the topic."""
 
     def __init__(self, runner: ViewRunner, log: StateLog[ViewState], query: LiveQuery) -> None:
         """Save the run's ID, which stops any other run, and load the stored result."""
@@ -43,7 +43,7 @@ class MicroBatchLoop:
         self._query = query
         self._refresher = Refresher(query, runner.fallback_reason)
         self._pace = Pace(self._spec.every, checks_rarely=not self._spec.by)
-        self._chores_at = monotonic()
+        self._housekeeping_at = monotonic()
         # Whether the next refresh must be a full one, and whether it must wait for new records.
         self._is_first = True
         self._lacks_records = False
@@ -88,7 +88,7 @@ class MicroBatchLoop:
                 runner.rest(seconds)
             else:
                 arrivals.wait(self._query.seen_ends(), self._pace.longest_wait(monotonic(), arrivals.look))
-            self._do_chores()
+            self._do_housekeeping()
 
     def settle(self) -> None:
         """Wait until readers can see the last commit."""
@@ -98,50 +98,50 @@ class MicroBatchLoop:
         self._runner.show_wait(reason)
         self._is_first = True
 
-    def _do_chores(self) -> None:
+    def _do_housekeeping(self) -> None:
         self._log.heartbeat()
-        if monotonic() >= self._chores_at + _CHORES:
+        if monotonic() >= self._housekeeping_at + _OWNERSHIP_CHECK_INTERVAL:
             self._runner.ownership.check()
             self._check_topic()
-            self._chores_at = monotonic()
+            self._housekeeping_at = monotonic()
 
     def _check_topic(self) -> None:
         if self._output.was_deleted():
-            # Another program may have recreated the topic for its own records.
+            # Another application may have recreated the topic for its own records.
             self._runner.prepare()
             self._load_topic()
 
     def take(self) -> None:
-        """Refresh the result, and verify it, if either is due."""
-        began = monotonic()
-        has_news = self._query.poll()
-        if has_news:
+        """Run a refresh and a consistency check, if either is due."""
+        started_at = monotonic()
+        has_changes = self._query.poll()
+        if has_changes:
             self._check_topic()
-        is_full = self._is_first or self._pace.is_whole_due(began)
-        if has_news or (is_full and not self._lacks_records):
+        is_full = self._is_first or self._pace.is_whole_due(started_at)
+        if has_changes or (is_full and not self._lacks_records):
             self._lacks_records = False
-            self._refresh(began, is_full=is_full)
+            self._refresh(started_at, is_full=is_full)
         if self._pace.is_check_due(monotonic()) and not self._is_first:
             self.check()
 
-    def _refresh(self, began: float, *, is_full: bool) -> None:
+    def _refresh(self, started_at: float, *, is_full: bool) -> None:
         self._query.update()
         for warning in self._type_changes.detect(self._query):
             LOG.warning("%s: %s", self._runner.title, warning)
         if not is_full and self._refresh_groups():
-            self._pace.note_micro_batch(began, monotonic(), None)
+            self._pace.note_micro_batch(started_at, monotonic(), None)
             return
-        query_began = monotonic()
+        query_started_at = monotonic()
         try:
-            result = self._checked_whole() if self._is_first and self._spec.by else self._query.whole()
+            result = self._verified_full_result() if self._is_first and self._spec.by else self._query.whole()
         except duckdb.BinderException as error:
             raise duckdb.BinderException("\n".join([str(error), *self._type_changes.current])) from None
-        duration = monotonic() - query_began
-        self._write_whole(result)
-        self._pace.note_micro_batch(began, monotonic(), duration)
+        duration = monotonic() - query_started_at
+        self._write_full_result(result)
+        self._pace.note_micro_batch(started_at, monotonic(), duration)
         if not self._spec.by:
             # A full refresh leaves nothing to verify, and shows how long a check would take.
-            self._pace.note_check(query_began, monotonic())
+            self._pace.note_check(query_started_at, monotonic())
 
     def _refresh_groups(self) -> bool:
         """Refresh the changed groups. Return `False` if a full refresh is needed instead."""
@@ -170,7 +170,7 @@ class MicroBatchLoop:
         self._runner.fallback_reason = reason
         self._refresher.disable(reason)
 
-    def _write_whole(self, result: Result) -> None:
+    def _write_full_result(self, result: Result) -> None:
         try:
             self._refresher.plan(result)
             if self._runner.until is None:
@@ -199,34 +199,34 @@ class MicroBatchLoop:
             key = columns[0] if len(columns) == 1 else columns
             raise ValueError(f"{error}, such as the GROUP BY columns: key={key!r}") from None
 
-    def _checked_whole(self) -> Result:
+    def _verified_full_result(self) -> Result:
         """Return the full result, after verifying `by` against the results for two halves of the groups."""
-        began = monotonic()
+        started_at = monotonic()
         whole, halves = self._refresher.whole_and_halves()
         encoded = self._encoded(whole)
         if halves:
             in_parts = pa.concat_tables(map(self._encoded, halves))
             if (difference := results.first_difference(in_parts, encoded)) is not None:
                 raise self._wrong_declaration(difference)
-        self._pace.note_check(began, monotonic())
+        self._pace.note_check(started_at, monotonic())
         return whole
 
     def check(self) -> None:
         """Compare the incrementally maintained result with the full query, and correct it if they differ."""
         if self._spec.by and self._spec.every is not None:
             # The query may depend on the time, which has advanced since the last refresh.
-            self._checked_whole()
+            self._verified_full_result()
             return
-        began = monotonic()
+        started_at = monotonic()
         whole = self._query.whole()
         if (difference := results.first_difference(self._output.kept.rows(), self._encoded(whole))) is not None:
             if not self._spec.by:
                 self._fall_back("an incremental refresh disagreed with the full query", difference)
-            self._write_whole(whole)
+            self._write_full_result(whole)
             if self._spec.by:
                 self.settle()
                 raise self._wrong_declaration(difference)
-        self._pace.note_check(began, monotonic())
+        self._pace.note_check(started_at, monotonic())
 
     def _wrong_declaration(self, difference: str) -> ValueError:
         return ValueError(
@@ -238,7 +238,7 @@ class MicroBatchLoop:
         )
 
     def _commit(self, result: Result, changes: Changes, counter: str) -> None:
-        """Commit the open transaction with a new checkpoint, and increment a counter of the status."""
+        """Commit the open transaction with a new checkpoint, and increment the status counter named `counter`."""
         runner = self._runner
         refresher = self._refresher
         for kind, warning in view_warnings.after_refresh(self._spec, self._query, refresher):

@@ -1,4 +1,4 @@
-"""`strandline sql --watch`: the result of a query, again after each change. It writes nothing."""
+"""Implements `strandline sql --watch`, which reruns a query after each change without writing anything."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ if TYPE_CHECKING:
     from strandline._sql.syntax import Name
     from strandline.view._specs import QuerySpec
 
-# A person watches, so a query with `now()` runs this often, in seconds, unless it takes longer.
+# How often to rerun the query without new records, in seconds, so that results that use `now()` stay current.
 _EVERY = 1.0
 # How often to check the jobs behind the query's tables, in seconds.
 _STALE_CHECK = 5.0
@@ -47,15 +47,15 @@ def results_of(client: Connected, spec: QuerySpec, limit: int | None) -> Iterato
             if monotonic() >= next_stale_check:
                 stale_tables = stale.warn(client, _job_tables(query), query.known_topics, stale_tables)
                 next_stale_check = monotonic() + _STALE_CHECK
-            began = monotonic()
+            started_at = monotonic()
             with suppress(LacksRecords, NotReady):
-                if query.poll() or pace.is_whole_due(began):
+                if query.poll() or pace.is_whole_due(started_at):
                     query.update()
                     for warning in type_changes.detect(query):
                         warnings.warn(warning, stacklevel=1)
-                    query_began = monotonic()
+                    query_started_at = monotonic()
                     rows = query.whole().rows.slice(0, limit)
-                    pace.note_micro_batch(began, monotonic(), monotonic() - query_began)
+                    pace.note_micro_batch(started_at, monotonic(), monotonic() - query_started_at)
                     if shown is None or not rows.equals(shown):
                         shown = rows
                         yield rows
