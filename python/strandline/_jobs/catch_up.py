@@ -46,7 +46,7 @@ def await_positions(
 
 def await_visibility(client: Connected, outputs: Iterable[str], pause: Callable[[float], object]) -> None:
     """Wait until the last commit to these topics is visible, giving up if another open transaction delays it."""
-    deadline = monotonic() + topics.SETTLING
+    deadline = monotonic() + topics.MARKER_TIMEOUT
     for name in filter(topics.is_topic_name, outputs):
         with suppress(errors.UnknownTopicOrPartitionError, errors.TopicAuthorizationFailedError):
             topic = client.topic(name)

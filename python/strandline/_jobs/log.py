@@ -25,9 +25,9 @@ from strandline._jobs.group import tag_legacy_offsets
 from strandline._jobs.health import RETRY
 from strandline._jobs.origins import lineage_of, topic_id
 from strandline._jobs.registry import STATUS_KEY, by_partition, by_topic
-from strandline._jobs.runner import OF_PRODUCER
+from strandline._jobs.runner import PRODUCER_ERRORS
 from strandline._jobs.topic_configs import DEFAULT_CONFIGS, STATE_CONFIGS, TopicConfigs
-from strandline._jobs.topics import SETTLING
+from strandline._jobs.topics import MARKER_TIMEOUT
 from strandline.scan._ends import UncheckedEnds
 
 if TYPE_CHECKING:
@@ -299,7 +299,7 @@ class StateLog(Generic[StateT]):
 
     def settle_all(self) -> None:
         """Wait until the last commit is visible in all topics, giving up if another open transaction delays it."""
-        deadline = monotonic() + SETTLING
+        deadline = monotonic() + MARKER_TIMEOUT
         for topic in list(self._committed):
             self.settle(topic, deadline)
 
@@ -333,7 +333,7 @@ class StateLog(Generic[StateT]):
         if sent.failed:
             causes = ((row, error) for row, error in sent.failed if not error.collateral)
             row, error = next(causes, sent.failed[0])
-            if error.retriable or isinstance(error, OF_PRODUCER):
+            if error.retriable or isinstance(error, PRODUCER_ERRORS):
                 raise error
             raise RefusedRow(row) from error
         ends = self._uncommitted.setdefault(topic, {})

@@ -44,7 +44,7 @@ _INPUT_CHECK = 5.0
 # The maximum length of a published query.
 _QUERY_LIMIT = 8000
 # Errors that require a new producer: it was fenced, its transaction timed out, or its transactional ID expired.
-OF_PRODUCER = (
+PRODUCER_ERRORS = (
     errors.InvalidTxnStateError,
     errors.ProducerFencedError,
     errors.InvalidProducerEpochError,
@@ -490,7 +490,7 @@ class BaseRunner(ABC, Generic[StatusT]):
             self._has_found_topics = False
             return had_found
         # Retry producer errors: the previous run may have fenced this one before it saw the new checkpoint.
-        return isinstance(error, OF_PRODUCER) or error.retriable
+        return isinstance(error, PRODUCER_ERRORS) or error.retriable
 
     def run(self) -> StatusT:
         """Run until the job is stopped or has reached `until`, and publish how it ended."""

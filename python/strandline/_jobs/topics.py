@@ -22,13 +22,13 @@ _T = TypeVar("_T")
 Ranges: TypeAlias = dict[int, tuple[int, int]]
 
 # The record metadata columns of a scan. A value field with one of these names gets the prefix `value.`.
-OF_RECORDS = ("partition", "offset", "timestamp", "key", "headers")
+RECORD_COLUMNS = ("partition", "offset", "timestamp", "key", "headers")
 # Initial poll interval while waiting for transaction markers, in seconds.
 MARKER_POLL_INTERVAL = 0.002
 # Maximum wait for a new topic's metadata to reach the brokers, in seconds.
 METADATA_TIMEOUT = 10.0
 # Maximum wait for a committed transaction's markers, in seconds.
-SETTLING = 10.0
+MARKER_TIMEOUT = 10.0
 # Maximum partition backlog whose records are counted exactly. Larger backlogs are estimated from offsets.
 _MAX_COUNTED = 100_000
 

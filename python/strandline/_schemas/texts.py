@@ -63,7 +63,7 @@ def _written(record: Kind) -> list[Kind]:
     return [field for field in record.parts if not (field.of_model and field.of_model.is_excluded)]
 
 
-def _own_name(field: Kind) -> str | None:
+def _python_name(field: Kind) -> str | None:
     """Return a field's Python name if the field is written under an alias."""
     return field.of_model.name if field.of_model and field.of_model.name != field.name else None
 
@@ -127,7 +127,7 @@ def _record(kind: Kind, defined: set[tuple[str, str]]) -> Any:
         field = {"name": _checked(part.name, "Avro"), "type": avro(part, defined)}
         if part.default is not REQUIRED:
             field["default"] = part.default
-        if python_name := _own_name(part):
+        if python_name := _python_name(part):
             # The alias lets this schema version read records that were written with the field's Python name.
             field["aliases"] = [python_name]
         fields.append(field)
@@ -203,7 +203,7 @@ def _property(field: Kind, has_notes: bool) -> dict[str, Any]:
     if field.default is not REQUIRED:
         schema["default"] = field.default
     if has_notes and field.of_model is not None:
-        schema |= {"strandline.name": _own_name(field), "strandline.default": field.of_model.default_json()}
+        schema |= {"strandline.name": _python_name(field), "strandline.default": field.of_model.default_json()}
     return schema
 
 
@@ -226,7 +226,7 @@ def _described(kind: Kind, has_notes: bool = False) -> dict[str, Any]:
         schema |= {"required": names} if (names := [part.name for part in written if part.default is REQUIRED]) else {}
         if has_notes:
             excluded = [part for part in parts if part.of_model and part.of_model.is_excluded]
-            schema["strandline.excluded"] = [name for part in excluded for name in (part.name, _own_name(part))]
+            schema["strandline.excluded"] = [name for part in excluded for name in (part.name, _python_name(part))]
     elif word == "list_":
         schema = {"type": "array", "items": _described(parts[0], has_notes)}
     elif word == "map_":

@@ -49,7 +49,7 @@ if TYPE_CHECKING:
 
 # The field metadata key that records what a column was converted from. Read by `src/formats/codecs/given.rs`.
 _CELLS = "strandline.cells"
-OF_OBJECTS = {_CELLS: "objects"}
+OBJECT_METADATA = {_CELLS: "objects"}
 _MAY_BE_TEXT = "objects or text"
 _DICT_METADATA = {"strandline.dicts": ""}
 

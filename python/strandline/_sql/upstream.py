@@ -9,7 +9,7 @@ from strandline._base.clock import monotonic
 from strandline._jobs import topics
 from strandline._jobs.identity import state_topic_of
 from strandline._jobs.log import last_record
-from strandline._jobs.topics import SETTLING
+from strandline._jobs.topics import MARKER_TIMEOUT
 from strandline._sql.capture_state import FORMAT, columns_of, topic_of
 
 if TYPE_CHECKING:
@@ -45,7 +45,7 @@ def upstream_of(client: Connected, topic: str, pause: Callable[[float], object])
     states = client.topic(state_topic_of(capture))
     try:
         # Commit markers reach the topics one at a time, so the state topic's marker may arrive last.
-        if capture == topic or not topics.await_markers(states, topics.ends(states), pause, monotonic() + SETTLING):
+        if capture == topic or not topics.await_markers(states, topics.ends(states), pause, monotonic() + MARKER_TIMEOUT):
             return None
         state = last_record(states)
     except (errors.UnknownTopicOrPartitionError, errors.TopicAuthorizationFailedError, TypeError, ValueError):

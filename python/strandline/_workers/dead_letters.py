@@ -17,7 +17,7 @@ if TYPE_CHECKING:
 LOG = logging.getLogger("strandline")
 PREFIX = "__dlq.errors."
 # Maximum length of the error description in a dead-letter record.
-LONGEST = 1000
+MAX_ERROR_LENGTH = 1000
 
 
 class DeadLetters:
@@ -100,7 +100,7 @@ def _letters(message: Message, group_id: str, deliveries: int, reason: Exception
         "offset": str(message.offset),
         "group": group_id,
         "delivery.count": str(deliveries),
-        "message": reason if isinstance(reason, str) else describe(reason)[:LONGEST],
+        "message": reason if isinstance(reason, str) else describe(reason)[:MAX_ERROR_LENGTH],
     }
     added: list[tuple[str, bytes | None]] = [
         (PREFIX + name, text.encode(errors="backslashreplace")) for name, text in reasons.items()

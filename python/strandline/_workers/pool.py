@@ -33,7 +33,7 @@ PATIENCE = 10
 TIME_SLICE = 0.02
 
 # The message that the current handler is processing.
-IN_WORK: ContextVar[Message | None] = ContextVar("strandline_message", default=None)
+CURRENT_MESSAGE: ContextVar[Message | None] = ContextVar("strandline_message", default=None)
 
 
 class Rules(NamedTuple):
@@ -254,7 +254,7 @@ class Threads(Pool[M]):
         task, is_done = None, None
         while (task := self._next(task, is_done)) is not None:
             message = task.message
-            IN_WORK.set(message)
+            CURRENT_MESSAGE.set(message)
             try:
                 if task is self.schedule.alone:
                     complete(outcomes.isolate())
@@ -422,7 +422,7 @@ class Tasks(Pool[M]):
 
     async def _try(self, task: Task[M]) -> bool | None:
         message = task.message
-        IN_WORK.set(message)
+        CURRENT_MESSAGE.set(message)
         if task is self.schedule.alone:
             await self.outcomes.isolate()
         try:

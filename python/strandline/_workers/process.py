@@ -15,7 +15,7 @@ from strandline._base.clock import monotonic
 from strandline._strandline import AsyncConsumer, Message
 from strandline._workers.control import CURRENT, TICK, Control, complete
 from strandline._workers.ledger import Ledger, listed
-from strandline._workers.pool import IN_WORK, Rules
+from strandline._workers.pool import CURRENT_MESSAGE, Rules
 from strandline._workers.reporting import FIRST_WARNING, WARNING_INTERVAL, HandlerWait, describe, location
 from strandline._workers.runner import Runner
 from strandline.types import TopicPartition
@@ -139,7 +139,7 @@ class Processor(Runner[Message]):
 
     def transaction_offsets(self) -> dict[TopicPartition, CommittedOffset]:
         """Return the offsets for `send_offsets(consumer)`. Inside a handler, its own message counts as done."""
-        message = IN_WORK.get()
+        message = CURRENT_MESSAGE.get()
         if message is None or CURRENT.get() is not self.control:
             return self.ledger.offsets()
         self.transacted[message.topic, message.partition] = message

@@ -18,7 +18,7 @@ if TYPE_CHECKING:
 M = TypeVar("M", bound="Message")
 
 # Maximum retry backoff, in seconds.
-LONGEST = 60.0
+MAX_BACKOFF = 60.0
 # Cap on the backoff exponent, which keeps the power of two from overflowing a float.
 MAX_DOUBLINGS = 1000
 
@@ -105,7 +105,7 @@ class Schedule(Generic[M]):
         if task is self.alone:
             self.alone = None
         self._count += 1
-        rest = min(self._backoff * 2.0 ** min(task.failures, MAX_DOUBLINGS), LONGEST)
+        rest = min(self._backoff * 2.0 ** min(task.failures, MAX_DOUBLINGS), MAX_BACKOFF)
         task.failures += 1
         heapq.heappush(self._later, (now + rest, self._count, task.ordering_key))
 

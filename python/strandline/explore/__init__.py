@@ -171,7 +171,7 @@ def explore(
         allow_stuck,
     )
     with ExitStack() as stack:
-        directory = _folder(stack)
+        directory = _temp_directory(stack)
         launcher = stack.enter_context(closing(Launcher(program, directory / "server", trace)))
         seeded = stack.enter_context(Cluster() if cluster is None else _fork(cluster))
         if seed is not None:
@@ -249,7 +249,7 @@ def replay(
         raise ValueError(f'by is {by!r}: it must be "key" or "offset"')
     _check_synchronous(done=done, reset=reset)
     with ExitStack() as stack:
-        directory = _folder(stack)
+        directory = _temp_directory(stack)
         programs = {"old": old, "new": new}
         launchers = {
             name: stack.enter_context(closing(Launcher(programs[name], directory / name))) for name in programs
@@ -300,7 +300,7 @@ def _check_synchronous(**functions: object) -> None:
             raise TypeError(f"{name} is a coroutine function: it must be a plain function, which may call asyncio.run")
 
 
-def _folder(stack: ExitStack) -> Path:
+def _temp_directory(stack: ExitStack) -> Path:
     return Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="strandline-", ignore_cleanup_errors=True)))
 
 

@@ -244,7 +244,7 @@ class Explorer:
             not_tried.append("line faults, because no traced line executes the same number of times in every run")
         if points.varying:
             not_tried.append(
-                f"{some(points.varying)}, whose execution counts differ between runs or reach {search.MOST_HITS}"
+                f"{some(points.varying)}, whose execution counts differ between runs or reach {search.MAX_HITS}"
             )
 
     def _test_schedules(self, schedules: list[Schedule], description: str) -> list[Trial]:

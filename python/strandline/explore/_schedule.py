@@ -90,10 +90,10 @@ def name_of(schedule: Schedule) -> str:
 def parse(text: str) -> Schedule:
     """Parse a schedule from its name."""
     # A file name may also contain " + ", so split only after the number that ends a fault.
-    return tuple(_fault(part.strip()) for part in re.sub(r"([#@]\d+) +\+ ", "\\1\0", text).split("\0"))
+    return tuple(_parse_fault(part.strip()) for part in re.sub(r"([#@]\d+) +\+ ", "\\1\0", text).split("\0"))
 
 
-def _fault(text: str) -> Fault:
+def _parse_fault(text: str) -> Fault:
     name, _, point = text.partition(":")
     kind = next((kind for kind in KINDS if kind == name), None)
     if kind is None:

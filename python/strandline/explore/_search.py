@@ -20,9 +20,9 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 
 # The maximum number of executions reported per line. A line that reaches this limit is not steady.
-MOST_HITS = 50
+MAX_HITS = 50
 # For a line that is not steady, the number of executions with a record that become crash points.
-MOST_WITH_RECORD = 3
+MAX_HITS_WITH_RECORD = 3
 
 
 class Points(NamedTuple):
@@ -65,7 +65,7 @@ def common(runs: Sequence[Sequence[Point]], idle: Collection[tuple[str, int]] = 
     last = [{(point.file, point.line): point.number for point in sorted(run)} for run in lines]
     known = sorted(set(chain.from_iterable(last)))
     steady = frozenset(
-        line for line in known if len({run.get(line) for run in last}) == 1 and last[0][line] < MOST_HITS
+        line for line in known if len({run.get(line) for run in last}) == 1 and last[0][line] < MAX_HITS
     ).difference(idle)
     files = short_names({point.file for run in runs for point in run if isinstance(point, Line)})
     varying = [f"{files[file]}:{line}" for file, line in known if (file, line) not in steady | working]

@@ -48,7 +48,7 @@ def _action(row: Request, has_one_input: bool) -> str | None:
     return f"is {row.api}" if row.fault else None
 
 
-def of_requests(rows: Iterable[Request], stalls: Sequence[tuple[float, float]], has_one_input: bool) -> list[Step]:
+def request_steps(rows: Iterable[Request], stalls: Sequence[tuple[float, float]], has_one_input: bool) -> list[Step]:
     """Return the steps for the program's write requests. `stalls` holds the position ranges in which it was stalled."""
     steps: list[Step] = []
     for row in rows:

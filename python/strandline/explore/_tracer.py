@@ -25,7 +25,7 @@ from typing import TYPE_CHECKING, Any, Literal, NamedTuple, NoReturn
 
 from strandline.explore import _tasks as tasks
 from strandline.explore._schedule import Line
-from strandline.explore._search import MOST_HITS, MOST_WITH_RECORD
+from strandline.explore._search import MAX_HITS, MAX_HITS_WITH_RECORD
 from strandline.explore._traffic import EXPLORER
 from strandline.explore._work import Work, actor
 
@@ -111,7 +111,7 @@ class Tracer:
 
     def _mark(self, event: str, **values: object) -> None:
         """Emit an event, and send a marker request whose client ID positions the event in the broker's request log."""
-        if (number := next(self._marks)) > 10 * MOST_HITS and event == "poll":
+        if (number := next(self._marks)) > 10 * MAX_HITS and event == "poll":
             return
         host, _, port = self.order.run.bootstrap_servers.rpartition(":")
         name = f"{EXPLORER} {self._pid} {number}".encode()
@@ -178,7 +178,7 @@ class Tracer:
         for has_record in {False, self.work.has_record(current_actor)}:
             number = self._hits[file, line, has_record] = self._hits[file, line, has_record] + 1
             passes.append((line, number, has_record))
-            if number <= (MOST_WITH_RECORD if has_record else MOST_HITS):
+            if number <= (MAX_HITS_WITH_RECORD if has_record else MAX_HITS):
                 emit(self._events, "line", file=file, line=line, number=number, has_record=has_record)
         if (fault := self._fault) and isinstance(point := fault.point, Line):  # noqa: SIM102
             if point[1:] in passes and (file == point.file or file.endswith(f"/{point.file}")):

@@ -28,7 +28,7 @@ from strandline.explore._rules import Habits, Rules
 from strandline.explore._run import Run
 from strandline.explore._schedule import Commit, Line, for_one_instance, name_of
 from strandline.explore._server import STACK
-from strandline.explore._story import REFUSAL, Step, of_requests, story
+from strandline.explore._story import REFUSAL, Step, request_steps, story
 from strandline.explore._tracer import Order
 from strandline.explore._traffic import EXPLORER, Input, Traffic
 
@@ -135,7 +135,7 @@ class Trial:
 
     def story(self) -> list[str]:
         """Return the sequence of events so far."""
-        return story([*self._steps, *of_requests(self.traffic.writes(), self._stalls, len(self._inputs()) == 1)])
+        return story([*self._steps, *request_steps(self.traffic.writes(), self._stalls, len(self._inputs()) == 1)])
 
     def _supervise(self) -> Iterator[None]:
         self._start()

@@ -11,7 +11,7 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from strandline._base.arrow import empty_table, text
-from strandline._jobs.topics import OF_RECORDS
+from strandline._jobs.topics import RECORD_COLUMNS
 from strandline._sql.table_source import table_name_for
 from strandline._sql.upstream import is_captured
 from strandline.export import _captured as captured, _deletions as deletions, _folders as folders
@@ -86,7 +86,7 @@ class Reader:
             if isinstance(spec.columns, dict):
                 sources[name] = spec.columns[name]
             else:
-                is_shadowed = name in (*OF_RECORDS, "error") and name not in (spec.columns or ())
+                is_shadowed = name in (*RECORD_COLUMNS, "error") and name not in (spec.columns or ())
                 sources[name] = f"value.{name}" if is_shadowed else name
         return Reader(replace(spec, columns=sources, partition_by=[]), self._runner, self.decided_format)
 
@@ -234,7 +234,7 @@ class Reader:
                 if content in _POSITIONS:
                     internal[_POSITIONS[content]] = table[name]
         # Keep a field's "value." prefix only if another column has the same name.
-        for name in (*OF_RECORDS, "error"):
+        for name in (*RECORD_COLUMNS, "error"):
             if name not in columns and not isinstance(self._spec.columns, dict):
                 columns = {name if column == f"value.{name}" else column: cells for column, cells in columns.items()}
         return for_parquet(pa.table(columns | internal))

@@ -12,7 +12,7 @@ import pyarrow.compute as pc
 
 from strandline import errors
 from strandline._base.arrow import empty_table, integer, text
-from strandline._jobs.arrivals import LOOK, MAX_LOOK
+from strandline._jobs.arrivals import POLL_INTERVAL, MAX_POLL_INTERVAL
 from strandline._jobs.display import newest_rows
 from strandline._jobs.identity import AFTER_RENAME
 from strandline._jobs.pace import MicroBatchPace
@@ -186,8 +186,8 @@ class MicroBatchLoop:
             if self.has_caught_up and not seconds:
                 # The wall clock may close open windows, which no record announces.
                 is_timed = self.idleness is not None and self.idleness.idle and self.windows.waiting
-                arrivals.wait(self._seen_ends(), min(longest_wait, LOOK if is_timed else arrivals.look))
-                is_dormant = arrivals.look == MAX_LOOK
+                arrivals.wait(self._seen_ends(), min(longest_wait, POLL_INTERVAL if is_timed else arrivals.look))
+                is_dormant = arrivals.look == MAX_POLL_INTERVAL
             self.writer.heartbeat()
             if self.runner.publisher.is_superseded:
                 self.runner.ownership.check()
@@ -217,9 +217,9 @@ class MicroBatchLoop:
         if is_due:
             for name, table in self.tables.items():
                 table.read(self._table_ends(name))
-            # A deleted state topic must be noticed within `MAX_LOOK`. Every commit checks it too.
+            # A deleted state topic must be noticed within `MAX_POLL_INTERVAL`. Every commit checks it too.
             next_chores_at = began + (began - self.chores_at)
-            is_check_due = not is_dormant or next_chores_at >= self.topic_checked_at + MAX_LOOK
+            is_check_due = not is_dormant or next_chores_at >= self.topic_checked_at + MAX_POLL_INTERVAL
             if is_check_due and self.topic_checked_at <= began:
                 self._check_state_topic()
             self.chores_at = runner.now()

@@ -9,7 +9,7 @@ from typing import Any
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from strandline._sending.frames import OF_OBJECTS
+from strandline._sending.frames import OBJECT_METADATA
 from strandline.pipeline._fields import paths
 from strandline.scan._arrays import has, parts_of
 
@@ -67,7 +67,7 @@ def note_key(forms: dict[str, str], topic: str, table: pa.Table, key: str | list
 def _as_inferred(field: pa.Field) -> pa.Field:
     """Mark a nested column like one of dicts, so that later results widen its property in a JSON Schema."""
     is_inferred = pa.types.is_nested(field.type) and not has(field.type, pa.types.is_union)
-    return _marked(field, OF_OBJECTS) if is_inferred else field
+    return _marked(field, OBJECT_METADATA) if is_inferred else field
 
 
 def _with_fractions(field: pa.Field, cells: Any) -> pa.Field:

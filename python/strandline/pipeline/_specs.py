@@ -11,7 +11,7 @@ from zoneinfo import ZoneInfo, ZoneInfoNotFoundError
 
 from strandline._base.arguments import convert
 from strandline._jobs.identity import JobId
-from strandline._jobs.topics import OF_RECORDS as OF_RECORDS
+from strandline._jobs.topics import RECORD_COLUMNS as OF_RECORDS
 from strandline._schemas import for_scan, is_by_topic
 from strandline.errors import PipelineError as PipelineError
 from strandline.pipeline._grid import DAY, Grid
@@ -120,7 +120,7 @@ class Rows:
         columns = self.options.get("columns")
         if columns is None:
             bare = self.time.removeprefix("value.")
-            return [self.time] if bare in OF_RECORDS else [self.time, bare]
+            return [self.time] if bare in RECORD_COLUMNS else [self.time, bare]
         return [name for name, source in columns.items() if source == self.time_source]
 
 

@@ -185,7 +185,7 @@ def of_piece(table: Table, rows: bytes) -> Iterator[pa.Table]:
         yield pa.table({"key": _object({name: row[name] for name in table.key}), "after": _object(row)})
 
 
-def of_part(table: Table, rows: pa.Table, where: Origin) -> pa.Table:
+def snapshot_events(table: Table, rows: pa.Table, where: Origin) -> pa.Table:
     """Build event keys and values from rows with `key`, `after` and `before` (null for a new key) columns."""
     operations = pc.if_else(rows["before"].is_null(), "r", "u")
     values = _values(table, rows["before"].fill_null("null"), rows["after"], operations, where.text)

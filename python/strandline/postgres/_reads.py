@@ -253,6 +253,6 @@ class Read:
             self._write_micro_batch(rows)
             yield True
         while (part := self.file.take_part()) is not None:
-            self._writer.send(self.table, events.of_part(self.table, part, self._origin()))
+            self._writer.send(self.table, events.snapshot_events(self.table, part, self._origin()))
             self._writer.commit()
             yield True

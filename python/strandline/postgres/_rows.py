@@ -11,7 +11,7 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from strandline._base.arrow import FALSE, integer, null, text
-from strandline._jobs.topics import OF_RECORDS
+from strandline._jobs.topics import RECORD_COLUMNS
 from strandline._sql.capture_state import BYTEA, TIMESTAMP, TIMESTAMPTZ
 from strandline.errors import PipelineError
 from strandline.postgres._database import quoted
@@ -64,7 +64,7 @@ def with_formats(spec: SinkSpec, scan: Callable[..., Scan]) -> SinkSpec:
 
 def chosen_fields(spec: SinkSpec) -> list[str]:
     """Return the value fields that `columns` names, excluding the columns that a scan adds."""
-    fields = [source.removeprefix("value.") for source in (spec.columns or {}).values() if source not in OF_RECORDS]
+    fields = [source.removeprefix("value.") for source in (spec.columns or {}).values() if source not in RECORD_COLUMNS]
     if spec.value_format == "debezium":
         return [source for source in fields if source.removeprefix("debezium.") not in _CHANGE_COLUMNS]
     return fields
@@ -87,7 +87,7 @@ class Reader:
         # The source of each target column: a record column, or `value.` followed by a field name.
         given = spec.columns or {column.name: f"value.{column.name}" for column in target.written}
         self.sources = {
-            name: source if source in OF_RECORDS else f"value.{source.removeprefix('value.')}"
+            name: source if source in RECORD_COLUMNS else f"value.{source.removeprefix('value.')}"
             for name, source in given.items()
         }
         self.is_change = spec.value_format == "debezium"
@@ -98,7 +98,7 @@ class Reader:
     def read(self, ranges: Ranges) -> tuple[pa.Table, int, dict[int, int]]:
         """Return the rows in `ranges` up to the size limit, the number of records read, and the next offsets."""
         fields = [
-            source_name.removeprefix("value.") for source_name in self.sources.values() if source_name not in OF_RECORDS
+            source_name.removeprefix("value.") for source_name in self.sources.values() if source_name not in RECORD_COLUMNS
         ]
         if self.spec.columns is None:
             fields += [column.name for column in self.target.columns if column.is_generated]
@@ -189,7 +189,7 @@ class Reader:
             for name, column in texts.items():
                 if name not in self.spec.key:
                     texts[name] = pc.if_else(deleted, _NO_TEXT, column)
-                elif sources[name] not in OF_RECORDS:
+                elif sources[name] not in RECORD_COLUMNS:
                     parts = pa.array([key.get(name) for key in keys], pa.string())
                     texts[name] = pc.replace_with_mask(column, is_tombstone, parts)
         for name in self.spec.key:

@@ -17,7 +17,7 @@ from strandline._jobs.display import newest_rows
 from strandline._jobs.identity import AFTER_RENAME
 from strandline._jobs.origins import failovers_in
 from strandline._jobs.pace import MicroBatchPace
-from strandline._jobs.topics import OF_RECORDS
+from strandline._jobs.topics import RECORD_COLUMNS
 from strandline._sql.upstream import upstream_of
 from strandline.errors import PipelineError
 from strandline.postgres import _replica as replicas, _target as targets
@@ -81,7 +81,7 @@ def describe_target(runner: SinkRunner, db: Connection) -> Target:
     if not names:
         with suppress(errors.KafkaError, ValueError):
             scanned = runner.client.topic(spec.topic).scan(value_format=cast("ValueReading", spec.value_format)).columns
-            own = [*OF_RECORDS, *(["op", "source_time"] if spec.value_format == "debezium" else [])]
+            own = [*RECORD_COLUMNS, *(["op", "source_time"] if spec.value_format == "debezium" else [])]
             names = [name.removeprefix("value.") for name in scanned if name not in own]
     parts = [f"{quoted(name)} <type>" for name in names] or ["<column> <type>"]
     if spec.key:

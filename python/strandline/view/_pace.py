@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import math
 
-from strandline._jobs.arrivals import LOOK
+from strandline._jobs.arrivals import POLL_INTERVAL
 from strandline._jobs.pace import MicroBatchPace
 
 # The minimum wait for records, which prevents a busy loop when a full refresh is due but cannot run.
@@ -47,7 +47,7 @@ class Pace:
         """Return how long to pause before the next refresh."""
         return max(self._micro_batch_pace.rest(now), self._next_micro_batch - now)
 
-    def longest_wait(self, now: float, look: float = LOOK) -> float:
+    def longest_wait(self, now: float, look: float = POLL_INTERVAL) -> float:
         """Return how long to wait for records."""
         return min(look, max(_MIN_WAIT, self._next_whole - now))
 

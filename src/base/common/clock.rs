@@ -37,7 +37,7 @@ pub struct ClockWorkGuard {
 }
 
 impl ClockWorkGuard {
-    fn of(turns: &watch::Sender<usize>) -> ClockWorkGuard {
+    fn new(turns: &watch::Sender<usize>) -> ClockWorkGuard {
         turns.send_modify(|count| *count += 1);
         ClockWorkGuard { turns: Some(turns.clone()) }
     }
@@ -169,7 +169,7 @@ impl ManualClock {
         let due = std::mem::replace(&mut state.sleepers, later);
         drop(state);
         // Create all guards before sending the first one. Otherwise the clock could appear settled in between.
-        let due: Vec<_> = due.into_values().map(|sleeper| (sleeper, ClockWorkGuard::of(&self.turns))).collect();
+        let due: Vec<_> = due.into_values().map(|sleeper| (sleeper, ClockWorkGuard::new(&self.turns))).collect();
         for (sleeper, turn) in due {
             // A sleeper that was dropped no longer waits.
             let _ = sleeper.send(turn);
@@ -230,7 +230,7 @@ impl Clock for ManualClock {
     }
 
     fn busy(&self) -> ClockWorkGuard {
-        ClockWorkGuard::of(&self.turns)
+        ClockWorkGuard::new(&self.turns)
     }
 }
 

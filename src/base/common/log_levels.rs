@@ -114,7 +114,7 @@ impl LoggerLevel {
         self.0
     }
 
-    fn of(filter: LevelFilter) -> LoggerLevel {
+    fn from_filter(filter: LevelFilter) -> LoggerLevel {
         LEVELS.into_iter().find(|level| level.1 == filter).unwrap_or(LEVELS[0])
     }
 }
@@ -212,14 +212,14 @@ impl LogLevels {
         let directives =
             self.given.split(',').filter(|part| !part.trim().is_empty() && !part.contains(['[', ']', '{', '}']));
         let given = directives.filter_map(|part| match part.trim().split_once('=') {
-            Some((path, level)) => Some((path.to_owned(), LoggerLevel::of(level.parse().ok()?))),
+            Some((path, level)) => Some((path.to_owned(), LoggerLevel::from_filter(level.parse().ok()?))),
             None => match part.trim().parse::<LevelFilter>() {
-                Ok(level) => Some((ROOT.to_owned(), LoggerLevel::of(level))),
-                Err(_) => Some((part.trim().to_owned(), LoggerLevel::of(LevelFilter::TRACE))),
+                Ok(level) => Some((ROOT.to_owned(), LoggerLevel::from_filter(level))),
+                Err(_) => Some((part.trim().to_owned(), LoggerLevel::from_filter(LevelFilter::TRACE))),
             },
         });
         let mut own: BTreeMap<String, LoggerLevel> =
-            BTreeMap::from([(ROOT.to_owned(), LoggerLevel::of(LevelFilter::ERROR))]);
+            BTreeMap::from([(ROOT.to_owned(), LoggerLevel::from_filter(LevelFilter::ERROR))]);
         own.extend(given.filter(|(path, _)| !path.is_empty()));
         own.extend(self.set.lock().iter().map(|(path, level)| (path.clone(), *level)));
         let parts = PARTS.iter().map(|part| format!("strandline::{part}"));

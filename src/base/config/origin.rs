@@ -80,7 +80,7 @@ impl TopicOrigin {
             Ok(_) => return None,
             Err(_) => text.split('<').map(parse_unversioned).collect::<Option<_>>()?,
         };
-        TopicOrigin::of_lives(lives).filter(|origin| origin.lives().all(TopicOrigin::is_valid))
+        TopicOrigin::from_incarnations(lives).filter(|origin| origin.lives().all(TopicOrigin::is_valid))
     }
 
     /// Returns whether the epoch and all offsets are non-negative.
@@ -90,7 +90,7 @@ impl TopicOrigin {
     }
 
     /// Links incarnations, given newest first, into a chain of at most `MAX_INCARNATIONS`. Returns the newest.
-    pub fn of_lives(lives: Vec<TopicOrigin>) -> Option<TopicOrigin> {
+    pub fn from_incarnations(lives: Vec<TopicOrigin>) -> Option<TopicOrigin> {
         lives
             .into_iter()
             .take(MAX_INCARNATIONS)

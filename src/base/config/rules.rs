@@ -232,7 +232,7 @@ pub fn check_cordoned(cordoned: &str, values: &ConfigValues) -> Result<(), Strin
 }
 
 /// Copies the node id between `node.id` and `broker.id`, as Kafka does. If both are set, neither is changed.
-pub(super) fn name_node(layer: &mut ConfigLayer) {
+pub(super) fn sync_node_id_keys(layer: &mut ConfigLayer) {
     let (id, old_id) = (broker::NODE_ID.def(), broker::BROKER_ID.def());
     match (layer.get(id.name).cloned(), layer.get(old_id.name).cloned()) {
         (Some(_), Some(_)) => {}

@@ -326,7 +326,7 @@ pub enum ThrottledReplicas {
 
 impl ThrottledReplicas {
     /// Parses a list that has already been validated.
-    pub fn of(words: &[String]) -> ThrottledReplicas {
+    pub fn from_list(words: &[String]) -> ThrottledReplicas {
         if words.concat() == "*" {
             return ThrottledReplicas::All;
         }
@@ -375,10 +375,10 @@ mod tests {
 
     #[test]
     fn throttled_replicas_match_listed_pairs_or_wildcard() {
-        let some = ThrottledReplicas::of(&split_list("0:1, 2:3,,4:99999999999"));
+        let some = ThrottledReplicas::from_list(&split_list("0:1, 2:3,,4:99999999999"));
         assert!(some.holds(0, 1) && some.holds(2, 3));
         assert!(!some.holds(0, 3) && !some.holds(1, 0) && !some.holds(4, i32::MAX));
-        assert!(ThrottledReplicas::of(&split_list("*")).holds(7, 7));
-        assert!(!ThrottledReplicas::of(&[]).holds(0, 0));
+        assert!(ThrottledReplicas::from_list(&split_list("*")).holds(7, 7));
+        assert!(!ThrottledReplicas::from_list(&[]).holds(0, 0));
     }
 }

@@ -182,7 +182,7 @@ impl ConfigValues {
         }
         let (mut layer, notices) = check_layer(&owner, pairs)?;
         if scope == ConfigScope::Broker {
-            rules::name_node(&mut layer);
+            rules::sync_node_id_keys(&mut layer);
         }
         let layers = vec![(source, layer)];
         let mut values = ConfigValues { owner, layers, foreign: BTreeMap::new(), of_listeners, base: None };

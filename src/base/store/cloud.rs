@@ -50,7 +50,7 @@ impl CloudProvider {
     }
 
     /// Returns the provider for a URL scheme.
-    pub(super) fn of(scheme: &str) -> Option<CloudProvider> {
+    pub(super) fn from_scheme(scheme: &str) -> Option<CloudProvider> {
         match scheme {
             "s3" | "s3a" => Some(CloudProvider::S3),
             "gs" => Some(CloudProvider::Google),

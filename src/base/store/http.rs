@@ -24,7 +24,7 @@ pub enum StoreRequestFailure {
 
 impl StoreRequestFailure {
     /// Classifies an error.
-    pub fn of(error: &object_store::Error) -> StoreRequestFailure {
+    pub fn classify(error: &object_store::Error) -> StoreRequestFailure {
         let causes = || std::iter::successors(error.source(), |&cause| cause.source());
         if causes().any(|cause| cause.is::<StoreUnavailableError>()) {
             StoreRequestFailure::Unavailable

@@ -150,7 +150,7 @@ impl Store {
         if scheme == "memory" {
             return Ok(Store::over(Arc::new(InMemory::new()), root, url));
         }
-        let cloud = CloudProvider::of(scheme).filter(|_| !bucket.is_empty()).ok_or_else(unknown)?;
+        let cloud = CloudProvider::from_scheme(scheme).filter(|_| !bucket.is_empty()).ok_or_else(unknown)?;
         let client = cloud.client(url, options)?;
         let url_in_tables = cloud.url_in_tables(url, options)?;
         let backend = ObjectStoreBackend::Cloud(cloud, Arc::new(RwLock::new(client)));

@@ -37,7 +37,7 @@ pub fn urls(registry: &RegistryClient) -> String {
 pub fn find(wanted: &str) -> Option<Arc<RegistryClient>> {
     let known = OPEN.lock().iter().rev().filter_map(Weak::upgrade).find(|registry| urls(registry) == wanted);
     known.or_else(|| {
-        let registry = open(Settings::of([("url", wanted)], &[]).ok()??, TcpTransport::shared());
+        let registry = open(Settings::from_config([("url", wanted)], &[]).ok()??, TcpTransport::shared());
         *LAST_ANONYMOUS.lock() = Some(registry.clone());
         Some(registry)
     })

@@ -146,7 +146,7 @@ impl RetryingStoreClient {
             let began = self.clock.monotonic();
             let result = tokio::select! {
                 biased;
-                result = request() => result.map_err(|error| (StoreRequestFailure::of(&error), describe(&error))),
+                result = request() => result.map_err(|error| (StoreRequestFailure::classify(&error), describe(&error))),
                 waited = self.time_out(transfer.as_ref(), len, began) => {
                     Err((StoreRequestFailure::Unreachable, format!("the store did not respond within {} s", waited.as_secs())))
                 }

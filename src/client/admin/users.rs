@@ -13,7 +13,7 @@ use strandline_protocol::messages::describe_user_scram_credentials::{DescribeUse
 use strandline_protocol::{ApiKey, Str};
 use strandline_security::Secret;
 use strandline_security::sasl::SaslMechanism;
-use strandline_security::sasl::scram::{LEAST_ITERATIONS, ScramHashAlgorithm};
+use strandline_security::sasl::scram::{MIN_ITERATIONS, ScramHashAlgorithm};
 
 use super::{Admin, PerItemResults, outcome, unanswered};
 
@@ -81,7 +81,7 @@ impl Admin {
         if password.reveal().is_empty() {
             return Err(ClientError::invalid(format!("the password of user {user} is empty")));
         }
-        let iterations = iterations.or(NonZeroU32::new(LEAST_ITERATIONS)).unwrap_or(NonZeroU32::MIN);
+        let iterations = iterations.or(NonZeroU32::new(MIN_ITERATIONS)).unwrap_or(NonZeroU32::MIN);
         for (mechanism, hash, code) in MECHANISMS {
             if !mechanisms.is_empty() && !mechanisms.contains(&mechanism) {
                 continue;

@@ -119,7 +119,7 @@ impl NetworkConfig {
         let protocol = SecurityProtocol::named(&values.get(client::SECURITY_PROTOCOL));
         let protocol = protocol.unwrap_or(SecurityProtocol::Plaintext);
         let (mechanism, keys) = (values.get(security::SASL_MECHANISM), SecurityConfigReader::of_client(values));
-        let security = ClientSecurity::of(protocol, &mechanism, &keys, connector.tokens.clone());
+        let security = ClientSecurity::from_config(protocol, &mechanism, &keys, connector.tokens.clone());
         let client_id = values.get(client::CLIENT_ID);
         Ok(NetworkConfig {
             bootstrap,

@@ -160,7 +160,7 @@ impl NetworkClient {
     }
 
     /// Returns a hint about the user's missing permission if `code` is a topic authorization failure.
-    fn lacks(&self, code: ErrorCode) -> Option<String> {
+    fn permission_hint(&self, code: ErrorCode) -> Option<String> {
         let user = self.user().filter(|_| code == ErrorCode::TOPIC_AUTHORIZATION_FAILED)?;
         Some(format!(
             "user {user} needs a permission on the topic: READ to consume, WRITE to produce, or CREATE to create it"
@@ -326,16 +326,16 @@ impl NetworkClient {
     /// The errors of [`NetworkClient::any`] and [`Connection::call`].
     pub async fn call_any<R: Request>(&self, request: &R) -> Result<R::Response> {
         let connection = self.any().await?;
-        self.ask(&connection, request, connection.version(R::KEY)?).await
+        self.call_or_doubt(&connection, request, connection.version(R::KEY)?).await
     }
 
     /// Sends an idempotent request to any broker, hedging with a second broker if the first is slow. `request` builds
     /// the request for a given version. Returns the first response and the address it came from.
-    async fn look_up<R: Request>(&self, request: impl Fn(i16) -> R) -> Result<(R::Response, Arc<str>)> {
+    async fn call_hedged<R: Request>(&self, request: impl Fn(i16) -> R) -> Result<(R::Response, Arc<str>)> {
         let request = &request;
         let ask = |connection: Arc<Connection>| async move {
             let version = connection.version(R::KEY)?;
-            let response = self.ask(&connection, &request(version), version).await?;
+            let response = self.call_or_doubt(&connection, &request(version), version).await?;
             Ok::<_, ClientError>((response, connection.address().clone()))
         };
 
@@ -354,7 +354,7 @@ impl NetworkClient {
         }
     }
 
-    async fn ask<R: Request>(&self, connection: &Connection, request: &R, version: i16) -> Result<R::Response> {
+    async fn call_or_doubt<R: Request>(&self, connection: &Connection, request: &R, version: i16) -> Result<R::Response> {
         connection.call_at(request, version, self.config.request_timeout).await.inspect_err(|error| {
             if error.wants_metadata() {
                 self.doubt_at(connection.address());
@@ -495,7 +495,7 @@ impl NetworkClient {
     ) -> BoxFuture<'a, Result<Arc<MetadataSnapshot>>> {
         Box::pin(async move {
             let _one = self.refreshing.lock().await;
-            let (response, address) = self.look_up(|version| metadata_request(wanted, create, version)).await?;
+            let (response, address) = self.call_hedged(|version| metadata_request(wanted, create, version)).await?;
             if response.error_code != ErrorCode::NONE {
                 return Err(ClientError::kafka(response.error_code, "Metadata"));
             }
@@ -569,7 +569,7 @@ impl NetworkClient {
                             return Ok(topic.clone());
                         }
                         (_, Some(code)) => {
-                            ClientError::with_message(*code, what.as_str(), self.lacks(*code).as_deref())
+                            ClientError::with_message(*code, what.as_str(), self.permission_hint(*code).as_deref())
                         }
                         (None, None) => ClientError::kafka(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION, what.as_str()),
                     },
@@ -599,7 +599,7 @@ impl NetworkClient {
             if let Some(node) = self.coordinators.lock().get(group) {
                 return Ok(*node);
             }
-            let (response, _) = self.look_up(|version| coordinator_request(GROUP_ID, group, version)).await?;
+            let (response, _) = self.call_hedged(|version| coordinator_request(GROUP_ID, group, version)).await?;
             let (code, message, node, host, port) = match response.coordinators.into_iter().next() {
                 Some(found) => (found.error_code, found.error_message, found.node_id, found.host, found.port),
                 None => (response.error_code, response.error_message, response.node_id, response.host, response.port),
@@ -631,7 +631,7 @@ impl NetworkClient {
     /// The errors of [`NetworkClient::coordinator`].
     pub fn transaction_coordinator<'a>(&'a self, id: &'a str) -> BoxFuture<'a, Result<NodeId>> {
         Box::pin(async move {
-            let (response, _) = self.look_up(|version| coordinator_request(TRANSACTIONAL_ID, id, version)).await?;
+            let (response, _) = self.call_hedged(|version| coordinator_request(TRANSACTIONAL_ID, id, version)).await?;
             let (code, message, node) = match response.coordinators.into_iter().next() {
                 Some(found) => (found.error_code, found.error_message, found.node_id),
                 None => (response.error_code, response.error_message, response.node_id),

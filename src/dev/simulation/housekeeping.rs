@@ -26,7 +26,7 @@ impl World {
     }
 
     /// Runs one of the broker's periodic jobs.
-    pub(super) fn keep_house(&mut self, id: NodeId) {
+    pub(super) fn run_maintenance(&mut self, id: NodeId) {
         let (now, which, wrong) = (self.wall(id), self.one_of(5), self.wrong);
         let Some(partition) = self.partition(id) else { return };
         let manager = &self.up(id).unwrap().manager;

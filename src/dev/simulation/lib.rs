@@ -94,7 +94,7 @@ const REPLICAS: [NodeId; 3] = [0, 1, 2];
 const CONTROLLER: NodeId = -1;
 const STEPS: usize = 5_000;
 /// The number of steps between changes to the network conditions and the set of slow brokers.
-const WEATHER: usize = 100;
+const STEPS_PER_PHASE: usize = 100;
 /// How much a broker's clock advances between its turns.
 const TURN: Duration = Duration::from_millis(60);
 /// The number of fault-free steps within which the cluster must have recovered.
@@ -307,7 +307,7 @@ impl World {
             955..=956 => self.snapshot(),
             957..=959 => self.prefer_leader(),
             960..=961 => self.ask_to_stop(id),
-            962..=969 => self.keep_house(id),
+            962..=969 => self.run_maintenance(id),
             970..=974 | 989..=991 | 1_013 if !self.corrupted.is_empty() => {}
             970..=971 => self.delete_records(),
             972..=974 => self.reassign(),

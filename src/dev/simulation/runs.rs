@@ -1,6 +1,6 @@
 //! The tests that run the simulation, both unmodified and with each injected bug.
 
-use super::{InjectedBug, RunStats, STEPS, WEATHER, World, number};
+use super::{InjectedBug, RunStats, STEPS, STEPS_PER_PHASE, World, number};
 
 /// Runs one seed and returns its statistics.
 fn run(seed: u64, wrong: InjectedBug, verbose: bool) -> RunStats {
@@ -16,7 +16,7 @@ fn run_with(seed: u64, wrong: InjectedBug, verbose: bool, faults: fn(&mut World)
     let result = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| {
         let mut calm = true;
         for step in 0..STEPS {
-            if step % WEATHER == 0 {
+            if step % STEPS_PER_PHASE == 0 {
                 calm = world.turn();
             }
             world.run_step(calm);

@@ -114,7 +114,7 @@ pub fn by_schema<'a>(
     for (key, rows) in by_key {
         let schema = match schemas.get(&key) {
             Ok(schema) => schema.parsed,
-            Err(error) if error.is_of_schema() => {
+            Err(error) if error.is_schema_error() => {
                 groups.extend(rows.iter().map(|(row, _)| Group::Bad(*row, error.to_string())));
                 continue;
             }
@@ -136,7 +136,7 @@ pub fn by_schema<'a>(
             let row = DataType::Struct(fields);
             let row = if let ParsedSchema::Json(_) = *schema { crate::json_schema::without_exact(&row) } else { row };
             let DataType::Struct(fields) = for_table(&row, depth + 1, lists) else { continue };
-            if let Some(mut as_json) = AsJson::of(&schema, ColumnForm::Value, indexes) {
+            if let Some(mut as_json) = AsJson::for_schema(&schema, ColumnForm::Value, indexes) {
                 if let AsJson::Value(preparer) = &mut as_json {
                     preparer.set_for_table();
                 }

@@ -30,7 +30,7 @@ pub(crate) struct Budget {
 impl Budget {
     /// Creates the budget for decoding `data`.
     #[inline]
-    pub(crate) fn of(data: &[u8]) -> Budget {
+    pub(crate) fn for_value(data: &[u8]) -> Budget {
         let left = data
             .len()
             .saturating_mul(PER_BYTE)

@@ -101,7 +101,7 @@ impl SchemaBuilder {
             width: cells.iter().map(Cells::width).sum(),
             grown: 0,
             changes: Changes::new(MetadataColumns::find(wanted.fields()).names(wanted.fields())),
-            byte_columns: ByteColumns::of(wanted.fields()),
+            byte_columns: ByteColumns::from_columns(wanted.fields()),
             overflows: HashSet::new(),
             schemas: schemas.clone(),
             wanted,
@@ -259,7 +259,7 @@ impl SchemaBuilder {
         }
         self.schemas.get(key).map_err(|error| {
             let sentence = error.to_string();
-            if !error.is_of_schema() {
+            if !error.is_schema_error() {
                 self.failed = Some(error.into());
             }
             sentence
@@ -372,7 +372,7 @@ impl SchemaBuilder {
         let value = misfit.value.trim_end_matches("...");
         let is_valid = match kind {
             _ if self.schemas.form() == ColumnForm::Debezium => true,
-            DataType::Int64 => NumberParts::of(value.as_bytes()).is_some_and(|number| number.is_integer()),
+            DataType::Int64 => NumberParts::parse(value.as_bytes()).is_some_and(|number| number.is_integer()),
             DataType::Struct(_) => self.plans.iter().any(|plan| {
                 matches!(&plan.read, Ok(Read::Json(AsJson::Value(preparer))) if preparer.is_untyped(&misfit.field))
             }),

@@ -81,20 +81,20 @@ impl Eq for ValueSchemas {}
 impl ValueSchemas {
     /// Creates a resolver that queries a registry, running the requests on `runtime`.
     pub fn new(client: Arc<RegistryClient>, runtime: Handle, form: ColumnForm) -> Arc<ValueSchemas> {
-        ValueSchemas::of(Catalog::Registry(client, runtime), form)
+        ValueSchemas::with_catalog(Catalog::Registry(client, runtime), form)
     }
 
     /// Creates a resolver for Debezium change events in plain JSON, which need no registry.
     pub fn of_plain_changes() -> Arc<ValueSchemas> {
-        ValueSchemas::of(Catalog::Nowhere, ColumnForm::Debezium)
+        ValueSchemas::with_catalog(Catalog::Nowhere, ColumnForm::Debezium)
     }
 
     /// Creates a resolver backed by an in-memory copy of a registry.
     pub fn of_image(image: RegistryImage, form: ColumnForm) -> Arc<ValueSchemas> {
-        ValueSchemas::of(Catalog::Topic(Box::new(image)), form)
+        ValueSchemas::with_catalog(Catalog::Topic(Box::new(image)), form)
     }
 
-    fn of(catalog: Catalog, form: ColumnForm) -> Arc<ValueSchemas> {
+    fn with_catalog(catalog: Catalog, form: ColumnForm) -> Arc<ValueSchemas> {
         Arc::new(ValueSchemas {
             catalog,
             form,
@@ -112,7 +112,7 @@ impl ValueSchemas {
     /// Returns the columns for user-declared fields. For Debezium, adds the operation and source time columns.
     pub fn declared(&self, fields: Schema) -> Schema {
         match self.form {
-            ColumnForm::Debezium => Schema::new(crate::debezium::with_own(fields.fields())),
+            ColumnForm::Debezium => Schema::new(crate::debezium::with_metadata_columns(fields.fields())),
             ColumnForm::Key | ColumnForm::Value => fields,
         }
     }
@@ -123,7 +123,7 @@ impl ValueSchemas {
     }
 
     /// Returns whether there is no registry.
-    pub(crate) fn is_nowhere(&self) -> bool {
+    pub(crate) fn has_no_registry(&self) -> bool {
         matches!(self.catalog, Catalog::Nowhere)
     }
 
@@ -250,7 +250,7 @@ impl ValueSchemas {
             let results = join_all(requests).await;
             for (key, result) in keys.iter().zip(results) {
                 match self.record_lookup(key, result) {
-                    Err(error) if !error.is_of_schema() => return Err(error),
+                    Err(error) if !error.is_schema_error() => return Err(error),
                     _ => {}
                 }
             }
@@ -274,7 +274,7 @@ impl ValueSchemas {
             self.downloads.fetch_add(1, Ordering::Relaxed);
         }
         if let Err(error) = &found
-            && error.is_of_schema()
+            && error.is_schema_error()
         {
             self.missing.lock().insert(*key, error.clone());
         }

@@ -55,7 +55,7 @@ pub(crate) fn has_nan_as_null(column: &Field) -> bool {
 }
 
 /// Returns whether an object column was built from dict rows.
-pub(crate) fn is_of_dicts(column: &Field) -> bool {
+pub(crate) fn is_from_dicts(column: &Field) -> bool {
     column.metadata().contains_key(DICTS)
 }
 

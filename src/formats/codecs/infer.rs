@@ -76,7 +76,7 @@ impl<'a> Sample<'a> {
                     let schema = match self.schemas.get(&key) {
                         Ok(schema) => Some(schema.parsed),
                         // Records with this schema are reported later, when they are decoded.
-                        Err(error) if error.is_of_schema() => None,
+                        Err(error) if error.is_schema_error() => None,
                         Err(error) => return Err(error.into()),
                     };
                     self.found.insert(key, (schema, BTreeMap::new()));
@@ -87,7 +87,7 @@ impl<'a> Sample<'a> {
                     _ => &[],
                 };
                 if !messages.contains_key(indexes) {
-                    messages.insert(indexes.to_vec(), (schema.clone(), AsJson::of(schema, form, indexes)));
+                    messages.insert(indexes.to_vec(), (schema.clone(), AsJson::for_schema(schema, form, indexes)));
                 }
                 let Some((_, Some(as_json))) = messages.get(indexes) else { return Ok(()) };
                 if matches!(as_json, AsJson::Value(preparer) if preparer.spreads()) {
@@ -240,14 +240,14 @@ impl Sample<'_> {
         let declared = self.columns(latest.as_ref().map(|latest| (SchemaKey::Id(latest.id), &*latest.parsed)));
         // Among JSON change events, a value that starts with a zero byte is just a corrupt record. Only report the
         // missing registry if no columns were found.
-        if let Some(key) = self.found.keys().next().filter(|_| declared.is_none() && schemas.is_nowhere()) {
+        if let Some(key) = self.found.keys().next().filter(|_| declared.is_none() && schemas.has_no_registry()) {
             schemas.get(key).map_err(Error::from)?;
         }
         let observed;
         (observed, self.marks.untyped) =
             self.objects.finish(rows, &declared.clone().unwrap_or_default()).map_err(Error::Invalid)?;
         let fields = match declared.map(|declared| json_schema::with_observed(&declared, &observed.fields)) {
-            Some(row) if form == ColumnForm::Debezium => debezium::with_own(&row),
+            Some(row) if form == ColumnForm::Debezium => debezium::with_metadata_columns(&row),
             fields => fields.unwrap_or_default(),
         };
         if let Some(reason) = self.other.filter(|_| fields.is_empty()) {

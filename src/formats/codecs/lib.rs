@@ -66,7 +66,7 @@ pub enum Error {
 
 /// Checks that the client may register a new version of `subject`. `misfit` explains why the columns do not match the
 /// latest version.
-fn check_registers(registry: &RegistryClient, subject: &str, misfit: &str) -> Result<(), Error> {
+fn check_can_register(registry: &RegistryClient, subject: &str, misfit: &str) -> Result<(), Error> {
     match registry.settings().registers {
         true => Ok(()),
         false => Err(Error::Invalid(format!(
@@ -80,7 +80,7 @@ mod tests;
 
 /// Returns whether the topic's subject rejects versions that widen types. A writer may lack permission to read the
 /// compatibility level, so an unreadable level is treated as the default, `BACKWARD`.
-async fn fixes_types(registry: &RegistryClient, topic: &str) -> bool {
+async fn rejects_widening(registry: &RegistryClient, topic: &str) -> bool {
     let subject = registry.settings().subjects.subject(topic, &avro::schema_proposal::record_name(topic));
     registry.checks_forward(&subject).await.unwrap_or(false)
 }

@@ -41,7 +41,7 @@ pub(crate) enum AsJson {
 
 impl AsJson {
     /// Returns the conversion for a schema's values, or `None` if they are decoded directly into cells.
-    pub(crate) fn of(schema: &ParsedSchema, form: ColumnForm, indexes: &[u8]) -> Option<AsJson> {
+    pub(crate) fn for_schema(schema: &ParsedSchema, form: ColumnForm, indexes: &[u8]) -> Option<AsJson> {
         match (schema, form) {
             (ParsedSchema::Json(schema), ColumnForm::Key) => Some(AsJson::Value(Preparer::new(schema, Some(KEY)))),
             (ParsedSchema::Json(schema), ColumnForm::Debezium) => Some(AsJson::Change(Connect::of_json_schema(schema))),
@@ -86,7 +86,7 @@ impl Read {
         cells: &mut [Cells],
         lacks: &mut Vec<String>,
     ) -> Decoded<Read> {
-        if let Some(mut as_json) = AsJson::of(schema, form, indexes) {
+        if let Some(mut as_json) = AsJson::for_schema(schema, form, indexes) {
             if let AsJson::Value(preparer) = &mut as_json {
                 preparer.select(columns);
             }

@@ -24,7 +24,7 @@ pub(crate) enum Preset {
 
 impl Preset {
     /// Returns a column's default, or `Null` if it has none.
-    pub(crate) fn of(column: &Field) -> Preset {
+    pub(crate) fn for_column(column: &Field) -> Preset {
         model::default_cell(column).map_or(Preset::Null, |cell| Preset::at(&cell, 0))
     }
 

@@ -12,7 +12,7 @@ use strandline_registry::client::RegistryClient;
 use crate::avro::schema_proposal::record_name;
 use crate::catalog::ColumnForm;
 use crate::column_hints::{is_result, set_null_as_text};
-use crate::{Error, fixes_types};
+use crate::{Error, rejects_widening};
 
 /// Returns the columns to write, each with its index, marking those whose new fields must use strings instead of null
 /// types.
@@ -27,7 +27,7 @@ pub async fn written_columns(
     let settings = registry.settings();
     if !columns.iter().any(|(_, column)| is_result(column) && has_null(column))
         || kind == SchemaType::Protobuf
-        || settings.registers && !fixes_types(registry, topic).await
+        || settings.registers && !rejects_widening(registry, topic).await
     {
         return Ok(columns);
     }

@@ -11,7 +11,7 @@ use super::catalog::ColumnForm;
 use super::*;
 
 fn parsed(kind: SchemaType, text: &str) -> ParsedSchema {
-    ParsedSchema::of(kind, text, &[]).unwrap_or_else(|error| panic!("{text}: {error}"))
+    ParsedSchema::parse(kind, text, &[]).unwrap_or_else(|error| panic!("{text}: {error}"))
 }
 
 /// Wraps `data` as a payload whose schema ID is in a header instead of a prefix.

@@ -85,7 +85,7 @@ pub(crate) fn parser(kind: &DataType, rules: Rules) -> Option<Parse> {
         Float16 => floats(|value| (Half::from_f64(value).to_f64(), Half::from_f64(value).to_bits().into())),
         Decimal32(digits, scale) | Decimal64(digits, scale) | Decimal128(digits, scale) | Decimal256(digits, scale) => {
             let decimal =
-                move |text: &[u8]| i256::from_string(&NumberParts::of(text)?.scaled(scale.into(), digits.into())?);
+                move |text: &[u8]| i256::from_string(&NumberParts::parse(text)?.scaled(scale.into(), digits.into())?);
             Parse::new(decimal, move |text| decimal(text.as_bytes()))
         }
         Timestamp(unit, _) => Parse::new(since_1970, move |text| moment::timestamp(text, unit, &utc)),

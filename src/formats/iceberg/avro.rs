@@ -149,18 +149,18 @@ impl<'a> Decoder<'a> {
 
 /// A parsed container file.
 #[derive(Debug)]
-pub(super) struct Opened<'a> {
+pub(super) struct ContainerFile<'a> {
     /// The key-value metadata from the file header.
     pub(super) metadata: BTreeMap<String, &'a [u8]>,
     blocks: Vec<(i64, &'a [u8])>,
 }
 
-impl<'a> Opened<'a> {
+impl<'a> ContainerFile<'a> {
     /// Parses a file written by [`file`].
     ///
     /// # Errors
     /// Returns [`IcebergError::File`] if the file is corrupt or compressed.
-    pub(super) fn new(bytes: &'a [u8]) -> Result<Opened<'a>> {
+    pub(super) fn new(bytes: &'a [u8]) -> Result<ContainerFile<'a>> {
         let mut input = Decoder(Reader::new(bytes));
         if input.take(MAGIC.len())? != MAGIC {
             return Err(IcebergError::File("it is not an Avro file".to_owned()));
@@ -178,7 +178,7 @@ impl<'a> Opened<'a> {
                 return Err(truncated_error());
             }
         }
-        Ok(Opened { metadata, blocks })
+        Ok(ContainerFile { metadata, blocks })
     }
 
     /// Decodes every record with `read`.
@@ -210,7 +210,7 @@ mod tests {
         out.optional(None::<i64>, |out, value| out.long(value));
         out.optional(Some(true), |out, value| out.boolean(value));
         let bytes = file("\"x\"", &[("content", "data".to_owned())], [7; 16], 1, &out);
-        let opened = Opened::new(&bytes).unwrap();
+        let opened = ContainerFile::new(&bytes).unwrap();
         assert_eq!(opened.metadata["content"], b"data");
         let read = opened.records(|input| {
             let numbers = input.list(Decoder::long)?;
@@ -219,7 +219,7 @@ mod tests {
         assert_eq!(read.unwrap(), [(numbers.to_vec(), "délai".to_owned(), None, Some(true))]);
         for length in 0..bytes.len() {
             let cut =
-                Opened::new(&bytes[..length]).and_then(|opened| opened.records(|input| input.list(Decoder::long)));
+                ContainerFile::new(&bytes[..length]).and_then(|opened| opened.records(|input| input.list(Decoder::long)));
             assert!(cut.is_err() || cut.unwrap().is_empty(), "{length}");
         }
     }

@@ -64,7 +64,7 @@ impl ColumnAnnotations {
 
 impl FieldColumns {
     /// Loads the mapping and annotations from the table properties.
-    pub fn of(properties: &BTreeMap<String, String>) -> FieldColumns {
+    pub fn from_properties(properties: &BTreeMap<String, String>) -> FieldColumns {
         let text = |name: &str| properties.get(name).map_or("", String::as_str);
         FieldColumns {
             notes: serde_json::from_str(text(NOTES)).unwrap_or_default(),

@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use serde_json::{Value, json};
 
 use super::IcebergError;
-use super::avro::{Decoder, Encoder, Opened, file};
+use super::avro::{Decoder, Encoder, ContainerFile, file};
 use super::metadata::PartitionSpec;
 use super::schema::Schema;
 
@@ -242,7 +242,7 @@ pub fn write_manifest(entries: &[Entry], schema: &Schema, spec: &PartitionSpec, 
 /// # Errors
 /// Returns [`IcebergError::File`] if the manifest is corrupt.
 pub fn read_manifest(bytes: &[u8]) -> Result<Vec<Entry>> {
-    let opened = Opened::new(bytes)?;
+    let opened = ContainerFile::new(bytes)?;
     let spec = opened.metadata.get("partition-spec").copied().unwrap_or(b"[]");
     let has_partition = serde_json::from_slice::<Vec<Value>>(spec).is_ok_and(|fields| !fields.is_empty());
     opened.records(|input| {
@@ -326,7 +326,7 @@ pub fn read_list(bytes: &[u8]) -> Result<Vec<Manifest>> {
         let bytes = input.optional(Decoder::bytes)?;
         Ok::<_, IcebergError>(bytes.and_then(|bytes| Some(i32::from_le_bytes(bytes.try_into().ok()?))))
     };
-    Opened::new(bytes)?.records(|input| {
+    ContainerFile::new(bytes)?.records(|input| {
         let (path, length, spec) = (input.text()?, input.long()?, input.int()?);
         input.long()?;
         Ok(Manifest {

@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use super::manifest::DataFile;
 
 /// The number of similarly sized files that triggers a merge.
-pub const ENOUGH: usize = 8;
+pub const MIN_FILES_TO_MERGE: usize = 8;
 
 /// The indexes and sizes of the files in each partition and size class.
 type SizeClasses = BTreeMap<(Option<i32>, u32), Vec<(usize, i64)>>;
@@ -19,11 +19,11 @@ pub fn plan<'a>(files: impl Iterator<Item = &'a DataFile>, full: i64) -> Vec<Vec
     let mut alike = SizeClasses::new();
     for (index, file) in files.enumerate().filter(|(_, file)| file.bytes < full / 2) {
         // Each size class is eight times as large as the previous one.
-        let class = u64::try_from(file.bytes).unwrap_or(0).max(1).ilog2() / ENOUGH.ilog2();
+        let class = u64::try_from(file.bytes).unwrap_or(0).max(1).ilog2() / MIN_FILES_TO_MERGE.ilog2();
         alike.entry((file.partition, class)).or_default().push((index, file.bytes));
     }
     let mut groups = Vec::new();
-    for files in alike.into_values().filter(|files| files.len() >= ENOUGH) {
+    for files in alike.into_values().filter(|files| files.len() >= MIN_FILES_TO_MERGE) {
         let (mut group, mut size) = (Vec::new(), 0);
         for (index, bytes) in files {
             if size + bytes > full {

@@ -30,7 +30,7 @@ pub struct NumberParts {
 
 impl NumberParts {
     /// Parses a number. Returns `None` if it is not valid JSON.
-    pub fn of(text: &[u8]) -> Option<NumberParts> {
+    pub fn parse(text: &[u8]) -> Option<NumberParts> {
         let text = str::from_utf8(text).ok().filter(|_| is_number(text))?;
         let (negative, rest) = text.strip_prefix('-').map_or((false, text), |rest| (true, rest));
         let (mantissa, exponent) = rest.split_once(['e', 'E']).unwrap_or((rest, "0"));
@@ -83,7 +83,7 @@ impl NumberParts {
 
 /// Returns whether `text` looks like a printed double: the shortest round-trip digits, with an exponent.
 pub fn is_printed_double(text: &[u8]) -> bool {
-    let is_shortest = |value: f64| NumberParts::of(format!("{value:e}").as_bytes()) == NumberParts::of(text);
+    let is_shortest = |value: f64| NumberParts::parse(format!("{value:e}").as_bytes()) == NumberParts::parse(text);
     text.iter().any(|byte| matches!(byte, b'e' | b'E')) && nearest(text).is_some_and(is_shortest)
 }
 
@@ -97,7 +97,7 @@ pub fn integer(text: &[u8]) -> Option<i128> {
         Some((number, decimals)) => {
             (number % POWERS[decimals] as i64 == 0).then(|| (number / POWERS[decimals] as i64).into())
         }
-        None => NumberParts::of(text)?.scaled(0, I128_DIGITS)?.parse().ok(),
+        None => NumberParts::parse(text)?.scaled(0, I128_DIGITS)?.parse().ok(),
     }
 }
 
@@ -179,10 +179,10 @@ fn keeps_digits(text: &[u8], value: f64) -> bool {
     if (whole - sign + decimals).saturating_sub(zeros) <= 17 {
         return true;
     }
-    let Some(parts) = NumberParts::of(text) else { return false };
+    let Some(parts) = NumberParts::parse(text) else { return false };
     let count = parts.digits.len();
     // The exact decimal expansion of a double has at most 767 significant digits.
-    count <= 17 || count < 800 && NumberParts::of(format!("{value:.*e}", count - 1).as_bytes()) == Some(parts)
+    count <= 17 || count < 800 && NumberParts::parse(format!("{value:.*e}", count - 1).as_bytes()) == Some(parts)
 }
 
 /// Returns the double nearest to `text`; an integer must be exact. Returns `None` for a number that is too large for a
@@ -289,7 +289,7 @@ mod tests {
 
     #[test]
     fn number_parts_compare_and_divide_exactly() {
-        let parse = |text: &str| NumberParts::of(text.as_bytes()).unwrap();
+        let parse = |text: &str| NumberParts::parse(text.as_bytes()).unwrap();
         let rising = ["-1e3", "-99.5", "-0.1", "0", "0.05", "0.5", "9007199254740992", "9007199254740993"].map(parse);
         assert!(rising.is_sorted_by(|one, other| one.compare(other).is_lt()));
         for (number, step, expected) in
@@ -313,7 +313,7 @@ mod tests {
         #[test]
         fn the_fast_path_returns_the_nearest_double(text in "-?(0|[1-9][0-9]{0,8})\\.[0-9]{1,9}") {
             prop_assert_eq!(nearest(text.as_bytes()).map(f64::to_bits), text.parse().ok().map(f64::to_bits));
-            prop_assert_eq!(integer(text.as_bytes()), NumberParts::of(text.as_bytes()).unwrap().scaled(0, 38).map(|n| n.parse().unwrap()));
+            prop_assert_eq!(integer(text.as_bytes()), NumberParts::parse(text.as_bytes()).unwrap().scaled(0, 38).map(|n| n.parse().unwrap()));
         }
 
         #[test]

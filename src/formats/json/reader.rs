@@ -221,7 +221,7 @@ impl<'a> Reader<'a> {
     pub fn short_integer(&mut self) -> Option<i64> {
         let rest = self.rest();
         let sign = usize::from(rest.first() == Some(&b'-'));
-        let digits = Digits::of(&rest[sign..]);
+        let digits = Digits::scan(&rest[sign..]);
         let (mut end, mut number) = (sign + digits.count, digits.number());
         while let Some(digit @ 0..=9) = rest.get(end).map(|byte| byte.wrapping_sub(b'0')) {
             number = number.wrapping_mul(10).wrapping_add(i64::from(digit));
@@ -352,7 +352,7 @@ impl<'a> Reader<'a> {
             b'f' => self.literal(b"false"),
             b'n' => self.literal(b"null"),
             _ => {
-                let digits = Digits::of(self.rest()).count;
+                let digits = Digits::scan(self.rest()).count;
                 if matches!(first, b'1'..=b'9') && matches!(self.rest().get(digits), Some(b',' | b'}' | b']')) {
                     self.at += digits;
                     return Some(());

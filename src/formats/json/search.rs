@@ -17,7 +17,7 @@ impl Digits {
 
     /// Scans the leading digits of `bytes`. Finds none if there are fewer than eight bytes.
     #[inline]
-    pub(crate) fn of(bytes: &[u8]) -> Digits {
+    pub(crate) fn scan(bytes: &[u8]) -> Digits {
         let values = bytes.first_chunk().map_or(0, |first| u64::from_le_bytes(*first)) ^ (Self::ONES * 0x30);
         // The lowest set bit marks the first byte that is not a digit.
         let others = (values.wrapping_add(Self::ONES * 0x76) | values) & (Self::ONES << 7);

@@ -33,7 +33,7 @@ pub enum Type {
 impl Type {
     /// Returns the type of a raw value skipped by a [`Reader`](crate::Reader), or `None` for a malformed number.
     #[inline]
-    pub fn of(value: &[u8]) -> Option<Type> {
+    pub fn of_value(value: &[u8]) -> Option<Type> {
         Some(match value.first()? {
             b'"' => Type::Text,
             b'{' => Type::Object,
@@ -77,7 +77,7 @@ mod tests {
             ("1234.123456789012345678", Some(Json)),
             ("007", None),
         ] {
-            assert_eq!(Type::of(text.as_bytes()), expected, "{text}");
+            assert_eq!(Type::of_value(text.as_bytes()), expected, "{text}");
         }
     }
 }

@@ -63,7 +63,7 @@ impl Document {
         let number = value.as_number()?;
         self.digits
             .get(&address(value))
-            .map_or_else(|| NumberParts::of(number.to_string().as_bytes()), |text| NumberParts::of(text.as_bytes()))
+            .map_or_else(|| NumberParts::parse(number.to_string().as_bytes()), |text| NumberParts::parse(text.as_bytes()))
     }
 
     /// Returns whether the node `own` in this document equals the node `other` in `document`. 1.0 equals 1.
@@ -179,7 +179,7 @@ impl Parser {
                 let value: Value = text.parse().ok()?;
                 let may_be_rounded = value.is_f64() && (text.len() > 15 || text.contains(['e', 'E']));
                 let is_rounded =
-                    may_be_rounded && NumberParts::of(text.as_bytes()) != NumberParts::of(value.to_string().as_bytes());
+                    may_be_rounded && NumberParts::parse(text.as_bytes()) != NumberParts::parse(value.to_string().as_bytes());
                 self.has_rounded |= is_rounded;
                 if is_rounded && self.quotes { text.into() } else { value }
             }

@@ -222,7 +222,7 @@ impl RegistryImage {
 
     /// Returns the subjects named like `hint` that use this ID in any context, if their schemas differ. Always empty if
     /// `hint` is outside the default context, because it then names its context explicitly.
-    pub(super) fn rivals(&self, id: i32, hint: &Subject) -> Vec<String> {
+    pub(super) fn ambiguous_subjects(&self, id: i32, hint: &Subject) -> Vec<String> {
         let contexts = self.contexts.keys().filter(|_| hint.context == DEFAULT_CONTEXT);
         let found = contexts.filter_map(|context| {
             let subject = Subject { context: context.clone(), name: hint.name.clone() };
@@ -244,7 +244,7 @@ impl RegistryImage {
         let hint = Subject::parse(subject, DEFAULT_CONTEXT);
         let found = match key {
             SchemaKey::Id(id) => {
-                let rivals = self.rivals(*id, &hint);
+                let rivals = self.ambiguous_subjects(*id, &hint);
                 if !rivals.is_empty() {
                     return Err(RegistryApiError::new(42201, ambiguous(*id, &rivals)));
                 }
@@ -318,7 +318,7 @@ impl RegistryImage {
 }
 
 /// The response field that lists [`RegistryImage::ambiguous_subjects`].
-pub(super) const RIVALS: &str = "ambiguousSubjects";
+pub(super) const AMBIGUOUS_SUBJECTS_FIELD: &str = "ambiguousSubjects";
 
 /// Returns the error message for an ID that refers to different schemas in `subjects`.
 pub(super) fn ambiguous(id: i32, subjects: &[String]) -> String {

@@ -17,17 +17,17 @@ pub(crate) struct Level {
 
 /// The compatibility levels by name.
 const LEVELS: [(&str, Level); 7] = [
-    ("NONE", Level::of(false, false, false)),
-    ("BACKWARD", Level::of(true, false, false)),
-    ("BACKWARD_TRANSITIVE", Level::of(true, false, true)),
-    ("FORWARD", Level::of(false, true, false)),
-    ("FORWARD_TRANSITIVE", Level::of(false, true, true)),
-    ("FULL", Level::of(true, true, false)),
-    ("FULL_TRANSITIVE", Level::of(true, true, true)),
+    ("NONE", Level::new(false, false, false)),
+    ("BACKWARD", Level::new(true, false, false)),
+    ("BACKWARD_TRANSITIVE", Level::new(true, false, true)),
+    ("FORWARD", Level::new(false, true, false)),
+    ("FORWARD_TRANSITIVE", Level::new(false, true, true)),
+    ("FULL", Level::new(true, true, false)),
+    ("FULL_TRANSITIVE", Level::new(true, true, true)),
 ];
 
 impl Level {
-    const fn of(backward: bool, forward: bool, transitive: bool) -> Level {
+    const fn new(backward: bool, forward: bool, transitive: bool) -> Level {
         Level { backward, forward, transitive }
     }
 

@@ -10,7 +10,7 @@ fn schema(kind: SchemaType, text: &str) -> ParsedSchema {
         SchemaType::Protobuf if !text.starts_with("syntax") => format!("syntax = \"proto3\"; {text}"),
         _ => text.to_owned(),
     };
-    ParsedSchema::of(kind, &text, &[]).unwrap_or_else(|error| panic!("{text}: {error}"))
+    ParsedSchema::parse(kind, &text, &[]).unwrap_or_else(|error| panic!("{text}: {error}"))
 }
 
 #[test]

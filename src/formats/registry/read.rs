@@ -6,7 +6,7 @@ use serde_json::{Map, Value, json};
 
 use super::definition::{Definition, ParsedSchema, SchemaType};
 use super::difference::{Difference, SchemaPair};
-use super::image::{RIVALS, RegistryImage, Version, referred};
+use super::image::{AMBIGUOUS_SUBJECTS_FIELD, RegistryImage, Version, referred};
 use super::levels::Level;
 use super::problem::RegistryApiError;
 use super::routes::{ListQuery, LookupHint, Number, Operation, Page, PostedSchema, VersionFilter};
@@ -109,9 +109,9 @@ impl RegistryImage {
                 }
                 definition.describe(&mut response);
                 // Other clients ignore this field, and get the schema that Confluent's registry would return.
-                let ambiguous_subjects = self.rivals(*id, &hint.subject);
+                let ambiguous_subjects = self.ambiguous_subjects(*id, &hint.subject);
                 if !ambiguous_subjects.is_empty() {
-                    response.insert(RIVALS.to_owned(), ambiguous_subjects.into());
+                    response.insert(AMBIGUOUS_SUBJECTS_FIELD.to_owned(), ambiguous_subjects.into());
                 }
                 if hint.with_max_id {
                     response.insert("maxId".to_owned(), (self.next_id(&context) - 1).into());
@@ -325,7 +325,7 @@ impl RegistryImage {
     }
 
     /// Finds an existing version of `subject` that is equivalent to the posted schema.
-    pub(super) fn equal(
+    pub(super) fn find_equivalent(
         &self,
         subject: &Subject,
         posted: &PostedSchema,
@@ -406,7 +406,7 @@ impl RegistryImage {
         if self.versions(subject).all(|(_, version)| version.is_deleted && !posted.shown.deleted) {
             return Err(RegistryApiError::no_subject(subject));
         }
-        let found = self.equal(subject, posted, true)?;
+        let found = self.find_equivalent(subject, posted, true)?;
         if found.is_none() {
             self.checked(subject, posted)?;
         }

@@ -115,7 +115,7 @@ impl RegistryImage {
         let import = (self.mode(subject) == Mode::Import).then_some(posted.id).flatten();
         // Registering an existing schema succeeds in any mode, so that a producer can restart.
         if import.is_none()
-            && let Some((number, version)) = self.equal(subject, posted, false)?
+            && let Some((number, version)) = self.find_equivalent(subject, posted, false)?
             && posted.id.is_none_or(|id| id == version.id)
         {
             return Ok(WritePlan::answer(self.described(subject, number, version, &posted.shown.format)));

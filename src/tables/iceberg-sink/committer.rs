@@ -290,6 +290,6 @@ fn new_bad_table(location: String, now: Timestamp) -> TableMetadata {
 }
 
 fn columns(metadata: &TableMetadata) -> Columns {
-    let fields = FieldColumns::of(&metadata.properties);
+    let fields = FieldColumns::from_properties(&metadata.properties);
     Columns { schema: metadata.schema(), ids: metadata.last_column_id, fields }
 }

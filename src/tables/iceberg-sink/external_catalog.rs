@@ -250,7 +250,7 @@ fn tls(url: &HttpUrl, options: &[(String, String)]) -> Result<TlsClient, String>
     let own = own.map(|(name, value)| (name.as_str(), value.as_str())).chain([("bootstrap.servers", server.as_str())]);
     let name = key::ICEBERG_REST_CATALOG_OPTIONS.name();
     let (own, _) = ConfigValues::client(ConfigScope::Admin, own).map_err(|error| format!("{name}: {error}"))?;
-    let settings = TlsSettings::of(&SecurityConfigReader::of_client(&own)).map_err(|error| error.0)?;
+    let settings = TlsSettings::from_config(&SecurityConfigReader::of_client(&own)).map_err(|error| error.0)?;
     TlsClient::new(&settings, true).map_err(|error| error.0)
 }
 

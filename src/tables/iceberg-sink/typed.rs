@@ -216,7 +216,7 @@ mod tests {
         }
         let mut properties = std::collections::BTreeMap::new();
         table.fields.store(&mut properties);
-        assert_eq!(FieldColumns::of(&properties), table.fields);
+        assert_eq!(FieldColumns::from_properties(&properties), table.fields);
     }
 
     #[test]

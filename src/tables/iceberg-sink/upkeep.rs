@@ -10,7 +10,7 @@ use strandline_common::ids::Timestamp;
 use strandline_common::shutdown::Shutdown;
 use strandline_iceberg::data::merge;
 use strandline_iceberg::manifest::{DataFile, Entry, Manifest, Status, read_list, read_manifest};
-use strandline_iceberg::merges::{ENOUGH, plan};
+use strandline_iceberg::merges::{MIN_FILES_TO_MERGE, plan};
 use strandline_iceberg::metadata::Snapshot;
 
 use super::fill::FULL;
@@ -78,7 +78,7 @@ impl Table {
     pub(super) async fn tidy(&mut self, shutdown: &Shutdown, now: Timestamp) -> Result<()> {
         let (open, closed): (Vec<_>, Vec<_>) =
             self.manifests().into_iter().partition(|manifest| manifest.length < CLOSED_MANIFEST_BYTES);
-        if open.len() < ENOUGH {
+        if open.len() < MIN_FILES_TO_MERGE {
             return Ok(());
         }
         let mut entries = self.entries(&open).await?;

@@ -102,7 +102,7 @@ fn is_object(json: &[u8]) -> bool {
 fn is_known(schemas: &ValueSchemas, id: &SchemaKey) -> Result<bool, ScanError> {
     match schemas.get(id) {
         Ok(_) => Ok(true),
-        Err(error) if error.is_of_schema() => Ok(false),
+        Err(error) if error.is_schema_error() => Ok(false),
         Err(error) => Err(error.into()),
     }
 }

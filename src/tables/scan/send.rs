@@ -130,7 +130,7 @@ impl<'a> ArrowTableProducer<'a> {
                  \"value.{name}\": omit or rename one of them"
             )
         });
-        let of_time = self.plan.only_timestamp.iter().filter(|(_, is_cut)| is_cut.get().is_some()).map(|(name, _)| {
+        let of_time = self.plan.only_timestamp.iter().filter(|(_, is_closed_by_peer)| is_closed_by_peer.get().is_some()).map(|(name, _)| {
             format!(
                 "timestamp: column {name:?} has fractions of a millisecond, which a record's timestamp truncates: \
                  keep=True keeps them in the value; or round the column"

@@ -29,7 +29,7 @@ use strandline_log::meta_properties::MetaProperties;
 use strandline_metadata::MetadataRecord;
 use strandline_metadata::plan::credential_record;
 use strandline_security::Secret;
-use strandline_security::sasl::scram::{LEAST_ITERATIONS, ScramHashAlgorithm, StoredScramCredential};
+use strandline_security::sasl::scram::{MIN_ITERATIONS, ScramHashAlgorithm, StoredScramCredential};
 
 use super::Failure;
 
@@ -217,8 +217,8 @@ pub(super) fn scram_user(text: &str) -> Result<MetadataRecord, Failure> {
         option(name).map(decode).transpose()
     };
     let name = option("name").filter(|name| !name.is_empty()).ok_or_else(|| fail("the options must have a name"))?;
-    let iterations = option("iterations").map_or(Some(LEAST_ITERATIONS), |text| text.parse().ok());
-    let iterations = iterations.filter(|count| (LEAST_ITERATIONS..=16_384).contains(count)).and_then(NonZeroU32::new);
+    let iterations = option("iterations").map_or(Some(MIN_ITERATIONS), |text| text.parse().ok());
+    let iterations = iterations.filter(|count| (MIN_ITERATIONS..=16_384).contains(count)).and_then(NonZeroU32::new);
     let iterations = iterations.ok_or_else(|| fail("iterations must be from 4096 to 16384"))?;
     let salt = bytes("salt")?.unwrap_or_else(|| rand::random::<[u8; 20]>().to_vec());
     let salted = match (option("password"), bytes("saltedpassword")?) {

@@ -225,7 +225,7 @@ impl Transport for Direct {
 fn registry(broker: &Broker, settings: &BrokerSettings) -> Option<Arc<RegistryClient>> {
     let spec = listener::schema_registry(&broker.node().values()).ok()??;
     let url = (spec.protocol == SecurityProtocol::Plaintext && spec.endpoint.port != 0).then(|| spec.url())?;
-    let found = Settings::of([("url", url.as_str())], &[]).ok()??;
+    let found = Settings::from_config([("url", url.as_str())], &[]).ok()??;
     Some(Arc::new(RegistryClient::new(found, settings.transport.clone(), settings.socket_clock.clone())))
 }
 

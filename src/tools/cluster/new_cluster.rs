@@ -21,7 +21,7 @@ use strandline_log::meta_properties::MetaProperties;
 use strandline_metadata::MetadataRecord;
 use strandline_metadata::plan::credential_record;
 use strandline_security::Secret;
-use strandline_security::sasl::scram::{LEAST_ITERATIONS, ScramHashAlgorithm, StoredScramCredential};
+use strandline_security::sasl::scram::{MIN_ITERATIONS, ScramHashAlgorithm, StoredScramCredential};
 
 use super::ca::{self, CertificateAuthority, Validity, names_of};
 
@@ -173,7 +173,7 @@ impl NewCluster {
 
 /// Returns the records of a user's password, for each mechanism.
 fn credentials(user: &str, password: &Secret) -> impl Iterator<Item = MetadataRecord> {
-    let iterations = NonZeroU32::new(LEAST_ITERATIONS).unwrap_or(NonZeroU32::MIN);
+    let iterations = NonZeroU32::new(MIN_ITERATIONS).unwrap_or(NonZeroU32::MIN);
     [(ScramHashAlgorithm::Sha256, 1), (ScramHashAlgorithm::Sha512, 2)].into_iter().map(move |(hash, code)| {
         let salt = rand::random::<[u8; 20]>().to_vec();
         let salted = hash.salted(password, &salt, iterations);

@@ -345,7 +345,7 @@ fn address(clients: &[Server], controllers: &Option<Server>) -> SocketAddr {
 
 async fn bind(settings: &BrokerSettings, properties: &ConfigValues, spec: ListenerSpec) -> Result<Server, StartError> {
     let endpoint = spec.endpoint.clone();
-    let security = ListenerSecurity::of(properties, &spec).map_err(|error| StartError::Listeners(error.0))?;
+    let security = ListenerSecurity::from_config(properties, &spec).map_err(|error| StartError::Listeners(error.0))?;
     if spec.role == ListenerRole::Controller || !has_started_before(properties, &*settings.file_system) {
         security.check(&spec).map_err(|error| StartError::Listeners(error.0))?;
     }

@@ -51,7 +51,7 @@ impl ServiceLogin {
             return Ok(ServiceLogin::Optional);
         }
 
-        let logins = ListenerSecurity::of(values, preferred).map_err(|error| error.0)?.logins;
+        let logins = ListenerSecurity::from_config(values, preferred).map_err(|error| error.0)?.logins;
         if logins.is_none() {
             tracing::warn!("{key} rejects clients without a certificate, because every client listener does: {advice}");
         }

@@ -210,7 +210,7 @@ impl AssembledLogDir {
                 folder,
                 earlier: None,
             };
-            let origin = TopicOrigin::of_lives([origin].into_iter().chain(before).collect());
+            let origin = TopicOrigin::from_incarnations([origin].into_iter().chain(before).collect());
             changes.push((name.to_owned(), origin.map(|origin| origin.to_string())));
         }
         for (topic, value) in changes {

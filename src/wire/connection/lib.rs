@@ -87,9 +87,9 @@ struct ConnectionState {
     address: Arc<str>,
     closed: AtomicBool,
     /// Whether the broker has responded to a request other than ApiVersions.
-    is_useful: AtomicBool,
+    has_served_request: AtomicBool,
     /// Whether the connection ended on the read side, typically because the broker closed it.
-    is_cut: AtomicBool,
+    is_closed_by_peer: AtomicBool,
     close: Notify,
     /// Why the connection was closed.
     cause: Mutex<Option<ClientError>>,
@@ -244,8 +244,8 @@ impl Connection {
         let shared = Arc::new(ConnectionState {
             address,
             closed: AtomicBool::new(false),
-            is_useful: AtomicBool::new(false),
-            is_cut: AtomicBool::new(false),
+            has_served_request: AtomicBool::new(false),
+            is_closed_by_peer: AtomicBool::new(false),
             close: Notify::new(),
             cause: Mutex::new(None),
             waiting: InFlightRequests::default(),
@@ -432,7 +432,7 @@ impl Connection {
     }
 
     /// Sends a SASL request, bypassing the requests that are held back during authentication.
-    async fn ask_login<R: Request>(&self, request: &R, version: i16) -> Result<R::Response> {
+    async fn call_sasl<R: Request>(&self, request: &R, version: i16) -> Result<R::Response> {
         let (sender, receiver) = oneshot::channel();
         self.post(request, version, RequestCompletionSender::Response(sender), true)?;
         let frame = self.reply(R::KEY, receiver, self.options.request_timeout).await?;
@@ -448,8 +448,8 @@ impl Connection {
             tokio::select! {
                 biased;
                 reply = &mut receiver => {
-                    let reply = reply.map_err(|_| self.gone())?;
-                    self.shared.is_useful.fetch_or(api != ApiKey::ApiVersions && !reply.is_empty(), Ordering::Relaxed);
+                    let reply = reply.map_err(|_| self.closed_error())?;
+                    self.shared.has_served_request.fetch_or(api != ApiKey::ApiVersions && !reply.is_empty(), Ordering::Relaxed);
                     return Ok(reply);
                 }
                 () = clock.sleep(remaining) => {}
@@ -485,7 +485,7 @@ impl Connection {
         is_login: bool,
     ) -> Result<()> {
         if self.is_closed() {
-            return Err(self.gone());
+            return Err(self.closed_error());
         }
         let correlation = self.correlation.fetch_add(1, Ordering::Relaxed) & i32::MAX;
         let client_id = Some(self.options.client_id.clone());
@@ -517,7 +517,7 @@ impl Connection {
         });
     }
 
-    fn gone(&self) -> ClientError {
+    fn closed_error(&self) -> ClientError {
         let cause = self.shared.cause.lock().clone();
         cause.unwrap_or_else(|| ClientError::disconnected(&self.shared.address, "it was closed"))
     }
@@ -606,7 +606,7 @@ async fn run(
     let closed = |cause: &str| ClientError::disconnected(&shared.address, cause);
     let cause = tokio::select! {
         cause = read(reader, &shared, &connector) => {
-            shared.is_cut.store(true, Ordering::Relaxed);
+            shared.is_closed_by_peer.store(true, Ordering::Relaxed);
             match tls_errors::after_handshake(&cause) {
                 _ if is_other_server(&cause) => ClientError::invalid(format!("{} {cause}", shared.address)),
                 Some(sentence) => ClientError::Tls { address: shared.address.clone(), cause: sentence.into() },

@@ -70,13 +70,13 @@ impl Connection {
     /// Queues a request. During reauthentication, non-SASL requests are held back until it finishes.
     pub(super) fn enqueue(&self, outgoing: OutgoingRequest, is_login: bool) -> Result<()> {
         if is_login {
-            return self.outgoing.send(outgoing).map_err(|_| self.gone());
+            return self.outgoing.send(outgoing).map_err(|_| self.closed_error());
         }
         // Hold the lock until the request is queued, so that it cannot be interleaved with a SASL exchange.
         let mut held = self.held.lock();
         match &mut *held {
             Some(held) => held.push(outgoing),
-            None => self.outgoing.send(outgoing).map_err(|_| self.gone())?,
+            None => self.outgoing.send(outgoing).map_err(|_| self.closed_error())?,
         }
         Ok(())
     }
@@ -103,7 +103,7 @@ impl Connection {
             return Err(login_error(ErrorCode::ILLEGAL_SASL_STATE, no_login));
         };
         let mechanism = Str::from_static(login.mechanism.name());
-        let handshake = self.ask_login(&SaslHandshakeRequest { mechanism }, 1).await?;
+        let handshake = self.call_sasl(&SaslHandshakeRequest { mechanism }, 1).await?;
         match handshake.error_code {
             ErrorCode::NONE => {}
             ErrorCode::UNSUPPORTED_SASL_MECHANISM => {
@@ -125,7 +125,7 @@ impl Connection {
         loop {
             on_progress();
             let request = SaslAuthenticateRequest { auth_bytes: message.into() };
-            let response = self.ask_login(&request, version).await?;
+            let response = self.call_sasl(&request, version).await?;
             if response.error_code != ErrorCode::NONE {
                 let message = exchange.explain(response.error_message.as_deref());
                 let error = ClientError::with_message(response.error_code, context, message.as_deref());

@@ -80,7 +80,7 @@ pub struct RequestedResourceId {
 }
 
 impl RequestedResourceId {
-    fn of(value: FieldValueMut<'_>, version: i16) -> RequestedResourceId {
+    fn from_item(value: FieldValueMut<'_>, version: i16) -> RequestedResourceId {
         let mut item = RequestedResourceId::default();
         match value {
             FieldValueMut::Text(name) => item.name = Some(name.clone()),
@@ -117,7 +117,7 @@ pub fn remove(
     let mut is_allowed = Vec::new();
     request.each_field(version, &mut |field| {
         if let (true, FieldValueMut::List(items)) = (field.name.starts_with(list), field.value) {
-            items.each_item(&mut |item| is_allowed.push(allows(&RequestedResourceId::of(item, version))));
+            items.each_item(&mut |item| is_allowed.push(allows(&RequestedResourceId::from_item(item, version))));
         }
     });
     if is_allowed.iter().all(|is_allowed| *is_allowed) {

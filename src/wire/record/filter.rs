@@ -98,7 +98,7 @@ impl Batch<'_> {
         let mut count = 0;
         for record in body.iter() {
             let record = record?;
-            let content = replace(RecordKeyValueHeaders::of(&record))?;
+            let content = replace(RecordKeyValueHeaders::from_view(&record))?;
             let headers = content.encoded_headers();
             let record = RecordView {
                 key: content.key.as_deref(),
@@ -184,7 +184,7 @@ pub struct RecordKeyValueHeaders {
 }
 
 impl RecordKeyValueHeaders {
-    fn of(record: &RecordView<'_>) -> RecordKeyValueHeaders {
+    fn from_view(record: &RecordView<'_>) -> RecordKeyValueHeaders {
         let owned = |bytes: Option<&[u8]>| bytes.map(<[u8]>::to_vec);
         let headers = record.headers.map(|header| (header.key.to_vec(), owned(header.value))).collect();
         RecordKeyValueHeaders { key: owned(record.key), value: owned(record.value), headers }

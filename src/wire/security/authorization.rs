@@ -122,8 +122,8 @@ mod tests {
         for mechanism in [SaslMechanism::Plain, SaslMechanism::ScramSha256, SaslMechanism::ScramSha512] {
             let logins = Arc::new(SaslSettings {
                 mechanisms: vec![mechanism],
-                passwords: SaslPlainPasswords::of(&module),
-                scram: SaslPlainPasswords::of(&module),
+                passwords: SaslPlainPasswords::from_module(&module),
+                scram: SaslPlainPasswords::from_module(&module),
                 issuer: None,
                 kerberos: None,
                 max_sessions: BTreeMap::new(),

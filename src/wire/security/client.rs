@@ -34,7 +34,7 @@ impl ClientSecurity {
     ///
     /// # Errors
     /// An error whose message names the offending config key.
-    pub fn of(
+    pub fn from_config(
         protocol: SecurityProtocol,
         mechanism: &str,
         keys: &SecurityConfigReader<'_>,
@@ -42,10 +42,10 @@ impl ClientSecurity {
     ) -> Result<ClientSecurity, SecurityConfigError> {
         let verifies = keys.client_only(key::ENABLE_SSL_CERTIFICATE_VERIFICATION);
         let tls = match protocol.has_tls() {
-            true => Some(TlsClient::new(&TlsSettings::of(keys)?, verifies)?),
+            true => Some(TlsClient::new(&TlsSettings::from_config(keys)?, verifies)?),
             false => None,
         };
-        let login = protocol.has_login().then(|| SaslClientLogin::of(mechanism, keys, tokens)).transpose()?;
+        let login = protocol.has_login().then(|| SaslClientLogin::from_config(mechanism, keys, tokens)).transpose()?;
         Ok(ClientSecurity { tls, login: login.map(Arc::new) })
     }
 }
@@ -66,7 +66,7 @@ enum SaslClientCredentials {
 }
 
 impl SaslClientLogin {
-    pub(super) fn of(
+    pub(super) fn from_config(
         name: &str,
         keys: &SecurityConfigReader<'_>,
         tokens: Option<Arc<dyn OAuthTokenSource>>,
@@ -154,7 +154,7 @@ fn kerberos(
                         sasl.mechanism to PLAIN, SCRAM-SHA-256 or SCRAM-SHA-512, or omit the password";
         return Err(SecurityConfigError(sentence.to_owned()));
     }
-    Ok(SaslClientCredentials::Kerberos(Arc::new(KerberosInitiator::of(keys, module)?)))
+    Ok(SaslClientCredentials::Kerberos(Arc::new(KerberosInitiator::from_config(keys, module)?)))
 }
 
 fn password(
@@ -214,7 +214,7 @@ fn token_source(
     let scope = keys.get(key::SASL_OAUTHBEARER_SCOPE).or_else(|| Some(option("scope")?.reveal().to_owned()));
     let millis = keys.get(key::SASL_LOGIN_READ_TIMEOUT_MS).and_then(|millis| u64::try_from(millis).ok());
     Ok(Arc::new(OAuthTokenEndpoint {
-        tls: parsed.is_secure.then(|| TlsClient::new(&TlsSettings::of(keys)?, true)).transpose()?,
+        tls: parsed.is_secure.then(|| TlsClient::new(&TlsSettings::from_config(keys)?, true)).transpose()?,
         url: parsed,
         client: (id, secret),
         scope,

@@ -112,7 +112,7 @@ pub fn traditional(cipher: &str, data: &[u8], password: &str) -> Result<Vec<u8>,
         last = Md5::new().chain_update(&last).chain_update(password).chain_update(salt).finalize().to_vec();
         key.extend(&last);
     }
-    cipher.decrypt(&key[..cipher.key_length()], &iv, data).ok_or_else(wrong)
+    cipher.decrypt(&key[..cipher.key_length()], &iv, data).ok_or_else(wrong_password)
 }
 
 /// Decrypts a key in PKCS#8.
@@ -195,14 +195,14 @@ fn pbes1(hash: fn(&[u8]) -> Vec<u8>, parameters: &[u8], data: &[u8], password: &
     for _ in 0..rounds.get() {
         key = hash(&key);
     }
-    PrivateKeyCipher::Des.decrypt(&key[..8], &key[8..16], data).ok_or_else(wrong)
+    PrivateKeyCipher::Des.decrypt(&key[..8], &key[8..16], data).ok_or_else(wrong_password)
 }
 
 fn pkcs12(parameters: &[u8], data: &[u8], password: &str) -> Result<Vec<u8>, String> {
     let (salt, rounds) = salt_and_rounds(value(parameters, SEQUENCE).ok_or_else(damaged)?.0)?;
     let cipher = PrivateKeyCipher::TripleDes;
     let key = pkcs12_bytes(1, cipher.key_length(), salt, rounds, password);
-    cipher.decrypt(&key, &pkcs12_bytes(2, 8, salt, rounds, password), data).ok_or_else(wrong)
+    cipher.decrypt(&key, &pkcs12_bytes(2, 8, salt, rounds, password), data).ok_or_else(wrong_password)
 }
 
 /// Derives a key (`purpose` 1) or an initialization vector (`purpose` 2) as specified in RFC 7292, appendix B.

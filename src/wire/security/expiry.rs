@@ -21,7 +21,7 @@ pub struct CertificateSummary {
 
 impl CertificateSummary {
     /// Parses a DER certificate. Returns `None` if it is malformed.
-    pub fn of(der: &[u8]) -> Option<CertificateSummary> {
+    pub fn from_der(der: &[u8]) -> Option<CertificateSummary> {
         let (_, parsed) = X509Certificate::from_der(der).ok()?;
         Some(CertificateSummary {
             subject: parsed.subject().to_string(),
@@ -35,7 +35,7 @@ impl CertificateSummary {
     pub fn all_in(text: &str) -> Vec<CertificateSummary> {
         let blocks = pem::blocks(text).unwrap_or_default();
         let certificates = blocks.iter().filter(|block| block.label == "CERTIFICATE");
-        certificates.filter_map(|block| CertificateSummary::of(&block.bytes)).collect()
+        certificates.filter_map(|block| CertificateSummary::from_der(&block.bytes)).collect()
     }
 }
 
@@ -45,9 +45,9 @@ pub(crate) fn first_to_expire(
     chain: &[CertificateDer<'_>],
     trusted: &[CertificateDer<'_>],
 ) -> Option<CertificateSummary> {
-    let mut path = vec![CertificateSummary::of(chain.first()?)?];
+    let mut path = vec![CertificateSummary::from_der(chain.first()?)?];
     let others: Vec<CertificateSummary> =
-        chain.iter().skip(1).chain(trusted).filter_map(|der| CertificateSummary::of(der)).collect();
+        chain.iter().skip(1).chain(trusted).filter_map(|der| CertificateSummary::from_der(der)).collect();
     while let Some(last) = path.last().filter(|last| path.iter().all(|known| known.subject != last.issuer)) {
         let issuers = others.iter().filter(|other| other.subject == last.issuer);
         let Some(issuer) = issuers.max_by_key(|issuer| issuer.until) else { break };

@@ -255,7 +255,7 @@ impl HttpConnection {
             }
             Ok((HttpClientResponse { status: head.status.as_u16(), body }, head.headers))
         };
-        beside(driver, receiving).await
+        drive_while(driver, receiving).await
     }
 }
 
@@ -276,12 +276,12 @@ fn tunnel(stream: impl TransportStream, authority: &str, authorization: Option<&
             let upgraded = hyper::upgrade::on(response).await.map_err(|error| describe_error(&error))?;
             Ok(Box::new(TokioIo::new(upgraded)) as BoxStream)
         };
-        beside(connection.with_upgrades(), opening).await
+        drive_while(connection.with_upgrades(), opening).await
     })
 }
 
 /// Drives `connection` until `work` completes. If the connection fails, `work` fails with its error.
-async fn beside<T>(connection: impl Future, work: impl Future<Output = T>) -> T {
+async fn drive_while<T>(connection: impl Future, work: impl Future<Output = T>) -> T {
     let mut work = std::pin::pin!(work);
     tokio::select! {
         done = &mut work => return done,

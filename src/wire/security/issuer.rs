@@ -51,7 +51,7 @@ impl OAuthIssuer {
     ///
     /// # Errors
     /// An error whose message names the offending config key.
-    pub fn of(keys: &SecurityConfigReader<'_>) -> Result<OAuthIssuer, SecurityConfigError> {
+    pub fn from_config(keys: &SecurityConfigReader<'_>) -> Result<OAuthIssuer, SecurityConfigError> {
         let expected = ExpectedJwtClaims {
             audiences: keys.get(key::SASL_OAUTHBEARER_EXPECTED_AUDIENCE),
             issuer: keys.get(key::SASL_OAUTHBEARER_EXPECTED_ISSUER),
@@ -83,7 +83,7 @@ impl OAuthIssuer {
                         SecurityConfigError(format!("sasl.oauthbearer.jwks.endpoint.url is {url}: {must}"))
                     })?;
                     let tls =
-                        parsed.is_secure.then(|| TlsClient::new(&TlsSettings::of(keys)?.without_identity(), true));
+                        parsed.is_secure.then(|| TlsClient::new(&TlsSettings::from_config(keys)?.without_identity(), true));
                     JwksSource::Web(parsed, tls.transpose()?)
                 }
             },

@@ -48,7 +48,7 @@ impl ListenerSecurity {
     ///
     /// # Errors
     /// An error whose message names the offending config key.
-    pub fn of(values: &ConfigValues, spec: &ListenerSpec) -> Result<ListenerSecurity, SecurityConfigError> {
+    pub fn from_config(values: &ConfigValues, spec: &ListenerSpec) -> Result<ListenerSecurity, SecurityConfigError> {
         let keys = SecurityConfigReader::of_listener(values, &spec.endpoint.name);
         let named = named(spec);
         let tls = spec.protocol.has_tls().then(|| TlsServer::new(&keys, spec.protocol.has_login())).transpose();
@@ -71,7 +71,7 @@ impl ListenerSecurity {
     /// If the new certificates or keys cannot be loaded. The old ones stay in use.
     pub fn follow(&self, values: &ConfigValues, spec: &ListenerSpec) -> Result<bool, SecurityConfigError> {
         let Some(tls) = &self.tls else { return Ok(false) };
-        let settings = TlsSettings::of(&SecurityConfigReader::of_listener(values, &spec.endpoint.name));
+        let settings = TlsSettings::from_config(&SecurityConfigReader::of_listener(values, &spec.endpoint.name));
         settings.and_then(|settings| tls.config.set(settings)).map_err(named(spec))
     }
 }
@@ -122,7 +122,7 @@ pub struct TlsServer {
 
 impl TlsServer {
     fn new(keys: &SecurityConfigReader<'_>, has_login: bool) -> Result<TlsServer, SecurityConfigError> {
-        let settings = TlsSettings::of(keys)?;
+        let settings = TlsSettings::from_config(keys)?;
         // As in Kafka, a SASL listener honors only its listener-specific `ssl.client.auth`.
         let client_auth = if has_login { keys.own(key::SSL_CLIENT_AUTH) } else { Some(keys.get(key::SSL_CLIENT_AUTH)) };
         let client_auth = client_auth.unwrap_or_else(|| "none".to_owned());
@@ -137,7 +137,7 @@ impl TlsServer {
     /// Reloads the files if they have changed, and returns the certificates that the next connection will see. Returns
     /// `None` if they have never loaded successfully.
     pub fn presented(&self) -> Option<ServerCertificates> {
-        self.config.look();
+        self.config.reload_if_changed();
         let loaded = self.config.get().ok()?;
         Some(ServerCertificates {
             reading: loaded.reading,
@@ -162,7 +162,7 @@ impl TlsServer {
             is_due
         };
         if is_due {
-            self.config.look();
+            self.config.reload_if_changed();
         }
         let config = self.config.get().map_err(io::Error::other)?.config.clone();
         let stream = TlsAcceptor::from(config).accept(stream).await?;
@@ -272,7 +272,7 @@ impl SaslSettings {
             let module = jaas::parse(&text).map_err(|problem| {
                 SecurityConfigError(format!("{}: {problem}", keys.name_of(key::SASL_JAAS_CONFIG)))
             })?;
-            logins.passwords = SaslPlainPasswords::of(&module);
+            logins.passwords = SaslPlainPasswords::from_module(&module);
         }
         for mechanism in [SaslMechanism::ScramSha256, SaslMechanism::ScramSha512] {
             let keys = keys.of_mechanism(mechanism.name());
@@ -280,14 +280,14 @@ impl SaslSettings {
                 let name = || keys.name_of(key::SASL_JAAS_CONFIG);
                 let module =
                     jaas::parse(&text).map_err(|problem| SecurityConfigError(format!("{}: {problem}", name())))?;
-                logins.scram = SaslPlainPasswords::of(&module);
+                logins.scram = SaslPlainPasswords::from_module(&module);
             }
         }
         if logins.mechanisms.contains(&SaslMechanism::OauthBearer) {
-            logins.issuer = Some(Arc::new(OAuthIssuer::of(&keys.of_mechanism(SaslMechanism::OauthBearer.name()))?));
+            logins.issuer = Some(Arc::new(OAuthIssuer::from_config(&keys.of_mechanism(SaslMechanism::OauthBearer.name()))?));
         }
         if logins.mechanisms.contains(&SaslMechanism::Gssapi) {
-            logins.kerberos = Some(KerberosAcceptor::of(&keys.of_mechanism(SaslMechanism::Gssapi.name()))?);
+            logins.kerberos = Some(KerberosAcceptor::from_config(&keys.of_mechanism(SaslMechanism::Gssapi.name()))?);
         }
         Ok(logins)
     }

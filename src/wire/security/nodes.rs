@@ -50,8 +50,8 @@ fn to(values: &ConfigValues, name: &str, mechanism: &str) -> Result<ClientSecuri
             keys.name_of(key::SASL_JAAS_CONFIG)
         ))));
     }
-    let tls = protocol.has_tls().then(|| TlsSettings::of(&keys)).transpose().map_err(named)?;
-    let login = protocol.has_login().then(|| SaslClientLogin::of(mechanism, &keys, None)).transpose().map_err(named)?;
+    let tls = protocol.has_tls().then(|| TlsSettings::from_config(&keys)).transpose().map_err(named)?;
+    let login = protocol.has_login().then(|| SaslClientLogin::from_config(mechanism, &keys, None)).transpose().map_err(named)?;
     Ok(ClientSecurity { tls: tls.map(|settings| TlsClient::unchecked(settings, true)), login: login.map(Arc::new) })
 }
 
@@ -71,7 +71,7 @@ pub fn follow(to_brokers: &ClientSecurity, values: &ConfigValues) -> Result<(), 
     let Some(tls) = &to_brokers.tls else { return Ok(()) };
     let keys = SecurityConfigReader::of_listener(values, &listener::inter_broker(values)?);
     let keys = keys.of_mechanism(&values.get(key::SASL_MECHANISM_INTER_BROKER_PROTOCOL));
-    TlsSettings::of(&keys).and_then(|settings| tls.follow(settings)).map(drop).map_err(named)
+    TlsSettings::from_config(&keys).and_then(|settings| tls.follow(settings)).map(drop).map_err(named)
 }
 
 fn named(error: SecurityConfigError) -> SecurityConfigError {
@@ -255,7 +255,7 @@ fn check_login(
 /// Returns a warning if this node would reject its own certificate, since the other nodes' certificates probably come
 /// from the same CA.
 fn own_certificate(keys: &SecurityConfigReader<'_>, name: &str, host: &str, now: Timestamp) -> Option<String> {
-    let problem = TlsSettings::of(keys).ok()?.refusal_of_itself(host, now)?;
+    let problem = TlsSettings::from_config(keys).ok()?.refusal_of_itself(host, now)?;
     Some(format!(
         "other nodes would be refused at listener {name} with a certificate like that of this node: {problem}"
     ))

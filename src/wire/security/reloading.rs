@@ -58,7 +58,7 @@ impl<C> ReloadingTlsConfig<C> {
     }
 
     /// Reads the files again if they have changed.
-    pub(super) fn look(&self) {
+    pub(super) fn reload_if_changed(&self) {
         let mut last = self.last.lock();
         let files = modification_times(&last.settings);
         // Keep the current configuration while a file is missing: it may be mid-replacement, or was deleted after

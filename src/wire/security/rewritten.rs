@@ -53,8 +53,8 @@ pub struct CertificateRewrittenAsV3 {
 
 impl CertificateRewrittenAsV3 {
     /// Rewrites a certificate. Returns `None` if it is in neither of the forms listed in the module docs.
-    pub fn of(certificate: &CertificateDer<'_>) -> Option<CertificateRewrittenAsV3> {
-        let parts = X509CertificateFields::of(certificate)?;
+    pub fn from_certificate(certificate: &CertificateDer<'_>) -> Option<CertificateRewrittenAsV3> {
+        let parts = X509CertificateFields::parse(certificate)?;
         let mut extensions = parts.extensions.clone();
         extensions.retain(|(name, _)| name != BASIC_CONSTRAINTS);
         if parts.version == 3 && extensions.len() == parts.extensions.len() {
@@ -112,7 +112,7 @@ impl CertificateRewrittenAsV3 {
 /// Rewrites an older certificate as version 3, so that signatures made with its key can be verified. Returns `None` if
 /// it is already version 3.
 pub fn in_version_3(certificate: &CertificateDer<'_>) -> Option<CertificateDer<'static>> {
-    let parts = X509CertificateFields::of(certificate).filter(|parts| parts.version < 3)?;
+    let parts = X509CertificateFields::parse(certificate).filter(|parts| parts.version < 3)?;
     Some(parts.rewritten(&[]).certificate)
 }
 
@@ -152,7 +152,7 @@ struct X509CertificateFields<'a> {
 }
 
 impl<'a> X509CertificateFields<'a> {
-    fn of(certificate: &'a [u8]) -> Option<X509CertificateFields<'a>> {
+    fn parse(certificate: &'a [u8]) -> Option<X509CertificateFields<'a>> {
         let (content, _) = value(certificate, SEQUENCE)?;
         let (signed, signature) = whole(content)?;
         let (content, _) = value(signed, SEQUENCE)?;
@@ -207,7 +207,7 @@ mod tests {
     proptest! {
         #[test]
         fn random_bytes_are_not_parsed_as_a_certificate(bytes in proptest::collection::vec(any::<u8>(), 0..100)) {
-            prop_assert!(CertificateRewrittenAsV3::of(&bytes.into()).is_none());
+            prop_assert!(CertificateRewrittenAsV3::from_certificate(&bytes.into()).is_none());
         }
     }
 }

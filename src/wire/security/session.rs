@@ -294,8 +294,8 @@ mod tests {
         let module = crate::jaas::parse("P required user_app=\"secret\" user_other=\"secret\";").unwrap();
         SaslSession::new(Arc::new(SaslSettings {
             mechanisms: vec![mechanism],
-            passwords: SaslPlainPasswords::of(&module),
-            scram: SaslPlainPasswords::of(&module),
+            passwords: SaslPlainPasswords::from_module(&module),
+            scram: SaslPlainPasswords::from_module(&module),
             issuer: None,
             kerberos: None,
             max_sessions: max_session.into_iter().map(|lifetime| (mechanism, lifetime)).collect(),

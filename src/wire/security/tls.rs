@@ -81,7 +81,7 @@ impl TlsSettings {
     ///
     /// # Errors
     /// An error whose message names the offending config key.
-    pub fn of(keys: &SecurityConfigReader<'_>) -> Result<TlsSettings, SecurityConfigError> {
+    pub fn from_config(keys: &SecurityConfigReader<'_>) -> Result<TlsSettings, SecurityConfigError> {
         let secret = |text: Option<String>| text.filter(|text| !text.is_empty()).map(Secret::new);
         let inline = |key: &'static str, text| secret(text).map(|text| KeystoreSource::Inline(key, text));
         let path = |key: &'static str, text: Option<String>| {
@@ -252,7 +252,7 @@ impl TlsClient {
     pub async fn connect(&self, stream: BoxStream, host: &str) -> io::Result<BoxStream> {
         let name = ServerName::try_from(host.to_owned())
             .map_err(|_| io::Error::new(io::ErrorKind::InvalidInput, format!("{host} is not a host name")))?;
-        self.config.look();
+        self.config.reload_if_changed();
         let config = self.config.get().map_err(io::Error::other)?;
         let stream = TlsConnector::from(config).connect(name, stream).await?;
         Ok(Box::new(EofTolerantStream(stream)))

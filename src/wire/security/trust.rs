@@ -109,7 +109,7 @@ impl ServerCertVerifier for ServerCertificateVerifier {
         let verified = authorities.verify_server_cert(end_entity, intermediates, server_name, ocsp_response, now);
         let verified = match verified {
             Err(Error::InvalidCertificate(CertificateError::Other(cause))) => {
-                match CertificateRewrittenAsV3::of(end_entity) {
+                match CertificateRewrittenAsV3::from_certificate(end_entity) {
                     Some(rewritten) => rewritten
                         .verify(
                             TlsPeerRole::Server,
@@ -292,7 +292,7 @@ impl ClientCertVerifier for ClientCertificateVerifier {
         let verified = match self.authorities.verify_client_cert(end_entity, intermediates, now) {
             Err(Error::InvalidCertificate(CertificateError::Other(cause))) => {
                 let algorithms = &self.provider.signature_verification_algorithms;
-                match CertificateRewrittenAsV3::of(end_entity) {
+                match CertificateRewrittenAsV3::from_certificate(end_entity) {
                     Some(rewritten) => rewritten
                         .verify(TlsPeerRole::Client, &self.roots, intermediates, now, algorithms)
                         .map(|()| ClientCertVerified::assertion()),

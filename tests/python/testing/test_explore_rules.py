@@ -14,7 +14,7 @@ import strandline as sl
 from strandline.explore import Run, _comparison as comparison, _judge as judge, _search as search, explore
 from strandline.explore._schedule import KINDS, Commit, Fault, Line, Nth, for_one_instance, name_of, parse
 from strandline.explore._server import takes_run
-from strandline.explore._story import Step, of_requests, story
+from strandline.explore._story import Step, request_steps, story
 from strandline.explore._traffic import EXPLORER, Input, Traffic
 from strandline.requests import Request
 
@@ -44,7 +44,7 @@ def test_invalid_schedule_is_rejected(text: str) -> None:
 def test_idle_lines_and_nondeterministic_requests_are_not_crash_points() -> None:
     def run(polls: int, *requests: Nth) -> list[Line | Nth]:
         idle = [Line("/a/app.py", 1, number + 1) for number in range(polls)]
-        busy = [Line("/b/app.py", 9, number + 1) for number in range(search.MOST_HITS)]
+        busy = [Line("/b/app.py", 9, number + 1) for number in range(search.MAX_HITS)]
         return [*idle, Line("/a/app.py", 2, 1), *busy, *requests]
 
     points = search.common([run(4, Nth("Produce", 1), Nth("Produce", 2)), run(5, Nth("Produce", 1))])
@@ -129,7 +129,7 @@ def test_idle_fetches_and_repeated_commits_do_not_count_as_progress() -> None:
 def test_story_covers_the_last_poll_through_the_kill() -> None:
     commits = [row(number, "OffsetCommit", offset=offset) for number, offset in [(1, 1), (4, 2), (5, 2), (8, 3)]]
     steps = [Step(0, "poll", "first"), Step(2, "poll", "second"), Step(3, "fault", "slow"), Step(6, "end", "killed")]
-    assert story([*steps, *of_requests(commits, [(3, 6)], True)]) == [
+    assert story([*steps, *request_steps(commits, [(3, 6)], True)]) == [
         "second",
         "slow",
         "its client commits offset 2 in the background",

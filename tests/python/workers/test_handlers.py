@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 import strandline as sl
-from strandline._workers.schedule import LONGEST, Schedule
+from strandline._workers.schedule import MAX_BACKOFF, Schedule
 from support.waiting import until
 
 from .helpers import KINDS, WAIT, fill, queue_of, reader, work
@@ -129,10 +129,10 @@ def test_backoff_is_capped_at_its_maximum() -> None:
     schedule: Schedule[Any] = Schedule(1.0)
     schedule.add(None)
     for number in range(2000):
-        task = schedule.next(number * LONGEST)
+        task = schedule.next(number * MAX_BACKOFF)
         assert task is not None
-        schedule.again(task, number * LONGEST)
-    assert schedule.rest(1999 * LONGEST) == LONGEST
+        schedule.again(task, number * MAX_BACKOFF)
+    assert schedule.rest(1999 * MAX_BACKOFF) == MAX_BACKOFF
 
 
 @pytest.mark.parametrize("kind", ["run", "async run"])

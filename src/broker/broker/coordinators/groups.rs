@@ -48,7 +48,7 @@ impl GroupCoordinator {
         GroupCoordinator {
             metadata: partitions.metadata.clone(),
             to_controller: to_controller.clone(),
-            runtime: CoordinatorRuntime::over(&OFFSETS, partitions.clone(), calls.clone()),
+            runtime: CoordinatorRuntime::new(&OFFSETS, partitions.clone(), calls.clone()),
             share_calls: calls,
             lookups: RecentFindCoordinatorRequests::default(),
             program_topics: Arc::new(StreamsTopicCreator::new(to_controller)),

@@ -59,7 +59,7 @@ struct CoordinatorShardEntry<C: Coordinator> {
 
 impl<C: CoordinatorRpcDispatcher> CoordinatorRuntime<C> {
     /// Returns a runtime without any loaded coordinators.
-    pub(super) fn over(
+    pub(super) fn new(
         topic: &'static InternalTopic,
         partitions: Arc<LocalPartitions>,
         caller: Arc<C::Caller>,

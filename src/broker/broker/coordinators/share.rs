@@ -105,7 +105,7 @@ impl ShareStatePersister {
             metadata: partitions.metadata.clone(),
             to_controller: to_controller.clone(),
             broker_channel: broker_channel.clone(),
-            runtime: CoordinatorRuntime::over(&SHARE_STATE, partitions.clone(), partitions.clone()),
+            runtime: CoordinatorRuntime::new(&SHARE_STATE, partitions.clone(), partitions.clone()),
             configs: AtomicU64::new(0),
         }
     }

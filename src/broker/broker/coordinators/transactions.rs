@@ -78,7 +78,7 @@ impl TransactionCoordinator {
         let calls = TxnRpcDispatcher { markers: markers.clone(), producer_ids: producer_ids.clone() };
         TransactionCoordinator {
             metadata: partitions.metadata.clone(),
-            runtime: CoordinatorRuntime::over(&TRANSACTIONS, partitions.clone(), Arc::new(calls)),
+            runtime: CoordinatorRuntime::new(&TRANSACTIONS, partitions.clone(), Arc::new(calls)),
             markers,
             producer_ids,
             broker_channel: broker_channel.clone(),

@@ -48,10 +48,10 @@ impl RequestQuotaTimer {
             return None;
         }
         let limit = access.client_limit(REQUEST_PERCENTAGE, connection, client_id.unwrap_or_default())?;
-        Some(Arc::new(RequestQuotaTimer::of(access.node.socket_clock.clone(), Some(limit))))
+        Some(Arc::new(RequestQuotaTimer::with_limit(access.node.socket_clock.clone(), Some(limit))))
     }
 
-    fn of(clock: SharedClock, limit: Option<ClientQuotaLimit>) -> RequestQuotaTimer {
+    fn with_limit(clock: SharedClock, limit: Option<ClientQuotaLimit>) -> RequestQuotaTimer {
         RequestQuotaTimer { clock, limit: Mutex::new(limit), times: Mutex::default() }
     }
 
@@ -96,7 +96,7 @@ mod tests {
     #[test]
     fn only_time_spent_polling_is_measured() {
         let clock = ManualClock::new(0);
-        let busy = Arc::new(RequestQuotaTimer::of(clock.clone(), None));
+        let busy = Arc::new(RequestQuotaTimer::with_limit(clock.clone(), None));
         let (own, working) = (busy.clone(), clock.clone());
         let mut is_first = true;
         let reply: ResponseActionFuture = Box::pin(poll_fn(move |_| {

@@ -67,7 +67,7 @@ fn refuse(header: &RequestHeader, body: Decoder, code: ErrorCode) -> Option<Resp
 }
 
 fn refuse_decoded(header: &RequestHeader, request: &mut dyn AnyMessage, code: ErrorCode) -> Option<ResponseAction> {
-    if is_of_a_replica(request, header.api_version) {
+    if is_from_replica(request, header.api_version) {
         return None;
     }
     if permissions::has_no_response(header.api_key, request, header.api_version) {
@@ -78,7 +78,7 @@ fn refuse_decoded(header: &RequestHeader, request: &mut dyn AnyMessage, code: Er
 }
 
 /// Returns whether a replica, rather than a client, sent this request.
-fn is_of_a_replica(request: &mut dyn VisitMessageFields, version: i16) -> bool {
+fn is_from_replica(request: &mut dyn VisitMessageFields, version: i16) -> bool {
     error_response::int(request, version, "replica_id").is_some_and(|id| id >= 0)
 }
 

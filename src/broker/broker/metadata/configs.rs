@@ -168,7 +168,7 @@ impl ClusterMetadata {
         let values = values.map_err(|error| refuse(error.to_string()))?;
         for role in [ListenerRole::Client, ListenerRole::Controller] {
             for spec in listener::bound(&values, role).map_err(refuse)? {
-                let checked = ListenerSecurity::of(&values, &spec).and_then(|security| security.check(&spec));
+                let checked = ListenerSecurity::from_config(&values, &spec).and_then(|security| security.check(&spec));
                 checked.map_err(|error| refuse(error.0))?;
             }
         }
@@ -265,8 +265,8 @@ impl ThrottledReplicaLists {
     /// Reads the lists from the topic's configs.
     pub(crate) fn of(values: &ConfigValues) -> ThrottledReplicaLists {
         ThrottledReplicaLists {
-            leader: ThrottledReplicas::of(&values.get(topic::LEADER_REPLICATION_THROTTLED_REPLICAS)),
-            follower: ThrottledReplicas::of(&values.get(topic::FOLLOWER_REPLICATION_THROTTLED_REPLICAS)),
+            leader: ThrottledReplicas::from_list(&values.get(topic::LEADER_REPLICATION_THROTTLED_REPLICAS)),
+            follower: ThrottledReplicas::from_list(&values.get(topic::FOLLOWER_REPLICATION_THROTTLED_REPLICAS)),
         }
     }
 

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use strandline_protocol::{ErrorCode, Str};
-use strandline_security::sasl::scram::{LEAST_ITERATIONS, StoredScramCredential};
+use strandline_security::sasl::scram::{MIN_ITERATIONS, StoredScramCredential};
 
 use super::ApiError;
 use crate::image::{MetadataImage, scram_hash};
@@ -84,7 +84,7 @@ fn record(image: &MetadataImage, change: ScramCredentialChange) -> Result<Metada
             }
         };
     };
-    let allowed = u32::try_from(iterations).ok().filter(|count| *count >= LEAST_ITERATIONS);
+    let allowed = u32::try_from(iterations).ok().filter(|count| *count >= MIN_ITERATIONS);
     let Some(count) = allowed else { return Err(unacceptable("Too few iterations")) };
     if iterations > MAX_ITERATIONS {
         return Err(unacceptable("Too many iterations"));

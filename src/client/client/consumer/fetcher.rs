@@ -132,7 +132,7 @@ impl Fetcher {
                 leaderless = true;
                 continue;
             };
-            if partition.is_doubtful(leader_epoch) {
+            if partition.needs_validation(leader_epoch) {
                 continue;
             }
             let preferred = partition.preferred.filter(|(node, until)| now < *until && view.brokers.contains_key(node));
@@ -145,7 +145,7 @@ impl Fetcher {
             let (name, stamp, from_leader) = (name.clone(), partition.stamp, preferred.is_none());
             requests.entry(node).or_default().push(PartitionFetchRequest { name, stamp, params, from_leader });
         }
-        recreated.iter().for_each(|name| assignment.created_again(name, self.config.offset_reset));
+        recreated.iter().for_each(|name| assignment.on_topic_recreated(name, self.config.offset_reset));
         drop(assignment);
         if !recreated.is_empty() {
             self.locate();

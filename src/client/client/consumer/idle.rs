@@ -55,12 +55,12 @@ pub(super) struct ConsumerIdleTracker {
 
 impl ConsumerIdleTracker {
     /// Resets the idle time when a record arrives.
-    pub(super) fn ends(&mut self) {
+    pub(super) fn on_record(&mut self) {
         (self.waited, self.checked, self.has_received) = (Duration::ZERO, None, true);
     }
 
     /// Accounts for an empty poll at monotonic time `now`. Returns whether a diagnosis is due.
-    fn lasts(&mut self, now: Duration) -> bool {
+    fn on_empty_poll(&mut self, now: Duration) -> bool {
         let since = self.checked.replace(now).unwrap_or(now);
         self.waited += now.saturating_sub(since).min(MAX_CHECK_GAP);
         let is_long = self.waited >= IDLE_THRESHOLD && self.examination.is_none();
@@ -82,7 +82,7 @@ impl Drop for ConsumerIdleTracker {
 impl Consumer {
     /// Handles an empty poll at monotonic time `now`, and starts a diagnosis if one is due.
     pub(super) fn without_records(&mut self, now: Duration) {
-        if self.silence.lasts(now) && !self.awaits_new_records() {
+        if self.silence.on_empty_poll(now) && !self.awaits_new_records() {
             self.silence.examination = Some(self.examine());
         }
     }
@@ -268,9 +268,9 @@ mod tests {
     fn idle_time_counts_only_time_spent_polling() {
         let mut silence = ConsumerIdleTracker::default();
         let minutes = (0..9).map(|minute| Duration::from_secs(60 * minute));
-        assert!(!minutes.into_iter().any(|now| silence.lasts(now)), "each poll was short");
-        silence.ends();
+        assert!(!minutes.into_iter().any(|now| silence.on_empty_poll(now)), "each poll was short");
+        silence.on_record();
         let seconds = (1000..).map(Duration::from_secs);
-        assert_eq!(seconds.into_iter().position(|now| silence.lasts(now)), Some(IDLE_THRESHOLD.as_secs() as usize));
+        assert_eq!(seconds.into_iter().position(|now| silence.on_empty_poll(now)), Some(IDLE_THRESHOLD.as_secs() as usize));
     }
 }

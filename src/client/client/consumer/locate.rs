@@ -56,7 +56,7 @@ impl Fetcher {
                 ConsumerPosition::Unknown => unknown.push(sought),
                 ConsumerPosition::Reset(timestamp) => resets.push((sought, timestamp)),
                 ConsumerPosition::At(_) => match view.leader(&partition.name.topic, partition.name.partition) {
-                    Some((leader, leader_epoch)) if partition.is_doubtful(leader_epoch) => {
+                    Some((leader, leader_epoch)) if partition.needs_validation(leader_epoch) => {
                         let (from, epoch) = (partition.fetch_from, partition.fetched_epoch);
                         unvalidated.push(UnvalidatedFetchPosition { sought, from, epoch, leader, leader_epoch });
                     }

@@ -101,7 +101,7 @@ pub struct Consumer {
     /// Topics that are read in full without a group, with their assigned partition counts (0 until the topic exists).
     whole: Vec<(Arc<str>, usize)>,
     /// The earliest monotonic time at which the metadata of the `whole` topics may be refreshed again.
-    next_look: Duration,
+    next_topic_refresh: Duration,
     /// Events that the next poll returns, kept in case a poll is dropped before it returns them.
     events: Vec<RebalanceEvent>,
     /// The monotonic time of the next auto-commit.
@@ -144,7 +144,7 @@ impl Consumer {
             revoked: Vec::new(),
             last_commit: None,
             whole: Vec::new(),
-            next_look: Duration::ZERO,
+            next_topic_refresh: Duration::ZERO,
             events: Vec::new(),
             next_commit,
             committing: Arc::default(),
@@ -173,7 +173,7 @@ impl Consumer {
     /// # Errors
     /// [`ClientError::Invalid`] without `group.id`, or after [`Consumer::assign`].
     pub fn subscribe(&mut self, topics: impl IntoIterator<Item = impl Into<String>>) -> Result<()> {
-        self.share(Subscription::Topics(topics.into_iter().map(Into::into).collect()))
+        self.set_group_subscription(Subscription::Topics(topics.into_iter().map(Into::into).collect()))
     }
 
     /// Subscribes to all topics whose whole name matches, including topics that are created later.
@@ -185,10 +185,10 @@ impl Consumer {
         // The pattern is first compiled without the anchors, so that an error message quotes the user's text.
         regex(pattern)?;
         let whole = regex(&format!("^(?:{pattern})$"))?;
-        self.share(Subscription::Pattern(whole))
+        self.set_group_subscription(Subscription::Pattern(whole))
     }
 
-    fn share(&mut self, subscription: Subscription) -> Result<()> {
+    fn set_group_subscription(&mut self, subscription: Subscription) -> Result<()> {
         self.check_open()?;
         if self.group.is_none() {
             return Err(ClientError::invalid(
@@ -324,7 +324,7 @@ impl Consumer {
                 // Taking records frees buffer space, so send the next fetch before the caller processes them.
                 let wake_at = self.fetcher.drive();
                 if !batches.is_empty() {
-                    self.silence.ends();
+                    self.silence.on_record();
                     return Ok(PollResult { events: Vec::new(), batches });
                 }
                 let now = self.now();

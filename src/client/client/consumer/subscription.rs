@@ -185,7 +185,7 @@ impl Assignment {
 
     /// Resets the position of a partition whose topic was recreated. The new topic is entirely unread, so reading
     /// restarts at its first record, unless `policy` forbids a reset.
-    pub(super) fn created_again(&mut self, name: &TopicPartition, policy: OffsetResetStrategy) {
+    pub(super) fn on_topic_recreated(&mut self, name: &TopicPartition, policy: OffsetResetStrategy) {
         match policy {
             OffsetResetStrategy::None => self.fail(name, ClientError::NoOffset(name.clone())),
             _ => {
@@ -381,7 +381,7 @@ impl AssignedPartition {
     }
 
     /// Returns whether a leader in `leader_epoch` may be missing records that were read from an earlier leader.
-    pub(super) fn is_doubtful(&self, leader_epoch: LeaderEpoch) -> bool {
+    pub(super) fn needs_validation(&self, leader_epoch: LeaderEpoch) -> bool {
         self.fetched_epoch >= 0 && leader_epoch > self.fetched_epoch.max(self.compared_epoch)
     }
 
@@ -535,9 +535,9 @@ mod tests {
         let mut assignment = positioned_assignment();
         assignment.get_mut(&name(0)).unwrap().arrived(fetched(0, 10, 5));
         let partition = assignment.get_mut(&name(0)).unwrap();
-        assert!(!partition.is_doubtful(3) && partition.is_doubtful(4));
+        assert!(!partition.needs_validation(3) && partition.needs_validation(4));
         assert_eq!(partition.compared(15, 4, 15), LogDivergence::Nowhere);
-        assert!(!partition.is_doubtful(4) && partition.is_doubtful(5));
+        assert!(!partition.needs_validation(4) && partition.needs_validation(5));
         assert_eq!(partition.compared(15, 5, 12), LogDivergence::Nowhere);
         assert_eq!(partition.fetch_from, 10);
         partition.arrived(fetched(0, 10, 5));

@@ -60,8 +60,8 @@ impl Consumer {
             }
         }
         let is_old = self.network.age() >= self.network.config().metadata_max_age;
-        if (is_old || self.missing().next().is_some()) && self.now() >= self.next_look {
-            self.next_look = self.now() + self.config.retry.longest;
+        if (is_old || self.missing().next().is_some()) && self.now() >= self.next_topic_refresh {
+            self.next_topic_refresh = self.now() + self.config.retry.longest;
             self.fetcher.refresh(Some(self.whole.iter().map(|(topic, _)| topic.clone()).collect()));
         }
     }

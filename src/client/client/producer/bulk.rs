@@ -246,7 +246,7 @@ impl<'a> BulkProducer<'a> {
                     if !self.learnt {
                         let learnt = connector.runtime.block_on(async {
                             tokio::select! {
-                                learnt = producer.learn(record, max_block) => Some(learnt),
+                                learnt = producer.fetch_topic_metadata(record, max_block) => Some(learnt),
                                 () = connector.clock.sleep(deadline.saturating_sub(now)) => None,
                             }
                         });

@@ -274,12 +274,12 @@ impl RecordDeliveryFuture {
 
     /// Returns the result, once it is known, without marking an error as observed.
     pub fn peek(&self) -> Option<Result<DeliveredRecord>> {
-        self.look(false, |_| ())
+        self.resolve(false, |_| ())
     }
 
     /// Returns the result, once it is known. An error counts as observed, so the producer does not log it.
     pub fn result(&self) -> Option<Result<DeliveredRecord>> {
-        self.look(true, |_| ())
+        self.resolve(true, |_| ())
     }
 
     /// Runs `callback` when the record's whole batch is complete: immediately if it already is, and otherwise on the
@@ -296,7 +296,7 @@ impl RecordDeliveryFuture {
 
     /// Returns the result, or calls `on_pending` with the list of wakers if there is none yet. `mark_observed` marks an
     /// error as observed by the application.
-    fn look(&self, mark_observed: bool, on_pending: impl FnOnce(&mut Vec<Waker>)) -> Option<Result<DeliveredRecord>> {
+    fn resolve(&self, mark_observed: bool, on_pending: impl FnOnce(&mut Vec<Waker>)) -> Option<Result<DeliveredRecord>> {
         let (mut batch, mut index) = (self.batch.clone(), self.index);
         loop {
             let part = {
@@ -347,7 +347,7 @@ impl Future for RecordDeliveryFuture {
     type Output = Result<DeliveredRecord>;
 
     fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
-        let result = self.look(true, |wakers| {
+        let result = self.resolve(true, |wakers| {
             // A task that awaits many records of a batch needs only one waker.
             if !wakers.last().is_some_and(|last| last.will_wake(context.waker())) {
                 wakers.push(context.waker().clone());

@@ -202,7 +202,7 @@ impl Producer {
             let left = deadline.saturating_sub(clock.monotonic());
             match refused {
                 RecordAppendRejection::Never(error) => return Err(error),
-                RecordAppendRejection::Topic => self.learn(record, left).await?,
+                RecordAppendRejection::Topic => self.fetch_topic_metadata(record, left).await?,
                 RecordAppendRejection::Memory => tokio::select! {
                     () = freed => {}
                     () = clock.sleep(left) => {
@@ -220,7 +220,7 @@ impl Producer {
     }
 
     /// Requests the metadata of a record's topic.
-    async fn learn(&self, record: &ProducerRecord<'_>, within: Duration) -> Result<()> {
+    async fn fetch_topic_metadata(&self, record: &ProducerRecord<'_>, within: Duration) -> Result<()> {
         let topic = self.partitions(record.topic, within).await?;
         let known = topic.partitions.len();
         match record.partition {

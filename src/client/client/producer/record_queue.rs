@@ -121,7 +121,7 @@ impl ProducerBacklog {
                 Err(ProducerTrySendError::WouldBlock) => {}
             }
         }
-        self.hold(record, None, taken).map(|()| None)
+        self.enqueue(record, None, taken).map(|()| None)
     }
 
     /// Queues a record whose key and value come from `payload`. Later records to its topic wait behind it.
@@ -134,11 +134,11 @@ impl ProducerBacklog {
         payload: SerializedKeyValueFuture,
         taken: impl FnOnce() -> RecordAcceptedCallback,
     ) -> Result<()> {
-        self.hold(record, Some(payload), taken)
+        self.enqueue(record, Some(payload), taken)
     }
 
     #[cold]
-    fn hold(
+    fn enqueue(
         self: &Arc<Self>,
         record: &ProducerRecord<'_>,
         deferred: Option<SerializedKeyValueFuture>,

@@ -53,10 +53,10 @@ use strandline_network::config::{Backoff, BackoffJitter, ProducerConfig};
 use strandline_network::offsets::ConsumerGroupMetadata;
 
 /// The initial backoff after `CONCURRENT_TRANSACTIONS`, while the coordinator completes the previous transaction.
-const SOON: Duration = Duration::from_millis(20);
+const CONCURRENT_TXN_BACKOFF: Duration = Duration::from_millis(20);
 /// The shorter initial backoff for offset commits, which wait only for the coordinator to add this transaction's
 /// partitions.
-const SOONER: Duration = Duration::from_millis(2);
+const CONCURRENT_OFFSETS_BACKOFF: Duration = Duration::from_millis(2);
 
 /// Identifies an application call, such as a begin or a commit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
@@ -196,11 +196,11 @@ impl TxnStateMachine {
 
     /// Returns whether records and offsets are accepted.
     pub(crate) fn accepts(&self) -> bool {
-        self.is_sound() && !self.current.is_closed
+        self.is_committable() && !self.current.is_closed
     }
 
     /// Returns whether a transaction is open and can still be committed.
-    fn is_sound(&self) -> bool {
+    fn is_committable(&self) -> bool {
         matches!(self.phase, TransactionPhase::Open) && self.current.failure.is_none()
     }
 
@@ -216,7 +216,7 @@ impl TxnStateMachine {
 
     /// Returns the producer id and epoch for new batches; `None` if no new batch may be sent.
     pub(crate) fn identity(&self) -> Option<ProducerIdAndEpoch> {
-        self.identity.filter(|_| self.is_sound())
+        self.identity.filter(|_| self.is_committable())
     }
 
     /// Returns the error with which the transaction's waiting batches must fail, if any.
@@ -356,7 +356,7 @@ impl TxnStateMachine {
     /// schedules that request.
     pub(crate) fn may_write(&mut self, partition: &TopicPartition) -> bool {
         let may_write = self.raises_epoch || self.current.added.contains(partition);
-        if !may_write && self.is_sound() && !self.current.to_add.contains(partition) {
+        if !may_write && self.is_committable() && !self.current.to_add.contains(partition) {
             self.current.to_add.insert(partition.clone());
         }
         may_write

@@ -122,7 +122,7 @@ impl<'a> Compiler<'a> {
 
     /// Wraps `view` so that NaN is written as null, if the type is nullable.
     fn with_nan_as_null(&self, id: TypeId, view: View) -> View {
-        if takes_null(self.schema, id) { View::NanAsNull(Box::new(view)) } else { view }
+        if is_nullable(self.schema, id) { View::NanAsNull(Box::new(view)) } else { view }
     }
 
     /// Compiles a nested type. A null column, such as the items of lists that are all empty, matches any type. In a
@@ -148,7 +148,7 @@ impl<'a> Compiler<'a> {
             kinds.iter().any(|(_, field)| field.data_type().is_numeric() && !field.data_type().is_decimal());
         self.converts_zones |= kinds.iter().any(|(_, field)| matches!(field.data_type(), DataType::Timestamp(_, None)));
         for (number, kind) in kinds.iter() {
-            if kind.name() == NAN && takes_null(self.schema, id) {
+            if kind.name() == NAN && is_nullable(self.schema, id) {
                 views.push((number, View::Null));
                 continue;
             }
@@ -330,7 +330,7 @@ impl<'a> Compiler<'a> {
 }
 
 /// Returns whether a type is null or a union that contains null.
-pub(crate) fn takes_null(schema: &AvroSchema, id: TypeId) -> bool {
+pub(crate) fn is_nullable(schema: &AvroSchema, id: TypeId) -> bool {
     match schema.kind(id) {
         Kind::Union(all) => all.iter().any(|branch| matches!(schema.kind(*branch), Kind::Null)),
         kind => matches!(kind, Kind::Null),

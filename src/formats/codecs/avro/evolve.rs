@@ -111,7 +111,7 @@ fn or_null(kind: Value) -> Value {
 }
 
 /// Generates a record schema for the columns or, with `alone`, the schema of the single column's type.
-pub(crate) fn made(fields: &[&Field], name: &Name, alone: bool) -> Result<Value, String> {
+pub(crate) fn generate_schema(fields: &[&Field], name: &Name, alone: bool) -> Result<Value, String> {
     let taken = &mut HashSet::new();
     if let ([field], true) = (fields, alone) {
         return avro_type(field.data_type(), field.name(), &name.name, taken);

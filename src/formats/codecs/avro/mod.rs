@@ -25,7 +25,7 @@ use crate::texts::utf8;
 /// Maximum nesting depth of a value.
 pub(crate) const MAX_DEPTH: usize = 200;
 
-pub(crate) const CUT: &str = "it is truncated";
+pub(crate) const TRUNCATED: &str = "it is truncated";
 pub(crate) const DEEP: &str = "its values are nested more than 200 deep";
 
 /// Reads Avro's binary format.
@@ -38,7 +38,7 @@ pub(crate) struct Input<'a, 's> {
 impl<'a, 's> Input<'a, 's> {
     /// Creates a reader for one encoded value.
     pub(crate) fn new(schema: &'s AvroSchema, data: &'a [u8]) -> Input<'a, 's> {
-        Input { bytes: Reader::new(data), schema, budget: Budget::of(data) }
+        Input { bytes: Reader::new(data), schema, budget: Budget::for_value(data) }
     }
 
     /// Checks that no bytes remain, and returns the number of bytes by which the value grew the columns.
@@ -53,13 +53,13 @@ impl<'a, 's> Input<'a, 's> {
 
     #[inline]
     pub(crate) fn long(&mut self) -> Decoded<i64> {
-        self.bytes.varint().map(unzigzag).ok_or(CUT)
+        self.bytes.varint().map(unzigzag).ok_or(TRUNCATED)
     }
 
     #[inline]
     pub(crate) fn run(&mut self) -> Decoded<&'a [u8]> {
         let length = usize::try_from(self.long()?).map_err(|_| "a length is negative")?;
-        self.bytes.slice(length).ok_or(CUT)
+        self.bytes.slice(length).ok_or(TRUNCATED)
     }
 
     #[inline]
@@ -161,14 +161,14 @@ impl<'a, 's> Input<'a, 's> {
             }
             (Read::Bytes, Store::Text(run)) => run.push(utf8(self.run()?)?.as_bytes()),
             (Read::Bytes, Store::Binary(run)) => run.push(self.run()?),
-            (Read::Boolean, Store::Bool(values)) => values.append(self.bytes.take::<1>().ok_or(CUT)? != [0]),
-            (Read::Float, Store::F32(values)) => values.push(f32::from_le_bytes(self.bytes.take().ok_or(CUT)?)),
-            (Read::Float, Store::F64(values)) => values.push(f32::from_le_bytes(self.bytes.take().ok_or(CUT)?).into()),
-            (Read::Double, Store::F64(values)) => values.push(f64::from_le_bytes(self.bytes.take().ok_or(CUT)?)),
+            (Read::Boolean, Store::Bool(values)) => values.append(self.bytes.take::<1>().ok_or(TRUNCATED)? != [0]),
+            (Read::Float, Store::F32(values)) => values.push(f32::from_le_bytes(self.bytes.take().ok_or(TRUNCATED)?)),
+            (Read::Float, Store::F64(values)) => values.push(f32::from_le_bytes(self.bytes.take().ok_or(TRUNCATED)?).into()),
+            (Read::Double, Store::F64(values)) => values.push(f64::from_le_bytes(self.bytes.take().ok_or(TRUNCATED)?)),
             (Read::Enum(keys), Store::Symbols(values, _)) => values.push(keys[self.index(keys.len())?]),
             (Read::Decimal { size, factor, limit }, store) => {
                 let bytes = match size {
-                    Some(size) => self.bytes.slice(*size).ok_or(CUT)?,
+                    Some(size) => self.bytes.slice(*size).ok_or(TRUNCATED)?,
                     None => self.run()?,
                 };
                 if push_unscaled_decimal(bytes, *factor, *limit, store).is_none() {
@@ -176,9 +176,9 @@ impl<'a, 's> Input<'a, 's> {
                 }
             }
             (Read::Fixed(size), Store::Fixed(_, values)) => {
-                values.extend_from_slice(self.bytes.slice(*size).ok_or(CUT)?)
+                values.extend_from_slice(self.bytes.slice(*size).ok_or(TRUNCATED)?)
             }
-            (Read::Fixed(size), Store::Binary(run)) => run.push(self.bytes.slice(*size).ok_or(CUT)?),
+            (Read::Fixed(size), Store::Binary(run)) => run.push(self.bytes.slice(*size).ok_or(TRUNCATED)?),
             (Read::Array(item), Store::List(_, items)) => {
                 self.blocks(items.width(), |input| input.cell(item, items))?;
                 cells.done_list();
@@ -219,12 +219,12 @@ impl<'a, 's> Input<'a, 's> {
         let schema = self.schema;
         match schema.kind(id) {
             Kind::Null => {}
-            Kind::Boolean => drop(self.bytes.take::<1>().ok_or(CUT)?),
+            Kind::Boolean => drop(self.bytes.take::<1>().ok_or(TRUNCATED)?),
             Kind::Int | Kind::Long | Kind::Enum(_) => drop(self.long()?),
-            Kind::Float => drop(self.bytes.take::<4>().ok_or(CUT)?),
-            Kind::Double => drop(self.bytes.take::<8>().ok_or(CUT)?),
+            Kind::Float => drop(self.bytes.take::<4>().ok_or(TRUNCATED)?),
+            Kind::Double => drop(self.bytes.take::<8>().ok_or(TRUNCATED)?),
             Kind::Bytes | Kind::String => drop(self.run()?),
-            Kind::Fixed(fixed) => drop(self.bytes.slice(fixed.size).ok_or(CUT)?),
+            Kind::Fixed(fixed) => drop(self.bytes.slice(fixed.size).ok_or(TRUNCATED)?),
             Kind::Array(items) => self.blocks(0, |input| input.skip(*items, depth + 1))?,
             Kind::Map(values) => self.blocks(0, |input| {
                 input.run()?;

@@ -9,7 +9,7 @@ use strandline_registry::avro::{AvroSchema, Kind, TypeId};
 
 use crate::avro::types::{BRANCH, branch_names, branches};
 use crate::cells::{Cells, Store};
-use crate::debezium::OWN;
+use crate::debezium::METADATA_ROLE;
 use crate::decoded::{Decoded, MISFIT, VALUE};
 use crate::logical::Logical;
 use crate::presets::Preset;
@@ -98,7 +98,7 @@ impl<'a> Targets<'a> {
     /// Returns the column index for a record field, ignoring a union branch or Debezium metadata column of the same
     /// name.
     pub(crate) fn field(&self, name: &str) -> Option<usize> {
-        let is_plain = |column: &Field| ![BRANCH, OWN].iter().any(|key| column.metadata().contains_key(key));
+        let is_plain = |column: &Field| ![BRANCH, METADATA_ROLE].iter().any(|key| column.metadata().contains_key(key));
         self.by_name.get(name).copied().filter(|index| is_plain(&self.fields[*index]))
     }
 
@@ -110,7 +110,7 @@ impl<'a> Targets<'a> {
 
     /// Returns the index and default value of each column that is not in `used`.
     pub(crate) fn missing(&self, used: impl Iterator<Item = usize>) -> Vec<(usize, Preset)> {
-        self.others(used).into_iter().map(|index| (index, Preset::of(&self.fields[index]))).collect()
+        self.others(used).into_iter().map(|index| (index, Preset::for_column(&self.fields[index]))).collect()
     }
 
     /// Resolves column aliases against a schema's field `names`. A column with aliases maps to the first alias that the

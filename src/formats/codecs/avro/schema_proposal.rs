@@ -25,14 +25,14 @@ use strandline_registry::client::{LatestVersion, RegistryClient, RegistryError};
 use strandline_registry::difference::SchemaPair;
 use strandline_registry::{Definition, ParsedSchema, SchemaType};
 
-use crate::avro::compile::{Compiler, Misfit, takes_null};
-use crate::avro::evolve::{changed, made, widened};
+use crate::avro::compile::{Compiler, Misfit, is_nullable};
+use crate::avro::evolve::{changed, generate_schema, widened};
 use crate::avro::types::branches;
 use crate::column_hints::{merged, merged_field};
 use crate::declared::view::View;
 use crate::declared::{DeclaredRows, DeclaredSchema};
 use crate::decoded::VALUE;
-use crate::{Error, check_registers};
+use crate::{Error, check_can_register};
 
 /// Finds or registers the schema for `columns`, each paired with its index in the table, and returns the row encoder.
 /// Set `alone` to write a single column as the whole value instead of as a record field.
@@ -73,7 +73,7 @@ async fn find(
         _ => DataType::Struct(fields.iter().map(|field| (*field).clone()).collect::<Fields>()),
     };
     let rows = |parsed: Arc<ParsedSchema>, id: i32, view: View| -> Result<DeclaredRows, Error> {
-        let is_optional = matches!(&*parsed, ParsedSchema::Avro(schema) if takes_null(schema, schema.root()));
+        let is_optional = matches!(&*parsed, ParsedSchema::Avro(schema) if is_nullable(schema, schema.root()));
         let writes_null = is_optional && !matches!(view, View::Kinds(_));
         let declared = DeclaredSchema::inferred(parsed, SchemaType::Avro, None)?;
         declared.set_id(id);
@@ -81,7 +81,7 @@ async fn find(
     };
     let invalid = |problem: String| Error::Invalid(format!("the columns do not match subject {subject}: {problem}"));
     let (all, merged_fields) = (merged(&kind), fields.iter().map(|field| merged_field(field)).collect::<Vec<_>>());
-    let new = |name: &Name| made(&merged_fields.iter().collect::<Vec<_>>(), name, alone).map_err(Error::Invalid);
+    let new = |name: &Name| generate_schema(&merged_fields.iter().collect::<Vec<_>>(), name, alone).map_err(Error::Invalid);
     let mut replaces = None;
     let (definition, parsed) = match latest.as_ref().map(|latest| (latest, &*latest.parsed)) {
         Some((latest, ParsedSchema::Avro(schema))) => {
@@ -90,11 +90,11 @@ async fn find(
             (text, replaces) = match compiler.compile(schema.root(), &kind, &all) {
                 Ok(view) if compiler.changes.is_empty() => return rows(latest.parsed.clone(), latest.id, view),
                 Ok(_) => {
-                    check_registers(registry, &subject, &compiler.changes[0].reason)?;
+                    check_can_register(registry, &subject, &compiler.changes[0].reason)?;
                     changed(schema, &compiler.changes, converts_decimals).map_err(invalid)?
                 }
                 Err(Misfit::Type(reason)) => {
-                    check_registers(registry, &subject, &reason)?;
+                    check_can_register(registry, &subject, &reason)?;
                     let known = schema.kind(schema.root()).named().map(|named| named.name.clone());
                     let own = new(&known.unwrap_or_else(|| Name::new(&record_name(topic), "")))?;
                     let wider = alone.then(|| widened(schema, own.clone())).flatten();
@@ -105,7 +105,7 @@ async fn find(
             next_version(latest, text, replaces.as_deref()).map_err(invalid)?
         }
         _ => {
-            check_registers(registry, &subject, "it does not exist")?;
+            check_can_register(registry, &subject, "it does not exist")?;
             let text = new(&Name::new(&record_name(topic), ""))?.to_string();
             let schema = AvroSchema::parse(&text, &[]).map_err(Error::Invalid)?;
             (Definition::new(SchemaType::Avro, schema.text()), ParsedSchema::Avro(schema))

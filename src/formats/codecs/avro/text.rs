@@ -8,7 +8,7 @@ use strandline_registry::avro::{Kind, Type, TypeId};
 use strandline_registry::definition::guid;
 
 use crate::avro::types::branch_names;
-use crate::avro::{CUT, DEEP, Input, MAX_DEPTH};
+use crate::avro::{TRUNCATED, DEEP, Input, MAX_DEPTH};
 use crate::budget::STEP;
 use crate::decoded::Decoded;
 use crate::logical::Logical;
@@ -55,14 +55,14 @@ impl Input<'_, '_> {
         match logical {
             Logical::Decimal { scale, .. } => {
                 let bytes = match self.schema.kind(id) {
-                    Kind::Fixed(fixed) => self.bytes.slice(fixed.size).ok_or(CUT)?,
+                    Kind::Fixed(fixed) => self.bytes.slice(fixed.size).ok_or(TRUNCATED)?,
                     _ => self.run()?,
                 };
                 let digits = decimal(bytes, scale)?;
                 self.budget.grow(digits.len())?;
                 out.extend_from_slice(digits.as_bytes());
             }
-            Logical::Uuid => text(&guid(&self.bytes.take().ok_or(CUT)?), out, depth),
+            Logical::Uuid => text(&guid(&self.bytes.take().ok_or(TRUNCATED)?), out, depth),
             _ => text(&logical.shown(self.long()?)?, out, depth),
         }
         Ok(())
@@ -80,15 +80,15 @@ impl Input<'_, '_> {
         match schema.kind(id) {
             Kind::Null => out.extend_from_slice(b"null"),
             Kind::Boolean => {
-                let text = if self.bytes.take::<1>().ok_or(CUT)? == [0] { "false" } else { "true" };
+                let text = if self.bytes.take::<1>().ok_or(TRUNCATED)? == [0] { "false" } else { "true" };
                 out.extend_from_slice(text.as_bytes());
             }
             Kind::Int | Kind::Long => out.extend_from_slice(self.long()?.to_string().as_bytes()),
-            Kind::Float => number(f32::from_le_bytes(self.bytes.take().ok_or(CUT)?), out, depth),
-            Kind::Double => number(f64::from_le_bytes(self.bytes.take().ok_or(CUT)?), out, depth),
+            Kind::Float => number(f32::from_le_bytes(self.bytes.take().ok_or(TRUNCATED)?), out, depth),
+            Kind::Double => number(f64::from_le_bytes(self.bytes.take().ok_or(TRUNCATED)?), out, depth),
             Kind::String => text(utf8(self.run()?)?, out, depth),
             Kind::Bytes => text(&hex(self.run()?), out, depth),
-            Kind::Fixed(fixed) => text(&hex(self.bytes.slice(fixed.size).ok_or(CUT)?), out, depth),
+            Kind::Fixed(fixed) => text(&hex(self.bytes.slice(fixed.size).ok_or(TRUNCATED)?), out, depth),
             Kind::Enum(enum_type) => {
                 let index = self.index(enum_type.symbols.len())?;
                 self.budget.grow(enum_type.symbols[index].len())?;

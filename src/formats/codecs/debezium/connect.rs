@@ -48,11 +48,11 @@ pub(crate) enum Connect {
 impl Connect {
     /// Extracts the row type from a `JsonConverter` envelope schema.
     fn of_envelope(schema: &[u8]) -> Decoded<Connect> {
-        Ok(Connect::of(Document::parse(schema).map_err(|_| "its schema is not JSON")?.root(), 0).row())
+        Ok(Connect::from_schema(Document::parse(schema).map_err(|_| "its schema is not JSON")?.root(), 0).row())
     }
 
-    fn of(schema: &Value, depth: usize) -> Connect {
-        let inner = |schema| Connect::of(schema, depth + 1);
+    fn from_schema(schema: &Value, depth: usize) -> Connect {
+        let inner = |schema| Connect::from_schema(schema, depth + 1);
         let named = |field| Some((Value::as_str(Value::get(field, "field")?)?.to_owned(), inner(field)));
         match schema["type"].as_str().unwrap_or_default() {
             _ if depth > MAX_DEPTH => Connect::Unknown,

@@ -33,7 +33,7 @@ pub(crate) const UPDATE: &[u8] = b"u";
 const TIME: &str = "source_time";
 pub(crate) const NO_CHANGE: &str = "it is not a Debezium change event: the before, after and op fields are missing";
 /// Field metadata key that marks a Debezium metadata column. The value is the column's role.
-pub(crate) const OWN: &str = "debezium";
+pub(crate) const METADATA_ROLE: &str = "debezium";
 
 /// Extracts the row's columns from a change event's fields. Returns `None` if the event has no struct-typed row.
 pub(crate) fn row_columns(change: &Fields) -> Option<Fields> {
@@ -48,14 +48,14 @@ pub(crate) fn row_columns(change: &Fields) -> Option<Fields> {
 }
 
 /// Returns the row's columns followed by the operation and source time columns.
-pub(crate) fn with_own(row: &Fields) -> Fields {
+pub(crate) fn with_metadata_columns(row: &Fields) -> Fields {
     let time = DataType::Timestamp(TimeUnit::Millisecond, Some("UTC".into()));
     let own = [(OPERATION, DataType::Utf8), (TIME, time)].map(|(role, kind)| {
         let mut name = role.to_owned();
         while row.iter().any(|field| *field.name() == name) {
             name = format!("debezium.{name}");
         }
-        marked(&name, kind, OWN, role)
+        marked(&name, kind, METADATA_ROLE, role)
     });
     row.iter().cloned().chain(own).collect()
 }
@@ -76,7 +76,7 @@ pub(crate) struct MetadataColumns {
 impl MetadataColumns {
     pub(crate) fn find(columns: &Fields) -> MetadataColumns {
         let find =
-            |role: &str| columns.iter().position(|column| column.metadata().get(OWN).is_some_and(|own| own == role));
+            |role: &str| columns.iter().position(|column| column.metadata().get(METADATA_ROLE).is_some_and(|own| own == role));
         MetadataColumns { operation: find(OPERATION), time: find(TIME) }
     }
 

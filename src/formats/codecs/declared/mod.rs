@@ -156,7 +156,7 @@ impl DeclaredSchema {
         declaration: Declaration,
     ) -> Result<DeclaredSchema, String> {
         Ok(DeclaredSchema {
-            types: CompiledTypes::of(&parsed, &declaration)?,
+            types: CompiledTypes::compile_schema(&parsed, &declaration)?,
             parsed,
             kind,
             declaration,

@@ -39,7 +39,7 @@ impl DeclaredRows {
                 (Field::new(VALUE, DataType::Struct(fields), false), false)
             }
         };
-        let view = View::of(&whole, declared.is_json());
+        let view = View::for_field(&whole, declared.is_json());
         DeclaredRows::viewed(declared, columns, view, is_alone)
     }
 

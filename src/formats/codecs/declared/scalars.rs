@@ -71,7 +71,7 @@ impl Writer<'_> {
                     Datum::Float(number) if converts => format!("{number:e}"),
                     _ => return None,
                 };
-                let digits = NumberParts::of(digits.as_bytes())?.scaled(*scale, (*precision).min(76))?;
+                let digits = NumberParts::parse(digits.as_bytes())?.scaled(*scale, (*precision).min(76))?;
                 let bytes = i256::from_string(&digits)?.to_be_bytes();
                 match self.form {
                     Json | Protobuf => self.out.extend_from_slice(decimal(&bytes, *scale).ok()?.as_bytes()),
@@ -81,7 +81,7 @@ impl Writer<'_> {
             (Type::Bytes(size), Datum::Bytes(bytes)) => self.bytes(*size, bytes)?,
             _ if !converts => return None,
             (Type::Bytes(size), Datum::Uuid(bytes)) => self.bytes(*size, bytes)?,
-            (Type::Bytes(size), Datum::Text(text)) if self.is_of_json => {
+            (Type::Bytes(size), Datum::Text(text)) if self.is_from_json => {
                 let digit = |digit: u8| char::from(digit).to_digit(16);
                 let byte = |pair: &[u8]| Some((digit(pair[0])? * 16 + digit(*pair.get(1)?)?) as u8);
                 self.bytes(*size, &text.as_bytes().chunks(2).map(byte).collect::<Option<Vec<u8>>>()?)?;
@@ -90,7 +90,7 @@ impl Writer<'_> {
             (Type::Uuid, Datum::Uuid(bytes) | Datum::Bytes(bytes)) => self.bytes(Some(16), bytes)?,
             (Type::Uuid, Datum::Text(text)) => self.bytes(Some(16), &guid_bytes(text)?)?,
             // Protobuf has no decimals.
-            (Type::Text, Datum::Digits(digits)) if self.form == Protobuf && !self.is_of_json => {
+            (Type::Text, Datum::Digits(digits)) if self.form == Protobuf && !self.is_from_json => {
                 self.run(digits.as_bytes())
             }
             (Type::Text, Datum::Uuid(bytes)) => {
@@ -140,18 +140,18 @@ impl Writer<'_> {
             Datum::Int(number) if self.fit != TypeCoercion::Own => {
                 Some(number as f64).filter(|double| *double as i128 == number && number != i128::MAX)
             }
-            Datum::Digits(digits) if self.is_of_json => number::exact(digits.as_bytes()),
+            Datum::Digits(digits) if self.is_from_json => number::exact(digits.as_bytes()),
             Datum::Digits(digits) if self.fit == TypeCoercion::Exact => number::nearest(digits.as_bytes())
                 .or_else(|| digits.parse().ok().filter(|double: &f64| double.is_finite()))
                 .filter(|double| {
-                    NumberParts::of(format!("{double:e}").as_bytes()) == NumberParts::of(digits.as_bytes())
+                    NumberParts::parse(format!("{double:e}").as_bytes()) == NumberParts::parse(digits.as_bytes())
                 }),
             _ => None,
         }
     }
 
     /// Returns a warning if a number written to a temporal field probably uses another unit or epoch than the field.
-    pub(super) fn doubt_about(&self, number: i128, kind: &DataType, field: &str) -> Option<String> {
+    pub(super) fn time_unit_warning(&self, number: i128, kind: &DataType, field: &str) -> Option<String> {
         let unit_warning =
             matches!(kind, DataType::Timestamp(..) | DataType::Date32).then(|| mistaken_unit(number, kind, field));
         let epoch_warning = || {
@@ -160,7 +160,7 @@ impl Writer<'_> {
                  1900, so pass spreadsheet dates in ISO 8601"
             )
         };
-        unit_warning.flatten().or_else(|| (self.is_of_json && *kind == DataType::Date32).then(epoch_warning))
+        unit_warning.flatten().or_else(|| (self.is_from_json && *kind == DataType::Date32).then(epoch_warning))
     }
 
     /// Writes a date, time, timestamp or duration. A naive timestamp is treated as UTC.
@@ -191,7 +191,7 @@ impl Writer<'_> {
                 if self.form == Avro && self.declared.declaration.defaults.is_none()
                     || own == Some(TimeUnit::Millisecond) =>
             {
-                if self.doubt.is_none() && self.doubt_about(number, kind, "").is_some() {
+                if self.doubt.is_none() && self.time_unit_warning(number, kind, "").is_some() {
                     self.doubt = Some((number, kind.clone()));
                 }
                 number.checked_mul(unit)?

@@ -124,7 +124,7 @@ pub(super) struct CompiledTypes {
 }
 
 impl CompiledTypes {
-    pub(super) fn of(parsed: &ParsedSchema, declaration: &Declaration) -> Result<CompiledTypes, String> {
+    pub(super) fn compile_schema(parsed: &ParsedSchema, declaration: &Declaration) -> Result<CompiledTypes, String> {
         let defaults = declaration.defaults.as_deref().and_then(|text| serde_json::from_str(text).ok());
         let mut compiler = Compiler { nodes: Vec::new(), known: HashMap::new(), defaults, depth: 0 };
         compiler.add(Type::Any, "a JSON-compatible value");

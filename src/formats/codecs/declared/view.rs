@@ -64,9 +64,9 @@ pub(crate) struct Member {
 
 impl View {
     /// Returns the default view for a column's type. `is_json` is whether the output format is JSON.
-    pub(crate) fn of(field: &Field, is_json: bool) -> View {
+    pub(crate) fn for_field(field: &Field, is_json: bool) -> View {
         let kind = flat(field.data_type());
-        let inner = |field: &Field| View::of(field, is_json);
+        let inner = |field: &Field| View::for_field(field, is_json);
         if let Some(item) = item_of(&kind) {
             return View::List(Box::new(inner(item)));
         }

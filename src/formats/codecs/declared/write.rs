@@ -47,7 +47,7 @@ pub(super) struct Writer<'a> {
     pub(super) out: &'a mut Vec<u8>,
     pub(super) fit: TypeCoercion,
     /// Whether the current value comes from JSON text.
-    pub(super) is_of_json: bool,
+    pub(super) is_from_json: bool,
     /// The field index and output range of each field written so far in the enclosing records.
     written: Vec<(usize, Range<usize>)>,
     /// An integer in the current field that was written as this temporal type, but may use another unit.
@@ -133,7 +133,7 @@ impl<'a> Writer<'a> {
             form: declared.kind,
             out,
             fit,
-            is_of_json: false,
+            is_from_json: false,
             written: Vec::new(),
             doubt: None,
             warnings,
@@ -147,7 +147,7 @@ impl<'a> Writer<'a> {
     fn warn_about_time_unit(&mut self, field: &str) {
         if let Some((number, kind)) = self.doubt.take()
             && !self.warnings.contains_key(field)
-            && let Some(warning) = self.doubt_about(number, &kind, field)
+            && let Some(warning) = self.time_unit_warning(number, &kind, field)
         {
             self.warnings.insert(field.to_owned(), warning);
         }
@@ -180,9 +180,9 @@ impl<'a> Writer<'a> {
         if !raw::is_json(json.as_bytes()) {
             return Err(format!(" is {json:.100}: it must be JSON"));
         }
-        let before = std::mem::replace(&mut self.is_of_json, true);
+        let before = std::mem::replace(&mut self.is_from_json, true);
         let written = of_json(json.as_bytes().trim_ascii(), &mut |datum| write(self, datum));
-        self.is_of_json = before;
+        self.is_from_json = before;
         written
     }
 
@@ -271,7 +271,7 @@ impl<'a> Writer<'a> {
                 digits = number.to_string();
                 Datum::Text(&digits)
             }
-            (Type::Int(..), Datum::Text(text)) if self.is_of_json => text.parse().map_or(key, Datum::Int),
+            (Type::Int(..), Datum::Text(text)) if self.is_from_json => text.parse().map_or(key, Datum::Int),
             _ => key,
         };
         let written = if self.form == Protobuf { self.tagged(1, false, id, key) } else { self.value(id, key) };

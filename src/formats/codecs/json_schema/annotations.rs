@@ -50,7 +50,7 @@ impl Mark {
     }
 
     /// Returns the mark of a column.
-    pub(crate) fn of(column: &Field) -> Option<Mark> {
+    pub(crate) fn from_column(column: &Field) -> Option<Mark> {
         let name = column.metadata().get(KEY)?;
         [Mark::Text, Mark::Whole, Mark::Mixed, Mark::Untyped].into_iter().find(|mark| mark.name() == name)
     }

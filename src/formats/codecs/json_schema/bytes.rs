@@ -16,7 +16,7 @@ use strandline_json::raw;
 pub(crate) struct ByteColumns(Vec<(usize, FieldRef)>);
 
 impl ByteColumns {
-    pub(crate) fn of(columns: &Fields) -> ByteColumns {
+    pub(crate) fn from_columns(columns: &Fields) -> ByteColumns {
         let all = columns.iter().cloned().enumerate();
         ByteColumns(all.filter(|(_, column)| has_other_bytes(column.data_type(), &DataType::Null)).collect())
     }

@@ -47,9 +47,9 @@ impl RowLayout {
     /// Chooses the layout for a DataFrame's rows. If the schema allows both objects and other values, the mark on the
     /// `value` column decides. An unmarked `value` column contains whole values if the schema declares non-object types
     /// and no `value` property.
-    pub(crate) fn of(schema: &JsonSchema, columns: &[&Field]) -> RowLayout {
+    pub(crate) fn for_columns(schema: &JsonSchema, columns: &[&Field]) -> RowLayout {
         let Some(column) = columns.iter().find(|column| column.name() == VALUE) else { return RowLayout::Object };
-        let (parts, mark, is_declared) = (parts(schema, schema.root()), Mark::of(column), declares_value(schema));
+        let (parts, mark, is_declared) = (parts(schema, schema.root()), Mark::from_column(column), declares_value(schema));
         if is_single(schema) {
             return if columns.len() == 1 && (mark.is_some() || !is_declared) {
                 RowLayout::Single
@@ -92,14 +92,14 @@ enum Texts<'a> {
 impl<'a> Texts<'a> {
     /// Returns the positions in a column, if there are any. `kind` is the [`described`] type of the schemas in `nodes`.
     /// `scanned` lists the positions at which a scan returned JSON, where `true` means all of them.
-    fn of(
+    fn for_column(
         schema: &'a JsonSchema,
         nodes: &dyn Fn() -> Vec<Node<'a>>,
         kind: &DataType,
         column: &Field,
         scanned: &Value,
     ) -> Option<Texts<'a>> {
-        let marked = Mark::of(column).map(|_| scanned_places(column).unwrap_or(Value::Bool(true)));
+        let marked = Mark::from_column(column).map(|_| scanned_places(column).unwrap_or(Value::Bool(true)));
         let scanned = marked.as_ref().unwrap_or(scanned);
         let part = |own| if scanned.is_boolean() { scanned } else { own };
         let each = |keywords: &[&str], kind: &DataType, column: &Field| {
@@ -107,7 +107,7 @@ impl<'a> Texts<'a> {
                 let listed = |value: &'a Value| value.as_array().map_or(std::slice::from_ref(value), Vec::as_slice);
                 keywords.iter().filter_map(|keyword| part.get(*keyword)).flat_map(listed).collect()
             };
-            let texts = Texts::of(schema, &|| within(schema, &nodes(), &get), kind, column, part(&scanned[0]))?;
+            let texts = Texts::for_column(schema, &|| within(schema, &nodes(), &get), kind, column, part(&scanned[0]))?;
             Some(Texts::Each(Box::new(texts)))
         };
         let last = |entries: &Field| children(entries.data_type()).pop();
@@ -121,7 +121,7 @@ impl<'a> Texts<'a> {
                     let own = || within(schema, &nodes, &|part| part["properties"].get(name).into_iter().collect());
                     Some((
                         name.clone(),
-                        Texts::of(schema, &own, known[index].data_type(), column, part(&scanned[name]))?,
+                        Texts::for_column(schema, &own, known[index].data_type(), column, part(&scanned[name]))?,
                     ))
                 });
                 let places: HashMap<_, _> = places.collect();
@@ -162,7 +162,7 @@ impl<'a> Restorer<'a> {
             _ => Field::new("", DataType::Struct(columns.iter().map(|column| (*column).clone()).collect()), true),
         };
         let root = schema.root();
-        let texts = Texts::of(schema, &|| vec![root], &described(schema), &row, &Value::Bool(top == RowLayout::Single));
+        let texts = Texts::for_column(schema, &|| vec![root], &described(schema), &row, &Value::Bool(top == RowLayout::Single));
         let has_json_value =
             columns.iter().any(|field| field.name() == VALUE && field.extension_type_name() == Some(JSON));
         let is_needed = texts.is_some() || matches!(top, RowLayout::Either | RowLayout::Mixed | RowLayout::Unknown);

@@ -32,7 +32,7 @@ use strandline_registry::{Definition, ParsedSchema, SchemaType};
 
 use crate::avro::schema_proposal::record_name;
 use crate::column_hints::{
-    TEXT, for_new_field, has_objects, has_union, is_empty, is_of_dicts, may_be_text, merged_field,
+    TEXT, for_new_field, has_objects, has_union, is_empty, is_from_dicts, may_be_text, merged_field,
 };
 use crate::decoded::VALUE;
 use crate::json_schema;
@@ -41,7 +41,7 @@ use crate::json_schema::inferred::{mark, widened};
 pub use crate::json_schema::scanned::RowLayout;
 use crate::json_schema::scanned::{Restorer, declares_value};
 use crate::json_schema::{EXACT, MAP, exact_name};
-use crate::{Error, check_registers, fixes_types};
+use crate::{Error, check_can_register, rejects_widening};
 use strandline_columns::MANY_FIELDS;
 use strandline_columns::encoder::JSON;
 use strandline_columns::types::flat;
@@ -84,16 +84,16 @@ pub async fn framing(
         .as_ref()
         .and_then(|version| if let ParsedSchema::Json(known) = &*version.parsed { Some(known) } else { None });
     let top =
-        if alone { RowLayout::Alone } else { known.map_or(RowLayout::Object, |known| RowLayout::of(known, columns)) };
+        if alone { RowLayout::Alone } else { known.map_or(RowLayout::Object, |known| RowLayout::for_columns(known, columns)) };
     let (mut is_loose, mut changes) = (false, Vec::new());
     let wider = |column: &&Field| {
         let root = known.filter(|_| settings.registers && !is_empty(column))?.root().value;
         Some((root, widened(&root["properties"][column.name()], column)?))
     };
     let wider: Vec<_> = columns.iter().map(wider).collect();
-    let is_first = |column: &&Field| known.is_none() && is_of_dicts(column) && is_inferred(column);
+    let is_first = |column: &&Field| known.is_none() && is_from_dicts(column) && is_inferred(column);
     let depends_on_versions = wider.iter().any(Option::is_some) || columns.iter().any(is_first);
-    let is_fixed = depends_on_versions && fixes_types(registry, topic).await;
+    let is_fixed = depends_on_versions && rejects_widening(registry, topic).await;
     let described = columns.iter().zip(wider).map(|(column, wider)| {
         let mut own = if is_fixed && is_first(column) { any(column) } else { described(column) };
         if known.is_none() {
@@ -160,7 +160,7 @@ pub async fn framing(
             next = latest.changed(known.edited(&edits(changes))).map_err(invalid)?;
         }
     }
-    check_registers(registry, &subject, &misfit)?;
+    check_can_register(registry, &subject, &misfit)?;
     Ok(done(registry.register(&subject, &next.0).await?, Arc::new(next.1)))
 }
 

@@ -6,7 +6,7 @@ use strandline_registry::protobuf::wire::{Reader, Value, unzigzag};
 use crate::decoded::Decoded;
 use crate::texts::{hex, number, text, utf8};
 
-pub(crate) const WRONG: &str = "a field's type does not match its schema";
+pub(crate) const WRONG_WIRE_TYPE: &str = "a field's type does not match its schema";
 
 /// Reads a message's next field. A group is returned as the bytes of its fields.
 #[inline]
@@ -44,7 +44,7 @@ pub(crate) fn scalar_json(kind: Scalar, value: Value<'_>, out: &mut Vec<u8>, dep
         (Scalar::Double, _, Value::Fixed64(bits)) => number(f64::from_bits(bits), out, depth),
         (Scalar::String, _, Value::Bytes(bytes)) => text(utf8(bytes)?, out, depth),
         (Scalar::Bytes, _, Value::Bytes(bytes)) => text(&hex(bytes), out, depth),
-        _ => return Err(WRONG),
+        _ => return Err(WRONG_WIRE_TYPE),
     }
     Ok(())
 }

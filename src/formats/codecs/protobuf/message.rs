@@ -111,7 +111,7 @@ async fn names_of(
     let mut names = HashSet::new();
     for (key, path) in found {
         let parsed = match registry.schema_of(&key, subject).await {
-            Err(error) if error.is_of_schema() => continue,
+            Err(error) if error.is_schema_error() => continue,
             schema => schema?.parsed,
         };
         if let ParsedSchema::Protobuf(schema) = &*parsed {

@@ -20,7 +20,7 @@ use strandline_registry::protobuf::{Field, FieldType, Message, ProtoSchema, Reso
 use crate::budget::Budget;
 use crate::cells::{Cells, Store};
 use crate::decoded::{Decoded, MISFIT};
-use crate::protobuf::fields::{WRONG, integer, next, scalar_json};
+use crate::protobuf::fields::{WRONG_WIRE_TYPE, integer, next, scalar_json};
 use crate::protobuf::plan::{Plan, Read, Shape};
 use crate::texts::utf8;
 
@@ -38,7 +38,7 @@ impl<'s> Input<'s> {
     /// Creates a decoder for one encoded value.
     #[inline]
     pub(crate) fn new(schema: &'s ProtoSchema, data: &[u8]) -> Input<'s> {
-        Input { schema, budget: Budget::of(data) }
+        Input { schema, budget: Budget::for_value(data) }
     }
 
     /// Normalizes a message using Protobuf's merge rules: only the last field of a `oneof` is kept, and repeated
@@ -97,7 +97,7 @@ impl<'s> Input<'s> {
                 }
                 (Shape::Repeated, Store::List(_, items)) => self.repeated(&column.read, value, items, depth)?,
                 (Shape::Map(key), Store::Map(_, keys, values)) => {
-                    let Value::Bytes(entry) = value else { return Err(WRONG) };
+                    let Value::Bytes(entry) = value else { return Err(WRONG_WIRE_TYPE) };
                     self.pair(entry, key, &column.read, keys, values, depth)?;
                 }
                 (Shape::Json, _) => {}
@@ -201,7 +201,7 @@ impl<'s> Input<'s> {
             }
             (Read::Decimal(precision, scale), Value::Bytes(digits), Store::I128(values)) => {
                 let unscaled =
-                    NumberParts::of(digits).and_then(|number| number.scaled((*scale).into(), (*precision).into()));
+                    NumberParts::parse(digits).and_then(|number| number.scaled((*scale).into(), (*precision).into()));
                 values.push(
                     unscaled
                         .and_then(|text| text.parse().ok())
@@ -213,7 +213,7 @@ impl<'s> Input<'s> {
             (Read::Json(name), Value::Bytes(bytes), Store::Text(run)) => {
                 run.write(|out| self.cell_json(name, bytes, out, depth + 1))?;
             }
-            _ => return Err(WRONG),
+            _ => return Err(WRONG_WIRE_TYPE),
         }
         cells.done();
         Ok(())
@@ -252,7 +252,7 @@ impl<'s> Input<'s> {
             (Store::Text(run), _, Value::Bytes(bytes)) if kind == Scalar::String => run.push(utf8(bytes)?.as_bytes()),
             (Store::Binary(run), _, Value::Bytes(bytes)) => run.push(bytes),
             (Store::Text(run), ..) => run.write(|out| scalar_json(kind, value, out, 0))?,
-            _ => return Err(WRONG),
+            _ => return Err(WRONG_WIRE_TYPE),
         }
         cells.done();
         Ok(())
@@ -315,7 +315,7 @@ pub(crate) fn entry_of(bytes: &[u8]) -> Decoded<[Option<Value<'_>>; 2]> {
 pub(crate) fn time_of(bytes: &[u8]) -> Decoded<(i64, i64)> {
     match entry_of(bytes)?.map(|part| part.unwrap_or(Value::Varint(0))) {
         [Value::Varint(seconds), Value::Varint(nanos)] => Ok((seconds as i64, (nanos as i32).into())),
-        _ => Err(WRONG),
+        _ => Err(WRONG_WIRE_TYPE),
     }
 }
 

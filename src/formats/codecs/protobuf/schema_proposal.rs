@@ -26,7 +26,7 @@ use strandline_registry::{Definition, ParsedSchema, SchemaType};
 
 use crate::Error;
 use crate::avro::schema_proposal::record_name;
-use crate::check_registers;
+use crate::check_can_register;
 use crate::column_hints::{
     NAN, PLACEHOLDER, has_mixed_numbers, has_nan_as_null, has_objects, is_empty, is_result, may_be_text, merged,
     merged_field, merged_for_field, merged_part, written_as,
@@ -86,7 +86,7 @@ pub async fn protobuf_rows<E: From<Error>>(
             let path = choose(schema, &named, fits, (registry, &subject, newest)).await?;
             match compile_at(schema, &path) {
                 Ok(view) => return Ok(rows(latest.parsed.clone(), latest.id, &path, view)?),
-                Err(misfit) => check_registers(registry, &subject, &misfit)?,
+                Err(misfit) => check_can_register(registry, &subject, &misfit)?,
             }
             let history = registry.history(&subject).await.map_err(Error::from)?;
             let known = schema.message_at(&path).map(|(_, message)| message);
@@ -107,7 +107,7 @@ pub async fn protobuf_rows<E: From<Error>>(
             (path, next.map_err(Error::Invalid)?)
         }
         _ => {
-            check_registers(registry, &subject, "it does not exist")?;
+            check_can_register(registry, &subject, "it does not exist")?;
             let empty = ProtoSchema::parse(&format!("syntax = \"proto3\"; message {} {{}}", record_name(topic)), &[]);
             let text = empty
                 .and_then(|empty| extended(&empty, &[0], &named, &[], is_pipeline_result))

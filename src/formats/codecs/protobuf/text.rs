@@ -10,7 +10,7 @@ use strandline_registry::protobuf::{Field, FieldType, ResolvedType, Scalar};
 use crate::budget::STEP;
 use crate::cells::{Cells, Store};
 use crate::decoded::{Decoded, MISFIT};
-use crate::protobuf::fields::{WRONG, next, scalar_json};
+use crate::protobuf::fields::{WRONG_WIRE_TYPE, next, scalar_json};
 use crate::protobuf::{DEEP, Input, MAX_DEPTH, entry_of, time_of, unpack, zero};
 use crate::texts::{fraction, moment, text};
 
@@ -115,7 +115,7 @@ impl Input<'_> {
                 out.push(b']');
                 Ok(())
             }
-            kind => self.json_value(kind, scope, *values.last().ok_or(WRONG)?, out, depth),
+            kind => self.json_value(kind, scope, *values.last().ok_or(WRONG_WIRE_TYPE)?, out, depth),
         }
     }
 
@@ -139,7 +139,7 @@ impl Input<'_> {
     ) -> Decoded {
         out.push(b'{');
         for entry in entries {
-            let Value::Bytes(entry) = entry else { return Err(WRONG) };
+            let Value::Bytes(entry) = entry else { return Err(WRONG_WIRE_TYPE) };
             let [own, value] = entry_of(entry)?;
             // JSON object keys are strings, whatever the map's key type.
             let mut name = Vec::new();
@@ -164,7 +164,7 @@ impl Input<'_> {
                 }
             }
             ((name, _), Value::Bytes(bytes)) => self.json(name, bytes, out, depth + 1),
-            _ => Err(WRONG),
+            _ => Err(WRONG_WIRE_TYPE),
         }
     }
 }

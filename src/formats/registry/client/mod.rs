@@ -23,7 +23,7 @@ use strandline_security::http::HttpPool;
 
 use super::definition::{Definition, ParsedSchema, Reference, SchemaType, guid};
 use super::framing::SchemaKey;
-use super::image::{RIVALS, ambiguous};
+use super::image::{AMBIGUOUS_SUBJECTS_FIELD, ambiguous};
 use super::percent;
 use super::subject::{DEFAULT_CONTEXT, Subject};
 use settings::Settings;
@@ -68,7 +68,7 @@ impl RegistryError {
     }
 
     /// Returns whether the error concerns a single schema instead of the registry as a whole.
-    pub fn is_of_schema(&self) -> bool {
+    pub fn is_schema_error(&self) -> bool {
         self.is_missing() || matches!(self, RegistryError::Schema(_))
     }
 }
@@ -178,7 +178,7 @@ impl RegistryClient {
         };
         let id = if let SchemaKey::Id(id) = key { *id } else { 0 };
         let names_context = self.settings.urls.iter().any(|url| url.path.contains("/contexts/"));
-        let rivals = response[RIVALS].as_array().filter(|_| !names_context).into_iter().flatten();
+        let rivals = response[AMBIGUOUS_SUBJECTS_FIELD].as_array().filter(|_| !names_context).into_iter().flatten();
         let rivals: Vec<String> = rivals.filter_map(Value::as_str).map(str::to_owned).collect();
         if !rivals.is_empty() && !is_version {
             return Err(RegistryError::Schema(ambiguous(id, &rivals)));
@@ -207,7 +207,7 @@ impl RegistryClient {
             }
             for version in join_all(requests).await {
                 match version {
-                    Err(error) if error.is_of_schema() => {}
+                    Err(error) if error.is_schema_error() => {}
                     version => schemas.push(version?),
                 }
             }

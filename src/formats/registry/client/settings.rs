@@ -171,7 +171,7 @@ impl Settings {
     ///
     /// # Errors
     /// Returns a message that names the invalid key.
-    pub fn of<'a>(
+    pub fn from_config<'a>(
         own: impl IntoIterator<Item = (&'a str, &'a str)>,
         kafka: &[(String, String)],
     ) -> Result<Option<Settings>, SecurityConfigError> {
@@ -346,7 +346,7 @@ fn tls(keys: &BTreeMap<&str, &str>, kafka: &[(String, String)]) -> Result<TlsCli
         .map_err(|error| SecurityConfigError(format!("schema registry: {error}")))?;
     let keys = SecurityConfigReader::of_client(&values);
     let verifies = keys.client_only(key::ENABLE_SSL_CERTIFICATE_VERIFICATION);
-    TlsClient::new(&TlsSettings::of(&keys)?, verifies)
+    TlsClient::new(&TlsSettings::from_config(&keys)?, verifies)
 }
 
 fn is_tls(key: &str) -> bool {
@@ -369,7 +369,7 @@ mod tests {
 
     fn settings(own: &[(&str, &str)], kafka: &[(&str, &str)]) -> Result<Option<Settings>, SecurityConfigError> {
         let kafka: Vec<_> = kafka.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned())).collect();
-        Settings::of(own.iter().copied(), &kafka)
+        Settings::from_config(own.iter().copied(), &kafka)
     }
 
     fn login(settings: &Settings) -> String {

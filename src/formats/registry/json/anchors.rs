@@ -21,7 +21,7 @@ pub(super) struct Anchors {
 
 impl Anchors {
     /// Collects the anchors of a document.
-    pub(super) fn of(root: &Value) -> Anchors {
+    pub(super) fn from_root(root: &Value) -> Anchors {
         let mut anchors = Anchors::default();
         anchors.add(root, None, 1);
         if anchors.by_name.is_empty() { Anchors::default() } else { anchors }

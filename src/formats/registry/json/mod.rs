@@ -63,7 +63,7 @@ impl JsonSchema {
             let document = parse(text).map_err(|problem| format!("in the referenced schema {name}: {problem}"))?;
             documents.push(((*name).to_owned(), document));
         }
-        let anchors = documents.iter().map(|(_, document)| Anchors::of(document.root())).collect();
+        let anchors = documents.iter().map(|(_, document)| Anchors::from_root(document.root())).collect();
         Ok(JsonSchema { documents, anchors })
     }
 

@@ -6,7 +6,7 @@ use base64::engine::general_purpose::STANDARD;
 
 use super::file::{Constant, Enum, Field, FieldType, ImportKind, Label, Message, ProtoOption, Scalar, Service, Syntax};
 use super::names::{ProtoSchema, ResolvedType, full};
-use super::options::{self, Of};
+use super::options::{self, OptionTarget};
 use super::wire::{put_bytes, put_number};
 
 /// The descriptor type codes for non-scalar fields.
@@ -47,7 +47,7 @@ impl ProtoSchema {
         {
             put_bytes(&mut out, 7, &writer.field(field, &file.package, Some(extendee), None));
         }
-        put_options(&mut out, 8, &file.options, Of::File);
+        put_options(&mut out, 8, &file.options, OptionTarget::File);
         for (index, import) in file.imports.iter().enumerate() {
             match import.kind {
                 Some(ImportKind::Public) => put_number(&mut out, 10, index as u64),
@@ -68,7 +68,7 @@ impl ProtoSchema {
     }
 }
 
-fn put_options(out: &mut Vec<u8>, number: u32, options: &[ProtoOption], owner: Of) {
+fn put_options(out: &mut Vec<u8>, number: u32, options: &[ProtoOption], owner: OptionTarget) {
     let encoded = options::encode(options, owner);
     if !encoded.is_empty() {
         put_bytes(out, number, &encoded);
@@ -114,7 +114,7 @@ impl Writer<'_> {
         {
             put_bytes(&mut out, 6, &self.field(field, scope, Some(extendee), None));
         }
-        put_options(&mut out, 7, &message.options, Of::Message);
+        put_options(&mut out, 7, &message.options, OptionTarget::Message);
         let names = message.oneofs.iter().map(|oneof| oneof.name.clone()).chain(synthetic_oneofs);
         for name in names {
             let mut oneof = Vec::new();
@@ -180,7 +180,7 @@ impl Writer<'_> {
                 _ => {}
             }
         }
-        put_options(&mut out, 8, &field.options, Of::Field);
+        put_options(&mut out, 8, &field.options, OptionTarget::Field);
         if let Some(index) = field.oneof.or(own_oneof) {
             put_number(&mut out, 9, index as u64);
         }
@@ -205,7 +205,7 @@ impl Writer<'_> {
             put_bytes(&mut encoded, 1, method.name.as_bytes());
             put_bytes(&mut encoded, 2, self.absolute(&method.request.0, package).as_bytes());
             put_bytes(&mut encoded, 3, self.absolute(&method.response.0, package).as_bytes());
-            put_options(&mut encoded, 4, &method.options, Of::Service);
+            put_options(&mut encoded, 4, &method.options, OptionTarget::Service);
             for (number, is_stream) in [(5, method.request.1), (6, method.response.1)] {
                 if is_stream {
                     put_number(&mut encoded, number, 1);
@@ -213,7 +213,7 @@ impl Writer<'_> {
             }
             put_bytes(&mut out, 2, &encoded);
         }
-        put_options(&mut out, 3, &service.options, Of::Service);
+        put_options(&mut out, 3, &service.options, OptionTarget::Service);
         out
     }
 }
@@ -238,10 +238,10 @@ fn enum_type(enum_def: &Enum) -> Vec<u8> {
         let mut encoded = Vec::new();
         put_bytes(&mut encoded, 1, value.name.as_bytes());
         put_number(&mut encoded, 2, i64::from(value.number) as u64);
-        put_options(&mut encoded, 3, &value.options, Of::EnumValue);
+        put_options(&mut encoded, 3, &value.options, OptionTarget::EnumValue);
         put_bytes(&mut out, 2, &encoded);
     }
-    put_options(&mut out, 3, &enum_def.options, Of::Enum);
+    put_options(&mut out, 3, &enum_def.options, OptionTarget::Enum);
     enum_def.reserved.iter().for_each(|(first, last)| put_bytes(&mut out, 4, &range(*first, *last)));
     enum_def.reserved_names.iter().for_each(|name| put_bytes(&mut out, 5, name.as_bytes()));
     out

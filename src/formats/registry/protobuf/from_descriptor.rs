@@ -9,7 +9,7 @@ use super::file::{
     ProtoFile, ProtoOption, Scalar, Service, Syntax,
 };
 use super::names::find_maps;
-use super::options::{self, Of};
+use super::options::{self, OptionTarget};
 use super::wire::{self, Value};
 
 /// Maximum nesting depth of messages.
@@ -47,7 +47,7 @@ fn decode_file(bytes: &[u8]) -> Decoded<ProtoFile> {
             (5, Value::Bytes(bytes)) => file.enums.push(decode_enum(bytes)?),
             (6, Value::Bytes(bytes)) => file.services.push(decode_service(bytes)?),
             (7, Value::Bytes(bytes)) => add_extension(&mut file.extensions, bytes)?,
-            (8, Value::Bytes(bytes)) => file.options = options::decode(bytes, Of::File)?,
+            (8, Value::Bytes(bytes)) => file.options = options::decode(bytes, OptionTarget::File)?,
             (10, Value::Varint(index)) => public.push(index),
             (11, Value::Varint(index)) => weak.push(index),
             (12, Value::Bytes(b"proto3")) => file.syntax = Syntax::Proto3,
@@ -94,7 +94,7 @@ fn decode_message(bytes: &[u8], has_labels: bool, depth: usize) -> Decoded<Messa
             4 => message.enums.push(decode_enum(bytes)?),
             5 => message.extension_ranges.push(decode_range(bytes).map(|(first, end)| (first, end.saturating_sub(1)))?),
             6 => add_extension(&mut message.extensions, bytes)?,
-            7 => message.options = options::decode(bytes, Of::Message)?,
+            7 => message.options = options::decode(bytes, OptionTarget::Message)?,
             8 => {
                 let mut oneof = Oneof::default();
                 for field in wire::fields(bytes) {
@@ -173,7 +173,7 @@ fn decode_field(bytes: &[u8]) -> Decoded<RawField> {
             (5, Value::Varint(kind)) => code = kind,
             (6, Value::Bytes(bytes)) => type_name = text(bytes)?,
             (7, Value::Bytes(bytes)) => own.push(("default", bytes)),
-            (8, Value::Bytes(bytes)) => raw.field.options = options::decode(bytes, Of::Field)?,
+            (8, Value::Bytes(bytes)) => raw.field.options = options::decode(bytes, OptionTarget::Field)?,
             (9, Value::Varint(index)) => raw.field.oneof = usize::try_from(index).ok(),
             (10, Value::Bytes(bytes)) => own.push(("json_name", bytes)),
             (17, Value::Varint(is_own)) => raw.is_own_oneof = is_own != 0,
@@ -221,13 +221,13 @@ fn decode_enum(bytes: &[u8]) -> Decoded<Enum> {
                     match field? {
                         (1, Value::Bytes(bytes)) => constant.name = text(bytes)?,
                         (2, Value::Varint(value)) => constant.number = number(value),
-                        (3, Value::Bytes(bytes)) => constant.options = options::decode(bytes, Of::EnumValue)?,
+                        (3, Value::Bytes(bytes)) => constant.options = options::decode(bytes, OptionTarget::EnumValue)?,
                         _ => {}
                     }
                 }
                 enum_def.values.push(constant);
             }
-            3 => enum_def.options = options::decode(bytes, Of::Enum)?,
+            3 => enum_def.options = options::decode(bytes, OptionTarget::Enum)?,
             4 => enum_def.reserved.push(decode_range(bytes)?),
             5 => enum_def.reserved_names.push(text(bytes)?),
             _ => {}
@@ -249,7 +249,7 @@ fn decode_service(bytes: &[u8]) -> Decoded<Service> {
                         (1, Value::Bytes(bytes)) => method.name = text(bytes)?,
                         (2, Value::Bytes(bytes)) => method.request.0 = text(bytes)?,
                         (3, Value::Bytes(bytes)) => method.response.0 = text(bytes)?,
-                        (4, Value::Bytes(bytes)) => method.options = options::decode(bytes, Of::Service)?,
+                        (4, Value::Bytes(bytes)) => method.options = options::decode(bytes, OptionTarget::Service)?,
                         (5, Value::Varint(is_stream)) => method.request.1 = is_stream != 0,
                         (6, Value::Varint(is_stream)) => method.response.1 = is_stream != 0,
                         _ => {}
@@ -257,7 +257,7 @@ fn decode_service(bytes: &[u8]) -> Decoded<Service> {
                 }
                 service.methods.push(method);
             }
-            3 => service.options = options::decode(bytes, Of::Service)?,
+            3 => service.options = options::decode(bytes, OptionTarget::Service)?,
             _ => {}
         }
     }

@@ -19,7 +19,7 @@ enum Kind {
 
 /// The kind of element that an option applies to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Of {
+pub(super) enum OptionTarget {
     File,
     Message,
     Field,
@@ -32,43 +32,43 @@ pub(super) enum Of {
 use Kind::{Bool, Names, Text};
 
 /// The built-in options: target, name, field number and encoding.
-const TABLE: &[(Of, &str, u32, Kind)] = &[
-    (Of::File, "java_package", 1, Text),
-    (Of::File, "java_outer_classname", 8, Text),
-    (Of::File, "optimize_for", 9, Names(1, &["SPEED", "CODE_SIZE", "LITE_RUNTIME"])),
-    (Of::File, "java_multiple_files", 10, Bool),
-    (Of::File, "go_package", 11, Text),
-    (Of::File, "cc_generic_services", 16, Bool),
-    (Of::File, "java_generic_services", 17, Bool),
-    (Of::File, "py_generic_services", 18, Bool),
-    (Of::File, "java_generate_equals_and_hash", 20, Bool),
-    (Of::File, "deprecated", 23, Bool),
-    (Of::File, "java_string_check_utf8", 27, Bool),
-    (Of::File, "cc_enable_arenas", 31, Bool),
-    (Of::File, "objc_class_prefix", 36, Text),
-    (Of::File, "csharp_namespace", 37, Text),
-    (Of::File, "swift_prefix", 39, Text),
-    (Of::File, "php_class_prefix", 40, Text),
-    (Of::File, "php_namespace", 41, Text),
-    (Of::File, "php_metadata_namespace", 44, Text),
-    (Of::File, "ruby_package", 45, Text),
-    (Of::Message, "message_set_wire_format", 1, Bool),
-    (Of::Message, "no_standard_descriptor_accessor", 2, Bool),
-    (Of::Message, "deprecated", 3, Bool),
-    (Of::Message, "map_entry", 7, Bool),
-    (Of::Field, "ctype", 1, Names(0, &["STRING", "CORD", "STRING_PIECE"])),
-    (Of::Field, "packed", 2, Bool),
-    (Of::Field, "deprecated", 3, Bool),
-    (Of::Field, "lazy", 5, Bool),
-    (Of::Field, "jstype", 6, Names(0, &["JS_NORMAL", "JS_STRING", "JS_NUMBER"])),
-    (Of::Field, "weak", 10, Bool),
-    (Of::Field, "unverified_lazy", 15, Bool),
-    (Of::Field, "debug_redact", 16, Bool),
-    (Of::Enum, "allow_alias", 2, Bool),
-    (Of::Enum, "deprecated", 3, Bool),
-    (Of::EnumValue, "deprecated", 1, Bool),
-    (Of::Service, "deprecated", 33, Bool),
-    (Of::Service, "idempotency_level", 34, Names(0, &["IDEMPOTENCY_UNKNOWN", "NO_SIDE_EFFECTS", "IDEMPOTENT"])),
+const TABLE: &[(OptionTarget, &str, u32, Kind)] = &[
+    (OptionTarget::File, "java_package", 1, Text),
+    (OptionTarget::File, "java_outer_classname", 8, Text),
+    (OptionTarget::File, "optimize_for", 9, Names(1, &["SPEED", "CODE_SIZE", "LITE_RUNTIME"])),
+    (OptionTarget::File, "java_multiple_files", 10, Bool),
+    (OptionTarget::File, "go_package", 11, Text),
+    (OptionTarget::File, "cc_generic_services", 16, Bool),
+    (OptionTarget::File, "java_generic_services", 17, Bool),
+    (OptionTarget::File, "py_generic_services", 18, Bool),
+    (OptionTarget::File, "java_generate_equals_and_hash", 20, Bool),
+    (OptionTarget::File, "deprecated", 23, Bool),
+    (OptionTarget::File, "java_string_check_utf8", 27, Bool),
+    (OptionTarget::File, "cc_enable_arenas", 31, Bool),
+    (OptionTarget::File, "objc_class_prefix", 36, Text),
+    (OptionTarget::File, "csharp_namespace", 37, Text),
+    (OptionTarget::File, "swift_prefix", 39, Text),
+    (OptionTarget::File, "php_class_prefix", 40, Text),
+    (OptionTarget::File, "php_namespace", 41, Text),
+    (OptionTarget::File, "php_metadata_namespace", 44, Text),
+    (OptionTarget::File, "ruby_package", 45, Text),
+    (OptionTarget::Message, "message_set_wire_format", 1, Bool),
+    (OptionTarget::Message, "no_standard_descriptor_accessor", 2, Bool),
+    (OptionTarget::Message, "deprecated", 3, Bool),
+    (OptionTarget::Message, "map_entry", 7, Bool),
+    (OptionTarget::Field, "ctype", 1, Names(0, &["STRING", "CORD", "STRING_PIECE"])),
+    (OptionTarget::Field, "packed", 2, Bool),
+    (OptionTarget::Field, "deprecated", 3, Bool),
+    (OptionTarget::Field, "lazy", 5, Bool),
+    (OptionTarget::Field, "jstype", 6, Names(0, &["JS_NORMAL", "JS_STRING", "JS_NUMBER"])),
+    (OptionTarget::Field, "weak", 10, Bool),
+    (OptionTarget::Field, "unverified_lazy", 15, Bool),
+    (OptionTarget::Field, "debug_redact", 16, Bool),
+    (OptionTarget::Enum, "allow_alias", 2, Bool),
+    (OptionTarget::Enum, "deprecated", 3, Bool),
+    (OptionTarget::EnumValue, "deprecated", 1, Bool),
+    (OptionTarget::Service, "deprecated", 33, Bool),
+    (OptionTarget::Service, "idempotency_level", 34, Names(0, &["IDEMPOTENCY_UNKNOWN", "NO_SIDE_EFFECTS", "IDEMPOTENT"])),
 ];
 
 /// The editions features in field number order, each with its value names, numbered from 1.
@@ -83,16 +83,16 @@ const FEATURES: [(&str, &[&str]); 6] = [
 /// The field number of Confluent's `Meta` option, which stores an element's tags and parameters.
 const META: u32 = 1088;
 
-impl Of {
+impl OptionTarget {
     /// Returns the field number of the `features` option, and the name of Confluent's `Meta` option, for this target.
     fn extras(self) -> Option<(u32, &'static str)> {
         match self {
-            Of::File => Some((50, "(confluent.file_meta)")),
-            Of::Message => Some((12, "(confluent.message_meta)")),
-            Of::Field => Some((21, "(confluent.field_meta)")),
-            Of::Enum => Some((7, "(confluent.enum_meta)")),
-            Of::EnumValue => Some((2, "(confluent.enum_value_meta)")),
-            Of::Service => None,
+            OptionTarget::File => Some((50, "(confluent.file_meta)")),
+            OptionTarget::Message => Some((12, "(confluent.message_meta)")),
+            OptionTarget::Field => Some((21, "(confluent.field_meta)")),
+            OptionTarget::Enum => Some((7, "(confluent.enum_meta)")),
+            OptionTarget::EnumValue => Some((2, "(confluent.enum_value_meta)")),
+            OptionTarget::Service => None,
         }
     }
 }
@@ -178,7 +178,7 @@ fn decode_meta(bytes: &[u8]) -> Result<String, &'static str> {
 }
 
 /// Encodes the built-in options for a descriptor.
-pub(super) fn encode(options: &[ProtoOption], target: Of) -> Vec<u8> {
+pub(super) fn encode(options: &[ProtoOption], target: OptionTarget) -> Vec<u8> {
     let mut out = Vec::new();
     for option in options {
         let known = TABLE.iter().find(|(owner, name, ..)| *owner == target && *name == option.name);
@@ -208,7 +208,7 @@ pub(super) fn encode(options: &[ProtoOption], target: Of) -> Vec<u8> {
 }
 
 /// Decodes the known options in a descriptor, skipping all others.
-pub(super) fn decode(bytes: &[u8], target: Of) -> Result<Vec<ProtoOption>, &'static str> {
+pub(super) fn decode(bytes: &[u8], target: OptionTarget) -> Result<Vec<ProtoOption>, &'static str> {
     let mut options = Vec::new();
     let mut reader = Reader::new(bytes);
     while let Some((number, value)) = reader.field()? {

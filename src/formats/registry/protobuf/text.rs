@@ -58,7 +58,7 @@ struct Inner<'a> {
 }
 
 impl<'a> Inner<'a> {
-    fn of(messages: &'a [Message], fields: &'a [Field], extensions: &'a [Extension]) -> Inner<'a> {
+    fn new(messages: &'a [Message], fields: &'a [Field], extensions: &'a [Extension]) -> Inner<'a> {
         let mut by_name: HashMap<&String, usize> = messages.iter().map(|message| &message.name).zip(0..).collect();
         let added =
             extensions.iter().zip(0..).flat_map(|(block, at)| block.fields.iter().map(move |field| (field, Some(at))));
@@ -130,7 +130,7 @@ impl Writer {
             self.text.push('\n');
         }
         self.options(&file.options)?;
-        let mut inner = Inner::of(&file.messages, &[], &file.extensions);
+        let mut inner = Inner::new(&file.messages, &[], &file.extensions);
         self.messages_before(file.messages.len(), &mut inner)?;
         for enum_def in &file.enums {
             self.text.push('\n');
@@ -170,7 +170,7 @@ impl Writer {
             writeln!(self.line(), "extensions {}{options};", ranges.collect::<Vec<_>>().join(", "))?;
             next = end;
         }
-        let mut inner = Inner::of(&message.messages, &message.fields, &message.extensions);
+        let mut inner = Inner::new(&message.messages, &message.fields, &message.extensions);
         let mut written = vec![false; message.oneofs.len()];
         for field in &message.fields {
             if field.oneof.is_some_and(|index| std::mem::replace(&mut written[index], true)) {

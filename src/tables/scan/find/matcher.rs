@@ -152,8 +152,8 @@ impl SchemaToJsonDecoder {
             return known.schemas.get(&id).cloned().flatten();
         }
         let found = self.request(&mut known, id, form).map_err(|error| {
-            let is_of_schema = matches!(&error, ScanError::Registry(error) if error.is_of_schema());
-            known.unknown = if is_of_schema { known.unknown + 1 } else { MAX_UNKNOWN };
+            let is_schema_error = matches!(&error, ScanError::Registry(error) if error.is_schema_error());
+            known.unknown = if is_schema_error { known.unknown + 1 } else { MAX_UNKNOWN };
             self.note(form, || error.to_string());
         });
         known.schemas.entry(id).or_insert(found.ok()).clone()

@@ -9,7 +9,7 @@ use strandline_common::clock::SharedClock;
 use strandline_common::transport::SharedTransport;
 
 use super::{
-    HttpClientResponse, HttpConnection, HttpProxy, HttpRequestSpec, HttpUrl, beside, build_request, connect,
+    HttpClientResponse, HttpConnection, HttpProxy, HttpRequestSpec, HttpUrl, drive_while, build_request, connect,
     describe_failure,
 };
 use crate::tls::TlsClient;
@@ -59,7 +59,7 @@ impl HttpPool {
             let request = build_request(proxy, url, headers, content).map_err(fail)?;
 
             if let Some(mut connection) = self.take(&origin)
-                && beside(&mut connection.driver, connection.sender.ready()).await.is_ok()
+                && drive_while(&mut connection.driver, connection.sender.ready()).await.is_ok()
                 && let Ok(response) = connection.round_trip(request.clone(), content.largest).await
             {
                 self.put(origin, connection);

@@ -14,7 +14,7 @@ use strandline_config::security::{self as key, SecurityConfigReader};
 
 use super::error::{KerberosError, KerberosErrorKind};
 use super::library::{Context, Credential, GssApiLibrary, GssCredentialUsage, Name};
-use super::{NO_LAYER, NO_RULE, for_library, has_no_layer, keytab, keytab_of, option};
+use super::{NO_LAYER, NO_RULE, to_c_string, has_no_layer, keytab, keytab_of, option};
 use crate::SecurityConfigError;
 use crate::jaas::JaasLoginModule;
 use crate::sasl::SaslError;
@@ -54,21 +54,21 @@ enum KerberosTicketSource {
 
 impl KerberosInitiator {
     /// Reads librdkafka-style config keys and the options of Java's `Krb5LoginModule`.
-    pub(crate) fn of(
+    pub(crate) fn from_config(
         keys: &SecurityConfigReader<'_>,
         module: Option<&JaasLoginModule>,
     ) -> Result<KerberosInitiator, SecurityConfigError> {
         let own = keys.client_only(key::SASL_KERBEROS_KEYTAB).map(|path| (key::SASL_KERBEROS_KEYTAB.name(), path));
         let tickets = match own.or_else(|| Some(("keyTab in sasl.jaas.config", keytab_of(module)?))) {
             Some((key, path)) => {
-                let cache = for_library(key, format!("MEMORY:strandline-{:032x}", rand::random::<u128>()))?;
+                let cache = to_c_string(key, format!("MEMORY:strandline-{:032x}", rand::random::<u128>()))?;
                 KerberosTicketSource::Keytab { keytab: keytab(key, &path)?, cache }
             }
             None => {
                 check_ticket_cache_allowed(module)?;
                 let cache = option(module, "ticketCache");
                 KerberosTicketSource::Cache(
-                    cache.map(|path| for_library("ticketCache in sasl.jaas.config", path)).transpose()?,
+                    cache.map(|path| to_c_string("ticketCache in sasl.jaas.config", path)).transpose()?,
                 )
             }
         };

@@ -41,7 +41,7 @@ pub(super) struct KerberosError {
 
 impl KerberosError {
     /// Classifies the major and minor status of a call.
-    pub(super) fn of(major: u32, minor: i32, text: String) -> KerberosError {
+    pub(super) fn from_status(major: u32, minor: i32, text: String) -> KerberosError {
         let reason = match (minor.wrapping_sub(KRB5_ERROR_BASE), major) {
             (6, _) => KerberosErrorKind::UnknownClient,
             // NAME_EXP, CLIENT_REVOKED, KEY_EXP

@@ -37,7 +37,7 @@ struct GssBuffer {
 }
 
 impl GssBuffer {
-    fn of(bytes: &[u8]) -> GssBuffer {
+    fn from_bytes(bytes: &[u8]) -> GssBuffer {
         GssBuffer { length: bytes.len(), value: bytes.as_ptr() }
     }
 
@@ -53,7 +53,7 @@ struct GssOid {
 }
 
 impl GssOid {
-    fn of(bytes: &'static [u8]) -> GssOid {
+    fn from_bytes(bytes: &'static [u8]) -> GssOid {
         GssOid { length: bytes.len() as u32, elements: bytes.as_ptr() }
     }
 }
@@ -193,7 +193,7 @@ impl GssApiLibrary {
         // it has no such text.
         let exact = Some(minor).filter(|minor| *minor != 0).map(|minor| text(minor, 2));
         let exact = exact.filter(|text| !["", "Success", "Unknown code 0"].contains(&text.as_str()));
-        Err(KerberosError::of(major & ERROR, minor as i32, exact.unwrap_or_else(|| text(major, 1))))
+        Err(KerberosError::from_status(major & ERROR, minor as i32, exact.unwrap_or_else(|| text(major, 1))))
     }
 
     /// Imports a principal name such as `alice@REALM`.
@@ -208,7 +208,7 @@ impl GssApiLibrary {
 
     fn name(&'static self, text: &str, form: &'static [u8]) -> Result<Name, KerberosError> {
         let (mut minor, mut name) = (0, Name(self, null_mut()));
-        let (text, form) = (GssBuffer::of(text.as_bytes()), GssOid::of(form));
+        let (text, form) = (GssBuffer::from_bytes(text.as_bytes()), GssOid::from_bytes(form));
         // SAFETY: all pointers are valid during the call, and the library copies the text and the form.
         let major = unsafe { (self.gss_import_name)(&mut minor, &text, &form, &mut name.1) };
         self.check(major, minor).map(|_| name)
@@ -226,7 +226,7 @@ impl GssApiLibrary {
             store.iter().map(|(key, value)| GssKeyValuePair { key: key.as_ptr(), value: value.as_ptr() }).collect();
         let pairs = GssKeyValueSet { count: pairs.len() as u32, elements: pairs.as_ptr() };
         let store = if store.is_empty() { null() } else { &raw const pairs };
-        let (mechanism, name) = (GssOid::of(KERBEROS), name.map_or(null_mut(), |name| name.1));
+        let (mechanism, name) = (GssOid::from_bytes(KERBEROS), name.map_or(null_mut(), |name| name.1));
         let only = GssOidSet { count: 1, elements: &mechanism };
         let (mut minor, mut found, usage) = (0, Credential(self, null_mut()), usage as c_int);
         let acquire = self.gss_acquire_cred_from;
@@ -325,7 +325,7 @@ impl Context {
         service: &Name,
         token: &[u8],
     ) -> Result<(Vec<u8>, bool), KerberosError> {
-        let (library, mechanism, input) = (self.0, GssOid::of(KERBEROS), GssBuffer::of(token));
+        let (library, mechanism, input) = (self.0, GssOid::from_bytes(KERBEROS), GssBuffer::from_bytes(token));
         let (mut minor, mut flags, mut output) = (0, 0, GssBuffer::empty());
         // SAFETY: the owners of the handles outlive the call, all pointers are valid during it, and only optional
         // arguments are null.
@@ -360,7 +360,7 @@ impl Context {
         own: &Credential,
         token: &[u8],
     ) -> Result<(Vec<u8>, Option<String>), KerberosError> {
-        let (library, input) = (self.0, GssBuffer::of(token));
+        let (library, input) = (self.0, GssBuffer::from_bytes(token));
         let (mut minor, mut client, mut output) = (0, Name(library, null_mut()), GssBuffer::empty());
         // SAFETY: the owners of the handles outlive the call, all pointers are valid during it, and only optional
         // arguments are null.
@@ -396,7 +396,7 @@ impl Context {
 
     /// Wraps a message with an integrity checksum, without encrypting it.
     pub(super) fn wrap(&mut self, message: &[u8]) -> Result<Vec<u8>, KerberosError> {
-        let (mut minor, input, mut output) = (0, GssBuffer::of(message), GssBuffer::empty());
+        let (mut minor, input, mut output) = (0, GssBuffer::from_bytes(message), GssBuffer::empty());
         // SAFETY: the library validates the handle, all pointers are valid during the call, and only an optional
         // argument is null.
         let major = unsafe { (self.0.gss_wrap)(&mut minor, self.1, 0, 0, &input, null_mut(), &mut output) };
@@ -406,7 +406,7 @@ impl Context {
 
     /// Verifies a wrapped message and returns its content.
     pub(super) fn open(&mut self, wrapped: &[u8]) -> Result<Vec<u8>, KerberosError> {
-        let (mut minor, input, mut output) = (0, GssBuffer::of(wrapped), GssBuffer::empty());
+        let (mut minor, input, mut output) = (0, GssBuffer::from_bytes(wrapped), GssBuffer::empty());
         // SAFETY: the library validates the handle, all pointers are valid during the call, and only optional arguments
         // are null.
         let major = unsafe { (self.0.gss_unwrap)(&mut minor, self.1, &input, &mut output, null_mut(), null_mut()) };

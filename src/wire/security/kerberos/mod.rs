@@ -68,9 +68,9 @@ fn keytab(key: &str, path: &str) -> Result<CString, SecurityConfigError> {
     }
     // The library reopens the file at each login, by which time the working directory may have changed.
     let path = std::path::absolute(path).map_err(|error| SecurityConfigError(format!("{key} is {path}: {error}")))?;
-    for_library(key, format!("FILE:{}", path.display()))
+    to_c_string(key, format!("FILE:{}", path.display()))
 }
 
-fn for_library(key: &str, text: String) -> Result<CString, SecurityConfigError> {
+fn to_c_string(key: &str, text: String) -> Result<CString, SecurityConfigError> {
     CString::new(text).map_err(|_| SecurityConfigError(format!("{key} has a zero byte: it must be a path")))
 }

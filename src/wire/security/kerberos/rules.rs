@@ -55,7 +55,7 @@ impl KerberosPrincipalRules {
         let rule = |text: &String| match text.trim() {
             "DEFAULT" => Ok(None),
             text => {
-                form.captures(text).and_then(|parts| KerberosPrincipalRule::of(&parts, &numbers)).map(Some).ok_or_else(
+                form.captures(text).and_then(|parts| KerberosPrincipalRule::from_captures(&parts, &numbers)).map(Some).ok_or_else(
                     || {
                         SecurityConfigError(format!(
                             "sasl.kerberos.principal.to.local.rules has {text}: a rule must be DEFAULT, or like \
@@ -96,7 +96,7 @@ fn convert_java_replacement(replacement: &str) -> Option<String> {
 }
 
 impl KerberosPrincipalRule {
-    fn of(parts: &Captures<'_>, numbers: &Regex) -> Option<KerberosPrincipalRule> {
+    fn from_captures(parts: &Captures<'_>, numbers: &Regex) -> Option<KerberosPrincipalRule> {
         let part = |index| parts.get(index).map(|found| found.as_str());
         let (components, format): (usize, _) = (part(1)?.parse().ok()?, part(2)?);
         if !numbers.captures_iter(format).all(|found| found[1].parse().is_ok_and(|index: usize| index <= components)) {

@@ -27,7 +27,7 @@ pub struct KerberosAcceptor {
 
 impl KerberosAcceptor {
     /// Reads the `Krb5LoginModule` options in the listener's JAAS config.
-    pub(crate) fn of(keys: &SecurityConfigReader<'_>) -> Result<KerberosAcceptor, SecurityConfigError> {
+    pub(crate) fn from_config(keys: &SecurityConfigReader<'_>) -> Result<KerberosAcceptor, SecurityConfigError> {
         let name = keys.name_of(key::SASL_JAAS_CONFIG);
         let module = keys.own(key::SASL_JAAS_CONFIG).flatten().map(|text| jaas::parse(&text)).transpose();
         let module = module.map_err(|problem| SecurityConfigError(format!("{name}: {problem}")))?;

@@ -19,7 +19,7 @@ use super::SaslError;
 use crate::Secret;
 
 /// The minimum iteration count that Kafka allows.
-pub const LEAST_ITERATIONS: u32 = 4096;
+pub const MIN_ITERATIONS: u32 = 4096;
 /// The maximum iteration count that a client accepts from a server. This many take about half a second.
 const MAX_ITERATIONS: u32 = 1_000_000;
 
@@ -139,9 +139,9 @@ impl ScramClient {
         }
         let salt = field(challenge, "s").and_then(|text| BASE64.decode(text).ok()).ok_or(invalid)?;
         let iterations: u32 = field(challenge, "i").and_then(|text| text.parse().ok()).ok_or(invalid)?;
-        let allowed = NonZeroU32::new(iterations).filter(|_| (LEAST_ITERATIONS..=MAX_ITERATIONS).contains(&iterations));
+        let allowed = NonZeroU32::new(iterations).filter(|_| (MIN_ITERATIONS..=MAX_ITERATIONS).contains(&iterations));
         let allowed = allowed.ok_or_else(|| {
-            SaslError(format!("the broker requested {iterations} SCRAM iterations: the minimum is {LEAST_ITERATIONS}"))
+            SaslError(format!("the broker requested {iterations} SCRAM iterations: the minimum is {MIN_ITERATIONS}"))
         })?;
         let salted = self.hash.salted(&self.password, &salt, allowed);
         let bare = format!("c=biws,r={nonce}");

@@ -235,14 +235,14 @@ pub fn credential(
     user: &str,
     password: &Secret,
 ) -> Option<scram::StoredScramCredential> {
-    let (salt, iterations) = (salt(user), NonZeroU32::new(scram::LEAST_ITERATIONS)?);
+    let (salt, iterations) = (salt(user), NonZeroU32::new(scram::MIN_ITERATIONS)?);
     let salted = hash.salted(password, &salt, iterations);
     Some(scram::StoredScramCredential::of_salted(hash, &salted, salt, iterations.get()))
 }
 
 /// Returns a dummy credential for an unknown user, so that the challenge does not reveal whether the user exists.
 fn dummy_credential(user: &str) -> scram::StoredScramCredential {
-    let (iterations, no_key) = (scram::LEAST_ITERATIONS, vec![0; 32]);
+    let (iterations, no_key) = (scram::MIN_ITERATIONS, vec![0; 32]);
     scram::StoredScramCredential { salt: salt(user), iterations, stored_key: no_key.clone(), server_key: no_key }
 }
 
@@ -252,7 +252,7 @@ pub struct SaslPlainPasswords(Vec<(String, Secret)>);
 
 impl SaslPlainPasswords {
     /// Reads the users from a login module.
-    pub fn of(module: &crate::jaas::JaasLoginModule) -> SaslPlainPasswords {
+    pub fn from_module(module: &crate::jaas::JaasLoginModule) -> SaslPlainPasswords {
         SaslPlainPasswords(
             module.options("user_").map(|(user, password)| (user.to_owned(), password.clone())).collect(),
         )
@@ -399,7 +399,7 @@ mod tests {
     #[test]
     fn empty_password_is_rejected_for_known_and_unknown_users() {
         let module = crate::jaas::parse("P required user_app=\"secret\";").unwrap();
-        let users = SaslPlainPasswords::of(&module);
+        let users = SaslPlainPasswords::from_module(&module);
         assert!(users.is("app", "secret") && !users.is("app", "") && !users.is("other", ""));
     }
 }

@@ -26,14 +26,14 @@ fn parts(bytes: &[u8]) -> Option<(SchemaType, &str, &[u8])> {
 pub fn parse(bytes: &[u8]) {
     let Some((kind, text, other)) = parts(bytes) else { return };
     within((64 << 20) + 4096 * bytes.len(), || {
-        let Ok(schema) = ParsedSchema::of(kind, text, &[]) else { return };
+        let Ok(schema) = ParsedSchema::parse(kind, text, &[]) else { return };
         let stored = schema.text(false);
         // A Protobuf descriptor can contain names that are invalid in `.proto` text. The registry rejects such a
         // schema.
         let is_descriptor = kind == SchemaType::Protobuf && !text.contains([';', '{']);
-        match ParsedSchema::of(kind, &stored, &[]) {
+        match ParsedSchema::parse(kind, &stored, &[]) {
             Ok(again) => {
-                assert!(is_descriptor || again.is_same(&ParsedSchema::of(kind, &again.text(false), &[]).unwrap()))
+                assert!(is_descriptor || again.is_same(&ParsedSchema::parse(kind, &again.text(false), &[]).unwrap()))
             }
             Err(problem) => assert!(is_descriptor, "{stored}: {problem}"),
         }

@@ -12,7 +12,7 @@ pub fn certificate(bytes: &[u8]) {
     within((1 << 20) + 256 * bytes.len(), || {
         let certificate = bytes.into();
         names::subject(&certificate);
-        let is_rewritten = CertificateRewrittenAsV3::of(&certificate).is_some();
+        let is_rewritten = CertificateRewrittenAsV3::from_certificate(&certificate).is_some();
         if let Some(newer) = in_version_3(&certificate) {
             assert!(is_rewritten, "an older version is always rewritten");
             assert!(in_version_3(&newer).is_none(), "a rewritten certificate is of version 3");

@@ -18,7 +18,7 @@ use strandline_protocol::{ApiKey, ErrorCode, Frame, RequestHeader, decode_any_re
 
 use super::super::parts::{frame_of, merged, without_size};
 use super::super::{decode_any, encode_reply, execute, route};
-use super::{is_of_a_replica, refuse_decoded};
+use super::{is_from_replica, refuse_decoded};
 use crate::{Broker, Connection, ResponseAction, ResponseActionFuture};
 
 /// The APIs whose responses are altered.
@@ -48,7 +48,7 @@ pub(super) fn refused(
     let due: Vec<InjectedTopicFault> = due.collect();
     if ALTERED.contains(&header.api_key) {
         let (_, body) = decode_request_header(frame.clone()).ok()?;
-        if decode_any(header, body).is_ok_and(|mut request| is_of_a_replica(&mut *request, header.api_version)) {
+        if decode_any(header, body).is_ok_and(|mut request| is_from_replica(&mut *request, header.api_version)) {
             return None;
         }
         return Some(Box::pin(altered(broker.clone(), connection.clone(), header.clone(), frame.clone(), due)));

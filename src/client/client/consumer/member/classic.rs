@@ -336,7 +336,7 @@ impl ClassicMember {
     /// Handles a rejected request. If authorization has failed for longer than the session timeout, the coordinator
     /// must have removed the member.
     fn refused(&mut self, code: ErrorCode, now: Duration) {
-        if is_unauthorized(code) && self.generation >= 0 && self.common.is_refused_for_long(now) {
+        if is_unauthorized(code) && self.generation >= 0 && self.common.has_session_expired(now) {
             self.remove(MemberRemovalReason::ByCoordinator(code));
         }
     }

@@ -247,7 +247,7 @@ impl ConsumerMember {
             }
             _ if is_unauthorized(code) => {
                 self.common.error = Some(error);
-                if self.phase == GroupMemberPhase::Member && self.common.is_refused_for_long(now) {
+                if self.phase == GroupMemberPhase::Member && self.common.has_session_expired(now) {
                     self.remove(MemberRemovalReason::ByCoordinator(code));
                 }
             }

@@ -336,7 +336,7 @@ impl CommonGroupMemberState {
 
     /// Returns whether the coordinator has accepted no request for a session timeout, and so must have removed the
     /// member.
-    fn is_refused_for_long(&self, now: Duration) -> bool {
+    fn has_session_expired(&self, now: Duration) -> bool {
         now.saturating_sub(self.accepted_at) > self.settings.session_timeout
     }
 

@@ -14,7 +14,7 @@ use strandline_network::metadata::{CachedPartitionMetadata, CachedTopicMetadata}
 use super::*;
 
 /// A test harness that drives one member and collects its effects.
-struct Story<M> {
+struct MemberHarness<M> {
     member: M,
     now: Duration,
     /// The topics to which the caller subscribes.
@@ -44,10 +44,10 @@ fn names(topic: &str, partitions: &[i32]) -> Vec<TopicPartition> {
     partitions.iter().map(|index| name(topic, *index)).collect()
 }
 
-impl<M: GroupMembership> Story<M> {
+impl<M: GroupMembership> MemberHarness<M> {
     /// Creates a harness in which the member subscribes to topic `t`.
-    fn of(member: M) -> Story<M> {
-        let mut story = Story {
+    fn of(member: M) -> MemberHarness<M> {
+        let mut story = MemberHarness {
             member,
             now: Duration::from_secs(1_000),
             topics: BTreeSet::from(["t".to_owned()]),

@@ -307,7 +307,7 @@ impl PartitionProduceState {
     }
 
     /// Marks a batch as no longer in flight, whatever its result.
-    pub(super) fn landed(&mut self, sealed: &SealedBatch) {
+    pub(super) fn remove_in_flight(&mut self, sealed: &SealedBatch) {
         self.in_flight.remove(&sealed.order);
         self.size_probe.take_if(|order| *order == sealed.order);
     }

@@ -31,7 +31,7 @@ impl ProduceBatchScheduler {
     /// immediately.
     pub(crate) fn answered(&mut self, now: Duration, sent: Vec<InFlightBatch>, answer: Result<ProduceResponse>) {
         for InFlightBatch { slot, at, sealed, .. } in &sent {
-            self.all[*slot].landed(sealed);
+            self.all[*slot].remove_in_flight(sealed);
             if let Ok(response) = &answer {
                 self.adapt_batch_size(*slot, sealed, now.saturating_sub(*at), response.throttle_time_ms > 0);
             }

@@ -78,7 +78,7 @@ impl Bench {
     }
 
     /// Advances the clock through the backoff, and returns the next request with a summary of its batch.
-    fn again(&mut self) -> (Vec<InFlightBatch>, Seen) {
+    fn next_after_backoff(&mut self) -> (Vec<InFlightBatch>, Seen) {
         for _ in 0..100 {
             if let Some((_, sent)) = self.next() {
                 let seen = seen(&sent);
@@ -227,7 +227,7 @@ fn batches_after_expired_batch_keep_sequence_numbers() {
     assert!(matches!(error(&first), ClientError::Timeout { .. }));
     let next = bench.send("4");
     for (sequence, value) in [(2, "2"), (3, "3"), (4, "4")] {
-        let (sent, seen) = bench.again();
+        let (sent, seen) = bench.next_after_backoff();
         assert_eq!(seen, (0, sequence, value.to_owned()));
         bench.answer(sent, Ok(sequence.into()));
     }
@@ -245,7 +245,7 @@ fn batches_after_failed_batch_continue_under_new_epoch() {
     }
     assert_eq!(error(&deliveries[0]).code(), Some(ErrorCode::TOPIC_AUTHORIZATION_FAILED));
     for (sequence, value) in [(0, "2"), (1, "3")] {
-        let (sent, seen) = bench.again();
+        let (sent, seen) = bench.next_after_backoff();
         assert_eq!(seen, (1, sequence, value.to_owned()));
         bench.answer(sent, Ok(1 + i64::from(sequence)));
     }
@@ -262,11 +262,11 @@ fn rejected_batch_fails_if_earlier_attempt_may_still_arrive() {
     bench.lose(sent.next().unwrap());
     bench.answer(sent.next().unwrap(), Err(OUT_OF_ORDER));
     for value in ["2", "3"] {
-        let (sent, seen) = bench.again();
+        let (sent, seen) = bench.next_after_backoff();
         assert_eq!((seen.0, &*seen.2), (0, value));
         bench.answer(sent, Err(OUT_OF_ORDER));
     }
-    let (sent, seen) = bench.again();
+    let (sent, seen) = bench.next_after_backoff();
     assert_eq!(seen, (1, 0, "3".to_owned()), "the broker has refused each attempt");
     bench.answer(sent, Ok(1));
     let uncertain = error(&deliveries[1]).to_string();
@@ -280,10 +280,10 @@ fn batch_forgotten_by_restarted_broker_is_confirmed_by_next_batch() {
     bench.begin();
     let deliveries = ["1", "2"].map(|value| bench.send(value));
     bench.all().into_iter().for_each(|sent| bench.lose(sent));
-    let (sent, _) = bench.again();
+    let (sent, _) = bench.next_after_backoff();
     bench.answer(sent, Err(OUT_OF_ORDER));
     assert!(!deliveries[0].is_done(), "the broker may have it");
-    let (sent, seen) = bench.again();
+    let (sent, seen) = bench.next_after_backoff();
     assert_eq!(seen, (0, 2, "2".to_owned()));
     bench.answer(sent, Ok(2));
     assert_eq!(deliveries.iter().map(offset).collect::<Vec<_>>(), [None, Some(2)]);
@@ -298,7 +298,7 @@ fn overtaken_batch_is_not_reported_as_written() {
     let answers = [Err(ErrorCode::NOT_LEADER_OR_FOLLOWER), Ok(10), Err(ErrorCode::REQUEST_TIMED_OUT)];
     bench.all().into_iter().zip(answers).for_each(|(sent, answer)| bench.answer(sent, answer));
     for answer in [Err(OUT_OF_ORDER), Ok(20)] {
-        let (sent, _) = bench.again();
+        let (sent, _) = bench.next_after_backoff();
         bench.answer(sent, answer);
     }
     assert_eq!(error(&deliveries[0]).code(), Some(OUT_OF_ORDER));
@@ -312,7 +312,7 @@ fn batch_is_not_reported_as_written_if_offsets_leave_no_room() {
     let deliveries = ["1", "2"].map(|value| bench.send(value));
     bench.all().into_iter().for_each(|sent| bench.lose(sent));
     for answer in [Err(OUT_OF_ORDER), Ok(1)] {
-        let (sent, _) = bench.again();
+        let (sent, _) = bench.next_after_backoff();
         bench.answer(sent, answer);
     }
     assert_eq!((error(&deliveries[0]).code(), offset(&deliveries[1])), (Some(OUT_OF_ORDER), Some(1)));
@@ -326,7 +326,7 @@ fn retried_batch_is_sent_alone() {
     let sent = bench.all().remove(0);
     bench.answer(sent, Err(ErrorCode::UNKNOWN_TOPIC_ID));
     let _waiting = ["2", "3"].map(|value| bench.send(value));
-    let (sent, _) = bench.again();
+    let (sent, _) = bench.next_after_backoff();
     assert!(bench.next().is_none());
     bench.answer(sent, Ok(0));
     assert_eq!(bench.all().len(), 2);
@@ -358,7 +358,7 @@ fn leader_change_waits_for_in_flight_batches() {
     bench.view = bench.view.merged(&response, true);
     assert!(bench.next().is_none());
     bench.lose(sent);
-    assert_eq!(bench.again().1, (0, 1, "1".to_owned()));
+    assert_eq!(bench.next_after_backoff().1, (0, 1, "1".to_owned()));
 }
 
 #[test]
@@ -394,7 +394,7 @@ fn failure_of_last_batch_bumps_epoch() {
     bench.lose(sent);
     assert!(last.result().unwrap().is_err());
     bench.send("2");
-    assert_eq!(bench.again().1, (1, 0, "2".to_owned()));
+    assert_eq!(bench.next_after_backoff().1, (1, 0, "2".to_owned()));
 }
 
 #[test]
@@ -410,7 +410,7 @@ fn fail_waiting_with_keeps_sent_fails_only_unsent_batches() {
     bench.partitions.set_identity(None);
     bench.deliver();
     assert!(unsent.is_done() && !sent.is_done());
-    let (request, seen) = bench.again();
+    let (request, seen) = bench.next_after_backoff();
     assert_eq!(seen, (0, 0, "0".to_owned()));
     bench.answer(request, Ok(0));
     assert_eq!(offset(&sent), Some(0));

@@ -18,7 +18,7 @@ use strandline_network::offsets;
 use strandline_protocol::{ApiKey, ErrorCode};
 
 use super::requests::raises_epoch;
-use super::{InFlightTxnRequest, ProducerIdAndEpoch, SOON, SOONER, TransactionPhase, TxnResponse, TxnStateMachine};
+use super::{InFlightTxnRequest, ProducerIdAndEpoch, CONCURRENT_TXN_BACKOFF, CONCURRENT_OFFSETS_BACKOFF, TransactionPhase, TxnResponse, TxnStateMachine};
 use crate::{ClientError, Result};
 
 /// The errors returned for a stale epoch, or after the coordinator has ended the transaction.
@@ -81,9 +81,9 @@ impl TxnStateMachine {
     fn back_off(&mut self, step: &InFlightTxnRequest, now: Duration, error: ClientError) {
         let first = match (error.code(), step) {
             (Some(ErrorCode::CONCURRENT_TRANSACTIONS), InFlightTxnRequest::CommitOffsets) => {
-                SOONER.min(self.retry.first)
+                CONCURRENT_OFFSETS_BACKOFF.min(self.retry.first)
             }
-            (Some(ErrorCode::CONCURRENT_TRANSACTIONS), _) => SOON.min(self.retry.first),
+            (Some(ErrorCode::CONCURRENT_TRANSACTIONS), _) => CONCURRENT_TXN_BACKOFF.min(self.retry.first),
             _ => self.retry.first,
         };
         self.failures += 1;

@@ -406,7 +406,7 @@ fn older_brokers_can_read_all_requests() {
                     program.transaction.send_offsets(&committer, &[(partition(0), offset.clone())].into(), program.now);
                 }
                 let Some(call) = program.transaction.next_call(program.now) else {
-                    if !program.transaction.is_sound() {
+                    if !program.transaction.is_committable() {
                         break;
                     }
                     program.transaction.record_failed(lost_login(), true, program.now);

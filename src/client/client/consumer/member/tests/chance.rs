@@ -264,7 +264,7 @@ struct World<M, C> {
 
 impl<M: GroupMembership, C: Coordinator> World<M, C> {
     fn new(seed: u64, member: M, coordinator: C, is_eager: bool) -> World<M, C> {
-        let Story { member, now, topics, view, .. } = Story::of(member);
+        let MemberHarness { member, now, topics, view, .. } = MemberHarness::of(member);
         World {
             member,
             coordinator,
@@ -394,7 +394,7 @@ impl<M: GroupMembership, C: Coordinator> World<M, C> {
         self.take(step);
     }
 
-    fn live(&mut self) {
+    fn random_step(&mut self) {
         match self.chance.below(100) {
             0..30 => self.pass(),
             30..60 => self.send(),
@@ -409,7 +409,7 @@ impl<M: GroupMembership, C: Coordinator> World<M, C> {
 
     fn run(mut self) {
         for _ in 0..STEPS {
-            self.live();
+            self.random_step();
         }
         self.fails = false;
         for _ in 0..RECOVERY_STEPS {

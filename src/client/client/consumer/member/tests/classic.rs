@@ -6,13 +6,13 @@ use super::super::classic::ClassicMember;
 use super::*;
 use crate::consumer::protocol::{read_subscription, write_assignment};
 
-type Member = Story<ClassicMember>;
+type Member = MemberHarness<ClassicMember>;
 
 const COOPERATIVE_STICKY: PartitionAssignor = PartitionAssignor::CooperativeSticky;
 const COOPERATIVE: (&str, &str) = ("partition.assignment.strategy", "cooperative-sticky");
 
 fn member(pairs: &[(&str, &str)]) -> Member {
-    Story::of(ClassicMember::new(settings(pairs)))
+    MemberHarness::of(ClassicMember::new(settings(pairs)))
 }
 
 /// Returns member `m` in generation 1, owning both partitions.

@@ -5,11 +5,11 @@ use strandline_protocol::messages::consumer_group_heartbeat::{Assignment, TopicP
 use super::super::consumer::ConsumerMember;
 use super::*;
 
-type Member = Story<ConsumerMember>;
+type Member = MemberHarness<ConsumerMember>;
 
 fn member(pairs: &[(&str, &str)]) -> Member {
     let pairs: Vec<_> = pairs.iter().copied().chain([("group.protocol", "consumer")]).collect();
-    Story::of(ConsumerMember::new(settings(&pairs), "id".to_owned()))
+    MemberHarness::of(ConsumerMember::new(settings(&pairs), "id".to_owned()))
 }
 
 /// Returns a member in epoch 3 that owns both partitions of `t` and has acknowledged them.

@@ -43,7 +43,7 @@ fn valid_records_fail_if_an_earlier_attempt_may_have_been_written() {
     let mut bench = started(&[]);
     let ([_, valid], sent) = send_batch(&mut bench, ["bad", "a"]);
     bench.lose(sent);
-    let (sent, _) = bench.again();
+    let (sent, _) = bench.next_after_backoff();
     bench.reject(sent, &[0]);
     assert_collateral(&valid);
     assert!(error(&valid).to_string().contains("the log may have the records"));
@@ -90,12 +90,12 @@ fn batches_behind_an_invalid_record_carry_its_error_after_a_lost_connection() {
         let ([valid], second) = send_batch(&mut bench, ["a"]);
         bench.lose(first);
         bench.lose(second);
-        let (first, _) = bench.again();
+        let (first, _) = bench.next_after_backoff();
         match code {
             ErrorCode::INVALID_RECORD => bench.reject(first, &[0]),
             _ => bench.answer(first, Err(code)),
         }
-        let (second, _) = bench.again();
+        let (second, _) = bench.next_after_backoff();
         bench.answer(second, Err(OUT_OF_ORDER));
         assert!(bench.next().is_none());
         assert!(matches!(error(&valid), ClientError::Collateral(_)));
