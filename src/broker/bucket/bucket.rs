@@ -102,9 +102,9 @@ impl ObjectStoreFs {
     /// # Errors
     /// [`BucketError`]. Nothing has changed but the claim.
     pub fn open(options: BucketOptions) -> Result<Arc<ObjectStoreFs>, BucketError> {
-        let pace = UploadScheduler::new(options.interval);
+        let scheduler = UploadScheduler::new(options.interval);
         let bucket = ObjectStoreFs::new(options)?;
-        bucket.shared.run_step(bucket.shared.clone().start(pace))?;
+        bucket.shared.run_step(bucket.shared.clone().start(scheduler))?;
         Ok(bucket)
     }
 
@@ -242,7 +242,7 @@ impl ObjectStoreFs {
     fn ended(&self) -> impl Future<Output = Result<(), BucketError>> + Send + use<> {
         let (shared, mut progress) = (self.shared.clone(), self.shared.progress.subscribe());
         async move {
-            let ended = progress.wait_for(|progress| progress.ended.is_some()).await.map(|it| it.ended.clone());
+            let ended = progress.wait_for(|progress| progress.ended.is_some()).await.map(|latest| latest.ended.clone());
             ended.ok().flatten().unwrap_or(Err(BucketErrorKind::Closed)).map_err(|cause| shared.error(cause))
         }
     }
@@ -392,7 +392,7 @@ impl ObjectStoreFsState {
     }
 
     /// Claims an epoch, loads the state, stores it as the first checkpoint, and starts the rounds.
-    async fn start(self: Arc<Self>, pace: UploadScheduler) -> Result<(), BucketErrorKind> {
+    async fn start(self: Arc<Self>, scheduler: UploadScheduler) -> Result<(), BucketErrorKind> {
         let bytes = format::encode_claim(&Uuid::random().to_string(), &host_name(), self.clock.now());
         let claim = WriterEpochClaim::take(&self.brief, bytes).await?;
         self.is_writer.store(true, Ordering::Relaxed);
@@ -410,7 +410,7 @@ impl ObjectStoreFsState {
         let mut writer = JournalWriter::new(claim.clone(), self.table.clone(), LIMITS);
         writer.round(&self.brief, DataDirChangeSet::default(), &|_, _| Ok(Bytes::new())).await?;
         let chunks = self.table.lock().chunks();
-        self.tasks.spawn(self.clone().run(claim, writer, chunks, pace));
+        self.tasks.spawn(self.clone().run(claim, writer, chunks, scheduler));
         Ok(())
     }
 
@@ -441,18 +441,18 @@ impl std::fmt::Debug for ObjectStoreFsState {
 ///
 /// # Errors
 /// [`StorageError::Io`] if the data dir cannot be read.
-pub fn read_dir(url: &str, keys: ObjectStoreOptions) -> Result<Option<ReadOnlyDataDir>, StorageError> {
+pub fn read_dir(url: &str, store_options: ObjectStoreOptions) -> Result<Option<ReadOnlyDataDir>, StorageError> {
     if !bucket::is_url(url) {
         return Ok(None);
     }
     let url = url.trim_end_matches('/');
     let invalid = |text: String| StorageError::NoDataDir { path: url.into(), text };
     // Opening the store would create its folder.
-    if strandline_store::folder_of(url).is_some_and(|folder| !folder.exists()) {
+    if strandline_store::folder_of(url).is_some_and(|dir| !dir.exists()) {
         return Err(invalid("its directory does not exist".to_owned()));
     }
     let (defaults, _) = ConfigValues::broker([("log.dirs", ".")]).map_err(|error| invalid(error.to_string()))?;
-    let options = BucketOptions::with_keys(url, keys, &defaults, RealFs::shared(), SystemClock::shared());
+    let options = BucketOptions::with_keys(url, store_options, &defaults, RealFs::shared(), SystemClock::shared());
     // The caller reads the URL as a store of remote segments next, and reports this error as such.
     let Ok(mut options) = options else { return Ok(None) };
     // A reader reports an outage within seconds.

@@ -52,7 +52,7 @@ impl CacheDirectory {
         let lock = fs.lock(&dir.join(LOCK))?;
         let process = std::process::id();
         lock.set_holder(&process.to_string())?;
-        let mut abandoned = abandoned_folders(fs.as_ref(), parent)?;
+        let mut abandoned = abandoned_dirs(fs.as_ref(), parent)?;
         abandoned.retain(|other| *other != dir);
         let tidying = remove_in_background(fs.clone(), abandoned).into();
         Ok(CacheDirectory {
@@ -89,9 +89,9 @@ impl CacheDirectory {
 }
 
 /// Returns the folders in `parent` whose processes were killed.
-fn abandoned_folders(fs: &dyn FileSystem, parent: &Path) -> io::Result<Vec<PathBuf>> {
-    let is_abandoned = |folder: &PathBuf| {
-        let lock = folder.join(LOCK);
+fn abandoned_dirs(fs: &dyn FileSystem, parent: &Path) -> io::Result<Vec<PathBuf>> {
+    let is_abandoned = |dir: &PathBuf| {
+        let lock = dir.join(LOCK);
         // A lock file is empty until it was locked.
         let was_locked = fs.stat(&lock).is_ok_and(|stat| stat.is_some_and(|stat| stat.len > 0));
         was_locked && matches!(fs.lock_holder(&lock), Ok(None))
@@ -101,14 +101,14 @@ fn abandoned_folders(fs: &dyn FileSystem, parent: &Path) -> io::Result<Vec<PathB
 }
 
 /// Starts a thread that removes folders, if there are any. Without a thread, they are left to the next start.
-fn remove_in_background(fs: SharedFs, folders: Vec<PathBuf>) -> Option<JoinHandle<()>> {
-    if folders.is_empty() {
+fn remove_in_background(fs: SharedFs, dirs: Vec<PathBuf>) -> Option<JoinHandle<()>> {
+    if dirs.is_empty() {
         return None;
     }
     let remove = move || {
-        for folder in folders {
+        for dir in dirs {
             // The folder may belong to another user.
-            let _ = fs.remove_dir_all(&folder);
+            let _ = fs.remove_dir_all(&dir);
         }
     };
     Supervisor::default().spawn_thread("bucket-tidying", remove).ok()
@@ -208,7 +208,7 @@ mod tests {
     }
 
     #[test]
-    fn the_folder_of_a_killed_process_is_removed_and_that_of_a_running_one_stays() {
+    fn create_removes_abandoned_caches_and_keeps_live_ones() {
         let fs: SharedFs = Arc::new(MemoryFs::new());
         let running = CacheDirectory::create(fs.clone(), Path::new(PARENT)).unwrap();
         abandoned(&fs);
@@ -219,7 +219,7 @@ mod tests {
     }
 
     #[test]
-    fn a_start_leaves_that_removal_to_another_thread() {
+    fn abandoned_caches_are_removed_on_a_background_thread() {
         let (faults, (sender, removals)) = (DiskFaults::default(), std::sync::mpsc::channel());
         let note_thread = move |_: &Path, _: &io::Error| sender.send(std::thread::current().id()).unwrap();
         let fs = ErrorReportingFs::of(faults.of(Arc::new(MemoryFs::new())), note_thread);

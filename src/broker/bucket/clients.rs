@@ -55,7 +55,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn concurrent_offers_beyond_the_limit_keep_the_client_in_use() {
+    fn concurrent_offers_beyond_limit_keep_the_active_client() {
         let store = Store::open("memory://bucket/data", &ObjectStoreOptions::default()).unwrap();
         let clients = &ObjectStoreClients::new(store);
         let in_use = clients.current();

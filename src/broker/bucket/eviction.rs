@@ -17,7 +17,7 @@ use crate::files::DataDirEntry;
 use crate::plan::LIMITS;
 
 /// How many files and bytes are loaded in advance at most.
-const AHEAD: (usize, u64) = (32, 128 << 20);
+const PREFETCH_LIMITS: (usize, u64) = (32, 128 << 20);
 /// Of each kind in a folder, this many files stay if they were used within this time: one for the writer, one for a reader.
 /// Otherwise a cache that is too small for them would load a segment for each request. They are still evicted to keep
 /// the disk from filling.
@@ -26,9 +26,9 @@ const IN_USE: (usize, Duration) = (2, Duration::from_secs(10));
 const SMALL_DISK: u64 = 1 << 30;
 
 /// Returns the folder and the suffix of a name.
-fn kind(name: &str) -> (&str, &str) {
-    let (folder, file) = name.rsplit_once('/').unwrap_or(("", name));
-    (folder, file.split_once('.').map_or("", |(_, suffix)| suffix))
+fn dir_and_suffix(name: &str) -> (&str, &str) {
+    let (dir, file) = name.rsplit_once('/').unwrap_or(("", name));
+    (dir, file.split_once('.').map_or("", |(_, suffix)| suffix))
 }
 
 impl ObjectStoreFsState {
@@ -52,23 +52,25 @@ impl ObjectStoreFsState {
 
     /// Begins to load the files that follow `name`.
     pub(crate) fn read_ahead(self: &Arc<Self>, name: &str) {
-        let mut room = AHEAD.1.min(self.cache_bytes.min(self.disk_limit()) / 4);
+        let mut budget = PREFETCH_LIMITS.1.min(self.cache_bytes.min(self.disk_limit()) / 4);
         let files = self.files.lock();
         let later = files.names.range::<str, _>((Bound::Excluded(name), Bound::Unbounded));
-        let in_folder = later.take_while(|(other, _)| kind(other).0 == kind(name).0);
-        for (other, node) in in_folder.filter(|(other, _)| kind(other) == kind(name)).take(AHEAD.0) {
+        let in_same_dir = later.take_while(|(other, _)| dir_and_suffix(other).0 == dir_and_suffix(name).0);
+        for (other, node) in
+            in_same_dir.filter(|(other, _)| dir_and_suffix(other) == dir_and_suffix(name)).take(PREFETCH_LIMITS.0)
+        {
             let DataDirEntry::File(inode) = node else { continue };
-            let Some(left) = room.checked_sub(inode.len()) else { break };
-            room = left;
+            let Some(left) = budget.checked_sub(inode.len()) else { break };
+            budget = left;
             // The table has the bytes of a smaller file.
             if inode.len() >= LIMITS.resting_tail && !inode.is_cached.swap(true, Relaxed) {
                 let (shared, inode, other) = (self.clone(), inode.clone(), other.clone());
-                self.tasks.supervisor().spawn_blocking(&self.runtime, move || shared.load_in_advance(&inode, &other));
+                self.tasks.supervisor().spawn_blocking(&self.runtime, move || shared.prefetch(&inode, &other));
             }
         }
     }
 
-    fn load_in_advance(self: &Arc<Self>, inode: &CachedInode, name: &str) {
+    fn prefetch(self: &Arc<Self>, inode: &CachedInode, name: &str) {
         let mut slot = inode.copy.lock();
         // The reader may have been faster, and its copy may have been dropped since.
         if inode.is_cached.load(Relaxed) {
@@ -102,7 +104,7 @@ impl ObjectStoreFsState {
         let mut idle = Vec::new();
         let mut busy = Vec::new();
         for (used_at, name, inode) in cached.iter().rev() {
-            let count = in_use.entry(kind(name)).or_default();
+            let count = in_use.entry(dir_and_suffix(name)).or_default();
             if *used_at >= recent && inode.was_used.load(Relaxed) && *count < IN_USE.0 {
                 *count += 1;
                 busy.push(inode);

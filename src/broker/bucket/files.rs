@@ -82,8 +82,8 @@ impl DataDirInodeTable {
     }
 
     /// Returns everything in a folder and below it, with the rest of each name.
-    pub(crate) fn below<'a>(&'a self, folder: &str) -> impl Iterator<Item = (&'a str, &'a DataDirEntry)> + use<'a> {
-        let prefix = if folder.is_empty() { String::new() } else { format!("{folder}/") };
+    pub(crate) fn below<'a>(&'a self, dir: &str) -> impl Iterator<Item = (&'a str, &'a DataDirEntry)> + use<'a> {
+        let prefix = if dir.is_empty() { String::new() } else { format!("{dir}/") };
         let from = self.names.range::<str, _>((Bound::Included(prefix.as_str()), Bound::Unbounded));
         from.map_while(move |(name, node)| Some((name.strip_prefix(&prefix)?, node)))
     }
@@ -139,10 +139,10 @@ impl DataDirInodeTable {
 
     /// Takes the names from a node and all below it. Returns the nodes, with what followed `name` in their names.
     pub(crate) fn remove_tree(&mut self, name: &str, now: Duration) -> Vec<(String, DataDirEntry)> {
-        let mut ends = vec![String::new()];
-        ends.extend(self.below(name).map(|(rest, _)| format!("/{rest}")));
-        let remove = |end: String| self.remove(&format!("{name}{end}"), now).map(|node| (end, node));
-        ends.into_iter().filter_map(remove).collect()
+        let mut suffixes = vec![String::new()];
+        suffixes.extend(self.below(name).map(|(rest, _)| format!("/{rest}")));
+        let remove = |suffix: String| self.remove(&format!("{name}{suffix}"), now).map(|node| (suffix, node));
+        suffixes.into_iter().filter_map(remove).collect()
     }
 
     /// Records that a file was written, and has `len` bytes.
@@ -160,8 +160,9 @@ impl DataDirInodeTable {
         self.grown.remove(&inode.id());
         inode.id.store(self.next_id(), Relaxed);
         inode.stored_len.store(0, Relaxed);
-        let is_it = |node: &DataDirEntry| matches!(node, DataDirEntry::File(other) if Arc::ptr_eq(other, inode));
-        if let Some(name) = self.names.iter().find(|(_, node)| is_it(node)).map(|(name, _)| name.clone()) {
+        let is_same_inode =
+            |node: &DataDirEntry| matches!(node, DataDirEntry::File(other) if Arc::ptr_eq(other, inode));
+        if let Some(name) = self.names.iter().find(|(_, node)| is_same_inode(node)).map(|(name, _)| name.clone()) {
             self.name_changed(&name, inode.len(), now);
         }
     }
@@ -207,13 +208,16 @@ impl DataDirInodeTable {
             };
             names.push((name, entry));
         }
-        let noted = |inode: &Arc<CachedInode>| FilePendingUpload {
+        let pending_upload = |inode: &Arc<CachedInode>| FilePendingUpload {
             id: inode.id(),
             len: inode.len(),
             modified: inode.modified(),
         };
         self.bytes_in_round = self.pending.take_changes();
         self.rounds += 1;
-        (DataDirChangeSet { names, files: inodes.values().map(noted).collect(), is_last: self.is_closing }, inodes)
+        (
+            DataDirChangeSet { names, files: inodes.values().map(pending_upload).collect(), is_last: self.is_closing },
+            inodes,
+        )
     }
 }

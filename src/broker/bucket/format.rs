@@ -208,7 +208,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn an_object_reads_back_and_no_other_byte_goes_unnoticed(
+        fn journal_object_round_trips_and_corruption_is_detected(
             changes in prop::collection::vec(change(), 0..8), is_closed: bool, at: usize, flip in 1..=255_u8,
         ) {
             let bytes = encode(NAME, is_closed, &changes);
@@ -223,7 +223,7 @@ mod tests {
         }
 
         #[test]
-        fn any_content_is_read_without_a_panic(content: Vec<u8>) {
+        fn decoding_arbitrary_content_does_not_panic(content: Vec<u8>) {
             let header = encode(NAME, false, &[]);
             let bytes = [&header[MAGIC.len() + 2..header.len() - 4], &content].concat();
             let _ = get_content(NAME, bytes.into());
@@ -231,14 +231,14 @@ mod tests {
     }
 
     #[test]
-    fn a_later_version_is_refused_as_such() {
+    fn decode_reports_newer_format_version_as_too_new() {
         let mut bytes = b"SLBJ\0\x02anything".to_vec();
         bytes.put_u32(crc32c::crc32c(&bytes));
         assert!(matches!(decode(NAME, bytes.into()), Err(BucketErrorKind::TooNew { version: 2, .. })));
     }
 
     #[test]
-    fn a_name_outside_the_data_dir_is_refused() {
+    fn decode_rejects_name_outside_the_data_directory() {
         let bytes = encode(
             NAME,
             false,

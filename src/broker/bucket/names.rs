@@ -44,12 +44,12 @@ pub(crate) const CHUNKS: &str = "chunks";
 impl ObjectName {
     /// Returns the object with this name; `None` for a name of another form.
     pub(crate) fn parse(text: &str) -> Option<ObjectName> {
-        let (folder, name) = text.split_once('/')?;
+        let (prefix, name) = text.split_once('/')?;
         let (name, suffix) = name.split_once('.').unwrap_or((name, ""));
         let (epoch, number) = name.split_once('-').unwrap_or((name, "0"));
         let epoch = epoch.parse().ok()?;
         let number = number.parse().ok()?;
-        let object = match folder {
+        let object = match prefix {
             JOURNAL => ObjectName::Journal(JournalObjectName { epoch, number, is_checkpoint: suffix == "checkpoint" }),
             CHUNKS => ObjectName::Chunk(ChunkObjectName { epoch, number }),
             _ => ObjectName::Claim(epoch),
@@ -89,7 +89,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_names_of_the_exact_form_are_objects() {
+    fn parse_accepts_only_canonical_object_names() {
         for name in ["writers/0000000003", "journal/0000000003-0000000000.checkpoint", "chunks/0000000003-0000000017"] {
             assert_eq!(ObjectName::parse(name).unwrap().to_string(), name);
         }

@@ -43,20 +43,20 @@ impl BucketOptions {
         local: SharedFs,
         clock: SharedClock,
     ) -> Result<BucketOptions, OpenStoreError> {
-        let keys = strandline_store::parse(&properties.get(key::OBJECT_STORE_OPTIONS).unwrap_or_default())?;
-        BucketOptions::with_keys(url, keys, properties, local, clock)
+        let store_options = strandline_store::parse(&properties.get(key::OBJECT_STORE_OPTIONS).unwrap_or_default())?;
+        BucketOptions::with_keys(url, store_options, properties, local, clock)
     }
 
     pub(crate) fn with_keys(
         url: &str,
-        keys: ObjectStoreOptions,
+        store_options: ObjectStoreOptions,
         properties: &ConfigValues,
         local: SharedFs,
         clock: SharedClock,
     ) -> Result<BucketOptions, OpenStoreError> {
         Ok(BucketOptions {
             url: url.to_owned(),
-            store: Store::open(url, &keys.without_retries())?,
+            store: Store::open(url, &store_options.without_retries())?,
             local,
             clock,
             cache_dir: properties.get(key::BUCKET_CACHE_DIR).map_or_else(std::env::temp_dir, PathBuf::from),

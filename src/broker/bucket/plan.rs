@@ -73,13 +73,13 @@ impl FileRangeToUpload {
 /// Returns the pieces of a round. Those of a file are in the order of its bytes.
 pub(crate) fn pieces(
     table: &DataDirManifest,
-    noted: &DataDirChangeSet,
+    change_set: &DataDirChangeSet,
     is_checkpoint: bool,
     limits: &UploadRoundLimits,
 ) -> Vec<FileRangeToUpload> {
     let mut pieces = Vec::new();
     let mut grown = BTreeSet::new();
-    for file in &noted.files {
+    for file in &change_set.files {
         let stored = table.files.get(&file.id);
         if stored.is_some_and(|stored| stored.len == file.len) {
             continue;
@@ -98,10 +98,10 @@ pub(crate) fn pieces(
         }
     }
     if is_checkpoint {
-        let removed = table.removed_by(noted.names.iter().map(|(name, entry)| (name, *entry)));
+        let removed = table.removed_by(change_set.names.iter().map(|(name, entry)| (name, *entry)));
         for (id, file) in &table.files {
-            let least = if file.has_grown { limits.tail } else { limits.resting_tail };
-            if file.len - file.chunked >= least && !grown.contains(id) && !removed.contains(id) {
+            let min_tail = if file.has_grown { limits.tail } else { limits.resting_tail };
+            if file.len - file.chunked >= min_tail && !grown.contains(id) && !removed.contains(id) {
                 pieces.extend(chunks(
                     FilePendingUpload { id: *id, len: file.len, modified: file.modified },
                     file.chunked,
@@ -133,22 +133,25 @@ mod tests {
     fn planned(stored: u64, has_grown: bool, len: u64, is_checkpoint: bool) -> Vec<(Range<u64>, bool)> {
         let mut table = DataDirManifest::default();
         table.apply(&[DataDirManifestEdit::Bytes(1, 0, vec![0; stored as usize].into())], !has_grown);
-        let noted = DataDirChangeSet {
+        let change_set = DataDirChangeSet {
             files: vec![FilePendingUpload { id: 1, len, modified: 0 }],
             ..DataDirChangeSet::default()
         };
-        pieces(&table, &noted, is_checkpoint, &LIMITS).into_iter().map(|piece| (piece.bytes, piece.is_chunk)).collect()
+        pieces(&table, &change_set, is_checkpoint, &LIMITS)
+            .into_iter()
+            .map(|piece| (piece.bytes, piece.is_chunk))
+            .collect()
     }
 
     #[test]
-    fn a_file_gets_chunks_at_once_only_if_it_grows_by_a_mib() {
+    fn file_is_chunked_immediately_only_if_it_grows_by_one_mib() {
         assert_eq!(planned(100, true, MIB + 99, false), [(100..MIB + 99, false)]);
         assert_eq!(planned(100, true, MIB + 100, false), [(0..MIB + 100, true)]);
         assert_eq!(planned(0, true, 9 * MIB, false), [(0..8 * MIB, true), (8 * MIB..9 * MIB, true)]);
     }
 
     #[test]
-    fn a_checkpoint_moves_large_and_resting_tails_into_chunks() {
+    fn checkpoint_moves_large_and_idle_tails_into_chunks() {
         assert_eq!(planned(131_000, true, 131_071, true), [(131_000..131_071, false)]);
         assert_eq!(planned(131_000, true, 131_072, true), [(0..131_072, true)]);
         assert_eq!(planned(1024, true, 1024, true), []);

@@ -26,7 +26,7 @@ use crate::names::{CHUNKS, ChunkObjectName, JOURNAL, JournalObjectName, ObjectNa
 use crate::table::{DataDirManifest, UploadedFileChunk};
 
 /// How many objects of the journal are read at once.
-const READ_AT_ONCE: usize = 32;
+const CONCURRENT_READS: usize = 32;
 /// How often the store may refuse to create a claim that does not exist.
 const MAX_CONFLICTS: usize = 20;
 
@@ -45,7 +45,7 @@ pub(crate) trait ObjectStoreOperations: Send + Sync {
     fn create(&self, object: ObjectName, bytes: Bytes) -> ObjectStoreFuture<'_, bool>;
 
     /// Returns the objects in a folder with their lengths, without names of another form.
-    fn list(&self, folder: &'static str) -> ObjectStoreFuture<'_, Vec<(ObjectName, u64)>>;
+    fn list(&self, prefix: &'static str) -> ObjectStoreFuture<'_, Vec<(ObjectName, u64)>>;
 
     /// Returns whether there is no object with any name.
     fn is_empty(&self) -> ObjectStoreFuture<'_, bool>;
@@ -116,7 +116,7 @@ impl WriterEpochClaim {
         objects: &dyn ObjectStoreOperations,
     ) -> Result<Option<RecoveredManifest>, BucketErrorKind> {
         let loaded = match load(objects).await {
-            Ok(None) => refuse_chunks(objects).await.map(|()| None),
+            Ok(None) => check_no_chunks(objects).await.map(|()| None),
             loaded => loaded,
         };
         if let Err(BucketErrorKind::Damaged(_)) = loaded {
@@ -150,7 +150,7 @@ pub(crate) async fn read_claim(
 }
 
 /// Checks that a store without a journal has no chunks either.
-async fn refuse_chunks(objects: &dyn ObjectStoreOperations) -> Result<(), BucketErrorKind> {
+async fn check_no_chunks(objects: &dyn ObjectStoreOperations) -> Result<(), BucketErrorKind> {
     match objects.list(CHUNKS).await?.first() {
         Some((chunk, _)) => Err(BucketErrorKind::Damaged(format!("it has {chunk}, but no checkpoint in {JOURNAL}/"))),
         None => Ok(()),
@@ -175,7 +175,7 @@ async fn load(objects: &dyn ObjectStoreOperations) -> Result<Option<RecoveredMan
         let content = format::decode(name, bytes.ok_or_else(|| missing(ObjectName::Journal(name)))?)?;
         Ok::<_, BucketErrorKind>((name, content))
     };
-    let mut contents = stream::iter(chain).map(read).buffered(READ_AT_ONCE);
+    let mut contents = stream::iter(chain).map(read).buffered(CONCURRENT_READS);
     let mut loaded = RecoveredManifest { epoch, ..RecoveredManifest::default() };
     while let Some((name, content)) = contents.try_next().await? {
         loaded.table.apply(&content.changes, name.is_checkpoint);

@@ -24,7 +24,7 @@ const RECHECK: Duration = Duration::from_secs(1);
 /// What a list or a deletion counts as, because it may need several pages.
 const PAGES: u64 = 16 * SLOWEST_RATE;
 /// The first and the longest pause between two attempts.
-const PAUSES: (Duration, Duration) = (Duration::from_millis(25), Duration::from_secs(1));
+const BACKOFF: (Duration, Duration) = (Duration::from_millis(25), Duration::from_secs(1));
 /// The number of attempts, and the time, after which a request with [`RetryPolicy::Brief`] fails.
 const BRIEF: (u32, Duration) = (8, Duration::from_secs(7));
 
@@ -78,7 +78,7 @@ pub(crate) struct RetryingStoreClient {
     clients: Arc<ObjectStoreClients>,
     root: Path,
     clock: SharedClock,
-    patience: Mutex<RetryPolicy>,
+    retry_policy: Mutex<RetryPolicy>,
     has_responded: AtomicBool,
     uploads: TransferLimiter,
     downloads: TransferLimiter,
@@ -90,13 +90,13 @@ impl RetryingStoreClient {
     pub(crate) fn new(
         clients: Arc<ObjectStoreClients>,
         clock: SharedClock,
-        patience: RetryPolicy,
+        policy: RetryPolicy,
     ) -> RetryingStoreClient {
         RetryingStoreClient {
             root: clients.current().root.clone(),
             clients,
             clock,
-            patience: Mutex::new(patience),
+            retry_policy: Mutex::new(policy),
             has_responded: AtomicBool::new(false),
             uploads: TransferLimiter::new(),
             downloads: TransferLimiter::new(),
@@ -104,8 +104,8 @@ impl RetryingStoreClient {
         }
     }
 
-    pub(crate) fn set_patience(&self, patience: RetryPolicy) {
-        *self.patience.lock() = patience;
+    pub(crate) fn set_patience(&self, policy: RetryPolicy) {
+        *self.retry_policy.lock() = policy;
     }
 
     /// Returns the error of a request that has failed repeatedly, and has not succeeded since.
@@ -123,10 +123,10 @@ impl RetryingStoreClient {
         parts.map(|part| part.as_ref().to_owned()).collect::<Vec<_>>().join("/")
     }
 
-    /// Repeats a request until it succeeds or the patience is exhausted. It transfers `len` bytes, over `link` if it has one.
+    /// Repeats a request until it succeeds or the patience is exhausted. It transfers `len` bytes, over `limiter` if it has one.
     async fn repeat<T, F>(
         &self,
-        link: Option<&TransferLimiter>,
+        limiter: Option<&TransferLimiter>,
         len: u64,
         request: impl Fn() -> F,
     ) -> Result<T, BucketErrorKind>
@@ -134,26 +134,26 @@ impl RetryingStoreClient {
         F: Future<Output = Result<T, Error>>,
     {
         let mut count = 0;
-        let mut pause = PAUSES.0;
-        let mut first_began = None;
+        let mut backoff = BACKOFF.0;
+        let mut first_started = None;
         let mut _trouble = None;
         loop {
-            let transfer = match link {
-                Some(link) => Some(link.admit(len).await),
+            let transfer = match limiter {
+                Some(limiter) => Some(limiter.admit(len).await),
                 None => None,
             };
             let store = self.store();
-            let began = self.clock.monotonic();
+            let started = self.clock.monotonic();
             let result = tokio::select! {
                 biased;
                 result = request() => result.map_err(|error| (StoreRequestFailure::of(&error), describe(&error))),
-                waited = self.time_out(transfer.as_ref(), len, began) => {
+                waited = self.time_out(transfer.as_ref(), len, started) => {
                     Err((StoreRequestFailure::Unreachable, format!("the store did not respond within {} s", waited.as_secs())))
                 }
             };
             let now = self.clock.monotonic();
             if let Some(transfer) = transfer {
-                transfer.finish(began, now, result.is_ok());
+                transfer.finish(started, now, result.is_ok());
             }
             if !matches!(result, Err((StoreRequestFailure::Unreachable, _))) {
                 self.has_responded.store(true, Ordering::Relaxed);
@@ -166,17 +166,17 @@ impl RetryingStoreClient {
                 self.clients.rejected(&store);
             }
             count += 1;
-            let elapsed = now - *first_began.get_or_insert(began);
+            let elapsed = now - *first_started.get_or_insert(started);
             let attempts =
                 StoreRetryState { count, elapsed, failure, has_responded: self.has_responded.load(Ordering::Relaxed) };
-            let patience = *self.patience.lock();
-            if let Some(cause) = patience.exhausted(attempts, &error) {
+            let retry_policy = *self.retry_policy.lock();
+            if let Some(cause) = retry_policy.exhausted(attempts, &error) {
                 return Err(cause);
             }
             tracing::debug!(url = store.url, %error, failures = count, "retrying a request to the object store");
             if count >= 2 {
                 // A running broker reports this through its health checks.
-                if matches!(patience, RetryPolicy::Startup(_))
+                if matches!(retry_policy, RetryPolicy::Startup(_))
                     && failure != StoreRequestFailure::Rejected
                     && self.trouble().is_none()
                 {
@@ -185,18 +185,18 @@ impl RetryingStoreClient {
                 *self.trouble.lock() = Arc::downgrade(&error);
                 _trouble = Some(error);
             }
-            self.clock.sleep(pause).await;
-            pause = PAUSES.1.min(2 * pause);
+            self.clock.sleep(backoff).await;
+            backoff = BACKOFF.1.min(2 * backoff);
         }
     }
 
     /// Waits until an attempt has timed out, and returns its duration.
-    async fn time_out(&self, transfer: Option<&InFlightTransfer<'_>>, len: u64, began: Duration) -> Duration {
+    async fn time_out(&self, transfer: Option<&InFlightTransfer<'_>>, len: u64, started: Duration) -> Duration {
         self.clock.sleep(time_for(len)).await;
-        while transfer.is_some_and(|transfer| self.clock.monotonic() < transfer.deadline(began)) {
+        while transfer.is_some_and(|transfer| self.clock.monotonic() < transfer.deadline(started)) {
             self.clock.sleep(RECHECK).await;
         }
-        self.clock.monotonic() - began
+        self.clock.monotonic() - started
     }
 
     fn store(&self) -> Arc<Store> {
@@ -257,14 +257,17 @@ impl ObjectStoreOperations for RetryingStoreClient {
         })
     }
 
-    fn list(&self, folder: &'static str) -> ObjectStoreFuture<'_, Vec<(ObjectName, u64)>> {
+    fn list(&self, prefix: &'static str) -> ObjectStoreFuture<'_, Vec<(ObjectName, u64)>> {
         Box::pin(async move {
-            let path = self.path(folder);
+            let path = self.path(prefix);
             let list = || self.store().objects().list(Some(&path)).try_collect::<Vec<_>>();
             // The journal has one page, and its list is the first request of a start.
-            let len = if folder == crate::names::JOURNAL { 0 } else { PAGES };
+            let len = if prefix == crate::names::JOURNAL { 0 } else { PAGES };
             let listed = self.repeat(None, len, list).await?;
-            Ok(listed.iter().filter_map(|it| Some((ObjectName::parse(&self.name(&it.location))?, it.size))).collect())
+            Ok(listed
+                .iter()
+                .filter_map(|object| Some((ObjectName::parse(&self.name(&object.location))?, object.size)))
+                .collect())
         })
     }
 
@@ -308,7 +311,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn startup_outlasts_only_transient_failures_of_a_store_that_has_responded() {
+    fn startup_keeps_retrying_only_transient_errors_after_a_response() {
         let timeout = Duration::from_secs(100);
         let is_retried = |failure, has_responded, seconds| {
             let attempts = StoreRetryState { count: 50, elapsed: Duration::from_secs(seconds), failure, has_responded };

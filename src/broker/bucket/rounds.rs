@@ -19,11 +19,11 @@ use crate::table::FileId;
 use crate::writer::JournalWriter;
 
 /// The pause between two checks of the claims, by which an idle broker notices its successor.
-const BETWEEN_CHECKS: Duration = Duration::from_secs(10);
+const CLAIM_CHECK_INTERVAL: Duration = Duration::from_secs(10);
 /// The pause before a deletion that has failed is tried again.
-const BETWEEN_DELETIONS: Duration = Duration::from_secs(30);
+const DELETE_RETRY_DELAY: Duration = Duration::from_secs(30);
 /// How long a closed data dir goes on deleting. The next start deletes the rest.
-const LAST_DELETIONS: Duration = Duration::from_secs(2);
+const FINAL_DELETE_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl ObjectStoreFsState {
     /// Stores the changes until the data dir is closed or fails. The first checkpoint is confirmed, and has these `chunks`.
@@ -32,12 +32,12 @@ impl ObjectStoreFsState {
         claim: WriterEpochClaim,
         writer: JournalWriter,
         chunks: BTreeSet<ChunkObjectName>,
-        pace: UploadScheduler,
+        scheduler: UploadScheduler,
     ) {
         let (garbage, deletions) = mpsc::unbounded_channel();
         let mut deleting = pin!(self.delete_garbage(&claim, chunks, deletions));
         let ended = tokio::select! {
-            ended = self.run_rounds(writer, pace, garbage) => ended,
+            ended = self.run_rounds(writer, scheduler, garbage) => ended,
             Err(cause) = self.check_claims(&claim) => Err(cause),
             // This goes on as long as the rounds do.
             () = &mut deleting => Err(BucketErrorKind::Closed),
@@ -45,7 +45,7 @@ impl ObjectStoreFsState {
         if ended.is_ok() {
             tokio::select! {
                 () = deleting => {}
-                () = self.clock.sleep(LAST_DELETIONS) => {}
+                () = self.clock.sleep(FINAL_DELETE_TIMEOUT) => {}
             }
         }
         self.end(ended);
@@ -54,22 +54,22 @@ impl ObjectStoreFsState {
     async fn run_rounds(
         self: &Arc<Self>,
         mut writer: JournalWriter,
-        mut pace: UploadScheduler,
+        mut scheduler: UploadScheduler,
         garbage: mpsc::UnboundedSender<Vec<ObjectName>>,
     ) -> Result<(), BucketErrorKind> {
         loop {
-            self.until_due(&pace).await;
+            self.until_due(&scheduler).await;
             let running = self.round.lock().await;
             // The hook may miss an append from here on, so its request must remain pending for the next round.
             self.files.lock().pending.clear_requests();
             let confirm = self.before_round.get().map(|before| before());
-            let (has_changes, (noted, inodes), number) = {
+            let (has_changes, (change_set, inodes), number) = {
                 let mut files = self.files.lock();
                 (files.pending.has_changes(), files.note(), files.rounds)
             };
-            let (is_last, files) = (noted.is_last, noted.files.clone());
+            let (is_last, files) = (change_set.is_last, change_set.files.clone());
             if has_changes || is_last {
-                pace.begin(self.clock.monotonic());
+                scheduler.begin(self.clock.monotonic());
                 let read = |id: FileId, range| {
                     let inode =
                         inodes.get(&id).ok_or_else(|| BucketErrorKind::Cache(format!("file {id} was not noted")))?;
@@ -77,7 +77,7 @@ impl ObjectStoreFsState {
                     bytes.map_err(|error| BucketErrorKind::Cache(error.to_string()))
                 };
                 // The receiver is dropped only with this task.
-                let _ = garbage.send(writer.round(&self.lasting, noted, &read).await?);
+                let _ = garbage.send(writer.round(&self.lasting, change_set, &read).await?);
             }
             for (file, inode) in files.iter().zip(inodes.values()) {
                 inode.stored_len.store(file.len, Relaxed);
@@ -102,11 +102,11 @@ impl ObjectStoreFsState {
         }
     }
 
-    async fn until_due(&self, pace: &UploadScheduler) {
+    async fn until_due(&self, scheduler: &UploadScheduler) {
         loop {
             let due = {
                 let files = self.files.lock();
-                if files.is_closing { Some(Duration::ZERO) } else { pace.due(&files.pending) }
+                if files.is_closing { Some(Duration::ZERO) } else { scheduler.due(&files.pending) }
             };
             match due {
                 Some(at) if at <= self.clock.monotonic() => return,
@@ -121,7 +121,7 @@ impl ObjectStoreFsState {
 
     async fn check_claims(&self, claim: &WriterEpochClaim) -> Result<Infallible, BucketErrorKind> {
         loop {
-            self.clock.sleep(BETWEEN_CHECKS).await;
+            self.clock.sleep(CLAIM_CHECK_INTERVAL).await;
             claim.check(&self.lasting).await?;
         }
     }
@@ -148,7 +148,7 @@ impl ObjectStoreFsState {
                     tracing::warn!(error = %self.error(cause), "could not delete obsolete objects")
                 }
             }
-            self.clock.sleep(BETWEEN_DELETIONS).await;
+            self.clock.sleep(DELETE_RETRY_DELAY).await;
         }
     }
 }

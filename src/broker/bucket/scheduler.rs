@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 /// How many unused rounds are saved.
-const SAVED: u32 = 200;
+const BURST_ROUNDS: u32 = 200;
 /// A round with this many bytes is due even if no request waits, and is not paced.
 const LARGE: u64 = 4 << 20;
 /// How long a change waits if no request waits for it.
@@ -102,14 +102,14 @@ impl UploadScheduler {
         if pending.bytes < pending.expected_bytes {
             gathered = gathered.max(pending.expected_until);
         }
-        let allowed = self.paid_at.saturating_sub(self.interval.saturating_mul(SAVED - 1));
+        let allowed = self.paid_at.saturating_sub(self.interval.saturating_mul(BURST_ROUNDS - 1));
         Some(if pending.bytes >= LARGE { gathered } else { gathered.max(allowed) })
     }
 
     /// Records that a round with changes begins.
     pub(crate) fn begin(&mut self, now: Duration) {
-        let most = now.saturating_add(self.interval.saturating_mul(SAVED));
-        self.paid_at = self.paid_at.max(now).saturating_add(self.interval).min(most);
+        let max_paid_at = now.saturating_add(self.interval.saturating_mul(BURST_ROUNDS));
+        self.paid_at = self.paid_at.max(now).saturating_add(self.interval).min(max_paid_at);
     }
 }
 
@@ -120,54 +120,54 @@ mod tests {
     const INTERVAL: Duration = Duration::from_millis(250);
 
     /// Runs a round for a request at `now`, and returns when it begins.
-    fn round(pace: &mut UploadScheduler, bytes: u64, now: Duration) -> Duration {
+    fn round(scheduler: &mut UploadScheduler, bytes: u64, now: Duration) -> Duration {
         let mut pending = PendingUploadChanges::default();
         pending.change(bytes, now);
         pending.need(now);
-        let begins = pace.due(&pending).unwrap();
-        pace.begin(begins);
-        begins
+        let start = scheduler.due(&pending).unwrap();
+        scheduler.begin(start);
+        start
     }
 
     #[test]
-    fn small_writes_use_the_saved_rounds_and_then_one_per_interval() {
-        let mut pace = UploadScheduler::new(INTERVAL);
+    fn small_writes_use_the_burst_allowance_then_one_round_per_interval() {
+        let mut scheduler = UploadScheduler::new(INTERVAL);
         let mut now = Duration::ZERO;
-        for _ in 0..SAVED {
-            let begins = round(&mut pace, 1, now);
-            assert_eq!(begins, now + QUIET);
-            now = begins;
+        for _ in 0..BURST_ROUNDS {
+            let start = round(&mut scheduler, 1, now);
+            assert_eq!(start, now + QUIET);
+            now = start;
         }
         let mut rounds = 0;
         while now < Duration::from_secs(3600) {
-            now = round(&mut pace, 1, now);
+            now = round(&mut scheduler, 1, now);
             rounds += 1;
         }
         assert_eq!(rounds, 4 * 3600);
-        assert_eq!(round(&mut pace, LARGE, now), now + QUIET);
+        assert_eq!(round(&mut scheduler, LARGE, now), now + QUIET);
     }
 
     #[test]
-    fn large_rounds_leave_no_debt() {
-        let mut pace = UploadScheduler::new(INTERVAL);
-        let now = (0..10_000).fold(Duration::ZERO, |now, _| round(&mut pace, LARGE, now));
-        assert!(round(&mut pace, 1, now) <= now + INTERVAL);
+    fn large_rounds_do_not_accumulate_rate_limit_debt() {
+        let mut scheduler = UploadScheduler::new(INTERVAL);
+        let now = (0..10_000).fold(Duration::ZERO, |now, _| round(&mut scheduler, LARGE, now));
+        assert!(round(&mut scheduler, 1, now) <= now + INTERVAL);
     }
 
     #[test]
-    fn a_change_without_a_request_is_stored_within_a_minute_and_nothing_else_is_due() {
-        let pace = UploadScheduler::new(INTERVAL);
+    fn unawaited_changes_are_due_after_a_fixed_delay() {
+        let scheduler = UploadScheduler::new(INTERVAL);
         let mut pending = PendingUploadChanges::default();
-        assert_eq!(pace.due(&pending), None);
+        assert_eq!(scheduler.due(&pending), None);
         for second in 0..20 {
             pending.change(1, Duration::from_secs(second));
         }
-        assert_eq!(pace.due(&pending), Some(UNAWAITED));
+        assert_eq!(scheduler.due(&pending), Some(UNAWAITED));
     }
 
     #[test]
-    fn a_round_waits_briefly_for_the_requests_that_replace_those_of_a_full_round() {
-        let (pace, end) = (UploadScheduler::new(INTERVAL), Duration::from_secs(1));
+    fn round_after_a_full_round_waits_briefly_for_new_requests() {
+        let (scheduler, end) = (UploadScheduler::new(INTERVAL), Duration::from_secs(1));
         let waiting = |confirmed_bytes| {
             let mut pending = PendingUploadChanges::default();
             pending.change(1_000_000, Duration::ZERO);
@@ -175,18 +175,18 @@ mod tests {
             pending.follow(confirmed_bytes, end);
             pending
         };
-        assert_eq!(pace.due(&waiting(FULL - 1)), Some(QUIET));
+        assert_eq!(scheduler.due(&waiting(FULL - 1)), Some(QUIET));
         let mut pending = waiting(4_000_000);
         for _ in 0..3 {
             pending.change(1_000_000, end);
-            assert_eq!(pace.due(&pending), Some(end + REFILLING));
+            assert_eq!(scheduler.due(&pending), Some(end + REFILLING));
         }
         assert!(pending.change(1_000_000, end));
-        assert!(pace.due(&pending) <= Some(end));
+        assert!(scheduler.due(&pending) <= Some(end));
     }
 
     #[test]
-    fn changes_without_a_pause_delay_a_round_only_briefly() {
+    fn continuous_changes_delay_a_round_only_briefly() {
         let mut pending = PendingUploadChanges::default();
         pending.need(Duration::ZERO);
         for millis in 0..100 {

@@ -113,7 +113,7 @@ mod tests {
     }
 
     #[test]
-    fn a_slow_link_carries_one_chunk_at_a_time_and_a_fast_one_eight() {
+    fn window_admits_one_chunk_on_a_slow_link_and_eight_on_a_fast_link() {
         let link = TransferLimiter::new();
         let concurrent_chunks = || PERMITS / link.weight(LIMITS.chunk);
         let transfer = |len, millis| admit(&link, len).finish(START, Duration::from_millis(millis), true);

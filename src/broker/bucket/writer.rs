@@ -18,7 +18,7 @@ use crate::protocol::{ObjectStoreOperations, WriterEpochClaim};
 use crate::table::{DataDirManifest, DataDirManifestEdit, FileId, UploadedFileChunk};
 
 /// How many bytes of chunks are in memory at most, and how many chunks.
-const UPLOADED_AT_ONCE: (u64, u64) = (64 << 20, 64);
+const CONCURRENT_UPLOAD_LIMITS: (u64, u64) = (64 << 20, 64);
 
 /// Returns bytes of a file that has grown.
 pub(crate) type FileRangeReader<'a> = &'a (dyn Fn(FileId, Range<u64>) -> Result<Bytes, BucketErrorKind> + Sync);
@@ -50,17 +50,17 @@ impl JournalWriter {
     pub(crate) async fn round(
         &mut self,
         objects: &dyn ObjectStoreOperations,
-        noted: DataDirChangeSet,
+        change_set: DataDirChangeSet,
         read: FileRangeReader<'_>,
     ) -> Result<Vec<ObjectName>, BucketErrorKind> {
-        let (is_checkpoint, pieces) = self.plan(&noted);
+        let (is_checkpoint, pieces) = self.plan(&change_set);
         let in_journal = bytes_in_journal(&pieces);
         let mut changes = self.upload(objects, pieces, read).await?;
-        changes.extend(noted.names.into_iter().map(|(name, entry)| DataDirManifestEdit::Name(name, entry)));
+        changes.extend(change_set.names.into_iter().map(|(name, entry)| DataDirManifestEdit::Name(name, entry)));
 
         let number = self.journal.last().map_or(0, |last| last.number + 1);
         let name = JournalObjectName { epoch: self.claim.epoch, number, is_checkpoint };
-        objects.put(ObjectName::Journal(name), self.encode(name, noted.is_last, &changes)).await?;
+        objects.put(ObjectName::Journal(name), self.encode(name, change_set.is_last, &changes)).await?;
         self.claim.check_next(objects).await?;
 
         let chunks = self.table.lock().apply(&changes, is_checkpoint);
@@ -75,13 +75,13 @@ impl JournalWriter {
     }
 
     /// Returns whether the next round is a checkpoint, and its pieces.
-    fn plan(&self, noted: &DataDirChangeSet) -> (bool, Vec<FileRangeToUpload>) {
+    fn plan(&self, change_set: &DataDirChangeSet) -> (bool, Vec<FileRangeToUpload>) {
         let table = self.table.lock();
-        let pieces = plan::pieces(&table, noted, false, &self.limits);
+        let pieces = plan::pieces(&table, change_set, false, &self.limits);
         let is_checkpoint = self.journal.is_empty()
             || self.journal.len() >= self.limits.journal_objects
             || self.journal_bytes + bytes_in_journal(&pieces) >= self.limits.journal_bytes;
-        if is_checkpoint { (true, plan::pieces(&table, noted, true, &self.limits)) } else { (false, pieces) }
+        if is_checkpoint { (true, plan::pieces(&table, change_set, true, &self.limits)) } else { (false, pieces) }
     }
 
     /// Uploads the pieces that are chunks, and returns the changes for all pieces.
@@ -92,7 +92,7 @@ impl JournalWriter {
         read: FileRangeReader<'_>,
     ) -> Result<Vec<DataDirManifestEdit>, BucketErrorKind> {
         let largest = pieces.iter().map(FileRangeToUpload::len).max().unwrap_or(0);
-        let at_once = (UPLOADED_AT_ONCE.0 / largest.max(1)).clamp(1, UPLOADED_AT_ONCE.1);
+        let concurrency = (CONCURRENT_UPLOAD_LIMITS.0 / largest.max(1)).clamp(1, CONCURRENT_UPLOAD_LIMITS.1);
         let mut named = Vec::with_capacity(pieces.len());
         for piece in pieces {
             let chunk = piece.is_chunk.then_some(ChunkObjectName { epoch: self.claim.epoch, number: self.chunk_count });
@@ -107,7 +107,7 @@ impl JournalWriter {
             objects.put(ObjectName::Chunk(name), bytes).await?;
             Ok(DataDirManifestEdit::Chunk(piece.file, piece.modified, chunk))
         };
-        stream::iter(named).map(store).buffered(at_once as usize).try_collect().await
+        stream::iter(named).map(store).buffered(concurrency as usize).try_collect().await
     }
 
     /// Returns the bytes of a piece. Those that the table has are taken from there, because their file may be absent.

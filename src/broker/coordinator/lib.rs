@@ -49,7 +49,7 @@ mod tests {
     use super::partition_for;
 
     #[test]
-    fn a_group_maps_to_the_same_partition_as_in_java() {
+    fn partition_for_matches_java_string_hash() {
         // "abc".hashCode() is 96354, "g".hashCode() is 103, "polygenelubricants".hashCode() is MIN_VALUE.
         assert_eq!(partition_for("abc", 50), 96354 % 50);
         assert_eq!(partition_for("g", 50), 3);

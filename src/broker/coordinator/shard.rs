@@ -44,7 +44,7 @@ pub(super) use shares::{PendingShareGroupChange, ShareGroupPostWriteActions};
 pub(super) use streams::PendingStreamsGroupChange;
 
 /// The maximum number of records in one write. The expiry of many offsets is split into several writes.
-const MAX_RECORDS_A_WRITE: usize = 1_000;
+const MAX_RECORDS_PER_WRITE: usize = 1_000;
 
 /// The part of the broker's configuration that the coordinator uses.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -236,16 +236,16 @@ impl GroupCoordinatorShard {
         now: Timestamp,
     ) -> GroupCoordinatorResult {
         let mut step = GroupCoordinatorResult::default();
-        let refused = |step: &mut GroupCoordinatorResult, error| {
+        let reject = |step: &mut GroupCoordinatorResult, error| {
             step.reply(token, JoinGroupReply::error(&request.member_id, error));
         };
         if request.group_id.is_empty() {
-            refused(&mut step, ErrorCode::INVALID_GROUP_ID);
+            reject(&mut step, ErrorCode::INVALID_GROUP_ID);
             return step;
         }
         let session = i64::from(request.session_timeout_ms);
         if !(self.config.min_session_timeout_ms..=self.config.max_session_timeout_ms).contains(&session) {
-            refused(&mut step, ErrorCode::INVALID_SESSION_TIMEOUT);
+            reject(&mut step, ErrorCode::INVALID_SESSION_TIMEOUT);
             return step;
         }
         let group_id = request.group_id.clone();
@@ -256,7 +256,7 @@ impl GroupCoordinatorShard {
                 tombstones = group.tombstones();
             }
             Some((Group::Share(_) | Group::Streams(_), _)) => {
-                refused(&mut step, ErrorCode::INCONSISTENT_GROUP_PROTOCOL);
+                reject(&mut step, ErrorCode::INCONSISTENT_GROUP_PROTOCOL);
                 return step;
             }
             _ => {}
@@ -264,7 +264,7 @@ impl GroupCoordinatorShard {
         let is_new = !self.groups.contains_key(&group_id) || !tombstones.is_empty();
         if is_new {
             if !request.member_id.is_empty() {
-                refused(&mut step, ErrorCode::UNKNOWN_MEMBER_ID);
+                reject(&mut step, ErrorCode::UNKNOWN_MEMBER_ID);
                 return step;
             }
             self.groups.insert(group_id.clone(), Group::Classic(ClassicGroup::new(&group_id, now)));
@@ -495,11 +495,11 @@ impl GroupCoordinatorShard {
     }
 
     fn apply_in_pieces(&mut self, step: &mut GroupCoordinatorResult, records: Vec<GroupRecord>) {
-        for piece in records.chunks(MAX_RECORDS_A_WRITE) {
+        for batch in records.chunks(MAX_RECORDS_PER_WRITE) {
             self.writes.begin(
                 step,
-                piece.to_vec(),
-                GroupPostWriteActions::ApplyRecords { reply: None, records: piece.to_vec() },
+                batch.to_vec(),
+                GroupPostWriteActions::ApplyRecords { reply: None, records: batch.to_vec() },
             );
         }
     }

@@ -72,14 +72,14 @@ impl CoordinatorTimers {
 
     /// Removes all deadlines of a group.
     pub(super) fn cancel_group(&mut self, group: &str) {
-        let of_group = |key: &CoordinatorTimerKey| match key {
+        let belongs_to_group = |key: &CoordinatorTimerKey| match key {
             CoordinatorTimerKey::Session { group_id, .. }
             | CoordinatorTimerKey::Join { group_id }
             | CoordinatorTimerKey::Sync { group_id }
             | CoordinatorTimerKey::Revocation { group_id, .. }
             | CoordinatorTimerKey::Assignment { group_id } => group_id == group,
         };
-        self.order.retain(|(_, key)| !of_group(key));
-        self.deadlines.retain(|key, _| !of_group(key));
+        self.order.retain(|(_, key)| !belongs_to_group(key));
+        self.deadlines.retain(|key, _| !belongs_to_group(key));
     }
 }

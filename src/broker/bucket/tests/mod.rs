@@ -69,8 +69,8 @@ impl Site {
     }
 
     /// Returns the names of the objects in a folder, in order.
-    fn names(&self, folder: &str) -> Vec<String> {
-        let listed: Vec<_> = wait(self.objects.list(Some(&format!("events/{folder}").into())).try_collect()).unwrap();
+    fn names(&self, prefix: &str) -> Vec<String> {
+        let listed: Vec<_> = wait(self.objects.list(Some(&format!("events/{prefix}").into())).try_collect()).unwrap();
         listed.iter().map(|object| object.location.as_ref()["events/".len()..].to_owned()).collect()
     }
 

@@ -181,7 +181,7 @@ impl Actor {
         }
         // With this flaw, the only reading of the next claim is that before the write.
         let has_early_check = self.has(Flaw::ReadsTheNextClaimBeforeTheJournalIsWritten);
-        let blind = Blind(self.clone());
+        let blind = ActorWithoutReads(self.clone());
         let objects: &dyn ObjectStoreOperations = if has_early_check { &blind } else { self };
         let table = Arc::new(Mutex::new(table));
         let mut writer = JournalWriter::new(claim.clone(), table.clone(), LIMITS);
@@ -192,12 +192,12 @@ impl Actor {
         let rounds = async {
             let garbage = garbage;
             loop {
-                let (next, noted, files) = self.change(round);
+                let (next, change_set, files) = self.change(round);
                 let read = |id: FileId, range: std::ops::Range<u64>| {
                     let (_, bytes) = files.values().find(|(other, _)| *other == id).unwrap();
                     Ok(Bytes::copy_from_slice(&bytes[range.start as usize..range.end as usize]))
                 };
-                let unneeded = writer.round(objects, noted, &read).await?;
+                let unneeded = writer.round(objects, change_set, &read).await?;
                 self.history.lock().confirm(next);
                 garbage.send(unneeded).unwrap();
                 round = next;
@@ -239,20 +239,20 @@ impl Actor {
         let [grown, removed, len] = [self.below(3), self.below(9), 1 + self.below(14)];
         let mut history = self.history.lock();
         let (round, mut files) = (history.rounds.len(), history.rounds[parent].1.clone());
-        let mut noted = DataDirChangeSet::default();
+        let mut change_set = DataDirChangeSet::default();
         if removed != grown && files.remove(&removed.to_string()).is_some() {
-            noted.names.push((removed.to_string(), None));
+            change_set.names.push((removed.to_string(), None));
         }
         files.insert("round".to_owned(), (2 * round as u64, (round as u16).to_be_bytes().to_vec()));
         let (_, bytes) = files.entry(grown.to_string()).or_insert((2 * round as u64 + 1, Vec::new()));
         bytes.extend(std::iter::repeat_n(round as u8, len));
         for name in ["round".to_owned(), grown.to_string()] {
             let (id, bytes) = &files[&name];
-            noted.files.push(FilePendingUpload { id: *id, len: bytes.len() as u64, modified: 0 });
-            noted.names.push((name, Some(DataDirManifestEntry::File(*id))));
+            change_set.files.push(FilePendingUpload { id: *id, len: bytes.len() as u64, modified: 0 });
+            change_set.names.push((name, Some(DataDirManifestEntry::File(*id))));
         }
         history.rounds.push((parent, files.clone()));
-        (round, noted, files)
+        (round, change_set, files)
     }
 
     /// Checks what a start would load at this moment.
@@ -282,9 +282,9 @@ impl Actor {
 }
 
 /// An actor that finds no claims.
-struct Blind(Actor);
+struct ActorWithoutReads(Actor);
 
-impl ObjectStoreOperations for Blind {
+impl ObjectStoreOperations for ActorWithoutReads {
     fn get(&self, _: ObjectName, _: u64) -> ObjectStoreFuture<'_, Option<Bytes>> {
         async { Ok(None) }.boxed()
     }
@@ -367,7 +367,7 @@ fn no_confirmed_round_is_lost_or_changed() {
 }
 
 #[test]
-fn each_step_of_the_protocol_is_needed() {
+fn simulation_detects_every_injected_protocol_flaw() {
     let flaws = [
         Flaw::ConfirmsWithoutReadingTheNextClaim,
         Flaw::ReadsTheNextClaimBeforeTheJournalIsWritten,

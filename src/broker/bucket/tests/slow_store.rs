@@ -42,7 +42,7 @@ pub(super) enum Request {
 }
 
 #[derive(Debug)]
-enum Answer {
+enum Response {
     Done(bool),
     Bytes(Option<Bytes>),
     Listed(Vec<(ObjectName, u64)>),
@@ -50,19 +50,19 @@ enum Answer {
 
 /// A request on its way.
 #[derive(Debug)]
-pub(super) struct Flight {
+pub(super) struct InFlightRequest {
     /// The actor that waits for it; `None` for the late copy of a request.
     pub(super) actor: Option<usize>,
     /// For how many steps it is held up.
     pub(super) delay: usize,
     request: Request,
-    sender: Option<oneshot::Sender<Answer>>,
+    sender: Option<oneshot::Sender<Response>>,
 }
 
 #[derive(Debug)]
 pub(super) struct SlowStore {
     pub(super) objects: BTreeMap<ObjectName, Bytes>,
-    pub(super) flights: Vec<Flight>,
+    pub(super) flights: Vec<InFlightRequest>,
     pub(super) dice: Dice,
     /// With lists in no order, a checkpoint is not written again late: see `protocol`.
     has_ordered_lists: bool,
@@ -76,17 +76,17 @@ impl SlowStore {
 
     /// Lets a request go on by one step. Returns whether it may have changed the store.
     pub(super) fn advance(&mut self, index: usize) -> bool {
-        let Flight { actor, request, sender, .. } = self.flights.swap_remove(index);
+        let InFlightRequest { actor, request, sender, .. } = self.flights.swap_remove(index);
         let is_write = matches!(request, Request::Put(..) | Request::Create(..) | Request::Delete(_));
         let may_repeat =
             self.has_ordered_lists || !matches!(request, Request::Put(object, _) if object.is_checkpoint());
         if is_write && may_repeat && self.dice.one_in(6) {
-            self.flights.push(Flight { actor: None, delay: 0, request: request.clone(), sender: None });
+            self.flights.push(InFlightRequest { actor: None, delay: 0, request: request.clone(), sender: None });
         }
         let delay = self.delay();
         match self.apply(request) {
-            Ok(answer) => drop(sender.map(|sender| sender.send(answer))),
-            Err(request) => self.flights.push(Flight { actor, delay, request, sender }),
+            Ok(response) => drop(sender.map(|sender| sender.send(response))),
+            Err(request) => self.flights.push(InFlightRequest { actor, delay, request, sender }),
         }
         is_write
     }
@@ -96,32 +96,32 @@ impl SlowStore {
     }
 
     /// Returns the answer, or what is left of the request.
-    fn apply(&mut self, request: Request) -> Result<Answer, Request> {
+    fn apply(&mut self, request: Request) -> Result<Response, Request> {
         match request {
-            Request::Get(object) => Ok(Answer::Bytes(self.objects.get(&object).cloned())),
-            Request::Put(object, bytes) => Ok(Answer::Done(self.objects.insert(object, bytes).is_none())),
+            Request::Get(object) => Ok(Response::Bytes(self.objects.get(&object).cloned())),
+            Request::Put(object, bytes) => Ok(Response::Done(self.objects.insert(object, bytes).is_none())),
             // A conflict with another request creates nothing.
             Request::Create(object, _) if self.objects.contains_key(&object) || self.dice.one_in(8) => {
-                Ok(Answer::Done(false))
+                Ok(Response::Done(false))
             }
             Request::Create(object, bytes) => {
                 self.objects.insert(object, bytes);
                 // If the answer is lost, the next attempt is refused.
-                Ok(Answer::Done(!self.dice.one_in(4)))
+                Ok(Response::Done(!self.dice.one_in(4)))
             }
-            Request::Delete(object) => Ok(Answer::Done(self.objects.remove(&object).is_some())),
-            Request::List(folder, seen, found) if !self.has_ordered_lists && seen.is_empty() => {
-                Err(Request::ListOf(self.after(folder, None).collect(), found))
+            Request::Delete(object) => Ok(Response::Done(self.objects.remove(&object).is_some())),
+            Request::List(prefix, seen, found) if !self.has_ordered_lists && seen.is_empty() => {
+                Err(Request::ListOf(self.after(prefix, None).collect(), found))
             }
-            Request::List(folder, mut seen, mut found) => {
-                let Some(next) = self.after(folder, seen.last().copied()).next() else {
-                    return Ok(Answer::Listed(found));
+            Request::List(prefix, mut seen, mut found) => {
+                let Some(next) = self.after(prefix, seen.last().copied()).next() else {
+                    return Ok(Response::Listed(found));
                 };
                 seen.insert(next);
                 found.push((next, 0));
-                Err(Request::List(folder, seen, found))
+                Err(Request::List(prefix, seen, found))
             }
-            Request::ListOf(left, found) if left.is_empty() => Ok(Answer::Listed(found)),
+            Request::ListOf(left, found) if left.is_empty() => Ok(Response::Listed(found)),
             Request::ListOf(mut left, mut found) => {
                 let next = left.swap_remove(self.dice.below(left.len()));
                 found.extend(self.objects.contains_key(&next).then_some((next, 0)));
@@ -131,14 +131,14 @@ impl SlowStore {
     }
 
     /// Returns the objects in a folder after one.
-    fn after(&self, folder: &'static str, last: Option<ObjectName>) -> impl Iterator<Item = ObjectName> {
+    fn after(&self, prefix: &'static str, last: Option<ObjectName>) -> impl Iterator<Item = ObjectName> {
         let later = self.objects.range((last.map_or(Bound::Unbounded, Bound::Excluded), Bound::Unbounded));
-        later.map(|(object, _)| *object).filter(move |object| is_in(*object, folder))
+        later.map(|(object, _)| *object).filter(move |object| is_in(*object, prefix))
     }
 }
 
-fn is_in(object: ObjectName, folder: &str) -> bool {
-    matches!((object, folder), (ObjectName::Journal(_), "journal") | (ObjectName::Chunk(_), "chunks"))
+fn is_in(object: ObjectName, prefix: &str) -> bool {
+    matches!((object, prefix), (ObjectName::Journal(_), "journal") | (ObjectName::Chunk(_), "chunks"))
 }
 
 /// The requests of one actor.
@@ -155,30 +155,30 @@ impl Line {
         drop(self.send(request));
     }
 
-    fn send(&self, request: Request) -> oneshot::Receiver<Answer> {
+    fn send(&self, request: Request) -> oneshot::Receiver<Response> {
         let (sender, receiver) = oneshot::channel();
         let mut store = self.store.lock();
         match (self.actor, request) {
-            (None, Request::Get(object)) => drop(sender.send(Answer::Bytes(store.objects.get(&object).cloned()))),
+            (None, Request::Get(object)) => drop(sender.send(Response::Bytes(store.objects.get(&object).cloned()))),
             (None, Request::List(folder, ..)) => {
-                drop(sender.send(Answer::Listed(store.after(folder, None).map(|object| (object, 0)).collect())));
+                drop(sender.send(Response::Listed(store.after(folder, None).map(|object| (object, 0)).collect())));
             }
             (actor, request) => {
                 let delay = store.delay();
-                store.flights.push(Flight { actor, delay, request, sender: Some(sender) });
+                store.flights.push(InFlightRequest { actor, delay, request, sender: Some(sender) });
             }
         }
         receiver
     }
 
-    fn ask<T: 'static>(&self, request: Request, read: fn(Answer) -> Option<T>) -> ObjectStoreFuture<'_, T> {
+    fn ask<T: 'static>(&self, request: Request, read: fn(Response) -> Option<T>) -> ObjectStoreFuture<'_, T> {
         self.send(request).map(move |answer| Ok(read(answer.unwrap()).unwrap())).boxed()
     }
 }
 
 impl ObjectStoreOperations for Line {
     fn get(&self, object: ObjectName, _len: u64) -> ObjectStoreFuture<'_, Option<Bytes>> {
-        self.ask(Request::Get(object), |answer| if let Answer::Bytes(bytes) = answer { Some(bytes) } else { None })
+        self.ask(Request::Get(object), |answer| if let Response::Bytes(bytes) = answer { Some(bytes) } else { None })
     }
 
     fn put(&self, object: ObjectName, bytes: Bytes) -> ObjectStoreFuture<'_, ()> {
@@ -186,12 +186,12 @@ impl ObjectStoreOperations for Line {
     }
 
     fn create(&self, object: ObjectName, bytes: Bytes) -> ObjectStoreFuture<'_, bool> {
-        self.ask(Request::Create(object, bytes), |answer| Some(matches!(answer, Answer::Done(true))))
+        self.ask(Request::Create(object, bytes), |answer| Some(matches!(answer, Response::Done(true))))
     }
 
     fn list(&self, folder: &'static str) -> ObjectStoreFuture<'_, Vec<(ObjectName, u64)>> {
         let request = Request::List(folder, BTreeSet::new(), Vec::new());
-        self.ask(request, |answer| if let Answer::Listed(found) = answer { Some(found) } else { None })
+        self.ask(request, |answer| if let Response::Listed(found) = answer { Some(found) } else { None })
     }
 
     fn is_empty(&self) -> ObjectStoreFuture<'_, bool> {

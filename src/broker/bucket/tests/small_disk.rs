@@ -20,7 +20,7 @@ fn evict(bucket: &ObjectStoreFs, name: &str) {
 }
 
 #[test]
-fn a_growing_file_keeps_only_its_end_and_appends_without_a_download() {
+fn eviction_keeps_tail_of_growing_file_so_appends_need_no_download() {
     let site = Site::new();
     let bucket = site.open();
     store(&bucket, "log", &vec![1; 2 * MIB]).unwrap();
@@ -37,19 +37,19 @@ fn a_growing_file_keeps_only_its_end_and_appends_without_a_download() {
 
 #[test]
 #[allow(unsafe_code)]
-fn eviction_at_any_moment_never_changes_the_content_of_a_file() {
+fn random_evictions_never_change_file_content() {
     for seed in 0..12 {
-        let mut dice = Dice(seed);
+        let mut rng = Dice(seed);
         let site = Site::new();
         let bucket = site.open();
         let file = bucket.open(&path("log"), OpenMode::Create).unwrap();
         let mut expected = vec![0];
         append(bucket.as_ref(), "log", &expected);
         for step in 1..50 {
-            let position = dice.below(expected.len());
-            match dice.below(13) {
+            let position = rng.below(expected.len());
+            match rng.below(13) {
                 0..4 => {
-                    let bytes = vec![step; dice.below(2) * MIB + dice.below(100)];
+                    let bytes = vec![step; rng.below(2) * MIB + rng.below(100)];
                     append(bucket.as_ref(), "log", &bytes);
                     expected.extend_from_slice(&bytes);
                 }

@@ -108,7 +108,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(48))]
 
     #[test]
-    fn a_start_has_a_state_that_the_files_had_since_the_last_confirmed_round(
+    fn recovery_yields_a_state_at_or_after_the_last_confirmed_round(
         steps in prop::collection::vec(step(), 1..60), has_cache: bool,
     ) {
         let mut site = Site::new();

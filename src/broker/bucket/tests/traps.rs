@@ -20,7 +20,7 @@ const MIB: usize = 1 << 20;
 const FIRST_CHECKPOINT: &str = "journal/0000000001-0000000000.checkpoint";
 
 /// Runs `work` while the clock of a site runs as fast as it can. Returns the result, and how much time has passed.
-fn in_fast_time<T: Send>(site: &mut Site, work: impl FnOnce(&Site) -> T + Send) -> (T, Duration) {
+fn with_fast_clock<T: Send>(site: &mut Site, work: impl FnOnce(&Site) -> T + Send) -> (T, Duration) {
     let clock = ManualClock::new(0);
     site.options.clock = clock.clone();
     std::thread::scope(|scope| {
@@ -45,7 +45,7 @@ pub(super) fn count(site: &Site, name: &'static str) -> Arc<AtomicUsize> {
 }
 
 #[test]
-fn a_broker_that_was_paused_while_two_successors_started_and_collected_confirms_nothing() {
+fn paused_writer_is_fenced_even_after_successors_collect_garbage() {
     let site = Site::new();
     let paused = site.open();
     store(&paused, "log", b"first").unwrap();
@@ -59,7 +59,7 @@ fn a_broker_that_was_paused_while_two_successors_started_and_collected_confirms_
 }
 
 #[test]
-fn a_claim_whose_answer_is_lost_takes_one_epoch() {
+fn claim_with_lost_response_uses_only_one_epoch() {
     let site = Site::new();
     let mut is_first = true;
     site.faulty.set(move |request, _| match request == "put" && std::mem::take(&mut is_first) {
@@ -71,7 +71,7 @@ fn a_claim_whose_answer_is_lost_takes_one_epoch() {
 }
 
 #[test]
-fn a_start_needs_no_pause_of_the_running_broker() {
+fn takeover_succeeds_while_the_old_broker_keeps_writing() {
     let site = Site::new();
     let (running, writes) = (site.open(), AtomicUsize::new(0));
     std::thread::scope(|scope| {
@@ -90,13 +90,13 @@ fn a_start_needs_no_pause_of_the_running_broker() {
 }
 
 #[test]
-fn a_missing_chunk_or_a_failing_store_never_looks_like_a_missing_or_short_file() {
+fn store_errors_never_look_like_a_missing_or_short_file() {
     let mut site = Site::new();
     let first = site.open();
     append(first.as_ref(), "other", b"small");
     store(&first, "log", &vec![7; 2 * MIB]).unwrap();
     first.close_blocking().unwrap();
-    in_fast_time(&mut site, |site| {
+    with_fast_clock(&mut site, |site| {
         let bucket = site.reader();
         let failure = || content(bucket.as_ref(), "log").unwrap_err();
         site.faulty.set(|_, _| InjectedStoreFault::Refused);
@@ -113,7 +113,7 @@ fn a_missing_chunk_or_a_failing_store_never_looks_like_a_missing_or_short_file()
 }
 
 #[test]
-fn a_start_refuses_a_damaged_journal_and_changes_nothing_but_its_claim() {
+fn open_rejects_damaged_journal_and_writes_only_its_claim() {
     type Damage = fn(&Site);
     let damages: [(Damage, &str); 4] = [
         (
@@ -139,7 +139,7 @@ fn a_start_refuses_a_damaged_journal_and_changes_nothing_but_its_claim() {
 }
 
 #[test]
-fn a_folder_with_other_objects_is_refused_and_those_in_a_data_dir_stay() {
+fn open_rejects_foreign_prefix_and_never_deletes_foreign_objects() {
     let site = Site::new();
     site.put("notes.txt", b"mine");
     assert_eq!(site.try_open().unwrap_err().cause, BucketErrorKind::Foreign);
@@ -152,8 +152,8 @@ fn a_folder_with_other_objects_is_refused_and_those_in_a_data_dir_stay() {
 }
 
 #[test]
-fn an_idle_broker_notices_its_successor_or_the_loss_of_its_claim() {
-    let (causes, _) = in_fast_time(&mut Site::new(), |site| {
+fn idle_broker_detects_takeover_or_deleted_claim() {
+    let (causes, _) = with_fast_clock(&mut Site::new(), |site| {
         let (first, second) = (site.open(), site.open());
         let fenced = wait(first.failed()).unwrap().cause;
         site.delete("writers/0000000002");
@@ -163,13 +163,13 @@ fn an_idle_broker_notices_its_successor_or_the_loss_of_its_claim() {
 }
 
 #[test]
-fn without_the_store_a_start_fails_and_a_broker_ends_after_its_timeout() {
-    for fate in [InjectedStoreFault::Refused, InjectedStoreFault::Hangs] {
+fn store_outage_fails_startup_and_stops_broker_after_timeout() {
+    for fault in [InjectedStoreFault::Refused, InjectedStoreFault::Hangs] {
         let mut site = Site::new();
-        let ((), passed) = in_fast_time(&mut site, |site| {
+        let ((), elapsed) = with_fast_clock(&mut site, |site| {
             let bucket = site.open();
             store(&bucket, "log", b"kept").unwrap();
-            site.faulty.set(move |_, _| fate);
+            site.faulty.set(move |_, _| fault);
             let error = store(&bucket, "log", b" and not").unwrap_err().to_string();
             assert!(
                 error.contains("could not be written for 100 s, and nothing that was acknowledged is lost"),
@@ -179,17 +179,17 @@ fn without_the_store_a_start_fails_and_a_broker_ends_after_its_timeout() {
             site.faulty.set(|_, _| InjectedStoreFault::Works);
             assert_eq!(content(site.open().as_ref(), "log").unwrap().unwrap(), b"kept");
         });
-        assert!(passed >= Duration::from_secs(100));
+        assert!(elapsed >= Duration::from_secs(100));
     }
 }
 
 #[test]
-fn a_reader_says_so_if_a_start_may_drop_the_last_round() {
+fn reader_warns_that_unfinished_takeover_may_drop_last_round() {
     let mut site = Site::new();
     store(&site.open(), "log", b"first").unwrap();
     site.put("writers/0000000002", br#"{"host": "web-2", "time": 0}"#);
     let writes = count(&site, "put");
-    let (read, _) = in_fast_time(&mut site, |site| ObjectStoreFs::read(site.options.clone()));
+    let (read, _) = with_fast_clock(&mut site, |site| ObjectStoreFs::read(site.options.clone()));
     let (bucket, note) = read.unwrap().unwrap();
     assert!(note.unwrap().starts_with("a broker on host web-2 started a takeover"));
     assert_eq!(content(bucket.as_ref(), "log").unwrap().unwrap(), b"first");
@@ -197,7 +197,7 @@ fn a_reader_says_so_if_a_start_may_drop_the_last_round() {
 }
 
 #[test]
-fn a_file_that_is_replaced_by_the_same_bytes_and_a_local_file_cause_no_write() {
+fn identical_rewrites_and_local_only_files_are_not_uploaded() {
     let site = Site::new();
     let bucket = site.open();
     let replace = |name| {
@@ -212,7 +212,7 @@ fn a_file_that_is_replaced_by_the_same_bytes_and_a_local_file_cause_no_write() {
 }
 
 #[test]
-fn each_byte_is_kept_once_and_those_of_a_removed_file_are_deleted() {
+fn garbage_collection_removes_duplicate_and_deleted_data() {
     let site = Site::new();
     let bucket = site.open();
     store(&bucket, "removed", &vec![1; 3 * MIB]).unwrap();
@@ -227,7 +227,7 @@ fn each_byte_is_kept_once_and_those_of_a_removed_file_are_deleted() {
 }
 
 #[test]
-fn a_small_cache_holds_a_scan_of_more_and_each_chunk_is_loaded_once() {
+fn scan_larger_than_cache_downloads_each_chunk_once() {
     let mut site = Site::new();
     let names: Vec<String> = (0..40).map(|number| format!("{number:02}.log")).collect();
     let first = site.open();
@@ -245,7 +245,7 @@ fn a_small_cache_holds_a_scan_of_more_and_each_chunk_is_loaded_once() {
 }
 
 #[test]
-fn while_the_store_waits_a_copy_pauses_and_producers_are_refused_later() {
+fn upload_backlog_blocks_compaction_before_rejecting_producers() {
     let site = Site::new();
     let (bucket, is_released) = (site.open(), AtomicBool::new(false));
     site.faulty.set(|request, _| if request == "put" { InjectedStoreFault::Waits } else { InjectedStoreFault::Works });
@@ -294,7 +294,7 @@ fn a_cancelled_startup_claims_nothing() {
 }
 
 #[test]
-fn a_request_that_arrives_after_the_log_ends_were_noted_gets_another_round() {
+fn round_requested_during_pre_upload_hook_gets_another_round() {
     let bucket = Site::new().open();
     let (sender, confirmations) = std::sync::mpsc::channel();
     let late_writer = Mutex::new(Some(bucket.clone()));

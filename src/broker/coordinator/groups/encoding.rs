@@ -34,9 +34,9 @@ pub(super) fn member_key(group_id: &str, member_id: &str) -> Result<Bytes, Encod
     MemberKey { group_id: group_id.into(), member_id: member_id.into() }.to_bytes(0)
 }
 
-/// Returns the group and the member in a key. The member is empty unless the key is `of_member`.
-pub(super) fn ids_of(key: Bytes, of_member: bool) -> Result<(String, String), DecodeError> {
-    match of_member {
+/// Returns the group and the member in a key. The member is empty unless the key is `is_member_key`.
+pub(super) fn ids_of(key: Bytes, is_member_key: bool) -> Result<(String, String), DecodeError> {
+    match is_member_key {
         true => MemberKey::from_bytes(key, 0).map(|key| (key.group_id.into(), key.member_id.into())),
         false => Ok((GroupKey::from_bytes(key, 0)?.group_id.into(), String::new())),
     }

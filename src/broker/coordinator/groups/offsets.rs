@@ -239,11 +239,11 @@ impl OffsetStore {
             OffsetFetchSelection::Named(topics) => topics
                 .iter()
                 .map(|(name, topic_id, partitions)| {
-                    let of_this_topic = |offset: &&CommittedOffset| {
+                    let matches_topic_id = |offset: &&CommittedOffset| {
                         // If a topic was deleted and created again, it has another id, and its old offsets are invalid.
                         topic_id.is_zero() || offset.topic_id.is_zero() || offset.topic_id == *topic_id
                     };
-                    let fetched = |p: &i32| (*p, self.read(group_id, name, *p).filter(of_this_topic).cloned());
+                    let fetched = |p: &i32| (*p, self.read(group_id, name, *p).filter(matches_topic_id).cloned());
                     (name.clone(), partitions.iter().map(fetched).collect())
                 })
                 .collect(),
@@ -320,13 +320,10 @@ impl OffsetStore {
         for (topic, partitions) in topics {
             let subscribed = group.subscribes_to(topic);
             for (partition, offset) in partitions {
-                let since = if let OffsetExpirationCondition::Since(moment) = expiry {
-                    moment
-                } else {
-                    offset.commit_timestamp
-                };
+                let since =
+                    if let OffsetExpirationCondition::Since(time) = expiry { time } else { offset.commit_timestamp };
                 let expired = match offset.expire_timestamp {
-                    Some(moment) => now >= moment,
+                    Some(time) => now >= time,
                     None => now.saturating_sub(since) >= retention_ms,
                 };
                 if expired && !subscribed && !pending.contains(group.id(), topic, *partition) {

@@ -35,8 +35,8 @@ impl PendingTxnOffsets {
         (group_id, topic, partition): (&str, &str, i32),
         offset: CommittedOffset,
     ) {
-        let places = self.producers.entry(producer_id).or_default();
-        places.insert(place(group_id, topic, partition), Some(offset));
+        let offsets = self.producers.entry(producer_id).or_default();
+        offsets.insert(place(group_id, topic, partition), Some(offset));
     }
 
     /// Handles a plain commit (`replaced`) or a deletion of an offset.
@@ -45,29 +45,31 @@ impl PendingTxnOffsets {
             return;
         }
         let place = place(group_id, topic, partition);
-        self.producers.retain(|_, places| {
+        self.producers.retain(|_, offsets| {
             if !replaced {
-                places.remove(&place);
-            } else if let Some(offset) = places.get_mut(&place) {
+                offsets.remove(&place);
+            } else if let Some(offset) = offsets.get_mut(&place) {
                 *offset = None;
             }
-            !places.is_empty()
+            !offsets.is_empty()
         });
     }
 
     /// Ends a producer's transaction. Returns the records that take effect.
     pub(crate) fn end(&mut self, producer_id: ProducerId, committed: bool) -> Vec<GroupRecord> {
-        let places = self.producers.remove(&producer_id).unwrap_or_default();
+        let offsets = self.producers.remove(&producer_id).unwrap_or_default();
         let record = |((group_id, topic, partition), value): (GroupTopicPartition, Option<CommittedOffset>)| {
             value.map(|value| GroupRecord::Offset { group_id, topic, partition, value: Some(value) })
         };
-        places.into_iter().filter(|_| committed).filter_map(record).collect()
+        offsets.into_iter().filter(|_| committed).filter_map(record).collect()
     }
 
     /// Returns the records that delete the offsets of deleted topics. `is_deleted` checks a topic's name and id.
     pub(crate) fn delete_topics(&self, is_deleted: impl Fn(&str, Uuid) -> bool) -> impl Iterator<Item = GroupRecord> {
         let all = self.producers.values().flatten();
-        let gone = all.filter(move |((_, topic, _), it)| it.as_ref().is_some_and(|it| is_deleted(topic, it.topic_id)));
+        let gone = all.filter(move |((_, topic, _), offset)| {
+            offset.as_ref().is_some_and(|offset| is_deleted(topic, offset.topic_id))
+        });
         gone.map(|((group_id, topic, partition), _)| GroupRecord::offset(group_id, topic, *partition, None))
     }
 
@@ -77,13 +79,13 @@ impl PendingTxnOffsets {
             return false;
         }
         let place = place(group_id, topic, partition);
-        self.producers.values().any(|places| places.contains_key(&place))
+        self.producers.values().any(|offsets| offsets.contains_key(&place))
     }
 
     /// Returns the topics and partitions of a group with pending offsets.
     pub(crate) fn of_group(&self, group_id: &str) -> impl Iterator<Item = (&str, i32)> {
-        let places = self.producers.values().flat_map(BTreeMap::keys);
-        let places = places.filter(move |(group, ..)| group == group_id);
-        places.map(|(_, topic, partition)| (topic.as_str(), *partition))
+        let keys = self.producers.values().flat_map(BTreeMap::keys);
+        let keys = keys.filter(move |(group, ..)| group == group_id);
+        keys.map(|(_, topic, partition)| (topic.as_str(), *partition))
     }
 }

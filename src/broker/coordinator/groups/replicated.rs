@@ -65,8 +65,8 @@ impl LastReplicatedOffsetCommits {
 
     /// Returns these values of a group, by topic and partition.
     pub(crate) fn of_group(&self, group_id: &str) -> impl Iterator<Item = (&str, i32, Option<&CommittedOffset>)> {
-        let places = self.offsets.range(place(group_id, "", i32::MIN)..);
-        let places = places.take_while(move |((group, ..), _)| group == group_id);
-        places.map(|((_, topic, partition), value)| (topic.as_str(), *partition, value.offset.as_ref()))
+        let entries = self.offsets.range(place(group_id, "", i32::MIN)..);
+        let entries = entries.take_while(move |((group, ..), _)| group == group_id);
+        entries.map(|((_, topic, partition), value)| (topic.as_str(), *partition, value.offset.as_ref()))
     }
 }

@@ -8,12 +8,12 @@ use strandline_metadata::image::ResourceConfigMap;
 /// The heartbeat interval while partitions or tasks move.
 const SHORT_INTERVAL_MS: i64 = 100;
 /// How long after a change heartbeats stay frequent. Others that start together with the last member may follow.
-const RESTLESS_MS: i64 = 2_000;
+const SHORT_INTERVAL_WINDOW_MS: i64 = 2_000;
 
 /// Returns when each of `members` sends its next heartbeat: after the `normal` interval if the group `is_settled` and its
 /// last change was long ago, otherwise sooner.
 pub fn next_heartbeat_ms(members: usize, is_settled: bool, since_change_ms: i64, normal: i64) -> i64 {
-    if is_settled && since_change_ms >= RESTLESS_MS {
+    if is_settled && since_change_ms >= SHORT_INTERVAL_WINDOW_MS {
         return normal;
     }
     // The members of a large group together send no more than a thousand heartbeats a second.
@@ -42,17 +42,17 @@ impl GroupTimeouts {
             heartbeat_ms,
             assignment_ms,
             keys: keys.map(|(.., group)| group.name()),
-            limits: keys.map(|(_, least, most, _)| (values.get(least), values.get(most))),
+            limits: keys.map(|(_, min, max, _)| (values.get(min), values.get(max))),
         }
     }
 
     /// Returns the times of a group with these configs of its own. Values outside the broker's limits are moved to the
     /// limit.
     pub fn with(&self, own: &ResourceConfigMap) -> GroupTimeouts {
-        let value = |index: usize, of_broker: i64| {
-            let (least, most) = self.limits[index];
+        let value = |index: usize, broker_default: i64| {
+            let (min, max) = self.limits[index];
             let own = own.get(self.keys[index]).and_then(|text| text.trim().parse::<i64>().ok());
-            own.map_or(of_broker, |value| value.min(most).max(least))
+            own.map_or(broker_default, |value| value.min(max).max(min))
         };
         GroupTimeouts {
             session_ms: value(0, self.session_ms),

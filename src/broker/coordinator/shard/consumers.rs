@@ -54,7 +54,7 @@ impl GroupCoordinatorShard {
                 let reply = Some((token.id(), Ok(reply).into()));
                 self.write_change(change, tombstones, Some(&request.member_id), reply, &mut step, now);
             }
-            Err(refused) => step.reply(token, Err(refused)),
+            Err(error) => step.reply(token, Err(error)),
         }
         step
     }
@@ -121,11 +121,11 @@ impl GroupCoordinatorShard {
         now: Timestamp,
     ) -> GroupCoordinatorResult {
         let mut step = GroupCoordinatorResult::default();
-        let refused = |error| (error, request.member_id.clone());
-        let joined = self.consumer_group(&request.group_id).ok_or(refused(ErrorCode::UNKNOWN_MEMBER_ID));
+        let rejection = |error| (error, request.member_id.clone());
+        let joined = self.consumer_group(&request.group_id).ok_or(rejection(ErrorCode::UNKNOWN_MEMBER_ID));
         let joined = joined.and_then(|group| {
             // Only the metadata of consumers can be read.
-            let inconsistent = || refused(ErrorCode::INCONSISTENT_GROUP_PROTOCOL);
+            let inconsistent = || rejection(ErrorCode::INCONSISTENT_GROUP_PROTOCOL);
             let heartbeat = classic::as_heartbeat(request, image).map_err(|_| inconsistent())?;
             // Topics that the client may not describe are not read because of a regular expression of another member.
             let topics = TopicResolver { image, may_describe: &|_| true };
@@ -154,7 +154,7 @@ impl GroupCoordinatorShard {
     ) -> Option<SyncGroupReply> {
         let reply = classic::sync(self.consumer_group(&request.group_id)?, request, image);
         if reply.error == ErrorCode::NONE {
-            self.expect_classic(&request.group_id, &request.member_id, now);
+            self.restart_classic_session(&request.group_id, &request.member_id, now);
         }
         Some(reply)
     }
@@ -173,12 +173,12 @@ impl GroupCoordinatorShard {
             let key = CoordinatorTimerKey::Revocation { group_id, member_id, epoch: request.generation_id };
             self.timers.set_once(key, now.saturating_add(i64::from(timeout.max(0))));
         }
-        self.expect_classic(&request.group_id, &request.member_id, now);
+        self.restart_classic_session(&request.group_id, &request.member_id, now);
         Some(error)
     }
 
     /// Restarts the session of a classic member.
-    fn expect_classic(&mut self, group_id: &str, member_id: &str, now: Timestamp) {
+    fn restart_classic_session(&mut self, group_id: &str, member_id: &str, now: Timestamp) {
         let session_ms = self
             .consumer_group(group_id)
             .and_then(|group| group.members.get(member_id))

@@ -189,7 +189,7 @@ impl Coordinator for GroupCoordinatorShard {
                 }
             }
         }
-        if self.next_expiry.is_some_and(|moment| moment <= now) {
+        if self.next_expiry.is_some_and(|expiry| expiry <= now) {
             self.next_expiry = Some(now.saturating_add(self.config.offsets_retention_check_interval_ms));
             self.expire(now, &mut step);
         }

@@ -263,7 +263,7 @@ impl GroupCoordinatorShard {
                         );
                         change.remove(member_id);
                     }
-                    CoordinatorTimerKey::Assignment { .. } => self.end_waits(&group, step),
+                    CoordinatorTimerKey::Assignment { .. } => self.time_out_waiting_heartbeats(&group, step),
                     _ => return,
                 }
                 change.assign(self.share_config(group_id).times.assignment_ms, now);
@@ -345,7 +345,7 @@ impl GroupCoordinatorShard {
         }
         self.shares.waits.entry(group_id.clone()).or_default().extend(wait);
         self.call_for_states(&group_id, step);
-        self.end_share_waits(&group_id, step);
+        self.send_ready_share_replies(&group_id, step);
     }
 
     fn set_share_timers(&mut self, group: &ShareGroup, member: Option<&str>, now: Timestamp) {
@@ -379,7 +379,7 @@ impl GroupCoordinatorShard {
     }
 
     /// Answers the heartbeats that have waited too long. Their members ask again soon.
-    fn end_waits(&mut self, group: &ShareGroup, step: &mut GroupCoordinatorResult) {
+    fn time_out_waiting_heartbeats(&mut self, group: &ShareGroup, step: &mut GroupCoordinatorResult) {
         let mut config = self.share_config(&group.group_id).clone();
         config.times.heartbeat_ms = config.times.heartbeat_ms.min(SHORT_INTERVAL_MS);
         let waits = self.shares.waits.remove(&group.group_id).unwrap_or_default();
@@ -396,7 +396,7 @@ impl GroupCoordinatorShard {
     }
 
     /// Sends the replies that waited for the present state of a group.
-    fn end_share_waits(&mut self, group_id: &str, step: &mut GroupCoordinatorResult) {
+    fn send_ready_share_replies(&mut self, group_id: &str, step: &mut GroupCoordinatorResult) {
         let Some(waits) = self.shares.waits.remove(group_id) else { return };
         let Some(group) = self.share_group(group_id).cloned() else { return };
         let mut left = Vec::new();

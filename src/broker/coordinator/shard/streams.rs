@@ -50,15 +50,15 @@ impl GroupCoordinatorShard {
     ) -> GroupCoordinatorResult {
         let mut step = GroupCoordinatorResult::default();
         let group_id = &request.group_id;
-        let (group, tombstones) = match self.joined_streams(request) {
+        let (group, tombstones) = match self.find_or_create_streams_group(request) {
             Ok(joined) => joined,
-            Err(refused) => {
-                step.reply(token, StreamsHeartbeatResult(Err(refused)));
+            Err(error) => {
+                step.reply(token, StreamsHeartbeatResult(Err(error)));
                 return step;
             }
         };
-        let programs = group.topology.as_deref().into_iter().chain(&request.topology);
-        let sizes = sizes(image, programs.flat_map(topology::topics));
+        let topologies = group.topology.as_deref().into_iter().chain(&request.topology);
+        let sizes = sizes(image, topologies.flat_map(topology::topics));
         let mut change = StreamsGroupChange::of(&group);
         let result = heartbeat::heartbeat(&mut change, request, &sizes, self.streams_config(group_id), now);
         if result.is_err() {
@@ -77,7 +77,10 @@ impl GroupCoordinatorShard {
 
     /// Returns the group of a heartbeat, and the records that delete its predecessor: an empty group of another type, whose
     /// offsets stay.
-    fn joined_streams(&self, request: &StreamsHeartbeat) -> Result<(StreamsGroup, Vec<GroupRecord>), HeartbeatError> {
+    fn find_or_create_streams_group(
+        &self,
+        request: &StreamsHeartbeat,
+    ) -> Result<(StreamsGroup, Vec<GroupRecord>), HeartbeatError> {
         let group_id = &request.group_id;
         let missing = |reason: String| Err(HeartbeatError::new(ErrorCode::GROUP_ID_NOT_FOUND, reason));
         match self.groups.get(group_id) {

@@ -54,7 +54,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_key_is_read_from_its_text() {
+    fn key_round_trips_through_text_and_malformed_text_is_rejected() {
         let key = SharePartitionKey { group_id: "a:b".to_owned(), topic_id: Uuid([7; 16]), partition: 3 };
         assert_eq!(SharePartitionKey::parse(&key.text()), Some(key));
         for wrong in ["", "g", "g:1", ":AAAAAAAAAAAAAAAAAAAAAQ:1", "g:AAAAAAAAAAAAAAAAAAAAAQ:-1", "g:x:1"] {

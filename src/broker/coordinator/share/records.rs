@@ -197,7 +197,7 @@ fn batch_value(batch: &ShareStateBatch) -> StateBatchValue {
 /// Returns a stored batch. A state of a later version of Kafka is left out, so its records are delivered again.
 fn state_batch(value: &StateBatchValue) -> Option<ShareStateBatch> {
     let state = ShareRecordState::from_code(value.delivery_state)?;
-    let value_of = DeliveryState { count: value.delivery_count, state };
+    let delivery = DeliveryState { count: value.delivery_count, state };
     (0 <= value.first_offset && value.first_offset <= value.last_offset && value.last_offset < Offset::MAX)
-        .then_some(OffsetRun { first: value.first_offset, last: value.last_offset, value: value_of })
+        .then_some(OffsetRun { first: value.first_offset, last: value.last_offset, value: delivery })
 }

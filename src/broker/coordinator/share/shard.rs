@@ -186,12 +186,12 @@ impl ShareCoordinatorShard {
             return step;
         };
         let fence = self.fences.entry(key.clone()).or_insert((state.leader_epoch, state.state_epoch));
-        let refused = match (update.leader_epoch < fence.0, state_epoch < fence.1) {
+        let fencing_error = match (update.leader_epoch < fence.0, state_epoch < fence.1) {
             (true, _) => Some(ErrorCode::FENCED_LEADER_EPOCH),
             (_, true) => Some(ErrorCode::FENCED_STATE_EPOCH),
             _ => None,
         };
-        if let Some(code) = refused {
+        if let Some(code) = fencing_error {
             step.reply(token, ShareStateChangeResult(Err(code)));
             return step;
         }

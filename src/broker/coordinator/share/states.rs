@@ -107,7 +107,7 @@ mod tests {
     }
 
     #[test]
-    fn a_later_report_wins_whatever_the_order() {
+    fn merge_is_idempotent_and_order_independent() {
         use ShareRecordState::{Acknowledged, Archived, Available};
         let reports = [
             batch(0, 9, Available, 1),

@@ -42,18 +42,18 @@ pub type EndTransactionReply = Result<Option<ProducerIdAndEpoch>, ErrorCode>;
 
 /// Decides a request.
 pub(super) fn decide(
-    situation: &TxnRequestContext<'_>,
+    context: &TxnRequestContext<'_>,
     request: &EndTransactionRequest,
 ) -> TxnRequestDecision<EndTransactionReply> {
-    let refuse = |code| TxnRequestDecision::Reply(Err(code));
+    let reject = |code| TxnRequestDecision::Reply(Err(code));
     if request.transactional_id.is_empty() {
-        return refuse(ErrorCode::INVALID_REQUEST);
+        return reject(ErrorCode::INVALID_REQUEST);
     }
     let raises_epoch = request.version >= RAISES_EPOCH;
-    let (transaction, is_changing) = match situation.known {
-        TxnMetadataLookupResult::Never => return refuse(ErrorCode::INVALID_PRODUCER_ID_MAPPING),
-        TxnMetadataLookupResult::Changing(_) if raises_epoch => return refuse(ErrorCode::CONCURRENT_TRANSACTIONS),
-        TxnMetadataLookupResult::Changing(None) => return refuse(ErrorCode::CONCURRENT_TRANSACTIONS),
+    let (transaction, is_changing) = match context.known {
+        TxnMetadataLookupResult::Never => return reject(ErrorCode::INVALID_PRODUCER_ID_MAPPING),
+        TxnMetadataLookupResult::Changing(_) if raises_epoch => return reject(ErrorCode::CONCURRENT_TRANSACTIONS),
+        TxnMetadataLookupResult::Changing(None) => return reject(ErrorCode::CONCURRENT_TRANSACTIONS),
         TxnMetadataLookupResult::Changing(Some(transaction)) => (transaction, true),
         TxnMetadataLookupResult::Settled(transaction) => (transaction, false),
     };
@@ -63,30 +63,30 @@ pub(super) fn decide(
     let is_next = given.id == producer.id && i32::from(given.epoch) + 1 == i32::from(producer.epoch);
     let is_rotated =
         given == ProducerIdAndEpoch { id: transaction.previous_id, epoch: LAST_EPOCH } && producer.epoch == 0;
-    let is_repeat = raises_epoch && is_complete && (is_next || is_rotated);
-    if given.id != producer.id && !is_repeat {
-        return refuse(ErrorCode::INVALID_PRODUCER_ID_MAPPING);
+    let is_retry = raises_epoch && is_complete && (is_next || is_rotated);
+    if given.id != producer.id && !is_retry {
+        return reject(ErrorCode::INVALID_PRODUCER_ID_MAPPING);
     }
-    if given.epoch != producer.epoch && !is_repeat {
-        return refuse(ErrorCode::PRODUCER_FENCED);
+    if given.epoch != producer.epoch && !is_retry {
+        return reject(ErrorCode::PRODUCER_FENCED);
     }
     if is_changing {
-        return refuse(ErrorCode::CONCURRENT_TRANSACTIONS);
+        return reject(ErrorCode::CONCURRENT_TRANSACTIONS);
     }
-    let is_same = match transaction.state {
+    let is_same_outcome = match transaction.state {
         TransactionState::CompleteCommit => request.committed,
         TransactionState::CompleteAbort => !request.committed,
         _ => false,
     };
     match transaction.state {
         TransactionState::Ongoing => {}
-        _ if is_repeat && is_same => return TxnRequestDecision::Reply(Ok(Some(producer))),
-        _ if !raises_epoch && is_same => return TxnRequestDecision::Reply(Ok(None)),
-        _ if raises_epoch && !is_repeat && !request.committed => {}
-        _ => return refuse(ErrorCode::INVALID_TXN_STATE),
+        _ if is_retry && is_same_outcome => return TxnRequestDecision::Reply(Ok(Some(producer))),
+        _ if !raises_epoch && is_same_outcome => return TxnRequestDecision::Reply(Ok(None)),
+        _ if raises_epoch && !is_retry && !request.committed => {}
+        _ => return reject(ErrorCode::INVALID_TXN_STATE),
     }
     let outcome = TransactionOutcome { committed: request.committed, version: request.version, by_coordinator: false };
-    match end(transaction, outcome, situation) {
+    match end(transaction, outcome, context) {
         Some(next) => {
             let reply = Ok(raises_epoch.then(|| next.next_producer()));
             TxnRequestDecision::Change(next, reply)
@@ -98,11 +98,11 @@ pub(super) fn decide(
 /// Decides that the coordinator aborts an open transaction. `reply` follows when this is in the log.
 pub(super) fn abort<T>(
     transaction: &TransactionMetadata,
-    situation: &TxnRequestContext<'_>,
+    context: &TxnRequestContext<'_>,
     reply: T,
 ) -> TxnRequestDecision<T> {
-    let outcome = TransactionOutcome { committed: false, version: situation.level, by_coordinator: true };
-    match end(transaction, outcome, situation) {
+    let outcome = TransactionOutcome { committed: false, version: context.level, by_coordinator: true };
+    match end(transaction, outcome, context) {
         Some(next) => TxnRequestDecision::Change(next, reply),
         None => TxnRequestDecision::NeedsId,
     }
@@ -112,11 +112,11 @@ pub(super) fn abort<T>(
 fn end(
     transaction: &TransactionMetadata,
     outcome: TransactionOutcome,
-    situation: &TxnRequestContext<'_>,
+    context: &TxnRequestContext<'_>,
 ) -> Option<Box<TransactionMetadata>> {
     let next_id = match outcome.version >= RAISES_EPOCH && transaction.is_exhausted() {
-        true => Some(situation.fresh?),
+        true => Some(context.fresh?),
         false => None,
     };
-    Some(Box::new(transaction.decided(outcome, next_id, situation.now)))
+    Some(Box::new(transaction.decided(outcome, next_id, context.now)))
 }

@@ -35,7 +35,7 @@ pub type InitTxnProducerReply = Result<ProducerIdAndEpoch, ErrorCode>;
 
 /// Decides a request.
 pub(super) fn decide(
-    situation: &TxnRequestContext<'_>,
+    context: &TxnRequestContext<'_>,
     request: &InitTxnProducerRequest,
     max_timeout_ms: i64,
 ) -> TxnRequestDecision<InitTxnProducerReply> {
@@ -46,14 +46,14 @@ pub(super) fn decide(
     if timeout_ms <= 0 || i64::from(timeout_ms) > max_timeout_ms {
         return TxnRequestDecision::Reply(Err(ErrorCode::INVALID_TRANSACTION_TIMEOUT));
     }
-    let transaction = match situation.known {
+    let transaction = match context.known {
         TxnMetadataLookupResult::Changing(_) => {
             return TxnRequestDecision::Reply(Err(ErrorCode::CONCURRENT_TRANSACTIONS));
         }
         TxnMetadataLookupResult::Settled(transaction) => transaction,
         TxnMetadataLookupResult::Never => {
-            let Some(id) = situation.fresh else { return TxnRequestDecision::NeedsId };
-            let transaction = TransactionMetadata::new(id, timeout_ms, situation.now);
+            let Some(id) = context.fresh else { return TxnRequestDecision::NeedsId };
+            let transaction = TransactionMetadata::new(id, timeout_ms, context.now);
             let reply = Ok(transaction.producer);
             return TxnRequestDecision::Change(Box::new(transaction), reply);
         }
@@ -67,11 +67,11 @@ pub(super) fn decide(
         return TxnRequestDecision::Reply(Err(ErrorCode::PRODUCER_FENCED));
     }
     if transaction.state == TransactionState::Ongoing {
-        return abort(transaction, situation, Err(ErrorCode::CONCURRENT_TRANSACTIONS));
+        return abort(transaction, context, Err(ErrorCode::CONCURRENT_TRANSACTIONS));
     }
     let (next, last_epoch) = match current.map(|given| given.epoch) {
         given if given.is_none_or(|epoch| epoch == producer.epoch) => {
-            let next = match (transaction.is_exhausted(), situation.fresh) {
+            let next = match (transaction.is_exhausted(), context.fresh) {
                 (false, _) => ProducerIdAndEpoch { epoch: producer.epoch + 1, ..producer },
                 (true, Some(id)) => ProducerIdAndEpoch { id, epoch: 0 },
                 (true, None) => return TxnRequestDecision::NeedsId,
@@ -81,6 +81,6 @@ pub(super) fn decide(
         Some(epoch) if epoch == transaction.last_epoch => (producer, epoch),
         _ => return TxnRequestDecision::Reply(Err(ErrorCode::PRODUCER_FENCED)),
     };
-    let renewed = transaction.renewed(next, last_epoch, timeout_ms, situation.now);
+    let renewed = transaction.renewed(next, last_epoch, timeout_ms, context.now);
     TxnRequestDecision::Change(Box::new(renewed), Ok(next))
 }

@@ -38,23 +38,23 @@ pub struct AddTxnPartitionsReply(pub ErrorCode);
 
 /// Decides a request to add partitions.
 pub(super) fn decide(
-    situation: &TxnRequestContext<'_>,
+    context: &TxnRequestContext<'_>,
     request: &AddTxnPartitionsRequest,
 ) -> TxnRequestDecision<AddTxnPartitionsReply> {
-    let refuse = |code| TxnRequestDecision::Reply(AddTxnPartitionsReply(code));
-    let transaction = match situation.known {
-        _ if request.transactional_id.is_empty() => return refuse(ErrorCode::INVALID_REQUEST),
-        TxnMetadataLookupResult::Never => return refuse(ErrorCode::INVALID_PRODUCER_ID_MAPPING),
-        TxnMetadataLookupResult::Changing(_) => return refuse(ErrorCode::CONCURRENT_TRANSACTIONS),
+    let reply = |code| TxnRequestDecision::Reply(AddTxnPartitionsReply(code));
+    let transaction = match context.known {
+        _ if request.transactional_id.is_empty() => return reply(ErrorCode::INVALID_REQUEST),
+        TxnMetadataLookupResult::Never => return reply(ErrorCode::INVALID_PRODUCER_ID_MAPPING),
+        TxnMetadataLookupResult::Changing(_) => return reply(ErrorCode::CONCURRENT_TRANSACTIONS),
         TxnMetadataLookupResult::Settled(transaction) => transaction,
     };
     if let Err(code) = check_producer(transaction, request.producer) {
-        return refuse(code);
+        return reply(code);
     }
     if transaction.state == TransactionState::Ongoing && request.partitions.is_subset(&transaction.partitions) {
-        return refuse(ErrorCode::NONE);
+        return reply(ErrorCode::NONE);
     }
-    let next = transaction.joined(&request.partitions, request.version, situation.now);
+    let next = transaction.joined(&request.partitions, request.version, context.now);
     TxnRequestDecision::Change(Box::new(next), AddTxnPartitionsReply(ErrorCode::NONE))
 }
 

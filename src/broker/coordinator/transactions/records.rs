@@ -158,7 +158,7 @@ mod tests {
     }
 
     #[test]
-    fn a_record_survives_its_bytes() {
+    fn record_round_trips_through_encoding() {
         let (key, value) = record(1).encode().unwrap();
         assert_eq!(&key[..], b"\0\0\0\x07billing");
         assert_eq!(
@@ -169,7 +169,7 @@ mod tests {
     }
 
     #[test]
-    fn the_older_format_leaves_out_the_tagged_fields() {
+    fn version_0_omits_the_tagged_fields() {
         let (key, value) = record(0).encode().unwrap();
         let (_, value) = TransactionRecord::decode(key, value).unwrap().unwrap();
         let expected = TransactionMetadata { previous_id: -1, next_id: -1, version: 0, ..record(0).value.unwrap() };
@@ -177,7 +177,7 @@ mod tests {
     }
 
     #[test]
-    fn a_record_of_a_later_version_is_skipped_and_a_damaged_one_is_an_error() {
+    fn decode_skips_newer_versions_and_rejects_damaged_records() {
         let (key, value) = record(1).encode().unwrap();
         let value = value.unwrap();
         let later = [&[0, 9], &value[2..]].concat();

@@ -248,8 +248,8 @@ impl TxnCoordinatorShard {
         now: Timestamp,
     ) -> TxnCoordinatorResult {
         let mut step = TxnCoordinatorResult::default();
-        let verdict = partitions::decide(&self.situation(&request.transactional_id, now), request);
-        self.carry_out(&mut step, &request.transactional_id, Some(token), verdict);
+        let decision = partitions::decide(&self.situation(&request.transactional_id, now), request);
+        self.execute(&mut step, &request.transactional_id, Some(token), decision);
         step
     }
 
@@ -309,21 +309,21 @@ impl TxnCoordinatorShard {
         let is_done = match &request {
             ProducerIdRequest::Init(token, init) => {
                 let situation = self.situation(&init.transactional_id, now);
-                let verdict = init::decide(&situation, init, self.config.max_timeout_ms);
-                self.carry_out(&mut step, &init.transactional_id, Some(*token), verdict)
+                let decision = init::decide(&situation, init, self.config.max_timeout_ms);
+                self.execute(&mut step, &init.transactional_id, Some(*token), decision)
             }
             ProducerIdRequest::End(token, end) => {
-                let verdict = end::decide(&self.situation(&end.transactional_id, now), end);
-                self.carry_out(&mut step, &end.transactional_id, Some(*token), verdict)
+                let decision = end::decide(&self.situation(&end.transactional_id, now), end);
+                self.execute(&mut step, &end.transactional_id, Some(*token), decision)
             }
             ProducerIdRequest::TimeOut(id) => match self.situation(id, now) {
                 TxnRequestContext { known: TxnMetadataLookupResult::Settled(transaction), .. }
                     if transaction.state == TransactionState::Ongoing =>
                 {
                     tracing::info!(transactional_id = id, "aborting a transaction that was open for too long");
-                    let verdict =
+                    let decision =
                         end::abort(transaction, &self.situation(id, now), AddTxnPartitionsReply(ErrorCode::NONE));
-                    self.carry_out(&mut step, id, None, verdict)
+                    self.execute(&mut step, id, None, decision)
                 }
                 _ => true,
             },
@@ -336,14 +336,14 @@ impl TxnCoordinatorShard {
     }
 
     /// Carries out a decision. Returns whether it needs no producer id.
-    fn carry_out<T: Into<Reply>>(
+    fn execute<T: Into<Reply>>(
         &mut self,
         step: &mut TxnCoordinatorResult,
         id: &str,
         token: Option<TypedPendingRequestId<T>>,
-        verdict: TxnRequestDecision<T>,
+        decision: TxnRequestDecision<T>,
     ) -> bool {
-        match verdict {
+        match decision {
             TxnRequestDecision::NeedsId => return false,
             TxnRequestDecision::Reply(reply) => {
                 if let Some(token) = token {

@@ -313,10 +313,10 @@ impl ClassicGroup {
         if self.state == ClassicGroupState::Empty {
             return !protocol_type.is_empty() && !protocols.is_empty();
         }
-        let spoken_by_all =
+        let supported_by_all =
             |name: &str| self.members.values().all(|member| member.protocols.iter().any(|known| known.name == name));
         self.protocol_type.as_deref() == Some(protocol_type)
-            && protocols.iter().any(|protocol| spoken_by_all(&protocol.name))
+            && protocols.iter().any(|protocol| supported_by_all(&protocol.name))
     }
 
     /// Returns the protocol that all members support and most prefer. Among equals, the first by name wins.
@@ -336,8 +336,8 @@ impl ClassicGroup {
         for vote in self.members.values().filter_map(|member| member.vote(&candidates)) {
             *votes.entry(vote).or_default() += 1;
         }
-        let most = votes.values().copied().max()?;
-        votes.into_iter().find(|(_, count)| *count == most).map(|(name, _)| name.to_owned())
+        let max_votes = votes.values().copied().max()?;
+        votes.into_iter().find(|(_, count)| *count == max_votes).map(|(name, _)| name.to_owned())
     }
 
     /// Returns the topics of all consumers' subscriptions.
@@ -382,13 +382,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_subscriptions_topics_are_read_whatever_follows() {
+    fn subscription_topics_ignores_trailing_bytes() {
         let bytes = b"\0\x03\0\0\0\x02\0\x01a\0\x02bc\0\0\0\0rest";
         assert_eq!(subscription_topics(Bytes::from_static(bytes)), Some(vec!["a".to_owned(), "bc".to_owned()]));
     }
 
     #[test]
-    fn bytes_that_are_no_subscription_are_not_read() {
+    fn subscription_topics_rejects_malformed_bytes() {
         for bytes in [
             &b""[..],
             b"\0",

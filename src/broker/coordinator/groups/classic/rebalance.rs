@@ -158,11 +158,11 @@ pub(super) fn remove_member(group: &mut ClassicGroup, cx: &mut ClassicGroupConte
 /// Answers all waiting requests because the coordinator moves. The clients then look for the new one.
 pub(crate) fn unload(group: &mut ClassicGroup, cx: &mut ClassicGroupContext<'_>) {
     group.transition(ClassicGroupState::Dead, cx.now);
-    refuse_waiting(group, cx, ErrorCode::NOT_COORDINATOR);
+    fail_waiting_requests(group, cx, ErrorCode::NOT_COORDINATOR);
 }
 
 /// Answers all waiting requests with an error.
-pub(crate) fn refuse_waiting(group: &mut ClassicGroup, cx: &mut ClassicGroupContext<'_>, error: ErrorCode) {
+pub(crate) fn fail_waiting_requests(group: &mut ClassicGroup, cx: &mut ClassicGroupContext<'_>, error: ErrorCode) {
     for member in group.members.values_mut() {
         if let Some(token) = member.awaiting_join.take() {
             let reply = JoinGroupReply::error(&member.member_id, error);

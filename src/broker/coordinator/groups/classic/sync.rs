@@ -68,8 +68,9 @@ fn check(group: &ClassicGroup, request: &ClassicSyncRequest) -> Result<(), Error
     if request.generation_id != group.generation_id {
         return Err(ErrorCode::ILLEGAL_GENERATION);
     }
-    let differs =
-        |requested: &Option<String>, is: &Option<String>| requested.is_some() && is.is_some() && requested != is;
+    let differs = |requested: &Option<String>, actual: &Option<String>| {
+        requested.is_some() && actual.is_some() && requested != actual
+    };
     if differs(&request.protocol_type, &group.protocol_type) || differs(&request.protocol_name, &group.protocol_name) {
         return Err(ErrorCode::INCONSISTENT_GROUP_PROTOCOL);
     }
@@ -150,19 +151,19 @@ pub(crate) fn written(
     }
     match result {
         Ok(()) => {
-            hand_out(group, cx, assignments, ErrorCode::NONE);
+            propagate_assignment(group, cx, assignments, ErrorCode::NONE);
             group.is_forming = false;
             group.transition(ClassicGroupState::Stable, cx.now);
         }
         Err(error) => {
-            hand_out(group, cx, &BTreeMap::new(), write_error(error));
+            propagate_assignment(group, cx, &BTreeMap::new(), write_error(error));
             super::rebalance::prepare(group, cx);
         }
     }
 }
 
 /// Sets each member's assignment, if any, and answers the waiting requests.
-pub(super) fn hand_out(
+pub(super) fn propagate_assignment(
     group: &mut ClassicGroup,
     cx: &mut ClassicGroupContext<'_>,
     assignments: &BTreeMap<String, Bytes>,

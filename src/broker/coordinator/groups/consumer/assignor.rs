@@ -83,9 +83,9 @@ fn range(
         if members == 0 {
             continue;
         }
-        let (each, more, mut next) = (count / members, count % members, 0);
+        let (per_member, remainder, mut next) = (count / members, count % members, 0);
         for (index, id) in (0..).zip(subscribers) {
-            let end = next + each + i32::from(index < more);
+            let end = next + per_member + i32::from(index < remainder);
             if let Some(partitions) = assigned.get_mut(id).filter(|_| end > next) {
                 partitions.insert(*topic, (next..end).collect());
             }
@@ -166,15 +166,15 @@ fn uniform(
         let mut has_moved = false;
         for (topic, subscribers) in &order {
             loop {
-                let fewest = subscribers.iter().copied().min_by_key(|id| loads.load(id));
+                let least_loaded = subscribers.iter().copied().min_by_key(|id| loads.load(id));
                 let owners = subscribers.iter().copied().filter(|id| loads.owns(id, *topic));
-                let most = owners.max_by_key(|id| loads.load(id));
-                let (Some(fewest), Some(most)) = (fewest, most) else { break };
-                if loads.load(most) <= loads.load(fewest) + 1 {
+                let most_loaded = owners.max_by_key(|id| loads.load(id));
+                let (Some(least_loaded), Some(most_loaded)) = (least_loaded, most_loaded) else { break };
+                if loads.load(most_loaded) <= loads.load(least_loaded) + 1 {
                     break;
                 }
-                let Some(partition) = loads.take(most, *topic) else { break };
-                loads.give(fewest, *topic, partition);
+                let Some(partition) = loads.take(most_loaded, *topic) else { break };
+                loads.give(least_loaded, *topic, partition);
                 has_moved = true;
             }
         }
@@ -207,9 +207,9 @@ mod tests {
     }
 
     #[test]
-    fn range_assigns_runs_of_neighbours_and_static_members_come_first() {
-        let fixed = ConsumerAssignorMember { instance_id: Some("i".to_owned()), ..member(&[A, B]) };
-        let members = named(&[("a", member(&[A, B])), ("z", fixed)]);
+    fn range_assigns_contiguous_partitions_with_static_members_first() {
+        let static_member = ConsumerAssignorMember { instance_id: Some("i".to_owned()), ..member(&[A, B]) };
+        let members = named(&[("a", member(&[A, B])), ("z", static_member)]);
         let assigned = ServerSideAssignor::Range.assign(&members, &BTreeMap::from([(A, 3), (B, 3)]));
         let expected = |run: &[i32]| BTreeMap::from([A, B].map(|topic| (topic, run.iter().copied().collect())));
         assert_eq!(assigned["z"], expected(&[0, 1]));
@@ -217,7 +217,7 @@ mod tests {
     }
 
     #[test]
-    fn uniform_moves_only_what_a_new_member_needs() {
+    fn uniform_moves_only_the_partitions_a_new_member_needs() {
         let mut members = named(&[("a", member(&[A])), ("b", member(&[A]))]);
         let topics = BTreeMap::from([(A, 6)]);
         let before = ServerSideAssignor::Uniform.assign(&members, &topics);
@@ -234,7 +234,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn every_partition_has_one_subscriber_and_equal_members_get_equal_numbers(
+        fn assignors_assign_each_partition_once_and_uniform_is_balanced(
             sizes in prop::collection::vec(0..20i32, 1..4),
             subscriptions in prop::collection::vec(any::<u8>(), 1..7),
             uniform in any::<bool>(),

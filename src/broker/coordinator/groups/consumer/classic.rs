@@ -82,10 +82,10 @@ pub fn join(
     now: Timestamp,
 ) -> Result<JoinGroupReply, (ErrorCode, String)> {
     let id = &heartbeat.member_id;
-    let refused = |code| Err((code, request.member_id.clone()));
+    let reject = |code| Err((code, request.member_id.clone()));
     let is_allowed = config.may_upgrade || config.may_downgrade;
     if !is_allowed || !supports(&change.group, id, &request.protocol_type, &request.protocols) {
-        return refused(ErrorCode::INCONSISTENT_GROUP_PROTOCOL);
+        return reject(ErrorCode::INCONSISTENT_GROUP_PROTOCOL);
     }
     let has_no_id = request.member_id.is_empty();
     if has_no_id && request.group_instance_id.is_none() && request.requires_known_member_id {
@@ -96,9 +96,9 @@ pub fn join(
     let before = match predecessor {
         Some((holder, member)) if holder != *id => match has_no_id {
             true => take_over(change, &holder, member, id),
-            false => return refused(ErrorCode::FENCED_INSTANCE_ID),
+            false => return reject(ErrorCode::FENCED_INSTANCE_ID),
         },
-        None if request.group_instance_id.is_some() && !has_no_id => return refused(ErrorCode::UNKNOWN_MEMBER_ID),
+        None if request.group_instance_id.is_some() && !has_no_id => return reject(ErrorCode::UNKNOWN_MEMBER_ID),
         _ => match change.group.members.get(id) {
             Some(member) => ConsumerGroupMember::clone(member),
             None => {
@@ -163,7 +163,8 @@ pub fn sync(group: &ConsumerGroup, request: &ClassicSyncRequest, image: &Metadat
     };
     let protocol = classic.protocols.first();
     let name = protocol.map(|protocol| protocol.name.clone());
-    let differs = |requested: &Option<String>, is: Option<&str>| requested.is_some() && requested.as_deref() != is;
+    let differs =
+        |requested: &Option<String>, actual: Option<&str>| requested.is_some() && requested.as_deref() != actual;
     if differs(&request.protocol_type, Some(CONSUMER_PROTOCOL_TYPE)) || differs(&request.protocol_name, name.as_deref())
     {
         return SyncGroupReply::error(ErrorCode::INCONSISTENT_GROUP_PROTOCOL);

@@ -32,7 +32,7 @@ use crate::groups::timeouts::next_heartbeat_ms;
 use crate::result::write_error;
 
 /// The epoch with which a member leaves.
-const LEAVES: i32 = -1;
+const LEAVE_GROUP_EPOCH: i32 = -1;
 /// How long the topics that match a regular expression are not looked up again.
 const EXPRESSION_AGE_MS: i64 = 10_000;
 
@@ -60,10 +60,11 @@ pub struct ConsumerGroupConfig {
 impl ConsumerGroupConfig {
     /// Reads a broker's configuration. Values outside their limits are moved to the limit.
     pub fn new(values: &ConfigValues) -> ConsumerGroupConfig {
-        let limits = group::LIMITS.map(|(_, least, most)| (values.get(least), values.get(most)));
+        let limits = group::LIMITS.map(|(_, min, max)| (values.get(min), values.get(max)));
         let [session, heartbeat, assignment] = limits;
         let policy = values.get(key::GROUP_CONSUMER_MIGRATION_POLICY);
-        let allows = |way: &str| ["bidirectional", way].iter().any(|name| policy.eq_ignore_ascii_case(name));
+        let allows =
+            |direction: &str| ["bidirectional", direction].iter().any(|name| policy.eq_ignore_ascii_case(name));
         ConsumerGroupConfig {
             session_timeout_ms: within(values.get(key::GROUP_CONSUMER_SESSION_TIMEOUT_MS), session),
             heartbeat_interval_ms: within(values.get(key::GROUP_CONSUMER_HEARTBEAT_INTERVAL_MS), heartbeat),
@@ -82,11 +83,11 @@ impl ConsumerGroupConfig {
 
     /// Returns the configuration of a group that has these configs of its own. Values outside their limits are moved to
     /// the limit.
-    pub fn with(&self, own: &ResourceConfigMap) -> ConsumerGroupConfig {
+    pub fn with(&self, overrides: &ResourceConfigMap) -> ConsumerGroupConfig {
         let [session, heartbeat, assignment] = self.limits;
-        let value = |key: Key<IntMs>, limits: (i64, i64), of_broker: i64| {
-            let set = own.get(key.name()).and_then(|text| text.trim().parse().ok());
-            set.map_or(of_broker, |value| within(value, limits))
+        let value = |key: Key<IntMs>, limits: (i64, i64), broker_default: i64| {
+            let set = overrides.get(key.name()).and_then(|text| text.trim().parse().ok());
+            set.map_or(broker_default, |value| within(value, limits))
         };
         ConsumerGroupConfig {
             session_timeout_ms: value(group::CONSUMER_SESSION_TIMEOUT_MS, session, self.session_timeout_ms),
@@ -101,8 +102,8 @@ impl ConsumerGroupConfig {
     }
 }
 
-fn within(value: i64, (least, most): (i64, i64)) -> i64 {
-    value.min(most).max(least)
+fn within(value: i64, (min, max): (i64, i64)) -> i64 {
+    value.min(max).max(min)
 }
 
 /// A heartbeat. Fields that are `None`, and a timeout of -1, are unchanged.
@@ -268,7 +269,7 @@ pub(super) fn advance(
     if target::due_at(&change.group, config.assignment_interval_ms).is_some_and(|due| due <= now) {
         target::assign(change, &config.assignors, now);
     }
-    if is_second_thought(request, before) {
+    if only_changes_subscription(request, before) {
         return before.current.clone();
     }
     let id = &request.member_id;
@@ -283,7 +284,7 @@ pub(super) fn advance(
 /// Returns whether a member has only changed its subscription. Its partitions follow with the next heartbeat, which is due
 /// soon: programs may change it several times in a row. librdkafka never joins again if it unsubscribes while it gives
 /// partitions up.
-fn is_second_thought(request: &ConsumerHeartbeat, before: &ConsumerGroupMember) -> bool {
+fn only_changes_subscription(request: &ConsumerHeartbeat, before: &ConsumerGroupMember) -> bool {
     let old = &before.subscription;
     let has_other_topics = request.topics.as_ref().is_some_and(|topics| *topics != old.topics);
     let old_expression = old.expression.as_deref().unwrap_or_default();
@@ -463,7 +464,7 @@ fn subscribe(
         classic: request.classic.clone(),
     };
     let is_new = !change.group.members.contains_key(&request.member_id);
-    let mut matters = is_new || new.topics != old.topics || new.expression != old.expression;
+    let mut affects_assignment = is_new || new.topics != old.topics || new.expression != old.expression;
     if is_new || new != *old {
         change.write(ConsumerGroupRecord::Member(request.member_id.clone(), Some(new)));
         change.delete_unused_expressions();
@@ -479,11 +480,11 @@ fn subscribe(
             // Only the time has changed, which is not worth a record.
             change.group.expressions.insert(expression.clone(), Arc::new(matches));
         } else {
-            matters = true;
+            affects_assignment = true;
             change.write(ConsumerGroupRecord::Expression(expression.clone(), Some(matches)));
         }
     }
-    matters || preferred != target::preferred(&change.group)
+    affects_assignment || preferred != target::preferred(&change.group)
 }
 
 /// Updates the group's topics, and begins a new epoch if they have changed or `is_new_epoch` is set.
@@ -507,10 +508,10 @@ fn leave(
     let member = find(change, request, config);
     let member = match member {
         // The member may leave with any epoch.
-        Err(refused) if refused.code != ErrorCode::FENCED_MEMBER_EPOCH => return Err(refused),
+        Err(error) if error.code != ErrorCode::FENCED_MEMBER_EPOCH => return Err(error),
         _ => change.group.members.get(&request.member_id).cloned().unwrap_or_default(),
     };
-    if request.epoch == LEAVES {
+    if request.epoch == LEAVE_GROUP_EPOCH {
         change.remove(&request.member_id, now);
     } else {
         let current = ConsumerMemberAssignment {

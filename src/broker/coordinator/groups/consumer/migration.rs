@@ -36,23 +36,23 @@ pub fn upgrade(
     now: Timestamp,
 ) -> Result<ConsumerGroupChange, String> {
     let id = &classic.group_id;
-    let refused = |reason: &str| Err(format!("Group {id} has members with group.protocol=classic. {reason}"));
+    let reject = |reason: &str| Err(format!("Group {id} has members with group.protocol=classic. {reason}"));
     if !config.may_upgrade {
-        return refused("group.consumer.migration.policy does not allow an upgrade: stop them first.");
+        return reject("group.consumer.migration.policy does not allow an upgrade: stop them first.");
     }
     if !classic.has_consumers() {
-        return refused("They are not consumers.");
+        return reject("They are not consumers.");
     }
     if classic.members().len() >= config.max_size {
-        return refused("There are more of them than group.consumer.max.size allows.");
+        return reject("There are more of them than group.consumer.max.size allows.");
     }
     let mut members = BTreeMap::new();
     for member in classic.members().values() {
         match converted(classic, member, image) {
-            Some(member_of) => members.insert(member.member_id.clone(), member_of),
+            Some(converted_member) => members.insert(member.member_id.clone(), converted_member),
             None => {
                 let reason = "The assignor of a member adds data of its own to the assignment: stop them first.";
-                return refused(reason);
+                return reject(reason);
             }
         };
     }

@@ -405,20 +405,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_members_state_is_stored_with_kafkas_code_or_the_earlier_one() {
+    fn member_state_round_trips_in_kafka_and_legacy_encodings() {
         let partitions = BTreeMap::from([((Uuid::random(), 0), 3)]);
         let earlier = [
             (MemberReconciliationState::Stable, 1),
             (MemberReconciliationState::Unrevoked, 2),
             (MemberReconciliationState::Unreleased, 3),
         ];
-        for (kafkas, (state, earlier)) in (0..).zip(earlier) {
+        for (kafka_code, (state, earlier)) in (0..).zip(earlier) {
             let revoked =
                 if state == MemberReconciliationState::Unrevoked { partitions.clone() } else { BTreeMap::new() };
             let current =
                 ConsumerMemberAssignment { epoch: 3, previous_epoch: 2, state, assigned: partitions.clone(), revoked };
             let record = ConsumerGroupRecord::Current("m".to_owned(), Some(current));
-            for (codes, code) in [(MemberStateEncoding::Kafka, kafkas), (MemberStateEncoding::FromOne, earlier)] {
+            for (codes, code) in [(MemberStateEncoding::Kafka, kafka_code), (MemberStateEncoding::FromOne, earlier)] {
                 let (kind, key, value) = encode("g", &record, codes).unwrap();
                 assert_eq!(CurrentValue::from_bytes_with_version(value.clone().unwrap()).unwrap().1.state, code);
                 assert_eq!(decode(kind, key, value).unwrap(), Some(("g".to_owned(), record.clone())));

@@ -52,8 +52,8 @@ pub fn preferred(group: &ConsumerGroup) -> Option<ServerSideAssignor> {
     for name in group.members.values().filter_map(|member| member.subscription.assignor.as_deref()) {
         *votes.entry(name).or_default() += 1;
     }
-    let most = votes.into_iter().max_by_key(|(_, votes)| *votes);
-    most.and_then(|(name, _)| ServerSideAssignor::named(name))
+    let winner = votes.into_iter().max_by_key(|(_, votes)| *votes);
+    winner.and_then(|(name, _)| ServerSideAssignor::named(name))
 }
 
 /// Returns the assignor of the group: without a preference of its members, the first of the broker's.

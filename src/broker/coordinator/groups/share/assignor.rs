@@ -14,7 +14,7 @@ use crate::groups::consumer::PartitionsByTopic;
 pub const NAME: &str = "simple";
 
 /// The most partitions of a member, unless a partition would have no member then.
-const MOST: usize = 100;
+const MAX_PARTITIONS_PER_MEMBER: usize = 100;
 
 /// A member for the assignor.
 #[derive(Debug, Clone, Default)]
@@ -30,11 +30,11 @@ pub fn assign(
     members: &BTreeMap<String, ShareAssignorMember>,
     partitions: &PartitionsByTopic,
 ) -> BTreeMap<String, PartitionsByTopic> {
-    assign_up_to(MOST, members, partitions)
+    assign_up_to(MAX_PARTITIONS_PER_MEMBER, members, partitions)
 }
 
 fn assign_up_to(
-    most: usize,
+    max_per_member: usize,
     members: &BTreeMap<String, ShareAssignorMember>,
     partitions: &PartitionsByTopic,
 ) -> BTreeMap<String, PartitionsByTopic> {
@@ -52,7 +52,7 @@ fn assign_up_to(
         // All topics of a pool have the same subscribers.
         let readers: Vec<(&String, &ShareAssignorMember)> =
             members.iter().filter(|(_, member)| member.topics.contains(topic)).collect();
-        for (id, (topic, partition)) in share_out(most, &readers, &pool) {
+        for (id, (topic, partition)) in assign_pool(max_per_member, &readers, &pool) {
             assigned.entry(id.clone()).or_default().entry(topic).or_default().insert(partition);
         }
     }
@@ -63,29 +63,30 @@ fn flat<'a>(topics: impl Iterator<Item = (&'a Uuid, &'a BTreeSet<i32>)>) -> Vec<
     topics.flat_map(|(topic, partitions)| partitions.iter().map(|partition| (*topic, *partition))).collect()
 }
 
-fn share_out<'a>(
-    most: usize,
+fn assign_pool<'a>(
+    max_per_member: usize,
     readers: &[(&'a String, &ShareAssignorMember)],
     pool: &[(Uuid, i32)],
 ) -> Vec<(&'a String, (Uuid, i32))> {
     if readers.is_empty() || pool.is_empty() {
         return Vec::new();
     }
-    let members_each = (readers.len() * most / pool.len()).min(readers.len()).max(readers.len().div_ceil(pool.len()));
-    let places = pool.len() * members_each;
-    let (fewest, with_one_more) = (places / readers.len(), places % readers.len());
+    let members_each =
+        (readers.len() * max_per_member / pool.len()).min(readers.len()).max(readers.len().div_ceil(pool.len()));
+    let slots = pool.len() * members_each;
+    let (base_quota, with_one_more) = (slots / readers.len(), slots % readers.len());
     let mut users: BTreeMap<(Uuid, i32), usize> = pool.iter().map(|partition| (*partition, 0)).collect();
     let mut held: Vec<BTreeSet<(Uuid, i32)>> = vec![BTreeSet::new(); readers.len()];
     // Members keep what they have, up to their part. Some of them may have one more.
-    let mut left = with_one_more;
+    let mut extra_slots = with_one_more;
     for (held, (_, reader)) in held.iter_mut().zip(readers) {
         for partition in flat(reader.owned.iter()) {
             let Some(users) = users.get_mut(&partition).filter(|users| **users < members_each) else { continue };
-            if held.len() >= fewest && (held.len() > fewest || left == 0) {
+            if held.len() >= base_quota && (held.len() > base_quota || extra_slots == 0) {
                 continue;
             }
-            if held.len() == fewest {
-                left -= 1;
+            if held.len() == base_quota {
+                extra_slots -= 1;
             }
             held.insert(partition);
             *users += 1;
@@ -110,11 +111,11 @@ fn share_out<'a>(
         held[from].remove(&partition);
         held[to].insert(partition);
     }
-    let of_member = |((id, _), held): (&(&'a String, &ShareAssignorMember), BTreeSet<(Uuid, i32)>)| {
+    let member_pairs = |((id, _), held): (&(&'a String, &ShareAssignorMember), BTreeSet<(Uuid, i32)>)| {
         let id = *id;
         held.into_iter().map(move |partition| (id, partition)).collect::<Vec<_>>()
     };
-    readers.iter().zip(held).flat_map(of_member).collect()
+    readers.iter().zip(held).flat_map(member_pairs).collect()
 }
 
 #[cfg(test)]
@@ -140,13 +141,13 @@ mod tests {
             steps in proptest::collection::vec((1..30_usize, 1..20_i32, 0..20_usize), 1..6),
         ) {
             let mut owned = BTreeMap::new();
-            for (members, partitions, most) in steps {
+            for (members, partitions, max_per_member) in steps {
                 let pool = BTreeMap::from([(TOPIC, (0..partitions).collect::<BTreeSet<i32>>())]);
-                let assigned = assign_up_to(most, &readers(members, &owned), &pool);
+                let assigned = assign_up_to(max_per_member, &readers(members, &owned), &pool);
                 let sizes: Vec<usize> =
                     assigned.values().map(|topics| topics.get(&TOPIC).map_or(0, BTreeSet::len)).collect();
                 let count = pool[&TOPIC].len();
-                let each = members.div_ceil(count).max(members.min(members * most / count));
+                let each = members.div_ceil(count).max(members.min(members * max_per_member / count));
                 prop_assert!(sizes.iter().max().unwrap() - sizes.iter().min().unwrap() <= 1, "{:?}", sizes);
                 for partition in 0..partitions {
                     let users = assigned.values().filter(|topics| topics[&TOPIC].contains(&partition)).count();

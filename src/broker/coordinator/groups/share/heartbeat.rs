@@ -26,7 +26,7 @@ use crate::groups::consumer::target::metadata_hash;
 use crate::groups::timeouts::GroupTimeouts;
 
 /// The epoch with which a member leaves.
-const LEAVES: i32 = -1;
+const LEAVE_GROUP_EPOCH: i32 = -1;
 
 /// The configs of a share group that its coordinator follows.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -45,8 +45,8 @@ impl ShareGroupConfig {
     }
 
     /// Returns the configs of a group with these of its own.
-    pub fn with(&self, own: &ResourceConfigMap) -> ShareGroupConfig {
-        ShareGroupConfig { times: self.times.with(own), max_size: self.max_size }
+    pub fn with(&self, overrides: &ResourceConfigMap) -> ShareGroupConfig {
+        ShareGroupConfig { times: self.times.with(overrides), max_size: self.max_size }
     }
 }
 
@@ -120,10 +120,10 @@ pub fn heartbeat(
             let reason = format!("The share group has reached its maximum capacity of {} members.", config.max_size);
             return Err(HeartbeatError::new(ErrorCode::GROUP_MAX_SIZE_REACHED, reason));
         }
-        Some(_) if request.epoch == LEAVES => {
+        Some(_) if request.epoch == LEAVE_GROUP_EPOCH => {
             change.remove(id);
             change.assign(config.times.assignment_ms, now);
-            return Ok(ShareHeartbeatReply { epoch: LEAVES, interval_ms, assignment: None });
+            return Ok(ShareHeartbeatReply { epoch: LEAVE_GROUP_EPOCH, interval_ms, assignment: None });
         }
         Some(member) if ![0, member.current.epoch, member.current.previous_epoch].contains(&request.epoch) => {
             let reason = format!(
@@ -144,16 +144,21 @@ pub fn heartbeat(
         topics: request.topics.clone().unwrap_or_else(|| old.topics.clone()),
     };
     let is_new = !change.group.members.contains_key(id);
-    let matters = is_new || new.topics != old.topics;
+    let affects_assignment = is_new || new.topics != old.topics;
     if is_new || new != *old {
         change.write(ShareGroupRecord::Member(id.clone(), Some(new)));
     }
-    refresh_topics(change, sizes, matters);
+    refresh_topics(change, sizes, affects_assignment);
     change.assign(config.times.assignment_ms, now);
     change.advance(id);
     let current = change.group.members.get(id).map(|member| member.current.clone()).unwrap_or_default();
-    let has_news = request.epoch == 0 || request.topics.is_some() || current.assigned != before.current.assigned;
-    Ok(ShareHeartbeatReply { epoch: current.epoch, interval_ms, assignment: has_news.then_some(current.assigned) })
+    let sends_assignment =
+        request.epoch == 0 || request.topics.is_some() || current.assigned != before.current.assigned;
+    Ok(ShareHeartbeatReply {
+        epoch: current.epoch,
+        interval_ms,
+        assignment: sends_assignment.then_some(current.assigned),
+    })
 }
 
 /// Returns the reply to a member that has waited for the states of its partitions.
@@ -163,9 +168,9 @@ pub fn late_reply(group: &ShareGroup, member_id: &str, config: &ShareGroupConfig
     ShareHeartbeatReply { epoch: current.epoch, interval_ms, assignment: Some(current.assigned) }
 }
 
-/// Updates the group's topics, and begins a new epoch if they have changed or `matters` is set. Partitions without a state
+/// Updates the group's topics, and begins a new epoch if they have changed or `affects_assignment` is set. Partitions without a state
 /// are marked, so that the share coordinator creates it.
-fn refresh_topics(change: &mut ShareGroupChange, sizes: &TopicPartitionCounts, matters: bool) {
+fn refresh_topics(change: &mut ShareGroupChange, sizes: &TopicPartitionCounts, affects_assignment: bool) {
     let names = change.group.subscribed();
     // A subscription may have changed after the topics were looked up. The next heartbeat looks again.
     if names.iter().all(|name| sizes.contains_key(*name)) {
@@ -173,7 +178,7 @@ fn refresh_topics(change: &mut ShareGroupChange, sizes: &TopicPartitionCounts, m
         change.group.topics = Arc::new(topics.collect());
     }
     change.create_missing_states();
-    if matters || metadata_hash(&change.group.topics) != change.group.metadata_hash {
+    if affects_assignment || metadata_hash(&change.group.topics) != change.group.metadata_hash {
         change.begin_epoch();
     }
 }
@@ -197,7 +202,7 @@ fn check(request: &ShareHeartbeat) -> Result<(), HeartbeatError> {
     if request.epoch == 0 && request.topics.as_ref().is_none_or(BTreeSet::is_empty) {
         return invalid("SubscribedTopicNames must be set in first request.");
     }
-    if request.epoch < LEAVES {
+    if request.epoch < LEAVE_GROUP_EPOCH {
         return invalid("MemberEpoch is invalid: it must be at least -1.");
     }
     Ok(())

@@ -211,11 +211,11 @@ pub(crate) fn decode(
     key: Bytes,
     value: Option<Bytes>,
 ) -> Result<Option<(String, ShareGroupRecord)>, DecodeError> {
-    let of_member = matches!(kind, MEMBER | TARGET_MEMBER | CURRENT);
-    if !of_member && !matches!(kind, GROUP | TARGET | STATES) {
+    let is_member_key = matches!(kind, MEMBER | TARGET_MEMBER | CURRENT);
+    if !is_member_key && !matches!(kind, GROUP | TARGET | STATES) {
         return Ok(None);
     }
-    let (group_id, id) = ids_of(key, of_member)?;
+    let (group_id, id) = ids_of(key, is_member_key)?;
     let record = match kind {
         GROUP => {
             ShareGroupRecord::Group(value_of::<GroupValue>(value)?.map(|value| (value.epoch, value.metadata_hash)))

@@ -80,7 +80,7 @@ pub type ShareOffsetResets = BTreeMap<(Uuid, i32), Offset>;
 
 impl ShareStatePartitionMetadata {
     /// Returns the next call for the group; `None` if all states are as they should be.
-    pub fn next_call(&self, group_id: &str, epoch: i32, moves: &ShareOffsetResets) -> Option<ShareCoordinatorRpc> {
+    pub fn next_call(&self, group_id: &str, epoch: i32, resets: &ShareOffsetResets) -> Option<ShareCoordinatorRpc> {
         let group_id = group_id.to_owned();
         if !self.deleting.is_empty() {
             // The partitions of a topic that is being deleted stay in the other lists until then.
@@ -90,7 +90,7 @@ impl ShareStatePartitionMetadata {
             });
             return Some(ShareCoordinatorRpc::Delete { partitions: partitions.collect(), group_id });
         }
-        let begins = |topic: &Uuid, partition: i32| match moves.get(&(*topic, partition)) {
+        let start_position = |topic: &Uuid, partition: i32| match resets.get(&(*topic, partition)) {
             Some(offset) => ShareStartPosition::Moved(*offset),
             // The topic has grown. Its new partitions are read from their first record on, so nothing is left out.
             None if self.initialized.contains_key(topic) => ShareStartPosition::Offset(0),
@@ -98,7 +98,7 @@ impl ShareStatePartitionMetadata {
         };
         let topic = |(topic, (_, partitions)): (&Uuid, &(String, BTreeSet<i32>))| {
             let topic = *topic;
-            partitions.iter().map(|index| ((topic, *index), begins(&topic, *index))).collect::<Vec<_>>()
+            partitions.iter().map(|index| ((topic, *index), start_position(&topic, *index))).collect::<Vec<_>>()
         };
         let partitions: BTreeMap<(Uuid, i32), ShareStartPosition> = self.initializing.iter().flat_map(topic).collect();
         (!partitions.is_empty()).then_some(ShareCoordinatorRpc::Create { group_id, epoch, partitions })
@@ -125,9 +125,9 @@ impl ShareGroupChange {
     }
 
     /// Applies the answer of the share coordinator.
-    pub fn answered(&mut self, answer: &ShareCoordinatorRpcResult) {
+    pub fn answered(&mut self, result: &ShareCoordinatorRpcResult) {
         let mut states = ShareStatePartitionMetadata::clone(&self.group.states);
-        match answer {
+        match result {
             ShareCoordinatorRpcResult::Created { partitions, .. } => {
                 for (topic, index) in partitions {
                     let Some((name, waiting)) = states.initializing.get_mut(topic) else { continue };

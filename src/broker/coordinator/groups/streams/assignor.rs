@@ -32,36 +32,37 @@ pub fn assign(
     stateful: &BTreeSet<Arc<str>>,
     standbys: usize,
 ) -> BTreeMap<String, StreamsTaskAssignment> {
-    let of_one = |(subtopology, count): (&Arc<str>, &i32)| {
+    let subtopology_tasks = |(subtopology, count): (&Arc<str>, &i32)| {
         let subtopology = subtopology.clone();
         (0..*count).map(move |partition| StreamsTaskId { subtopology: subtopology.clone(), partition })
     };
-    let mut tasks: Vec<StreamsTaskId> = subtopologies.iter().flat_map(of_one).collect();
+    let mut tasks: Vec<StreamsTaskId> = subtopologies.iter().flat_map(subtopology_tasks).collect();
     tasks.sort_by(|one, other| (one.partition, &one.subtopology).cmp(&(other.partition, &other.subtopology)));
     if members.is_empty() {
         return BTreeMap::new();
     }
-    let mut work = TaskAssignmentBuilder::new(members);
+    let mut builder = TaskAssignmentBuilder::new(members);
 
-    work.share = StreamsTaskQuota::new(tasks.len(), members.len());
-    let left = tasks.iter().filter(|task| !work.keep(task)).collect::<Vec<_>>();
-    let mut left: Vec<&StreamsTaskId> = left.into_iter().filter(|task| !work.give_by_state(task, true)).collect();
-    left.sort();
-    left.into_iter().for_each(|task| work.give_idlest(task, true));
+    builder.share = StreamsTaskQuota::new(tasks.len(), members.len());
+    let unassigned = tasks.iter().filter(|task| !builder.keep(task)).collect::<Vec<_>>();
+    let mut unassigned: Vec<&StreamsTaskId> =
+        unassigned.into_iter().filter(|task| !builder.assign_by_local_state(task, true)).collect();
+    unassigned.sort();
+    unassigned.into_iter().for_each(|task| builder.assign_to_least_loaded(task, true));
 
-    let copied = tasks.iter().rev().filter(|task| stateful.contains(&task.subtopology));
-    let copied: Vec<&StreamsTaskId> = copied.collect();
+    let stateful_tasks = tasks.iter().rev().filter(|task| stateful.contains(&task.subtopology));
+    let stateful_tasks: Vec<&StreamsTaskId> = stateful_tasks.collect();
     // Active tasks count too.
-    work.share = StreamsTaskQuota::new(tasks.len() + copied.len() * standbys, members.len());
-    work.share.fill(work.members.values().map(|member| member.count()));
-    for task in copied {
+    builder.share = StreamsTaskQuota::new(tasks.len() + stateful_tasks.len() * standbys, members.len());
+    builder.share.fill(builder.members.values().map(|member| member.count()));
+    for task in stateful_tasks {
         for _ in 0..standbys {
-            if !work.back_to_owner(task) && !work.give_by_state(task, false) {
-                work.give_idlest(task, false);
+            if !builder.assign_standby_to_owner(task) && !builder.assign_by_local_state(task, false) {
+                builder.assign_to_least_loaded(task, false);
             }
         }
     }
-    work.members.into_iter().map(|(id, member)| (id.to_owned(), member.tasks)).collect()
+    builder.members.into_iter().map(|(id, member)| (id.to_owned(), member.tasks)).collect()
 }
 
 /// How many tasks each member gets.
@@ -177,7 +178,7 @@ impl<'a> TaskAssignmentBuilder<'a> {
     }
 
     /// Gives the standby task to the member that ran the active one.
-    fn back_to_owner(&mut self, task: &StreamsTaskId) -> bool {
+    fn assign_standby_to_owner(&mut self, task: &StreamsTaskId) -> bool {
         let owner = self.owners.get(task).copied().filter(|owner| self.has_room(owner));
         let owner = owner.filter(|owner| {
             let process = self.members.get(owner).map_or("", |member| member.process);
@@ -187,7 +188,7 @@ impl<'a> TaskAssignmentBuilder<'a> {
     }
 
     /// Gives a task to the least loaded member that has its state.
-    fn give_by_state(&mut self, task: &StreamsTaskId, is_active: bool) -> bool {
+    fn assign_by_local_state(&mut self, task: &StreamsTaskId, is_active: bool) -> bool {
         let mut best: Option<((usize, usize), usize, &str)> = None;
         for (_, _, id) in self.states.get(task).into_iter().flatten() {
             let Some(member) = self.members.get(id) else { continue };
@@ -195,7 +196,8 @@ impl<'a> TaskAssignmentBuilder<'a> {
                 continue;
             }
             let (load, count) = (self.load(member.process), member.count());
-            let is_better = best.is_none_or(|(known, least, _)| is_less(load, known) && count < least);
+            let is_better =
+                best.is_none_or(|(best_load, best_count, _)| is_less(load, best_load) && count < best_count);
             if is_better {
                 best = Some((load, count, id));
             }
@@ -205,16 +207,16 @@ impl<'a> TaskAssignmentBuilder<'a> {
     }
 
     /// Gives a task to the least loaded member. A standby task may find no place.
-    fn give_idlest(&mut self, task: &StreamsTaskId, is_active: bool) {
+    fn assign_to_least_loaded(&mut self, task: &StreamsTaskId, is_active: bool) {
         let processes: BTreeSet<&str> = self.members.values().map(|member| member.process).collect();
-        let mut least: Option<((usize, usize), &str)> = None;
+        let mut least_loaded: Option<((usize, usize), &str)> = None;
         for process in processes.into_iter().filter(|process| is_active || !self.process_has(process, task)) {
             let load = self.load(process);
-            if least.is_none_or(|(known, _)| is_less(load, known)) {
-                least = Some((load, process));
+            if least_loaded.is_none_or(|(known, _)| is_less(load, known)) {
+                least_loaded = Some((load, process));
             }
         }
-        let Some((_, process)) = least else {
+        let Some((_, process)) = least_loaded else {
             return tracing::warn!(
                 subtopology = &*task.subtopology,
                 partition = task.partition,
@@ -267,7 +269,7 @@ mod tests {
     }
 
     #[test]
-    fn tasks_stay_and_a_new_member_gets_its_share() {
+    fn assignment_is_sticky_and_new_member_gets_its_quota() {
         let all = members(&[("a", member("p", &[0, 1, 2, 3])), ("b", member("q", &[]))]);
         let assigned = run(&all, 4, 0);
         assert_eq!((&*assigned["a"].0, &*assigned["b"].0), (&[0, 1][..], &[2, 3][..]));
@@ -277,7 +279,7 @@ mod tests {
     }
 
     #[test]
-    fn a_task_goes_where_its_state_is() {
+    fn task_is_assigned_to_the_member_with_its_local_state() {
         let mut restarted = member("q", &[]);
         restarted.restored = BTreeMap::from([(task(0), 500), (task(1), 500)]);
         let all = members(&[("a", member("p", &[])), ("b", restarted)]);
@@ -286,15 +288,15 @@ mod tests {
     }
 
     #[test]
-    fn a_process_never_has_a_task_twice() {
+    fn process_never_gets_the_same_task_twice() {
         let all = members(&[("a", member("p", &[])), ("b", member("p", &[])), ("c", member("q", &[]))]);
         let assigned = run(&all, 6, 2);
-        let of = |ids: &[&str]| -> Vec<i32> {
+        let tasks_of = |ids: &[&str]| -> Vec<i32> {
             let mut tasks: Vec<i32> =
                 ids.iter().flat_map(|id| assigned[*id].0.iter().chain(&assigned[*id].1)).copied().collect();
             tasks.sort_unstable();
             tasks
         };
-        assert_eq!((of(&["a", "b"]), of(&["c"])), ((0..6).collect(), (0..6).collect()));
+        assert_eq!((tasks_of(&["a", "b"]), tasks_of(&["c"])), ((0..6).collect(), (0..6).collect()));
     }
 }

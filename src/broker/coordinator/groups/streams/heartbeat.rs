@@ -33,7 +33,7 @@ use crate::groups::share::heartbeat::TopicPartitionCounts;
 use crate::groups::timeouts::{GroupTimeouts, next_heartbeat_ms};
 
 /// The epoch with which a member leaves.
-const LEAVES: i32 = -1;
+const LEAVE_GROUP_EPOCH: i32 = -1;
 
 /// The configs of a streams group that its coordinator follows.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -45,7 +45,7 @@ pub struct StreamsGroupConfig {
     /// How many standby tasks a task has.
     pub standbys: usize,
     /// The highest number of them.
-    most_standbys: usize,
+    max_standbys: usize,
     /// How long an empty group waits for more members.
     pub initial_delay_ms: i64,
     /// How often members report the state that they have restored.
@@ -63,7 +63,7 @@ impl StreamsGroupConfig {
             times: GroupTimeouts::new(values, key::GROUP_TIMES),
             max_size: usize::try_from(values.get(key::MAX_SIZE)).unwrap_or(usize::MAX),
             standbys: usize::try_from(values.get(key::NUM_STANDBY_REPLICAS)).unwrap_or(0),
-            most_standbys: usize::try_from(values.get(key::MAX_STANDBY_REPLICAS)).unwrap_or(0),
+            max_standbys: usize::try_from(values.get(key::MAX_STANDBY_REPLICAS)).unwrap_or(0),
             initial_delay_ms: values.get(key::INITIAL_REBALANCE_DELAY_MS),
             offset_interval_ms: values.get(key::TASK_OFFSET_INTERVAL_MS),
             recovery_lag: values.get(key::ACCEPTABLE_RECOVERY_LAG),
@@ -72,16 +72,16 @@ impl StreamsGroupConfig {
     }
 
     /// Returns the configs of a group with these of its own.
-    pub fn with(&self, own: &ResourceConfigMap) -> StreamsGroupConfig {
-        let number = |name: &str| own.get(name).and_then(|text| text.trim().parse::<i64>().ok());
+    pub fn with(&self, overrides: &ResourceConfigMap) -> StreamsGroupConfig {
+        let number = |name: &str| overrides.get(name).and_then(|text| text.trim().parse::<i64>().ok());
         let standbys = number(key::GROUP_NUM_STANDBY_REPLICAS.name()).and_then(|count| usize::try_from(count).ok());
         StreamsGroupConfig {
-            times: self.times.with(own),
-            standbys: standbys.map_or(self.standbys, |count| count.min(self.most_standbys)),
+            times: self.times.with(overrides),
+            standbys: standbys.map_or(self.standbys, |count| count.min(self.max_standbys)),
             initial_delay_ms: number(key::GROUP_INITIAL_REBALANCE_DELAY_MS.name()).unwrap_or(self.initial_delay_ms),
             offset_interval_ms: number(key::GROUP_TASK_OFFSET_INTERVAL_MS.name()).unwrap_or(self.offset_interval_ms),
             recovery_lag: number(key::GROUP_ACCEPTABLE_RECOVERY_LAG.name()).unwrap_or(self.recovery_lag),
-            tags: match own.get(key::GROUP_RACK_AWARE_ASSIGNMENT_TAGS.name()) {
+            tags: match overrides.get(key::GROUP_RACK_AWARE_ASSIGNMENT_TAGS.name()) {
                 Some(text) => split_list(text),
                 None => self.tags.clone(),
             },
@@ -90,7 +90,7 @@ impl StreamsGroupConfig {
     }
 
     /// Returns those on which the assignment depends, as the group's record has them.
-    fn of_assignment(&self) -> BTreeMap<String, String> {
+    fn assignment_configs(&self) -> BTreeMap<String, String> {
         let standbys = (key::GROUP_NUM_STANDBY_REPLICAS.name().to_owned(), self.standbys.to_string());
         let tags = (key::GROUP_RACK_AWARE_ASSIGNMENT_TAGS.name().to_owned(), self.tags.join(","));
         BTreeMap::from([standbys, tags])
@@ -183,21 +183,23 @@ pub fn heartbeat(
     let id = &request.member_id;
     let was_empty = change.group.members.is_empty();
     let before = find(change, request, config)?;
-    let mut matters = describe(change, request, &before);
+    let mut affects_assignment = update_member(change, request, &before);
     let mut conditions = Vec::new();
     if let Some(topology) = &request.topology {
-        conditions.extend(program(change, topology)?);
+        conditions.extend(register_topology(change, topology)?);
     }
-    matters |= lay_out(change, sizes)?;
+    affects_assignment |= lay_out(change, sizes)?;
     check_tasks(&change.group, request.owned.as_ref())?;
     report(change, request);
     if was_empty && config.initial_delay_ms > 0 {
         change.group.soft.first_assignment_at = Some(now.saturating_add(config.initial_delay_ms));
     }
-    let configs = config.of_assignment();
+    let configs = config.assignment_configs();
     let (validated, hash) = (validated_topology(&change.group), topics_hash(change, sizes));
     let known = &change.group.epoch;
-    if matters || (known.validated_topology, known.metadata_hash, &known.configs) != (validated, hash, &configs) {
+    if affects_assignment
+        || (known.validated_topology, known.metadata_hash, &known.configs) != (validated, hash, &configs)
+    {
         change.begin_epoch(now, |epoch| {
             (epoch.validated_topology, epoch.metadata_hash, epoch.configs) = (validated, hash, configs);
         });
@@ -219,8 +221,8 @@ pub fn heartbeat(
         change.group.soft.endpoint_epoch += 1;
     }
     let group = &change.group;
-    conditions.extend(obstacles(group, &member.thread, request, config));
-    let has_news = request.epoch == 0 || has_changed || request.owned.is_some();
+    conditions.extend(statuses(group, &member.thread, request, config));
+    let sends_tasks = request.epoch == 0 || has_changed || request.owned.is_some();
     let missing = match group.soft.layout.as_deref() {
         Some(Ok(layout)) => layout.missing.clone(),
         _ => Vec::new(),
@@ -232,7 +234,7 @@ pub fn heartbeat(
         offset_interval_ms: config.offset_interval_ms,
         recovery_lag: config.recovery_lag,
         conditions,
-        tasks: has_news.then(|| tasks_of(&current)),
+        tasks: sends_tasks.then(|| tasks_of(&current)),
         endpoint_epoch,
         endpoints: (endpoint_epoch != request.endpoint_epoch).then(|| by_endpoint(group, sizes)),
         missing,
@@ -375,7 +377,7 @@ fn take_over(change: &mut StreamsGroupChange, holder: &str, member: StreamsMembe
 }
 
 /// Updates the description of the member. Returns whether the group needs a new epoch.
-fn describe(change: &mut StreamsGroupChange, request: &StreamsHeartbeat, before: &StreamsMember) -> bool {
+fn update_member(change: &mut StreamsGroupChange, request: &StreamsHeartbeat, before: &StreamsMember) -> bool {
     let old = &before.thread;
     let new = StreamsMemberMetadata {
         instance_id: request.instance_id.clone().or_else(|| old.instance_id.clone()),
@@ -397,11 +399,12 @@ fn describe(change: &mut StreamsGroupChange, request: &StreamsHeartbeat, before:
         tags: request.tags.clone().unwrap_or_else(|| old.tags.clone()),
     };
     let is_new = !change.group.members.contains_key(&request.member_id);
-    let matters = |thread: &StreamsMemberMetadata| {
+    let assignment_inputs = |thread: &StreamsMemberMetadata| {
         let StreamsMemberMetadata { rack_id, tags, process_id, topology_epoch, .. } = thread.clone();
         (rack_id, tags, process_id, topology_epoch)
     };
-    let needs_epoch = is_new || if new.instance_id.is_some() { matters(&new) != matters(old) } else { new != *old };
+    let needs_epoch = is_new
+        || if new.instance_id.is_some() { assignment_inputs(&new) != assignment_inputs(old) } else { new != *old };
     if is_new || new != *old {
         change.write(StreamsGroupRecord::Member(request.member_id.clone(), Some(new)));
     }
@@ -409,7 +412,10 @@ fn describe(change: &mut StreamsGroupChange, request: &StreamsHeartbeat, before:
 }
 
 /// Compares the program of a member with that of the group. The first one is stored.
-fn program(change: &mut StreamsGroupChange, topology: &Topology) -> Result<Option<TopologyStatus>, HeartbeatError> {
+fn register_topology(
+    change: &mut StreamsGroupChange,
+    topology: &Topology,
+) -> Result<Option<TopologyStatus>, HeartbeatError> {
     let own = topology::sorted(topology.clone());
     match change.group.topology.as_deref() {
         None => change.write(StreamsGroupRecord::Topology(Some(own))),
@@ -507,7 +513,7 @@ fn delayed(group: &StreamsGroup) -> TopologyStatus {
 }
 
 /// Returns what keeps the program from running, and what the member should know.
-fn obstacles(
+fn statuses(
     group: &StreamsGroup,
     thread: &StreamsMemberMetadata,
     request: &StreamsHeartbeat,
@@ -551,14 +557,14 @@ fn leave(
 ) -> Result<StreamsHeartbeatReply, HeartbeatError> {
     match find(change, request, config) {
         // The member may leave with any epoch.
-        Err(refused) if refused.code != ErrorCode::FENCED_MEMBER_EPOCH => return Err(refused),
+        Err(error) if error.code != ErrorCode::FENCED_MEMBER_EPOCH => return Err(error),
         _ => {}
     }
     let id = &request.member_id;
     if request.shuts_down {
         change.group.soft.shutdown_by = Some(id.clone());
     }
-    if request.epoch == LEAVES {
+    if request.epoch == LEAVE_GROUP_EPOCH {
         change.remove(id, now);
     } else if let Some(member) = change.group.members.get(id) {
         let (epoch, previous_epoch) = (LEFT_FOR_A_WHILE, member.current.epoch);

@@ -134,14 +134,14 @@ mod tests {
         group
     }
 
-    fn aim(group: &mut StreamsGroup, targets: [StreamsTaskAssignment; 2]) {
+    fn set_targets(group: &mut StreamsGroup, targets: [StreamsTaskAssignment; 2]) {
         group.assignment_epoch += 1;
         for (id, target) in ["a", "b"].iter().zip(targets) {
             group.target.insert((*id).to_owned(), Arc::new(target));
         }
     }
 
-    fn beat(
+    fn heartbeat(
         group: &mut StreamsGroup,
         id: &str,
         owned: Option<StreamsTaskAssignment>,
@@ -153,45 +153,45 @@ mod tests {
     }
 
     #[test]
-    fn an_active_task_moves_when_its_member_has_given_it_up() {
+    fn active_task_moves_only_after_its_owner_revokes_it() {
         let mut group = group(["p", "q"]);
-        aim(&mut group, [sets(&[0, 1], &[]), sets(&[], &[])]);
-        assert_eq!(beat(&mut group, "a", None), (vec![0, 1], vec![], StreamsMemberState::Stable));
-        aim(&mut group, [sets(&[0], &[]), sets(&[1], &[])]);
-        assert_eq!(beat(&mut group, "b", None), (vec![], vec![], StreamsMemberState::Unreleased));
-        assert_eq!(beat(&mut group, "a", None), (vec![0], vec![], StreamsMemberState::Unrevoked));
-        assert_eq!(beat(&mut group, "a", Some(sets(&[0, 1], &[]))).2, StreamsMemberState::Unrevoked);
-        assert_eq!(beat(&mut group, "b", None).2, StreamsMemberState::Unreleased);
-        assert_eq!(beat(&mut group, "a", Some(sets(&[0], &[]))), (vec![0], vec![], StreamsMemberState::Stable));
-        assert_eq!(beat(&mut group, "b", None), (vec![1], vec![], StreamsMemberState::Stable));
+        set_targets(&mut group, [sets(&[0, 1], &[]), sets(&[], &[])]);
+        assert_eq!(heartbeat(&mut group, "a", None), (vec![0, 1], vec![], StreamsMemberState::Stable));
+        set_targets(&mut group, [sets(&[0], &[]), sets(&[1], &[])]);
+        assert_eq!(heartbeat(&mut group, "b", None), (vec![], vec![], StreamsMemberState::Unreleased));
+        assert_eq!(heartbeat(&mut group, "a", None), (vec![0], vec![], StreamsMemberState::Unrevoked));
+        assert_eq!(heartbeat(&mut group, "a", Some(sets(&[0, 1], &[]))).2, StreamsMemberState::Unrevoked);
+        assert_eq!(heartbeat(&mut group, "b", None).2, StreamsMemberState::Unreleased);
+        assert_eq!(heartbeat(&mut group, "a", Some(sets(&[0], &[]))), (vec![0], vec![], StreamsMemberState::Stable));
+        assert_eq!(heartbeat(&mut group, "b", None), (vec![1], vec![], StreamsMemberState::Stable));
     }
 
     #[test]
     fn threads_of_one_process_do_not_share_a_task() {
         let mut group = group(["p", "p"]);
-        aim(&mut group, [sets(&[0], &[]), sets(&[], &[])]);
-        beat(&mut group, "a", None);
-        aim(&mut group, [sets(&[], &[]), sets(&[], &[0])]);
+        set_targets(&mut group, [sets(&[0], &[]), sets(&[], &[])]);
+        heartbeat(&mut group, "a", None);
+        set_targets(&mut group, [sets(&[], &[]), sets(&[], &[0])]);
         assert_eq!(
-            beat(&mut group, "b", None).2,
+            heartbeat(&mut group, "b", None).2,
             StreamsMemberState::Unreleased,
             "the other thread has its directory open"
         );
-        beat(&mut group, "a", None);
-        beat(&mut group, "a", Some(sets(&[], &[])));
-        assert_eq!(beat(&mut group, "b", None), (vec![], vec![0], StreamsMemberState::Stable));
+        heartbeat(&mut group, "a", None);
+        heartbeat(&mut group, "a", Some(sets(&[], &[])));
+        assert_eq!(heartbeat(&mut group, "b", None), (vec![], vec![0], StreamsMemberState::Stable));
     }
 
     #[test]
-    fn members_change_roles_and_keep_the_state() {
+    fn members_swap_active_and_standby_roles_without_losing_state() {
         let mut group = group(["p", "q"]);
-        aim(&mut group, [sets(&[0], &[]), sets(&[], &[0])]);
-        beat(&mut group, "a", None);
-        beat(&mut group, "b", None);
-        aim(&mut group, [sets(&[], &[0]), sets(&[0], &[])]);
-        assert_eq!(beat(&mut group, "b", None), (vec![], vec![0], StreamsMemberState::Unreleased));
-        assert_eq!(beat(&mut group, "a", None), (vec![], vec![0], StreamsMemberState::Unrevoked));
-        assert_eq!(beat(&mut group, "a", Some(sets(&[], &[0]))), (vec![], vec![0], StreamsMemberState::Stable));
-        assert_eq!(beat(&mut group, "b", None), (vec![0], vec![], StreamsMemberState::Stable));
+        set_targets(&mut group, [sets(&[0], &[]), sets(&[], &[0])]);
+        heartbeat(&mut group, "a", None);
+        heartbeat(&mut group, "b", None);
+        set_targets(&mut group, [sets(&[], &[0]), sets(&[0], &[])]);
+        assert_eq!(heartbeat(&mut group, "b", None), (vec![], vec![0], StreamsMemberState::Unreleased));
+        assert_eq!(heartbeat(&mut group, "a", None), (vec![], vec![0], StreamsMemberState::Unrevoked));
+        assert_eq!(heartbeat(&mut group, "a", Some(sets(&[], &[0]))), (vec![], vec![0], StreamsMemberState::Stable));
+        assert_eq!(heartbeat(&mut group, "b", None), (vec![0], vec![], StreamsMemberState::Stable));
     }
 }

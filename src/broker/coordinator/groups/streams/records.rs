@@ -268,11 +268,11 @@ pub(crate) fn decode(
     key: Bytes,
     value: Option<Bytes>,
 ) -> Result<Option<(String, StreamsGroupRecord)>, DecodeError> {
-    let of_member = matches!(kind, MEMBER | TARGET_MEMBER | CURRENT);
-    if !of_member && !matches!(kind, GROUP | TARGET | TOPOLOGY) {
+    let is_member_key = matches!(kind, MEMBER | TARGET_MEMBER | CURRENT);
+    if !is_member_key && !matches!(kind, GROUP | TARGET | TOPOLOGY) {
         return Ok(None);
     }
-    let (group_id, id) = ids_of(key, of_member)?;
+    let (group_id, id) = ids_of(key, is_member_key)?;
     let record = match kind {
         GROUP => StreamsGroupRecord::Group(value_of::<GroupValue>(value)?.map(|value| GroupEpochMetadata {
             number: value.epoch,

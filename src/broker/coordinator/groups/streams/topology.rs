@@ -54,29 +54,37 @@ pub struct ConfiguredTopology {
 /// Returns the topics that a program needs.
 pub fn topics(topology: &Topology) -> BTreeSet<&str> {
     let mut topics = BTreeSet::new();
-    for part in &topology.subtopologies {
-        topics.extend(part.source_topics.iter().chain(&part.repartition_sink_topics).map(|name| &**name));
+    for subtopology in &topology.subtopologies {
+        topics.extend(subtopology.source_topics.iter().chain(&subtopology.repartition_sink_topics).map(|name| &**name));
         topics.extend(
-            part.repartition_source_topics.iter().chain(&part.state_changelog_topics).map(|topic| &*topic.name),
+            subtopology
+                .repartition_source_topics
+                .iter()
+                .chain(&subtopology.state_changelog_topics)
+                .map(|topic| &*topic.name),
         );
     }
     topics
 }
 
 /// Returns the topics that the tasks of a subtopology read.
-pub fn sources(part: &Subtopology) -> impl Iterator<Item = &str> {
-    part.source_topics.iter().map(|name| &**name).chain(part.repartition_source_topics.iter().map(|topic| &*topic.name))
+pub fn sources(subtopology: &Subtopology) -> impl Iterator<Item = &str> {
+    subtopology
+        .source_topics
+        .iter()
+        .map(|name| &**name)
+        .chain(subtopology.repartition_source_topics.iter().map(|topic| &*topic.name))
 }
 
 /// Returns a program in the order of its names, so that equal ones are equal.
 pub fn sorted(mut topology: Topology) -> Topology {
     topology.subtopologies.sort_by(|one, other| one.subtopology_id.cmp(&other.subtopology_id));
-    for part in &mut topology.subtopologies {
-        for topic in part.state_changelog_topics.iter_mut().chain(&mut part.repartition_source_topics) {
+    for subtopology in &mut topology.subtopologies {
+        for topic in subtopology.state_changelog_topics.iter_mut().chain(&mut subtopology.repartition_source_topics) {
             topic.topic_configs.sort_by(|one, other| one.key.cmp(&other.key));
         }
-        part.state_changelog_topics.sort_by(|one, other| one.name.cmp(&other.name));
-        part.repartition_sink_topics.sort();
+        subtopology.state_changelog_topics.sort_by(|one, other| one.name.cmp(&other.name));
+        subtopology.repartition_sink_topics.sort();
     }
     topology
 }
@@ -94,10 +102,10 @@ pub fn lay_out(
     sizes: &TopicPartitionCounts,
 ) -> Result<Result<ConfiguredTopology, TopologyStatus>, HeartbeatError> {
     let existing = |name: &str| sizes.get(name).copied().flatten().map(|topic| topic.partitions);
-    let parts = &topology.subtopologies;
-    let missing: BTreeSet<&str> = parts
+    let subtopologies = &topology.subtopologies;
+    let missing: BTreeSet<&str> = subtopologies
         .iter()
-        .flat_map(|part| &part.source_topics)
+        .flat_map(|subtopology| &subtopology.source_topics)
         .map(|name| &**name)
         .filter(|name| existing(name).is_none())
         .collect();
@@ -105,41 +113,42 @@ pub fn lay_out(
         let text = format!("Source topics {} are missing.", few(missing.into_iter()));
         return Ok(Err(TopologyStatus { code: MISSING_SOURCE_TOPICS, text }));
     }
-    let mut decided = repartition_counts(parts, &existing)?;
-    for part in parts {
-        for group in &part.copartition_groups {
+    let mut decided = repartition_counts(subtopologies, &existing)?;
+    for subtopology in subtopologies {
+        for group in &subtopology.copartition_groups {
             let at = |index: &i16, names: &[&str]| {
                 let index = usize::try_from(*index).ok();
                 index.and_then(|index| names.get(index).map(|name| (*name).to_owned()))
             };
-            let ordinary: Vec<&str> = part.source_topics.iter().map(|name| &**name).collect();
-            let internal: Vec<&str> = part.repartition_source_topics.iter().map(|topic| &*topic.name).collect();
+            let ordinary: Vec<&str> = subtopology.source_topics.iter().map(|name| &**name).collect();
+            let internal: Vec<&str> = subtopology.repartition_source_topics.iter().map(|topic| &*topic.name).collect();
             let named = group.source_topics.iter().map(|index| at(index, &ordinary));
             let names: Option<BTreeSet<String>> =
                 named.chain(group.repartition_source_topics.iter().map(|index| at(index, &internal))).collect();
             let names =
                 names.ok_or_else(|| invalid("A copartition group names a topic that its subtopology lacks."))?;
-            if let Err(text) = copartition(&names, parts, &existing, &mut decided) {
+            if let Err(text) = copartition(&names, subtopologies, &existing, &mut decided) {
                 return Ok(Err(TopologyStatus { code: INCORRECTLY_PARTITIONED_TOPICS, text }));
             }
         }
     }
     let mut layout = ConfiguredTopology::default();
     let mut internal: BTreeMap<&str, TopicInfo> = BTreeMap::new();
-    for part in parts {
-        let counts = sources(part).filter_map(|name| existing(name).or_else(|| decided.get(name).copied()));
-        let tasks =
-            counts.max().ok_or_else(|| invalid(format!("Subtopology {} has no source topic.", part.subtopology_id)))?;
-        let id: Arc<str> = (*part.subtopology_id).into();
-        if !part.state_changelog_topics.is_empty() {
+    for subtopology in subtopologies {
+        let counts = sources(subtopology).filter_map(|name| existing(name).or_else(|| decided.get(name).copied()));
+        let tasks = counts
+            .max()
+            .ok_or_else(|| invalid(format!("Subtopology {} has no source topic.", subtopology.subtopology_id)))?;
+        let id: Arc<str> = (*subtopology.subtopology_id).into();
+        if !subtopology.state_changelog_topics.is_empty() {
             layout.stateful.insert(id.clone());
         }
         layout.tasks.insert(id, tasks);
-        for topic in &part.repartition_source_topics {
+        for topic in &subtopology.repartition_source_topics {
             let partitions = decided.get(&*topic.name).copied().unwrap_or(topic.partitions);
             internal.insert(&topic.name, TopicInfo { partitions, ..topic.clone() });
         }
-        for topic in &part.state_changelog_topics {
+        for topic in &subtopology.state_changelog_topics {
             internal.insert(&topic.name, TopicInfo { partitions: tasks, ..topic.clone() });
         }
     }
@@ -161,19 +170,24 @@ pub fn lay_out(
 
 /// Returns the number of partitions of each repartition topic, without regard to copartitioning.
 fn repartition_counts(
-    parts: &[Subtopology],
+    subtopologies: &[Subtopology],
     existing: &impl Fn(&str) -> Option<i32>,
 ) -> Result<BTreeMap<String, i32>, HeartbeatError> {
     let mut decided: BTreeMap<String, i32> = BTreeMap::new();
-    for topic in parts.iter().flat_map(|part| &part.repartition_source_topics).filter(|topic| topic.partitions != 0) {
+    for topic in subtopologies
+        .iter()
+        .flat_map(|subtopology| &subtopology.repartition_source_topics)
+        .filter(|topic| topic.partitions != 0)
+    {
         decided.insert(topic.name.to_string(), topic.partitions);
     }
     loop {
         let (mut is_complete, mut has_progress) = (true, false);
-        for part in parts {
-            let internal = part.repartition_source_topics.iter().filter_map(|topic| decided.get(&*topic.name).copied());
-            let count = internal.chain(part.source_topics.iter().filter_map(|name| existing(name))).max();
-            for sink in &part.repartition_sink_topics {
+        for subtopology in subtopologies {
+            let internal =
+                subtopology.repartition_source_topics.iter().filter_map(|topic| decided.get(&*topic.name).copied());
+            let count = internal.chain(subtopology.source_topics.iter().filter_map(|name| existing(name))).max();
+            for sink in &subtopology.repartition_sink_topics {
                 match count {
                     _ if decided.contains_key(&**sink) => {}
                     Some(count) => {
@@ -191,7 +205,7 @@ fn repartition_counts(
             return Err(invalid("The numbers of partitions of the repartition topics depend on each other."));
         }
     }
-    let mut sources = parts.iter().flat_map(|part| &part.repartition_source_topics);
+    let mut sources = subtopologies.iter().flat_map(|subtopology| &subtopology.repartition_source_topics);
     match sources.find(|topic| !decided.contains_key(&*topic.name)) {
         Some(topic) => Err(invalid(format!("No subtopology writes to the repartition topic {}.", topic.name))),
         None => Ok(decided),
@@ -201,11 +215,11 @@ fn repartition_counts(
 /// Gives the repartition topics among `names` the same number of partitions as the other topics.
 fn copartition(
     names: &BTreeSet<String>,
-    parts: &[Subtopology],
+    subtopologies: &[Subtopology],
     existing: &impl Fn(&str) -> Option<i32>,
     decided: &mut BTreeMap<String, i32>,
 ) -> Result<(), String> {
-    let internal = || parts.iter().flat_map(|part| &part.repartition_source_topics);
+    let internal = || subtopologies.iter().flat_map(|subtopology| &subtopology.repartition_source_topics);
     let fixed: BTreeMap<&str, i32> =
         internal().filter(|topic| topic.partitions != 0).map(|topic| (&*topic.name, topic.partitions)).collect();
     let count = |name: &str| existing(name).or_else(|| decided.get(name).copied()).unwrap_or(0);
@@ -292,7 +306,7 @@ mod tests {
     }
 
     #[test]
-    fn internal_topics_follow_the_source_topics() {
+    fn internal_topics_inherit_source_topic_partition_counts() {
         let layout = lay_out(&word_count(), &sizes(&[("lines", 3)])).unwrap().unwrap();
         assert_eq!(layout.tasks.values().copied().collect::<Vec<_>>(), [3, 3]);
         assert_eq!(layout.stateful.iter().map(|id| &**id).collect::<Vec<_>>(), ["1"]);
@@ -305,7 +319,7 @@ mod tests {
     }
 
     #[test]
-    fn a_program_waits_for_its_topics() {
+    fn missing_or_mispartitioned_topics_are_reported_as_statuses() {
         let none = lay_out(&word_count(), &TopicPartitionCounts::new()).unwrap().unwrap_err();
         assert_eq!((none.code, &*none.text), (MISSING_SOURCE_TOPICS, "Source topics lines are missing."));
         let wrong = lay_out(&word_count(), &sizes(&[("lines", 3), ("counts", 2)])).unwrap().unwrap_err();
@@ -314,7 +328,7 @@ mod tests {
     }
 
     #[test]
-    fn copartitioned_topics_have_the_same_size() {
+    fn copartitioned_topics_get_the_same_partition_count() {
         let mut join = word_count();
         join.subtopologies[1].source_topics = vec!["names".into()];
         let group = CopartitionGroup {
@@ -331,15 +345,15 @@ mod tests {
     }
 
     #[test]
-    fn an_impossible_program_is_refused() {
+    fn unwritten_or_circular_repartition_topics_are_rejected() {
         let mut unwritten = word_count();
         unwritten.subtopologies[0].repartition_sink_topics.clear();
         let mut circular = word_count();
         circular.subtopologies[0].source_topics.clear();
         circular.subtopologies[0].repartition_source_topics = vec![info("words", 0)];
         for topology in [unwritten, circular] {
-            let refused = lay_out(&topology, &sizes(&[("lines", 3)])).unwrap_err();
-            assert_eq!(refused.code, ErrorCode::STREAMS_INVALID_TOPOLOGY, "{}", refused.reason);
+            let error = lay_out(&topology, &sizes(&[("lines", 3)])).unwrap_err();
+            assert_eq!(error.code, ErrorCode::STREAMS_INVALID_TOPOLOGY, "{}", error.reason);
         }
     }
 }

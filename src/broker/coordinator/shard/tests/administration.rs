@@ -3,7 +3,7 @@
 use super::*;
 
 #[test]
-fn a_group_is_described_with_its_members_once_it_is_stable() {
+fn describe_includes_protocol_and_metadata_only_when_stable() {
     let mut world = World::new();
     let ids = world.stable("g", 2);
     let described = world.shard.describe("g");
@@ -19,7 +19,7 @@ fn a_group_is_described_with_its_members_once_it_is_stable() {
 }
 
 #[test]
-fn groups_are_listed_by_state_and_type() {
+fn list_filters_groups_by_state_and_type() {
     let mut world = World::new();
     world.stable("busy", 1);
     world.commit("simple", "", -1, "t", 1);
@@ -35,7 +35,7 @@ fn groups_are_listed_by_state_and_type() {
 }
 
 #[test]
-fn an_empty_group_is_deleted_with_its_offsets() {
+fn delete_groups_removes_only_empty_groups_and_their_offsets() {
     let mut world = World::new();
     world.stable("busy", 1);
     world.commit("simple", "", -1, "t", 1);
@@ -50,7 +50,7 @@ fn an_empty_group_is_deleted_with_its_offsets() {
 }
 
 #[test]
-fn a_deletion_that_could_not_be_written_leaves_the_group() {
+fn failed_delete_write_keeps_the_group() {
     let mut world = World::new();
     world.commit("g", "", -1, "t", 1);
     world.write_error = Some(ErrorCode::KAFKA_STORAGE_ERROR);

@@ -121,7 +121,7 @@ fn settle(world: &mut World, image: &MetadataImage, readers: &mut [&mut Reader])
 }
 
 #[test]
-fn a_new_member_gets_partitions_once_they_are_given_up() {
+fn new_member_gets_partitions_only_after_they_are_revoked() {
     let (mut world, image) = (World::new(), image_of_size(2, 0));
     let (mut a, mut b) = (Reader::new("a", &["t"]), Reader::new("b", &["t"]));
     assert_eq!(a.beat(&mut world, &image).unwrap().epoch, 2);
@@ -143,7 +143,7 @@ fn a_new_member_gets_partitions_once_they_are_given_up() {
 }
 
 #[test]
-fn a_delayed_assignment_is_computed_by_the_coordinators_own_timer() {
+fn delayed_assignment_is_computed_by_a_coordinator_timer() {
     let (mut world, image) = (World::new(), image_of_size(2, 0));
     let (mut a, mut b) = (Reader::new("a", &["t"]), Reader::new("b", &["t"]));
     a.beat(&mut world, &image).unwrap();
@@ -158,7 +158,7 @@ fn a_delayed_assignment_is_computed_by_the_coordinators_own_timer() {
 }
 
 #[test]
-fn a_member_that_is_silent_or_leaves_frees_its_partitions() {
+fn leaving_or_timed_out_member_releases_its_partitions() {
     let (mut world, image) = (World::new(), image_of_size(3, 0));
     let mut readers = ["a", "b", "c"].map(|id| Reader::new(id, &["t"]));
     let [a, b, c] = &mut readers;
@@ -174,7 +174,7 @@ fn a_member_that_is_silent_or_leaves_frees_its_partitions() {
 }
 
 #[test]
-fn a_member_that_keeps_revoked_partitions_is_removed_after_its_rebalance_timeout() {
+fn member_that_never_revokes_is_removed_after_rebalance_timeout() {
     let (mut world, image) = (World::new(), image_of_size(2, 0));
     let (mut a, mut b) = (Reader::new("a", &["t"]), Reader::new("b", &["t"]));
     settle(&mut world, &image, &mut [&mut a]);
@@ -193,7 +193,7 @@ fn a_member_that_keeps_revoked_partitions_is_removed_after_its_rebalance_timeout
 }
 
 #[test]
-fn a_lost_response_costs_a_member_nothing() {
+fn previous_epoch_is_accepted_after_a_lost_response() {
     let (mut world, image) = (World::new(), image_of_size(2, 0));
     let mut a = Reader::new("a", &["t"]);
     settle(&mut world, &image, &mut [&mut a]);
@@ -210,31 +210,31 @@ fn a_lost_response_costs_a_member_nothing() {
     let reply = world.consumer_heartbeat(complete, &image_of_size(4, 0)).unwrap();
     assert_eq!(reply.assignment.unwrap()[&TOPIC].len(), 4);
     let stale = ConsumerHeartbeat { epoch: before.epoch, ..before.request() };
-    let refused = world.consumer_heartbeat(stale, &image).unwrap_err();
-    assert_eq!(refused.code, ErrorCode::FENCED_MEMBER_EPOCH);
+    let error = world.consumer_heartbeat(stale, &image).unwrap_err();
+    assert_eq!(error.code, ErrorCode::FENCED_MEMBER_EPOCH);
 }
 
 #[test]
-fn a_static_member_that_returns_gets_its_partitions_back() {
+fn returning_static_member_gets_its_partitions_back() {
     let (mut world, image) = (World::new(), image_of_size(2, 0));
-    let of = |reader: &Reader| ConsumerHeartbeat { instance_id: Some("i".to_owned()), ..reader.request() };
+    let static_request = |reader: &Reader| ConsumerHeartbeat { instance_id: Some("i".to_owned()), ..reader.request() };
     let (mut a, mut b) = (Reader::new("a", &["t"]), Reader::new("b", &["t"]));
-    a.epoch = world.consumer_heartbeat(of(&a), &image).unwrap().epoch;
+    a.epoch = world.consumer_heartbeat(static_request(&a), &image).unwrap().epoch;
     settle(&mut world, &image, &mut [&mut a, &mut b]);
     let other = Reader::new("a2", &["t"]);
-    let refused = world.consumer_heartbeat(of(&other), &image).unwrap_err();
-    assert_eq!(refused.code, ErrorCode::UNRELEASED_INSTANCE_ID);
+    let error = world.consumer_heartbeat(static_request(&other), &image).unwrap_err();
+    assert_eq!(error.code, ErrorCode::UNRELEASED_INSTANCE_ID);
     let epoch = world.shard.consumer_group("g").unwrap().epoch;
-    world.consumer_heartbeat(ConsumerHeartbeat { epoch: -2, ..of(&a) }, &image).unwrap();
-    let back = world.consumer_heartbeat(of(&other), &image).unwrap();
+    world.consumer_heartbeat(ConsumerHeartbeat { epoch: -2, ..static_request(&a) }, &image).unwrap();
+    let back = world.consumer_heartbeat(static_request(&other), &image).unwrap();
     assert_eq!(back.assignment.unwrap()[&TOPIC].iter().copied().collect::<Vec<_>>(), a.partitions());
     assert_eq!(world.shard.consumer_group("g").unwrap().epoch, epoch);
-    let refused = world.consumer_heartbeat(of(&a), &image).unwrap_err();
-    assert_eq!(refused.code, ErrorCode::FENCED_INSTANCE_ID);
+    let error = world.consumer_heartbeat(static_request(&a), &image).unwrap_err();
+    assert_eq!(error.code, ErrorCode::FENCED_INSTANCE_ID);
 }
 
 #[test]
-fn a_group_can_have_its_own_timeouts() {
+fn group_configs_override_broker_timeouts() {
     let (mut world, mut image) = (World::new(), image_of_size(1, 0));
     for (name, value) in [("consumer.heartbeat.interval.ms", "9000"), ("consumer.session.timeout.ms", "1")] {
         let config = ConfigRecord {
@@ -258,7 +258,7 @@ fn a_group_can_have_its_own_timeouts() {
 }
 
 #[test]
-fn a_regular_expression_subscribes_to_the_topics_whose_whole_name_matches() {
+fn regex_subscription_matches_whole_topic_names() {
     let (mut world, image) = (World::new(), image_of_size(1, 1));
     let reader = Reader::new("a", &[]);
     let request = ConsumerHeartbeat { expression: Some("[a-t]".to_owned()), ..reader.request() };
@@ -269,7 +269,7 @@ fn a_regular_expression_subscribes_to_the_topics_whose_whole_name_matches() {
 }
 
 #[test]
-fn a_changed_subscription_takes_effect_with_the_next_heartbeat() {
+fn subscription_change_takes_effect_with_the_next_heartbeat() {
     let (mut world, image) = (World::new(), image_of_size(2, 1));
     let mut a = Reader::new("a", &["t"]);
     settle(&mut world, &image, &mut [&mut a]);
@@ -281,7 +281,7 @@ fn a_changed_subscription_takes_effect_with_the_next_heartbeat() {
 }
 
 #[test]
-fn members_commit_partitions_that_they_have_held_since_their_epoch() {
+fn old_epoch_commit_succeeds_only_for_partitions_held_since_then() {
     let (mut world, image) = (World::new(), image_of_size(2, 0));
     let (mut a, mut b) = (Reader::new("a", &["t"]), Reader::new("b", &["t"]));
     settle(&mut world, &image, &mut [&mut a]);
@@ -295,7 +295,7 @@ fn members_commit_partitions_that_they_have_held_since_their_epoch() {
 }
 
 #[test]
-fn an_empty_group_changes_its_type_and_keeps_its_offsets() {
+fn empty_group_changes_type_and_keeps_its_offsets() {
     let (mut world, image) = (World::new(), image_of_size(1, 0));
     let id = world.stable("g", 1).remove(0);
     let refused = Reader::new("a", &["t"]).beat(&mut world, &image).unwrap_err();
@@ -318,7 +318,7 @@ enum Event {
         reader: usize,
     },
     /// The response is lost.
-    BeatInVain {
+    BeatWithLostResponse {
         reader: usize,
     },
     Leave {
@@ -341,7 +341,7 @@ fn event() -> impl Strategy<Value = Event> {
     let reader = 0..4usize;
     prop_oneof![
         12 => reader.clone().prop_map(|reader| Event::Beat { reader }),
-        2 => reader.clone().prop_map(|reader| Event::BeatInVain { reader }),
+        2 => reader.clone().prop_map(|reader| Event::BeatWithLostResponse { reader }),
         1 => reader.prop_map(|reader| Event::Leave { reader }),
         1 => Just(Event::Grow),
         4 => prop_oneof![Just(100i64), Just(1_000), Just(20_000)].prop_map(|ms| Event::Wait { ms }),
@@ -358,7 +358,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 300, ..ProptestConfig::default() })]
 
     #[test]
-    fn no_partition_has_two_owners_and_each_gets_one(events in proptest::collection::vec(event(), 1..80)) {
+    fn partitions_never_have_two_owners_and_are_eventually_assigned(events in proptest::collection::vec(event(), 1..80)) {
         let (mut world, mut sizes) = (World::new(), (3, 2));
         let mut readers: Vec<Reader> =
             (0..4).map(|id| Reader::new(&id.to_string(), if id % 2 == 0 { &["t", "u"] } else { &["t"] })).collect();
@@ -370,7 +370,7 @@ proptest! {
                     let _ = readers[reader].beat(&mut world, &image);
                     last_beat.insert(reader, world.now);
                 }
-                Event::BeatInVain { reader } => {
+                Event::BeatWithLostResponse { reader } => {
                     let _ = world.consumer_heartbeat(readers[reader].request(), &image);
                     // After an error the client sends all fields, and here it simply joins again.
                     readers[reader] = Reader { epoch: 0, owned: OwnedPartitions::new(), reports: true, ..readers[reader].clone() };

@@ -3,7 +3,7 @@
 use super::*;
 
 #[test]
-fn a_new_member_gets_an_id_and_joins_with_it() {
+fn new_member_gets_an_id_and_joins_with_it() {
     let mut world = World::new();
     let (id, token) = world.join("g");
     assert_eq!(id, "client-00000000-0000-0000-0000-000000000001");
@@ -16,7 +16,7 @@ fn a_new_member_gets_an_id_and_joins_with_it() {
 }
 
 #[test]
-fn an_old_client_joins_at_once() {
+fn old_client_joins_without_member_id_required() {
     let mut world = World::new();
     let request = ClassicJoinRequest { requires_known_member_id: false, ..world.request("g", "") };
     let token = world.send_join(request);
@@ -25,7 +25,7 @@ fn an_old_client_joins_at_once() {
 }
 
 #[test]
-fn the_first_rebalance_waits_again_for_each_that_comes_but_not_for_ever() {
+fn initial_delay_extends_for_new_members_up_to_rebalance_timeout() {
     let mut world = World::new();
     let (_, first) = world.join("g");
     for _ in 0..3 {
@@ -43,7 +43,7 @@ fn the_first_rebalance_waits_again_for_each_that_comes_but_not_for_ever() {
 }
 
 #[test]
-fn the_leader_gets_all_members_and_the_others_none() {
+fn only_the_leader_receives_the_member_list() {
     let mut world = World::new();
     let joining = [world.join("g"), world.join("g"), world.join("g")];
     world.wait(DELAY * 2);
@@ -55,7 +55,7 @@ fn the_leader_gets_all_members_and_the_others_none() {
 }
 
 #[test]
-fn the_leaders_assignment_reaches_everybody_once_it_is_in_the_log() {
+fn assignment_reaches_all_members_once_it_is_written() {
     let mut world = World::new();
     let joining = [world.join("g"), world.join("g")];
     world.wait(DELAY * 2);
@@ -75,7 +75,7 @@ fn the_leaders_assignment_reaches_everybody_once_it_is_in_the_log() {
 }
 
 #[test]
-fn an_assignment_that_could_not_be_written_is_taken_back_and_the_group_rebalances() {
+fn failed_assignment_write_triggers_a_rebalance() {
     let mut world = World::new();
     let (id, _) = world.join("g");
     world.wait(DELAY * 2);
@@ -87,7 +87,7 @@ fn an_assignment_that_could_not_be_written_is_taken_back_and_the_group_rebalance
 }
 
 #[test]
-fn a_group_that_could_not_be_written_is_forgotten() {
+fn new_group_is_removed_if_its_write_fails() {
     let mut world = World::new();
     for requires_known_member_id in [true, false] {
         world.write_error = Some(ErrorCode::KAFKA_STORAGE_ERROR);
@@ -99,7 +99,7 @@ fn a_group_that_could_not_be_written_is_forgotten() {
 }
 
 #[test]
-fn a_member_that_misses_its_session_is_removed_and_the_rest_rebalance() {
+fn session_timeout_removes_member_and_triggers_rebalance() {
     let mut world = World::new();
     let ids = world.stable("g", 2);
     world.wait(i64::from(SESSION) - 1);
@@ -113,7 +113,7 @@ fn a_member_that_misses_its_session_is_removed_and_the_rest_rebalance() {
 }
 
 #[test]
-fn a_member_that_does_not_rejoin_in_time_is_left_out() {
+fn member_that_does_not_rejoin_in_time_is_removed() {
     let mut world = World::new();
     let ids = world.stable("g", 2);
     let leader = world.rejoin("g", &ids[0]);
@@ -129,7 +129,7 @@ fn a_member_that_does_not_rejoin_in_time_is_left_out() {
 }
 
 #[test]
-fn a_rejoining_follower_with_the_same_protocols_gets_the_current_generation() {
+fn follower_rejoining_with_same_protocols_gets_current_generation() {
     let mut world = World::new();
     let ids = world.stable("g", 2);
     let follower = world.rejoin("g", &ids[1]);
@@ -142,7 +142,7 @@ fn a_rejoining_follower_with_the_same_protocols_gets_the_current_generation() {
 }
 
 #[test]
-fn a_member_that_lost_its_join_response_gets_it_again() {
+fn lost_join_response_is_sent_again() {
     let mut world = World::new();
     let (id, _) = world.join("g");
     world.wait(DELAY * 2);
@@ -170,11 +170,11 @@ fn members_that_never_sync_are_removed() {
 }
 
 #[test]
-fn the_protocol_that_all_speak_and_most_like_is_chosen() {
+fn most_preferred_common_protocol_is_selected() {
     let mut world = World::new();
     let mut tokens = Vec::new();
-    for likes in [["a", "b"], ["b", "a"], ["b", "a"]] {
-        let protocols = likes.map(|name| protocol(name, "t")).to_vec();
+    for preferences in [["a", "b"], ["b", "a"], ["b", "a"]] {
+        let protocols = preferences.map(|name| protocol(name, "t")).to_vec();
         let request = ClassicJoinRequest { protocols, requires_known_member_id: false, ..world.request("g", "") };
         tokens.push(world.send_join(request));
     }
@@ -183,7 +183,7 @@ fn the_protocol_that_all_speak_and_most_like_is_chosen() {
 }
 
 #[test]
-fn a_member_that_shares_no_protocol_is_refused() {
+fn join_rejects_member_without_a_common_protocol() {
     let mut world = World::new();
     world.stable("g", 1);
     let other_name = ClassicJoinRequest { protocols: vec![protocol("sticky", "t")], ..world.request("g", "") };
@@ -196,7 +196,7 @@ fn a_member_that_shares_no_protocol_is_refused() {
 }
 
 #[test]
-fn a_request_that_cannot_be_right_is_refused() {
+fn invalid_join_sync_and_heartbeat_requests_are_rejected() {
     let mut world = World::new();
     let request = world.request("", "");
     let token = world.send_join(request);
@@ -219,7 +219,7 @@ fn a_request_that_cannot_be_right_is_refused() {
 }
 
 #[test]
-fn a_sync_that_takes_the_group_for_another_is_refused() {
+fn sync_rejects_mismatched_protocol_type() {
     let mut world = World::new();
     let ids = world.stable("g", 1);
     let request = ClassicSyncRequest {
@@ -238,7 +238,7 @@ fn a_sync_that_takes_the_group_for_another_is_refused() {
 }
 
 #[test]
-fn a_sync_during_the_join_phase_is_sent_to_join() {
+fn sync_during_join_phase_returns_rebalance_in_progress() {
     let mut world = World::new();
     let ids = world.stable("g", 2);
     world.rejoin("g", &ids[0]);
@@ -247,7 +247,7 @@ fn a_sync_during_the_join_phase_is_sent_to_join() {
 }
 
 #[test]
-fn a_rebalance_during_the_sync_phase_makes_waiting_members_rejoin() {
+fn rebalance_during_sync_phase_makes_waiting_members_rejoin() {
     let mut world = World::new();
     let joining = [world.join("g"), world.join("g")];
     world.wait(DELAY * 2);
@@ -260,7 +260,7 @@ fn a_rebalance_during_the_sync_phase_makes_waiting_members_rejoin() {
 }
 
 #[test]
-fn a_full_group_takes_no_more() {
+fn full_group_rejects_new_members() {
     let mut world = World::with(GroupCoordinatorConfig { max_size: 2, ..config() });
     let ids = world.stable("g", 2);
     let request = world.request("g", "");
@@ -272,7 +272,7 @@ fn a_full_group_takes_no_more() {
 }
 
 #[test]
-fn an_id_that_is_not_used_in_time_is_forgotten() {
+fn pending_member_id_expires_after_session_timeout() {
     let mut world = World::new();
     let request = world.request("g", "");
     let token = world.send_join(request);
@@ -283,7 +283,7 @@ fn an_id_that_is_not_used_in_time_is_forgotten() {
 }
 
 #[test]
-fn a_rebalance_waits_for_an_id_that_was_handed_out() {
+fn rebalance_waits_for_pending_member_id() {
     let mut world = World::new();
     let ids = world.stable("g", 1);
     let request = world.request("g", "");
@@ -297,7 +297,7 @@ fn a_rebalance_waits_for_an_id_that_was_handed_out() {
 }
 
 #[test]
-fn a_new_member_without_a_client_is_removed_after_five_minutes() {
+fn new_member_join_times_out_after_five_minutes() {
     let mut world = World::new();
     let ids = world.stable("g", 1);
     let mut request = world.request("g", "");
@@ -314,7 +314,7 @@ fn a_new_member_without_a_client_is_removed_after_five_minutes() {
 }
 
 #[test]
-fn a_second_join_of_a_waiting_member_ends_the_first() {
+fn second_join_request_supersedes_the_waiting_one() {
     let mut world = World::new();
     let (id, first) = world.join("g");
     let second = world.rejoin("g", &id);
@@ -324,7 +324,7 @@ fn a_second_join_of_a_waiting_member_ends_the_first() {
 }
 
 #[test]
-fn the_last_to_leave_empties_the_group() {
+fn group_becomes_empty_when_last_member_leaves() {
     let mut world = World::new();
     let ids = world.stable("g", 2);
     let left = world.leave("g", &[(&ids[0], None), ("stranger", None)]);
@@ -338,7 +338,7 @@ fn the_last_to_leave_empties_the_group() {
 }
 
 #[test]
-fn a_pending_member_may_leave() {
+fn pending_member_can_leave() {
     let mut world = World::new();
     let request = world.request("g", "");
     let token = world.send_join(request);

@@ -71,7 +71,7 @@ impl Classic {
         match reply.error {
             ErrorCode::NONE => {
                 (self.id, self.generation, self.joining) = (reply.member_id, reply.generation_id, None);
-                let shares = share_out(&world.image, &reply.members);
+                let shares = assign_round_robin(&world.image, &reply.members);
                 let shares: Vec<(&str, &str)> = shares.iter().map(|(id, to)| (id.as_str(), to.as_str())).collect();
                 self.syncing = Some(world.send_sync("g", &self.id, self.generation, &shares));
             }
@@ -95,7 +95,7 @@ impl Classic {
 }
 
 /// Returns what the leader assigns to each member, as text of the bytes.
-fn share_out(image: &MetadataImage, members: &[JoinGroupReplyMember]) -> Vec<(String, String)> {
+fn assign_round_robin(image: &MetadataImage, members: &[JoinGroupReplyMember]) -> Vec<(String, String)> {
     let partitions = image.topic("t").map_or(0, |topic| topic.partitions.len() as i32);
     let share = |(at, member): (usize, &JoinGroupReplyMember)| {
         let partitions = (0..partitions).filter(|index| *index as usize % members.len() == at).collect();
@@ -142,7 +142,7 @@ fn settle(world: &mut World, classic: &mut [Classic], readers: &mut [Reader]) {
 }
 
 #[test]
-fn a_group_changes_its_protocol_member_by_member_and_back() {
+fn group_migrates_to_consumer_protocol_and_back_member_by_member() {
     let mut world = world(6);
     let mut classic = vec![Classic::default(); 3];
     settle(&mut world, &mut classic, &mut []);
@@ -177,7 +177,7 @@ fn a_group_changes_its_protocol_member_by_member_and_back() {
 }
 
 #[test]
-fn a_static_member_changes_its_protocol_without_leaving() {
+fn static_member_changes_protocol_without_leaving() {
     let mut world = world(2);
     let mut classic = vec![Classic { instance: Some("a".to_owned()), ..Classic::default() }, Classic::default()];
     settle(&mut world, &mut classic, &mut []);
@@ -191,7 +191,7 @@ fn a_static_member_changes_its_protocol_without_leaving() {
 }
 
 #[test]
-fn a_static_member_that_returns_with_the_classic_protocol_starts_no_rebalance() {
+fn static_member_returning_as_classic_triggers_no_rebalance() {
     let mut world = world(2);
     let image = world.image.clone();
     let mut reader = Reader::new("new", &["t"]);
@@ -210,7 +210,7 @@ fn a_static_member_that_returns_with_the_classic_protocol_starts_no_rebalance() 
 }
 
 #[test]
-fn the_migration_policy_can_forbid_a_change() {
+fn migration_policy_can_disable_upgrade_and_downgrade() {
     let mut config = config();
     (config.consumer.may_upgrade, config.consumer.may_downgrade) = (false, false);
     let mut world = World::with(config);

@@ -10,7 +10,7 @@ pub(super) const RETENTION: i64 = 7 * 24 * 3_600_000;
 pub(super) const CHECK: i64 = 600_000;
 
 #[test]
-fn a_commit_without_a_group_makes_a_simple_one() {
+fn commit_without_generation_creates_a_simple_group() {
     let mut world = World::new();
     assert_eq!(world.commit("g", "", -1, "t", 5), ErrorCode::NONE);
     assert_eq!((world.offset("g", "t"), world.offset("g", "u"), world.offset("h", "t")), (Some(5), None, None));
@@ -19,7 +19,7 @@ fn a_commit_without_a_group_makes_a_simple_one() {
 }
 
 #[test]
-fn an_offset_holds_once_it_is_in_the_log() {
+fn offset_takes_effect_only_after_it_is_written() {
     let mut world = World::new();
     world.write_error = Some(ErrorCode::NOT_LEADER_OR_FOLLOWER);
     assert_eq!(world.commit("g", "", -1, "t", 5), ErrorCode::NOT_COORDINATOR);
@@ -32,7 +32,7 @@ fn an_offset_holds_once_it_is_in_the_log() {
 }
 
 #[test]
-fn a_member_commits_in_its_own_generation_only() {
+fn commit_requires_known_member_and_current_generation() {
     let mut world = World::new();
     let ids = world.stable("g", 2);
     assert_eq!(world.commit("g", &ids[0], 1, "t", 5), ErrorCode::NONE);
@@ -48,7 +48,7 @@ fn a_member_commits_in_its_own_generation_only() {
 }
 
 #[test]
-fn a_commit_keeps_the_session_alive() {
+fn commit_keeps_the_session_alive() {
     let mut world = World::new();
     let ids = world.stable("g", 1);
     world.wait(i64::from(SESSION) - 1);
@@ -58,7 +58,7 @@ fn a_commit_keeps_the_session_alive() {
 }
 
 #[test]
-fn a_metadata_text_that_is_too_long_is_refused_alone() {
+fn oversized_metadata_fails_only_its_own_partition() {
     let mut world = World::new();
     let mut request = world.commit_of("g", "", -1, "t", 5);
     let fits = "\u{20ac}".repeat(4_096);
@@ -93,7 +93,7 @@ fn a_recreated_topic_does_not_inherit_committed_offsets() {
 }
 
 #[test]
-fn the_offsets_of_an_empty_group_expire_after_it_emptied() {
+fn empty_group_offsets_expire_relative_to_when_it_became_empty() {
     let mut world = World::new();
     let ids = world.stable("g", 1);
     world.commit("g", &ids[0], 1, "t", 5);
@@ -111,7 +111,7 @@ fn the_offsets_of_an_empty_group_expire_after_it_emptied() {
 }
 
 #[test]
-fn the_offsets_of_a_simple_group_expire_after_their_commit() {
+fn simple_group_offsets_expire_relative_to_commit_time() {
     let mut world = World::new();
     world.commit("g", "", -1, "old", 5);
     world.wait(RETENTION / 2);
@@ -124,7 +124,7 @@ fn the_offsets_of_a_simple_group_expire_after_their_commit() {
 }
 
 #[test]
-fn a_consumer_keeps_the_offsets_of_what_it_subscribes_to() {
+fn offsets_of_subscribed_topics_do_not_expire() {
     let quick = GroupCoordinatorConfig {
         offsets_retention_ms: 60_000,
         offsets_retention_check_interval_ms: 10_000,
@@ -143,7 +143,7 @@ fn a_consumer_keeps_the_offsets_of_what_it_subscribes_to() {
 }
 
 #[test]
-fn a_commit_that_names_its_own_expiry_has_it() {
+fn commit_retention_time_overrides_broker_retention() {
     let mut world = World::new();
     let request = CommitOffsetsRequest { retention_time_ms: 1_000, ..world.commit_of("g", "", -1, "t", 5) };
     assert_eq!(world.send_commit(request), ErrorCode::NONE);
@@ -183,7 +183,7 @@ fn offsets_are_deleted_unless_a_consumer_subscribes_to_the_topic() {
 }
 
 #[test]
-fn the_offsets_of_a_busy_group_of_another_type_are_not_deleted() {
+fn delete_offsets_rejects_active_non_consumer_group() {
     let mut world = World::new();
     let protocol_type = "connect".to_owned();
     let request = ClassicJoinRequest { protocol_type, requires_known_member_id: false, ..world.request("g", "") };
@@ -202,7 +202,7 @@ pub(super) fn image_of(topics: &[(&str, Uuid)]) -> MetadataImage {
 }
 
 #[test]
-fn a_topic_that_is_deleted_takes_its_offsets_along() {
+fn deleting_a_topic_deletes_its_offsets() {
     let mut world = World::new();
     world.commit("g", "", -1, "t", 5);
     world.commit("h", "", -1, "t", 5);
@@ -213,7 +213,7 @@ fn a_topic_that_is_deleted_takes_its_offsets_along() {
 }
 
 #[test]
-fn a_topic_that_was_created_again_has_no_offsets() {
+fn metadata_update_deletes_offsets_of_recreated_topics() {
     let mut world = World::new();
     let (old, new) = (Uuid([1; 16]), Uuid([2; 16]));
     for (topic, topic_id) in [("t", old), ("u", old), ("v", Uuid::ZERO), ("w", Uuid::ZERO)] {
@@ -231,7 +231,7 @@ fn a_topic_that_was_created_again_has_no_offsets() {
 }
 
 #[test]
-fn offsets_of_a_transaction_hold_once_it_is_committed() {
+fn replayed_transactional_offsets_apply_only_on_commit() {
     let mut world = World::new();
     world.commit("g", "", -1, "t", 5);
     world.commit("g", "", -1, "t", 6);
@@ -289,7 +289,7 @@ fn an_offset_is_unstable_until_its_transaction_ends() {
 }
 
 #[test]
-fn a_plain_commit_after_a_pending_offset_wins() {
+fn later_plain_commit_supersedes_pending_offset() {
     let mut world = World::new();
     world.commit_in(1, 6);
     world.commit("g", "", -1, "t", 9);
@@ -299,7 +299,7 @@ fn a_plain_commit_after_a_pending_offset_wins() {
 }
 
 #[test]
-fn a_rebalance_does_not_matter_to_a_transaction() {
+fn transactional_commit_succeeds_during_a_rebalance() {
     let mut world = World::new();
     let ids = world.stable("g", 2);
     for id in &ids {
@@ -312,7 +312,7 @@ fn a_rebalance_does_not_matter_to_a_transaction() {
 }
 
 #[test]
-fn a_pending_offset_keeps_its_group_and_the_committed_offset() {
+fn pending_offset_prevents_offset_and_group_expiry() {
     let mut world = World::new();
     world.commit("g", "", -1, "t", 5);
     world.commit_in(1, 6);
@@ -324,7 +324,7 @@ fn a_pending_offset_keeps_its_group_and_the_committed_offset() {
 }
 
 #[test]
-fn a_deleted_offset_does_not_come_back_with_a_commit() {
+fn transaction_commit_does_not_restore_a_deleted_offset() {
     let mut world = World::new();
     world.commit_in(1, 6);
     assert_eq!(world.delete_offsets("g", &[("t", vec![0])]).error, ErrorCode::NONE);

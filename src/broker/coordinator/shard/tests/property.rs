@@ -40,11 +40,11 @@ fn event() -> impl Strategy<Value = Event> {
 }
 
 /// A client that has a member id: its group, its id, its `group.instance.id`.
-type Known = (String, String, Option<String>);
+type KnownClient = (String, String, Option<String>);
 
-fn happen(world: &mut World, known: &mut Vec<Known>, event: Event) {
+fn apply_event(world: &mut World, known: &mut Vec<KnownClient>, event: Event) {
     let generation = |world: &World, group: &str| world.shard.group(group).map_or(0, ClassicGroup::generation_id);
-    let chosen = |known: &[Known], pick: usize| known.get(pick % known.len().max(1)).cloned();
+    let chosen = |known: &[KnownClient], pick: usize| known.get(pick % known.len().max(1)).cloned();
     match event {
         Event::Ask { group, instance } => {
             let group = format!("g{group}");
@@ -111,7 +111,7 @@ fn happen(world: &mut World, known: &mut Vec<Known>, event: Event) {
 }
 
 /// Returns the stored state of a group that is not rebalancing.
-fn lasting(group: &ClassicGroup) -> impl PartialEq + std::fmt::Debug + use<> {
+fn persistent_state(group: &ClassicGroup) -> impl PartialEq + std::fmt::Debug + use<> {
     let member = |m: &groups::classic::member::ClassicGroupMember| {
         (m.member_id.clone(), m.group_instance_id.clone(), m.assignment.clone(), m.session_timeout_ms)
     };
@@ -125,7 +125,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 300, ..ProptestConfig::default() })]
 
     #[test]
-    fn a_restart_at_any_moment_gives_the_offsets_and_the_settled_groups(
+    fn replay_restores_offsets_and_stable_groups_after_any_event(
         events in proptest::collection::vec(event(), 1..60),
     ) {
         let mut world = World::new();
@@ -135,7 +135,7 @@ proptest! {
         let mut failed = false;
         for event in events {
             failed |= matches!(event, Event::FailNextWrite);
-            happen(&mut world, &mut known, event);
+            apply_event(&mut world, &mut known, event);
             let restarted = world.restarted();
             prop_assert_eq!(&restarted.offsets, &world.shard.offsets);
             if failed {
@@ -146,7 +146,7 @@ proptest! {
             for (id, group) in classic_groups(&world.shard) {
                 // Before its first generation a group has no stored state.
                 if matches!(group.state(), ClassicGroupState::Empty | ClassicGroupState::Stable) && group.generation_id() > 0 {
-                    prop_assert_eq!(Some(lasting(group)), restarted.group(id).map(lasting), "{}", id);
+                    prop_assert_eq!(Some(persistent_state(group)), restarted.group(id).map(persistent_state), "{}", id);
                 }
             }
         }

@@ -3,7 +3,7 @@
 use super::*;
 
 #[test]
-fn members_live_on_after_a_restart() {
+fn members_survive_a_coordinator_restart() {
     let mut world = World::new();
     let ids = world.stable("g", 2);
     world.commit("g", &ids[0], 1, "t", 5);
@@ -20,7 +20,7 @@ fn members_live_on_after_a_restart() {
 }
 
 #[test]
-fn a_group_that_is_too_large_after_a_restart_sheds_members() {
+fn group_over_max_size_after_restart_drops_excess_members() {
     let mut world = World::new();
     let ids = world.stable("g", 3);
     world.shard.config.max_size = 2;
@@ -32,7 +32,7 @@ fn a_group_that_is_too_large_after_a_restart_sheds_members() {
 }
 
 #[test]
-fn records_of_other_kinds_are_skipped_and_damaged_ones_reported() {
+fn replay_skips_unknown_records_and_reports_damaged_ones() {
     let mut shard = GroupCoordinatorShard::new(config());
     // A kind of record that later versions may have.
     shard.replay(Bytes::from_static(b"\0\x63\0\x01g"), Some(Bytes::from_static(b"\0\0\0\0\0\x01")), None).unwrap();
@@ -44,7 +44,7 @@ fn records_of_other_kinds_are_skipped_and_damaged_ones_reported() {
 }
 
 #[test]
-fn records_have_the_bytes_that_kafka_writes() {
+fn record_encoding_matches_kafka() {
     let value = CommittedOffset {
         offset: 7,
         leader_epoch: 2,
@@ -68,7 +68,7 @@ fn records_have_the_bytes_that_kafka_writes() {
 }
 
 #[test]
-fn records_of_old_versions_are_read() {
+fn version_0_records_are_decoded() {
     let mut shard = GroupCoordinatorShard::new(config());
     // An offset of version 0 under the legacy key, and a group of version 0 whose member has one timeout.
     let key = Bytes::from_static(b"\0\0\0\x01g\0\x01t\0\0\0\0");
@@ -119,7 +119,7 @@ fn bytes_of(hex: &str) -> Bytes {
 }
 
 #[test]
-fn groups_that_kafka_wrote_are_read_and_written_again_byte_for_byte() {
+fn records_written_by_kafka_round_trip_byte_for_byte() {
     let mut shard = GroupCoordinatorShard::new(config());
     for (key, value) in WRITTEN_BY_KAFKA {
         let (key, value) = (bytes_of(key), Some(bytes_of(value)));
@@ -127,18 +127,18 @@ fn groups_that_kafka_wrote_are_read_and_written_again_byte_for_byte() {
         assert_eq!(record.encode().unwrap(), (key.clone(), value.clone()));
         shard.replay(key, value, None).unwrap();
     }
-    let (left, there) = (shard.group("h").unwrap(), shard.group("g").unwrap());
+    let (empty, active) = (shard.group("h").unwrap(), shard.group("g").unwrap());
     assert_eq!(
-        (left.state(), left.generation_id(), left.protocol_type()),
+        (empty.state(), empty.generation_id(), empty.protocol_type()),
         (ClassicGroupState::Empty, 2, Some("consumer"))
     );
     assert_eq!(
-        (there.state(), there.generation_id(), there.protocol_name()),
+        (active.state(), active.generation_id(), active.protocol_name()),
         (ClassicGroupState::Stable, 1, Some("range"))
     );
-    let member = there.members().values().next().unwrap();
+    let member = active.members().values().next().unwrap();
     assert_eq!((member.group_instance_id.as_deref(), member.session_timeout_ms), (Some("one"), 45_000));
-    assert!(there.is_subscribed_to("t") && !there.is_subscribed_to("u"));
+    assert!(active.is_subscribed_to("t") && !active.is_subscribed_to("u"));
     let topics = OffsetFetchSelection::Named(vec![("t".to_owned(), Uuid::ZERO, vec![0])]);
     let offset = |group: &str| shard.fetch_offsets(group, &topics)[0].1[0].1.clone().map(|committed| committed.offset);
     assert_eq!((offset("h"), offset("g")), (Some(5), Some(10)));

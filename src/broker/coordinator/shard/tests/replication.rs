@@ -43,7 +43,7 @@ impl World {
 }
 
 #[test]
-fn readers_see_an_offset_once_all_replicas_have_it() {
+fn offset_becomes_visible_only_once_replicated() {
     let mut world = lagging();
     let tokens = [(6, "t"), (7, "t"), (8, "u")].map(|(offset, topic)| world.begin_commit("g", topic, offset));
     let all = |world: &World| -> Vec<(String, i64)> {
@@ -61,7 +61,7 @@ fn readers_see_an_offset_once_all_replicas_have_it() {
 }
 
 #[test]
-fn an_offset_that_is_being_committed_does_not_expire() {
+fn offset_with_unreplicated_commit_does_not_expire() {
     let mut world = lagging();
     world.wait(RETENTION - CHECK / 2);
     let token = world.begin_commit("g", "t", 10);
@@ -72,7 +72,7 @@ fn an_offset_that_is_being_committed_does_not_expire() {
 }
 
 #[test]
-fn an_offset_of_a_transaction_that_is_being_written_does_not_expire() {
+fn offset_with_unreplicated_transactional_commit_does_not_expire() {
     let mut world = lagging();
     world.wait(RETENTION - CHECK / 2);
     let (token, request) = (world.token(), world.commit_of("g", "", -1, "t", 10));
@@ -91,7 +91,7 @@ fn an_offset_of_a_transaction_that_is_being_written_does_not_expire() {
 }
 
 #[test]
-fn what_is_deleted_takes_offsets_along_that_are_being_committed() {
+fn deletions_also_remove_unreplicated_offsets() {
     for what in ["group", "offsets", "topic"] {
         let mut world = lagging();
         world.begin_commit("g", "t", 6);
@@ -114,7 +114,7 @@ fn what_is_deleted_takes_offsets_along_that_are_being_committed() {
 }
 
 #[test]
-fn a_commit_that_is_replicated_too_late_fails_and_takes_effect() {
+fn timed_out_commit_fails_but_takes_effect_once_replicated() {
     let mut world = lagging();
     let token = world.begin_commit("g", "t", 6);
     world.be_late();
@@ -125,7 +125,7 @@ fn a_commit_that_is_replicated_too_late_fails_and_takes_effect() {
 }
 
 #[test]
-fn an_assignment_that_is_replicated_too_late_begins_another_rebalance() {
+fn assignment_replication_timeout_triggers_a_rebalance() {
     let mut world = World::new();
     let (id, join) = world.join("g");
     world.wait(DELAY * 2);
@@ -140,7 +140,7 @@ fn an_assignment_that_is_replicated_too_late_begins_another_rebalance() {
 }
 
 #[test]
-fn a_consumer_stays_a_member_while_replicas_lag_behind() {
+fn consumer_stays_a_member_while_replicas_lag() {
     let mut world = World::new();
     world.image = image_of_size(2, 0);
     world.lag();

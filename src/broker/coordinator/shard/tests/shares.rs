@@ -34,7 +34,7 @@ impl World {
         let Some(ShareCoordinatorRpc::Create { group_id, partitions, .. }) = self.calls.pop() else {
             panic!("no state is to be created")
         };
-        let created = partitions.iter().map(|((_, index), beginning)| (*index, *beginning)).collect();
+        let created = partitions.iter().map(|((_, index), start_position)| (*index, *start_position)).collect();
         let answer = ShareCoordinatorRpcResult::Created { group_id, partitions: partitions.into_keys().collect() };
         let step = self.shard.on_answer(answer, self.now);
         self.take(step);
@@ -47,7 +47,7 @@ fn count(reply: &ShareHeartbeatReply) -> Option<usize> {
 }
 
 #[test]
-fn the_first_heartbeat_brings_the_partitions() {
+fn first_heartbeat_waits_for_share_state_and_returns_partitions() {
     let (mut world, image) = (World::new(), image_of_size(2, 0));
     let a = world.send_share("a", 0, &image);
     assert!(world.waits(a));
@@ -66,7 +66,7 @@ fn the_first_heartbeat_brings_the_partitions() {
 }
 
 #[test]
-fn a_topic_that_a_member_leaves_goes_before_the_next_assignment() {
+fn unsubscribed_topic_is_removed_before_the_next_assignment() {
     let (mut world, image) = (World::new(), image_of_size(2, 0));
     let joining = world.send_share("a", 0, &image);
     world.create_states();
@@ -87,7 +87,7 @@ fn a_topic_that_a_member_leaves_goes_before_the_next_assignment() {
 }
 
 #[test]
-fn a_heartbeat_does_not_wait_long_for_the_share_coordinator() {
+fn heartbeat_stops_waiting_for_a_slow_share_coordinator() {
     let (mut world, image) = (World::new(), image_of_size(1, 0));
     let a = world.send_share("a", 0, &image);
     world.wait(2_000);
@@ -99,7 +99,7 @@ fn a_heartbeat_does_not_wait_long_for_the_share_coordinator() {
 }
 
 #[test]
-fn a_new_coordinator_continues_and_new_partitions_begin_at_their_start() {
+fn share_group_survives_restart_and_new_partitions_start_at_zero() {
     let (mut world, image) = (World::new(), image_of_size(1, 0));
     let a = world.send_share("a", 0, &image);
     world.create_states();

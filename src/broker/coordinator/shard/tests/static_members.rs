@@ -28,7 +28,7 @@ impl World {
 }
 
 #[test]
-fn a_static_member_that_restarts_gets_its_place_back_without_a_rebalance() {
+fn restarted_static_member_keeps_assignment_without_rebalance() {
     let mut world = World::new();
     let ids = world.stable_static("g", &["a", "b"]);
     let written = world.log.len();
@@ -43,7 +43,7 @@ fn a_static_member_that_restarts_gets_its_place_back_without_a_rebalance() {
 }
 
 #[test]
-fn a_restarted_static_leader_skips_the_assignment_or_follows() {
+fn restarted_static_leader_skips_assignment_or_acts_as_follower() {
     for supports_skipping_assignment in [true, false] {
         let mut world = World::new();
         let ids = world.stable_static("g", &["a", "b"]);
@@ -61,14 +61,14 @@ fn a_restarted_static_leader_skips_the_assignment_or_follows() {
 }
 
 #[test]
-fn a_twin_is_fenced() {
+fn replaced_static_member_is_fenced() {
     let mut world = World::new();
     let ids = world.stable_static("g", &["a"]);
     let token = world.static_join("g", "a");
     assert_eq!(world.joined(token).error, ErrorCode::NONE);
     let request = ClassicJoinRequest { group_instance_id: Some("a".to_owned()), ..world.request("g", &ids[0]) };
-    let twin = world.send_join(request);
-    assert_eq!(world.joined(twin).error, ErrorCode::FENCED_INSTANCE_ID);
+    let replaced = world.send_join(request);
+    assert_eq!(world.joined(replaced).error, ErrorCode::FENCED_INSTANCE_ID);
     let token = world.token();
     let request = HeartbeatRequest {
         group_id: "g".to_owned(),
@@ -82,7 +82,7 @@ fn a_twin_is_fenced() {
 }
 
 #[test]
-fn a_twin_that_waits_to_join_is_fenced_at_once() {
+fn duplicate_instance_id_fences_the_waiting_join_immediately() {
     let mut world = World::new();
     let first = world.static_join("g", "a");
     let second = world.static_join("g", "a");
@@ -92,7 +92,7 @@ fn a_twin_that_waits_to_join_is_fenced_at_once() {
 }
 
 #[test]
-fn a_replacement_that_could_not_be_written_is_taken_back() {
+fn static_member_replacement_is_rolled_back_if_write_fails() {
     let mut world = World::new();
     let ids = world.stable_static("g", &["a"]);
     world.write_error = Some(ErrorCode::REQUEST_TIMED_OUT);
@@ -103,7 +103,7 @@ fn a_replacement_that_could_not_be_written_is_taken_back() {
 }
 
 #[test]
-fn a_restart_with_other_protocols_rebalances() {
+fn static_member_restart_with_new_protocols_triggers_rebalance() {
     let mut world = World::new();
     world.stable_static("g", &["a"]);
     let request = ClassicJoinRequest { protocols: vec![protocol("roundrobin", "t")], ..world.static_request("g", "a") };
@@ -113,7 +113,7 @@ fn a_restart_with_other_protocols_rebalances() {
 }
 
 #[test]
-fn a_restart_while_the_assignment_is_awaited_rebalances() {
+fn static_member_restart_during_sync_phase_triggers_rebalance() {
     let mut world = World::new();
     world.static_join("g", "a");
     world.wait(DELAY * 2);
@@ -123,7 +123,7 @@ fn a_restart_while_the_assignment_is_awaited_rebalances() {
 }
 
 #[test]
-fn a_static_member_that_is_late_keeps_its_place_until_its_session_ends() {
+fn rebalance_waits_for_static_member_until_its_session_expires() {
     let mut world = World::new();
     let ids = world.stable_static("g", &["a", "b"]);
     let leader = world.shard.group("g").unwrap().leader().to_owned();
@@ -136,7 +136,7 @@ fn a_static_member_that_is_late_keeps_its_place_until_its_session_ends() {
 }
 
 #[test]
-fn an_administrator_removes_static_members_by_name() {
+fn leave_removes_static_members_by_instance_id() {
     let mut world = World::new();
     world.stable_static("g", &["a", "b"]);
     let errors = world.leave("g", &[("", Some("a")), ("", Some("b")), ("", Some("c")), ("", None)]);

@@ -105,7 +105,7 @@ fn settle(world: &mut World, image: &MetadataImage, threads: &mut [&mut Thread])
 }
 
 #[test]
-fn a_program_gets_its_topics_and_then_its_tasks() {
+fn tasks_are_assigned_once_all_topology_topics_exist() {
     let mut world = World::new();
     let mut a = Thread::new("a");
     let waits = a.beat(&mut world, &image(&[])).unwrap();
@@ -153,7 +153,7 @@ fn settle_all(world: &mut World, image: &MetadataImage, a: &mut Thread, b: &mut 
 }
 
 #[test]
-fn a_changed_program_needs_a_group_of_its_own() {
+fn heartbeat_rejects_topology_that_differs_from_the_group() {
     let (mut world, image) = (World::new(), image(&["lines", "words", "counts"]));
     Thread::new("a").beat(&mut world, &image).unwrap();
     let mut other = Thread::new("b");

@@ -74,14 +74,14 @@ impl ShareAcknowledgement {
 /// Returns whether the acknowledgements of a request are well formed: in the order of their offsets, without overlap, and
 /// with one decision or as many as there are records.
 pub fn is_well_formed(acknowledgements: &[ShareAcknowledgement]) -> bool {
-    let has_all = |one: &ShareAcknowledgement| {
-        one.first >= 0
-            && one.first <= one.last
-            && (one.decisions.len() == 1
-                || i64::try_from(one.decisions.len())
-                    .is_ok_and(|count| one.last.checked_sub(one.first) == Some(count - 1)))
+    let is_valid = |acknowledgement: &ShareAcknowledgement| {
+        acknowledgement.first >= 0
+            && acknowledgement.first <= acknowledgement.last
+            && (acknowledgement.decisions.len() == 1
+                || i64::try_from(acknowledgement.decisions.len())
+                    .is_ok_and(|count| acknowledgement.last.checked_sub(acknowledgement.first) == Some(count - 1)))
     };
-    acknowledgements.iter().all(has_all) && acknowledgements.windows(2).all(|two| two[0].last < two[1].first)
+    acknowledgements.iter().all(is_valid) && acknowledgements.windows(2).all(|pair| pair[0].last < pair[1].first)
 }
 
 impl SharePartition {
@@ -164,15 +164,19 @@ impl SharePartition {
 
     /// Checks that a member has locked all records that it acknowledges. Records before the start offset do not matter.
     fn check(&self, member: &str, acknowledgements: &[ShareAcknowledgement]) -> Result<(), ErrorCode> {
-        for one in acknowledgements.iter().filter(|one| one.last >= self.start) {
-            if one.last >= self.end {
+        for acknowledgement in acknowledgements.iter().filter(|acknowledgement| acknowledgement.last >= self.start) {
+            if acknowledgement.last >= self.end {
                 return Err(ErrorCode::INVALID_REQUEST);
             }
             let is_locked = |state: &InFlightRecordState| matches!(state, InFlightRecordState::Acquired(lock) if &*lock.member == member);
-            if !self.records.within(one.first.max(self.start), one.last).all(|run| is_locked(&run.value.state)) {
+            if !self
+                .records
+                .within(acknowledgement.first.max(self.start), acknowledgement.last)
+                .all(|run| is_locked(&run.value.state))
+            {
                 return Err(ErrorCode::INVALID_RECORD_STATE);
             }
-            if !self.rules.may_renew && one.decisions.contains(&AcknowledgeType::Renew) {
+            if !self.rules.may_renew && acknowledgement.decisions.contains(&AcknowledgeType::Renew) {
                 return Err(ErrorCode::INVALID_RECORD_STATE);
             }
         }

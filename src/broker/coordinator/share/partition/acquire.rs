@@ -89,14 +89,14 @@ impl SharePartition {
         batches: impl IntoIterator<Item = ShareFetchBatchInfo>,
         now: Timestamp,
     ) -> Vec<AcquiredOffsetRange> {
-        let mut haul = ShareAcquiredRecords::default();
+        let mut acquired = ShareAcquiredRecords::default();
         let mut next = offset.max(self.start);
         if !self.is_decided {
-            return haul.ranges;
+            return acquired.ranges;
         }
         let mut unused = 0;
         for batch in batches {
-            if haul.is_closed || haul.records >= wanted.records {
+            if acquired.is_closed || acquired.records >= wanted.records {
                 break;
             }
             if batch.last < next {
@@ -106,19 +106,19 @@ impl SharePartition {
             if first > next {
                 self.skip(next, first - 1);
             }
-            let before = haul.records;
+            let before = acquired.records;
             match batch.is_skipped {
                 true => self.skip(first, batch.last),
-                false => self.take(&mut haul, member, wanted, (first, batch.last), now),
+                false => self.take(&mut acquired, member, wanted, (first, batch.last), now),
             }
             next = batch.last + 1;
-            unused = if haul.records > before { 0 } else { unused + batch.size };
-            if haul.records > 0 && unused > MAX_UNUSED {
+            unused = if acquired.records > before { 0 } else { unused + batch.size };
+            if acquired.records > 0 && unused > MAX_UNUSED {
                 break;
             }
         }
         self.advance();
-        haul.ranges
+        acquired.ranges
     }
 
     /// Marks offsets as done that have no record for a member.
@@ -153,7 +153,7 @@ impl SharePartition {
     /// Locks the available records of a batch.
     fn take(
         &mut self,
-        haul: &mut ShareAcquiredRecords,
+        acquired: &mut ShareAcquiredRecords,
         member: &MemberId,
         wanted: ShareAcquireLimit,
         (first, last): (Offset, Offset),
@@ -162,8 +162,8 @@ impl SharePartition {
         let until = now.saturating_add(self.rules.lock_ms);
         let lock = AcquisitionLock { member: member.clone(), until, dead_letter_delivery: wanted.dead_letter_delivery };
         let limit = self.rules.delivery_limit;
-        let suspicious = ((limit + 1) / 2).max(2);
-        let mut begins_range = haul.ranges.last().is_none_or(|range| range.last - range.first + 1 >= wanted.range);
+        let throttle_threshold = ((limit + 1) / 2).max(2);
+        let mut starts_range = acquired.ranges.last().is_none_or(|range| range.last - range.first + 1 >= wanted.range);
         let available: Vec<(Offset, Offset, i16)> = self
             .records
             .within(first, last.min(self.end - 1))
@@ -171,21 +171,21 @@ impl SharePartition {
             .map(|run| (run.first, run.last, run.value.count))
             .collect();
         for (first, mut last, count) in available {
-            let left = wanted.records - haul.records;
-            if haul.is_closed || (wanted.is_strict && left <= 0) {
+            let left = wanted.records - acquired.records;
+            if acquired.is_closed || (wanted.is_strict && left <= 0) {
                 return;
             }
             if wanted.is_strict {
                 last = last.min(first + left - 1);
             }
-            if count >= suspicious {
-                if haul.records > 0 {
-                    haul.is_closed = true;
+            if count >= throttle_threshold {
+                if acquired.records > 0 {
+                    acquired.is_closed = true;
                     return;
                 }
                 let length = if count + 1 >= limit { 1 } else { (last - first + 1).div_euclid(2).max(1) };
                 last = first + length - 1;
-                haul.is_closed = true;
+                acquired.is_closed = true;
             }
             self.records.set(
                 first,
@@ -193,30 +193,30 @@ impl SharePartition {
                 InFlightRecord { count: count + 1, state: InFlightRecordState::Acquired(lock.clone()) },
             );
             self.next_timeout = self.next_timeout.min(until);
-            haul.add(AcquiredOffsetRange { first, last, count: count + 1 }, std::mem::take(&mut begins_range));
+            acquired.add(AcquiredOffsetRange { first, last, count: count + 1 }, std::mem::take(&mut starts_range));
         }
-        if last >= self.end && !haul.is_closed && self.has_room() {
+        if last >= self.end && !acquired.is_closed && self.has_room() {
             let (first, mut last) = (first.max(self.end), last);
             if wanted.is_strict {
                 let room = self.rules.max_locks - (self.end - self.start);
-                last = last.min(first + (wanted.records - haul.records).min(room) - 1);
+                last = last.min(first + (wanted.records - acquired.records).min(room) - 1);
             }
             if first <= last {
                 self.records.set(first, last, InFlightRecord { count: 1, state: InFlightRecordState::Acquired(lock) });
                 self.next_timeout = self.next_timeout.min(until);
                 self.end = last + 1;
-                haul.add(AcquiredOffsetRange { first, last, count: 1 }, begins_range);
+                acquired.add(AcquiredOffsetRange { first, last, count: 1 }, starts_range);
             }
         }
     }
 }
 
 impl ShareAcquiredRecords {
-    /// Adds records, to the last range if they follow it and `begins` is not set.
-    fn add(&mut self, more: AcquiredOffsetRange, begins: bool) {
+    /// Adds records, to the last range if they follow it and `starts_range` is not set.
+    fn add(&mut self, more: AcquiredOffsetRange, starts_range: bool) {
         self.records += more.last - more.first + 1;
         match self.ranges.last_mut() {
-            Some(range) if !begins && range.last + 1 == more.first && range.count == more.count => {
+            Some(range) if !starts_range && range.last + 1 == more.first && range.count == more.count => {
                 range.last = more.last
             }
             _ => self.ranges.push(more),

@@ -28,19 +28,19 @@ fn one(first: Offset, last: Offset, decision: AcknowledgeType) -> ShareAcknowled
 }
 
 /// A share partition with its log and its stored state.
-struct Story {
+struct Harness {
     partition: SharePartition,
     batches: Vec<ShareFetchBatchInfo>,
     writes: Vec<ShareStateChange>,
     replies: Vec<(u64, Result<(), ErrorCode>)>,
     letters: Vec<DeadLetterRange>,
     now: Timestamp,
-    /// Whether writes wait for [`Story::written`].
+    /// Whether writes wait for [`Harness::written`].
     holds_writes: bool,
 }
 
-impl Story {
-    fn new(rules: SharePartitionConfig, batches: &[(Offset, Offset)]) -> Story {
+impl Harness {
+    fn new(rules: SharePartitionConfig, batches: &[(Offset, Offset)]) -> Harness {
         let (partition, step) = SharePartition::load(rules, 0, true, []);
         assert_eq!(step, SharePartitionEffects::default());
         let batch = |(first, last): &(Offset, Offset)| ShareFetchBatchInfo {
@@ -49,7 +49,7 @@ impl Story {
             is_skipped: false,
             size: 100,
         };
-        Story {
+        Harness {
             partition,
             batches: batches.iter().map(batch).collect(),
             writes: Vec::new(),
@@ -91,77 +91,77 @@ impl Story {
 
 #[test]
 fn accepted_records_move_the_start_offset() {
-    let mut story = Story::new(rules(), &[(0, 9), (10, 19)]);
-    assert_eq!(story.acquire("a", ANY), [(0, 19, 1)]);
-    assert!(story.acquire("b", ANY).is_empty());
-    story.acknowledge(1, "a", &[one(5, 19, AcknowledgeType::Accept)]);
-    assert_eq!(story.partition.start(), 0);
-    story.acknowledge(2, "a", &[one(0, 4, AcknowledgeType::Accept)]);
-    assert_eq!((story.partition.start(), story.partition.is_idle()), (20, true));
-    assert_eq!(story.replies, [(1, Ok(())), (2, Ok(()))]);
+    let mut harness = Harness::new(rules(), &[(0, 9), (10, 19)]);
+    assert_eq!(harness.acquire("a", ANY), [(0, 19, 1)]);
+    assert!(harness.acquire("b", ANY).is_empty());
+    harness.acknowledge(1, "a", &[one(5, 19, AcknowledgeType::Accept)]);
+    assert_eq!(harness.partition.start(), 0);
+    harness.acknowledge(2, "a", &[one(0, 4, AcknowledgeType::Accept)]);
+    assert_eq!((harness.partition.start(), harness.partition.is_idle()), (20, true));
+    assert_eq!(harness.replies, [(1, Ok(())), (2, Ok(()))]);
     let accepted =
         OffsetRun { first: 5, last: 19, value: DeliveryState { count: 1, state: ShareRecordState::Acknowledged } };
     let first = ShareStateChange { start: 0, done: 15, batches: vec![accepted] };
-    assert_eq!(story.writes, [first, ShareStateChange { start: 20, done: 0, batches: Vec::new() }]);
+    assert_eq!(harness.writes, [first, ShareStateChange { start: 20, done: 0, batches: Vec::new() }]);
 }
 
 #[test]
 fn whole_batches_are_locked_unless_the_limit_is_strict() {
     let batches = [(0, 9), (10, 19), (20, 29)];
-    let mut story = Story::new(rules(), &batches);
+    let mut harness = Harness::new(rules(), &batches);
     assert_eq!(
-        story.acquire("a", ShareAcquireLimit { records: 12, is_strict: false, range: 5, dead_letter_delivery: 0 }),
+        harness.acquire("a", ShareAcquireLimit { records: 12, is_strict: false, range: 5, dead_letter_delivery: 0 }),
         [(0, 9, 1), (10, 19, 1)]
     );
-    let mut story = Story::new(rules(), &batches);
+    let mut harness = Harness::new(rules(), &batches);
     let strict = ShareAcquireLimit { records: 12, is_strict: true, range: 500, dead_letter_delivery: 0 };
-    assert_eq!(story.acquire("a", strict), [(0, 11, 1)]);
-    assert_eq!(story.acquire("b", strict), [(12, 23, 1)]);
-    assert_eq!(story.acquire("c", strict), [(24, 29, 1)]);
+    assert_eq!(harness.acquire("a", strict), [(0, 11, 1)]);
+    assert_eq!(harness.acquire("b", strict), [(12, 23, 1)]);
+    assert_eq!(harness.acquire("c", strict), [(24, 29, 1)]);
 }
 
 #[test]
-fn a_released_record_keeps_its_count_until_it_is_given_up() {
-    let mut story = Story::new(rules(), &[(0, 0), (1, 1)]);
+fn released_record_is_archived_at_the_delivery_limit() {
+    let mut harness = Harness::new(rules(), &[(0, 0), (1, 1)]);
     for count in 1..=5 {
-        assert_eq!(story.acquire("a", ShareAcquireLimit { records: 1, ..ANY }), [(0, 0, count)]);
-        story.acknowledge(0, "a", &[one(0, 0, AcknowledgeType::Release)]);
+        assert_eq!(harness.acquire("a", ShareAcquireLimit { records: 1, ..ANY }), [(0, 0, count)]);
+        harness.acknowledge(0, "a", &[one(0, 0, AcknowledgeType::Release)]);
     }
-    assert_eq!(story.partition.start(), 1, "it was given up");
-    assert_eq!(story.acquire("a", ANY), [(1, 1, 1)]);
+    assert_eq!(harness.partition.start(), 1, "it was given up");
+    assert_eq!(harness.acquire("a", ANY), [(1, 1, 1)]);
 }
 
 #[test]
-fn a_record_that_is_handed_back_keeps_its_deliveries() {
-    let mut story = Story::new(rules(), &[(0, 0)]);
+fn handed_back_delivery_does_not_count_towards_the_limit() {
+    let mut harness = Harness::new(rules(), &[(0, 0)]);
     for count in 1..=5 {
         for _ in 0..10 {
-            assert_eq!(story.acquire("a", ANY), [(0, 0, count)]);
-            story.acknowledge(0, "a", &[one(0, 0, AcknowledgeType::HandBack)]);
+            assert_eq!(harness.acquire("a", ANY), [(0, 0, count)]);
+            harness.acknowledge(0, "a", &[one(0, 0, AcknowledgeType::HandBack)]);
         }
-        assert_eq!((story.partition.locked(), story.partition.take_given_up()), (0, 0));
-        assert_eq!((story.acquire("a", ANY), story.partition.locked()), (vec![(0, 0, count)], 1));
-        story.acknowledge(0, "a", &[one(0, 0, AcknowledgeType::Release)]);
+        assert_eq!((harness.partition.locked(), harness.partition.take_given_up()), (0, 0));
+        assert_eq!((harness.acquire("a", ANY), harness.partition.locked()), (vec![(0, 0, count)], 1));
+        harness.acknowledge(0, "a", &[one(0, 0, AcknowledgeType::Release)]);
     }
-    assert_eq!((story.partition.start(), story.partition.take_given_up()), (1, 1));
+    assert_eq!((harness.partition.start(), harness.partition.take_given_up()), (1, 1));
 }
 
 #[test]
-fn a_bad_record_does_not_take_its_neighbours_with_it() {
-    let mut story = Story::new(rules(), &[(0, 99)]);
+fn poison_record_does_not_cause_its_neighbors_to_be_archived() {
+    let mut harness = Harness::new(rules(), &[(0, 99)]);
     let (mut accepted, bad) = (BTreeSet::new(), 42);
-    while story.partition.start() < 100 {
-        let ranges = story.acquire("a", ANY);
+    while harness.partition.start() < 100 {
+        let ranges = harness.acquire("a", ANY);
         assert!(!ranges.is_empty(), "only {accepted:?}");
         // The member fails at the bad record, and releases all that it got.
         if ranges.iter().any(|(first, last, _)| (*first..=*last).contains(&bad)) {
-            story.acknowledge(
+            harness.acknowledge(
                 0,
                 "a",
                 &ranges.iter().map(|r| one(r.0, r.1, AcknowledgeType::Release)).collect::<Vec<_>>(),
             );
         } else {
-            story.acknowledge(
+            harness.acknowledge(
                 0,
                 "a",
                 &ranges.iter().map(|r| one(r.0, r.1, AcknowledgeType::Accept)).collect::<Vec<_>>(),
@@ -173,141 +173,143 @@ fn a_bad_record_does_not_take_its_neighbours_with_it() {
 }
 
 #[test]
-fn the_lock_of_a_record_that_comes_alone_expires() {
-    let mut story = Story::new(rules(), &[(0, 1)]);
-    assert_eq!(story.acquire("a", ANY), [(0, 1, 1)]);
-    story.acknowledge(0, "a", &[one(0, 1, AcknowledgeType::Release)]);
+fn lock_on_a_record_delivered_alone_expires() {
+    let mut harness = Harness::new(rules(), &[(0, 1)]);
+    assert_eq!(harness.acquire("a", ANY), [(0, 1, 1)]);
+    harness.acknowledge(0, "a", &[one(0, 1, AcknowledgeType::Release)]);
     for count in 2..=3 {
         assert_eq!(
-            story.acquire("a", ShareAcquireLimit { records: 1, is_strict: true, range: 500, dead_letter_delivery: 0 }),
+            harness
+                .acquire("a", ShareAcquireLimit { records: 1, is_strict: true, range: 500, dead_letter_delivery: 0 }),
             [(0, 0, count)]
         );
-        story.acknowledge(0, "a", &[one(0, 0, AcknowledgeType::Release)]);
+        harness.acknowledge(0, "a", &[one(0, 0, AcknowledgeType::Release)]);
     }
-    assert_eq!(story.acquire("a", ANY), [(0, 0, 4)]);
-    story.now += LOCK_MS;
-    let step = story.partition.on_time(story.now);
-    story.follow(step);
-    assert_eq!(story.acquire("b", ANY), [(0, 0, 5)]);
+    assert_eq!(harness.acquire("a", ANY), [(0, 0, 4)]);
+    harness.now += LOCK_MS;
+    let step = harness.partition.on_time(harness.now);
+    harness.follow(step);
+    assert_eq!(harness.acquire("b", ANY), [(0, 0, 5)]);
 }
 
 #[test]
-fn a_last_delivery_is_repeated_for_a_member_with_dead_letters() {
+fn final_delivery_is_repeated_for_member_with_dead_letter_topic() {
     // A member that assumes a higher limit processes the record, which may be the reason of its crashes.
     for (dead_letter_delivery, expected) in [(5, vec![1, 2, 3, 4, 5, 5, 5]), (6, vec![1, 2, 3, 4, 5])] {
-        let mut story = Story::new(rules(), &[(0, 0)]);
+        let mut harness = Harness::new(rules(), &[(0, 0)]);
         let mut counts = Vec::new();
         for _ in 0..7 {
             counts.extend(
-                story.acquire("a", ShareAcquireLimit { dead_letter_delivery, ..ANY }).iter().map(|range| range.2),
+                harness.acquire("a", ShareAcquireLimit { dead_letter_delivery, ..ANY }).iter().map(|range| range.2),
             );
-            let step = story.partition.release("a");
-            story.follow(step);
+            let step = harness.partition.release("a");
+            harness.follow(step);
         }
         assert_eq!(counts, expected);
     }
 }
 
 #[test]
-fn only_the_member_with_the_lock_may_acknowledge_and_in_time() {
-    let mut story = Story::new(rules(), &[(0, 9)]);
-    story.acquire("a", ANY);
-    story.acknowledge(1, "b", &[one(0, 0, AcknowledgeType::Accept)]);
-    story.acknowledge(2, "a", &[one(0, 10, AcknowledgeType::Accept)]);
-    story.acknowledge(3, "a", &[one(0, 4, AcknowledgeType::Renew)]);
-    assert_eq!(story.partition.next_deadline(), Some(LOCK_MS));
-    story.now = LOCK_MS - 1;
-    story.acknowledge(4, "a", &[one(0, 4, AcknowledgeType::Renew)]);
-    story.now = LOCK_MS;
-    let step = story.partition.on_time(story.now);
-    story.follow(step);
-    story.acknowledge(5, "a", &[one(5, 9, AcknowledgeType::Accept)]);
-    story.acknowledge(6, "a", &[one(0, 4, AcknowledgeType::Accept)]);
+fn acknowledge_requires_an_unexpired_lock_held_by_the_member() {
+    let mut harness = Harness::new(rules(), &[(0, 9)]);
+    harness.acquire("a", ANY);
+    harness.acknowledge(1, "b", &[one(0, 0, AcknowledgeType::Accept)]);
+    harness.acknowledge(2, "a", &[one(0, 10, AcknowledgeType::Accept)]);
+    harness.acknowledge(3, "a", &[one(0, 4, AcknowledgeType::Renew)]);
+    assert_eq!(harness.partition.next_deadline(), Some(LOCK_MS));
+    harness.now = LOCK_MS - 1;
+    harness.acknowledge(4, "a", &[one(0, 4, AcknowledgeType::Renew)]);
+    harness.now = LOCK_MS;
+    let step = harness.partition.on_time(harness.now);
+    harness.follow(step);
+    harness.acknowledge(5, "a", &[one(5, 9, AcknowledgeType::Accept)]);
+    harness.acknowledge(6, "a", &[one(0, 4, AcknowledgeType::Accept)]);
     let invalid = Err(ErrorCode::INVALID_RECORD_STATE);
     let expected =
         [(1, invalid), (2, Err(ErrorCode::INVALID_REQUEST)), (3, Ok(())), (4, Ok(())), (5, invalid), (6, Ok(()))];
-    assert_eq!(story.replies, expected);
-    assert_eq!(story.acquire("b", ANY), [(5, 9, 2)]);
+    assert_eq!(harness.replies, expected);
+    assert_eq!(harness.acquire("b", ANY), [(5, 9, 2)]);
 }
 
 #[test]
-fn changes_during_a_write_are_in_the_next_one() {
-    let mut story = Story::new(rules(), &[(0, 9)]);
-    story.acquire("a", ANY);
-    story.holds_writes = true;
-    story.acknowledge(1, "a", &[one(0, 0, AcknowledgeType::Release), one(1, 1, AcknowledgeType::Accept)]);
-    assert_eq!(story.acquire("b", ANY), [(0, 0, 2)], "a released record need not wait for the log");
-    story.acknowledge(2, "b", &[one(0, 0, AcknowledgeType::Accept)]);
-    story.acknowledge(3, "a", &[one(2, 2, AcknowledgeType::Accept)]);
-    assert_eq!((story.writes.len(), story.replies.len()), (1, 0));
-    story.written(Ok(()));
+fn changes_during_a_write_go_into_the_next_write() {
+    let mut harness = Harness::new(rules(), &[(0, 9)]);
+    harness.acquire("a", ANY);
+    harness.holds_writes = true;
+    harness.acknowledge(1, "a", &[one(0, 0, AcknowledgeType::Release), one(1, 1, AcknowledgeType::Accept)]);
+    assert_eq!(harness.acquire("b", ANY), [(0, 0, 2)], "a released record need not wait for the log");
+    harness.acknowledge(2, "b", &[one(0, 0, AcknowledgeType::Accept)]);
+    harness.acknowledge(3, "a", &[one(2, 2, AcknowledgeType::Accept)]);
+    assert_eq!((harness.writes.len(), harness.replies.len()), (1, 0));
+    harness.written(Ok(()));
     assert_eq!(
-        (&*story.replies, story.partition.start()),
+        (&*harness.replies, harness.partition.start()),
         (&[(1, Ok(()))][..], 0),
         "the second decision is not in the log"
     );
-    story.written(Ok(()));
-    assert_eq!((story.replies.len(), story.partition.start()), (3, 3));
+    harness.written(Ok(()));
+    assert_eq!((harness.replies.len(), harness.partition.start()), (3, 3));
 }
 
 #[test]
 fn a_failed_write_leaves_the_records_locked() {
-    let mut story = Story::new(rules(), &[(0, 9)]);
-    story.acquire("a", ANY);
-    story.holds_writes = true;
-    story.acknowledge(1, "a", &[one(0, 9, AcknowledgeType::Accept)]);
-    story.written(Err(ErrorCode::COORDINATOR_NOT_AVAILABLE));
-    assert_eq!(story.replies, [(1, Err(ErrorCode::COORDINATOR_NOT_AVAILABLE))]);
-    assert!(story.acquire("b", ANY).is_empty());
-    story.acknowledge(2, "a", &[one(0, 9, AcknowledgeType::Accept)]);
-    story.written(Ok(()));
-    story.written(Ok(()));
-    assert_eq!((story.replies[1], story.partition.start()), ((2, Ok(())), 10));
+    let mut harness = Harness::new(rules(), &[(0, 9)]);
+    harness.acquire("a", ANY);
+    harness.holds_writes = true;
+    harness.acknowledge(1, "a", &[one(0, 9, AcknowledgeType::Accept)]);
+    harness.written(Err(ErrorCode::COORDINATOR_NOT_AVAILABLE));
+    assert_eq!(harness.replies, [(1, Err(ErrorCode::COORDINATOR_NOT_AVAILABLE))]);
+    assert!(harness.acquire("b", ANY).is_empty());
+    harness.acknowledge(2, "a", &[one(0, 9, AcknowledgeType::Accept)]);
+    harness.written(Ok(()));
+    harness.written(Ok(()));
+    assert_eq!((harness.replies[1], harness.partition.start()), ((2, Ok(())), 10));
 }
 
 #[test]
-fn the_window_limits_new_records_only() {
-    let mut story = Story::new(SharePartitionConfig { max_locks: 100, ..rules() }, &[(0, 59), (60, 119), (120, 179)]);
-    assert_eq!(story.acquire("a", ANY), [(0, 119, 1)]);
-    assert!(story.acquire("b", ANY).is_empty());
-    story.acknowledge(1, "a", &[one(60, 64, AcknowledgeType::Release)]);
-    assert_eq!(story.acquire("b", ANY), [(60, 64, 2)]);
-    story.acknowledge(2, "a", &[one(0, 59, AcknowledgeType::Accept)]);
-    assert_eq!(story.acquire("b", ANY), [(120, 179, 1)]);
+fn max_locks_limits_only_new_records() {
+    let mut harness =
+        Harness::new(SharePartitionConfig { max_locks: 100, ..rules() }, &[(0, 59), (60, 119), (120, 179)]);
+    assert_eq!(harness.acquire("a", ANY), [(0, 119, 1)]);
+    assert!(harness.acquire("b", ANY).is_empty());
+    harness.acknowledge(1, "a", &[one(60, 64, AcknowledgeType::Release)]);
+    assert_eq!(harness.acquire("b", ANY), [(60, 64, 2)]);
+    harness.acknowledge(2, "a", &[one(0, 59, AcknowledgeType::Accept)]);
+    assert_eq!(harness.acquire("b", ANY), [(120, 179, 1)]);
 }
 
 #[test]
-fn offsets_without_a_record_are_done_by_themselves() {
-    let mut story = Story::new(rules(), &[(0, 4), (5, 5), (9, 9)]);
-    story.batches[1].is_skipped = true;
-    assert_eq!(story.acquire("a", ANY), [(0, 4, 1), (9, 9, 1)]);
-    story.acknowledge(1, "a", &[one(0, 4, AcknowledgeType::Accept), one(9, 9, AcknowledgeType::Accept)]);
-    assert_eq!(story.partition.start(), 10);
-    let step = story.partition.on_log_start(20);
-    story.follow(step);
-    assert_eq!((story.partition.start(), story.partition.next_offset()), (20, Some(20)));
-    assert_eq!(story.writes.last().unwrap().start, 20);
+fn skipped_compacted_and_deleted_offsets_need_no_acknowledgement() {
+    let mut harness = Harness::new(rules(), &[(0, 4), (5, 5), (9, 9)]);
+    harness.batches[1].is_skipped = true;
+    assert_eq!(harness.acquire("a", ANY), [(0, 4, 1), (9, 9, 1)]);
+    harness.acknowledge(1, "a", &[one(0, 4, AcknowledgeType::Accept), one(9, 9, AcknowledgeType::Accept)]);
+    assert_eq!(harness.partition.start(), 10);
+    let step = harness.partition.on_log_start(20);
+    harness.follow(step);
+    assert_eq!((harness.partition.start(), harness.partition.next_offset()), (20, Some(20)));
+    assert_eq!(harness.writes.last().unwrap().start, 20);
 }
 
 #[test]
-fn given_up_records_wait_for_the_dead_letter_topic() {
-    let mut story =
-        Story::new(SharePartitionConfig { has_dead_letters: true, delivery_limit: 2, ..rules() }, &[(0, 0), (1, 1)]);
-    story.acquire("a", ANY);
-    story.acknowledge(1, "a", &[one(0, 0, AcknowledgeType::Reject), one(1, 1, AcknowledgeType::Release)]);
-    story.acquire("a", ANY);
-    story.acknowledge(2, "a", &[one(1, 1, AcknowledgeType::Release)]);
+fn start_offset_waits_for_dead_letter_writes() {
+    let mut harness =
+        Harness::new(SharePartitionConfig { has_dead_letters: true, delivery_limit: 2, ..rules() }, &[(0, 0), (1, 1)]);
+    harness.acquire("a", ANY);
+    harness.acknowledge(1, "a", &[one(0, 0, AcknowledgeType::Reject), one(1, 1, AcknowledgeType::Release)]);
+    harness.acquire("a", ANY);
+    harness.acknowledge(2, "a", &[one(1, 1, AcknowledgeType::Release)]);
     let letters = [
         DeadLetterRange { first: 0, last: 0, count: 1, is_rejected: true },
         DeadLetterRange { first: 1, last: 1, count: 2, is_rejected: false },
     ];
-    assert_eq!((&*story.letters, story.partition.start()), (&letters[..], 0));
+    assert_eq!((&*harness.letters, harness.partition.start()), (&letters[..], 0));
 
     // The next leader continues.
-    let stored = story.writes.iter().flat_map(|write| write.batches.clone());
+    let stored = harness.writes.iter().flat_map(|write| write.batches.clone());
     let mut states = DeliveryStatesByOffset::default();
     states.merge(stored);
-    let (mut next, step) = SharePartition::load(story.partition.rules.clone(), 0, true, states.batches());
+    let (mut next, step) = SharePartition::load(harness.partition.rules.clone(), 0, true, states.batches());
     assert_eq!(step.dead_letters, letters);
     assert_eq!(next.on_buried(letters[1]).write.map(|write| write.start), Some(0));
     let _ = next.on_written(Ok(()), 0);
@@ -325,7 +327,7 @@ fn nothing_is_delivered_before_the_start_offset_is_in_the_log() {
 }
 
 #[test]
-fn malformed_acknowledgements_are_noticed() {
+fn malformed_acknowledgements_are_detected() {
     let each =
         |first, last, count| ShareAcknowledgement { first, last, decisions: vec![AcknowledgeType::Accept; count] };
     assert!(is_well_formed(&[each(0, 3, 1), each(4, 6, 3)]));
@@ -361,11 +363,11 @@ fn event() -> impl Strategy<Value = Event> {
 proptest! {
     /// Whatever happens, a record is with one member at a time, an accepted one never comes back, and none is lost.
     #[test]
-    fn records_are_processed_until_they_are_accepted(events in proptest::collection::vec(event(), 1..150)) {
+    fn records_are_locked_exclusively_and_not_redelivered_once_accepted(events in proptest::collection::vec(event(), 1..150)) {
         const MEMBERS: [&str; 3] = ["a", "b", "c"];
         let batches = [(0, 9), (10, 10), (11, 30), (31, 59)];
-        let mut story = Story::new(rules(), &batches);
-        story.holds_writes = true;
+        let mut harness = Harness::new(rules(), &batches);
+        harness.holds_writes = true;
         let (mut stored, mut stored_start) = (DeliveryStatesByOffset::default(), 0);
         let mut locked: BTreeMap<Offset, &str> = BTreeMap::new();
         let mut waiting: BTreeMap<u64, Vec<Offset>> = BTreeMap::new();
@@ -376,7 +378,7 @@ proptest! {
             match event {
                 Event::Acquire { member, records, is_strict } => {
                     let wanted = ShareAcquireLimit { records, is_strict, range: 10, dead_letter_delivery: 0 };
-                    let ranges = story.acquire(MEMBERS[member], wanted);
+                    let ranges = harness.acquire(MEMBERS[member], wanted);
                     let got: Vec<(Offset, i16)> =
                         ranges.iter().flat_map(|(first, last, count)| (*first..=*last).map(|at| (at, *count))).collect();
                     prop_assert!(!is_strict || got.len() as i64 <= records);
@@ -405,28 +407,28 @@ proptest! {
                         AcknowledgeType::Reject => given_up.extend(own.iter().copied()),
                         _ => {}
                     }
-                    story.acknowledge(token, member, &[one(*first, *last, decision)]);
+                    harness.acknowledge(token, member, &[one(*first, *last, decision)]);
                 }
                 Event::Leave(member) => {
                     locked.retain(|_, holder| *holder != MEMBERS[member]);
-                    let step = story.partition.release(MEMBERS[member]);
-                    story.follow(step);
+                    let step = harness.partition.release(MEMBERS[member]);
+                    harness.follow(step);
                 }
                 Event::Wait(time) => {
-                    story.now += time;
-                    if story.partition.next_deadline().is_some_and(|deadline| deadline <= story.now) {
+                    harness.now += time;
+                    if harness.partition.next_deadline().is_some_and(|deadline| deadline <= harness.now) {
                         // The locks that end are not tracked here.
                         for member in MEMBERS {
-                            let step = story.partition.release(member);
-                            story.follow(step);
+                            let step = harness.partition.release(member);
+                            harness.follow(step);
                         }
                         locked.clear();
-                        let step = story.partition.on_time(story.now);
-                        story.follow(step);
+                        let step = harness.partition.on_time(harness.now);
+                        harness.follow(step);
                     }
                 }
-                Event::Written(is_ok) if !story.partition.writes.is_idle() => {
-                    let write = story.writes.last().unwrap().clone();
+                Event::Written(is_ok) if !harness.partition.writes.is_idle() => {
+                    let write = harness.writes.last().unwrap().clone();
                     if is_ok {
                         prop_assert!(write.start >= stored_start);
                         stored_start = write.start;
@@ -435,51 +437,51 @@ proptest! {
                     } else {
                         // The members whose decisions failed keep their records, or lose them to the time.
                         for member in MEMBERS {
-                            let step = story.partition.release(member);
-                            story.follow(step);
+                            let step = harness.partition.release(member);
+                            harness.follow(step);
                         }
                         locked.clear();
                     }
-                    story.written(if is_ok { Ok(()) } else { Err(ErrorCode::COORDINATOR_NOT_AVAILABLE) });
+                    harness.written(if is_ok { Ok(()) } else { Err(ErrorCode::COORDINATOR_NOT_AVAILABLE) });
                     if !is_ok {
                         for member in MEMBERS {
-                            let step = story.partition.release(member);
-                            story.follow(step);
+                            let step = harness.partition.release(member);
+                            harness.follow(step);
                         }
                     }
                 }
                 Event::Written(_) => {}
                 Event::Restart => {
                     let (next, _) = SharePartition::load(rules(), stored_start, true, stored.batches());
-                    story.partition = next;
+                    harness.partition = next;
                     locked.clear();
                     waiting.clear();
                 }
             }
-            for (token, reply) in story.replies.drain(seen..) {
+            for (token, reply) in harness.replies.drain(seen..) {
                 if let (Some(offsets), Ok(())) = (waiting.remove(&token), reply) {
                     accepted.extend(offsets);
                 }
             }
-            seen = story.replies.len();
+            seen = harness.replies.len();
         }
         // Everything that is left can be processed.
-        story.holds_writes = false;
-        while !story.partition.writes.is_idle() {
-            story.written(Ok(()));
+        harness.holds_writes = false;
+        while !harness.partition.writes.is_idle() {
+            harness.written(Ok(()));
         }
         for member in MEMBERS {
-            let step = story.partition.release(member);
-            story.follow(step);
+            let step = harness.partition.release(member);
+            harness.follow(step);
         }
         let mut rounds = 0;
-        while story.partition.start() < 60 {
-            for (first, last, _) in story.acquire("d", ANY) {
+        while harness.partition.start() < 60 {
+            for (first, last, _) in harness.acquire("d", ANY) {
                 prop_assert!((first..=last).all(|offset| !accepted.contains(&offset)));
-                story.acknowledge(0, "d", &[one(first, last, AcknowledgeType::Accept)]);
+                harness.acknowledge(0, "d", &[one(first, last, AcknowledgeType::Accept)]);
             }
             rounds += 1;
-            prop_assert!(rounds < 200, "stuck at {}", story.partition.start());
+            prop_assert!(rounds < 200, "stuck at {}", harness.partition.start());
         }
     }
 }

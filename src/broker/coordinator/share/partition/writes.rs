@@ -65,8 +65,8 @@ impl ShareStateWriteQueue {
 impl SharePartition {
     /// Begins the next write, if there is anything to write and no other write is under way.
     pub(super) fn write_next(&mut self, step: &mut SharePartitionEffects) {
-        let has_news = self.start > self.writes.stored_start || self.writes.is_forced;
-        if self.writes.current.is_some() || (self.writes.next.ranges.is_empty() && !has_news) {
+        let must_write = self.start > self.writes.stored_start || self.writes.is_forced;
+        if self.writes.current.is_some() || (self.writes.next.ranges.is_empty() && !must_write) {
             return;
         }
         self.writes.is_forced = false;
@@ -123,7 +123,7 @@ impl SharePartition {
                 // It is unknown what the log has. The next write contains everything again.
                 self.writes.force();
                 self.writes.next.ranges.extend(changes.ranges);
-                changes.decided.iter().for_each(|(first, last)| self.take_back(*first, *last));
+                changes.decided.iter().for_each(|(first, last)| self.roll_back(*first, *last));
                 self.next_timeout = Timestamp::MIN;
                 self.expire(now);
             }
@@ -150,7 +150,7 @@ impl SharePartition {
         self.done += done;
     }
 
-    fn take_back(&mut self, first: Offset, last: Offset) {
+    fn roll_back(&mut self, first: Offset, last: Offset) {
         self.records.change(first.max(self.start), last, |run| {
             if let InFlightRecordState::Deciding(lock, _) = &run.value.state {
                 run.value.state = InFlightRecordState::Acquired(lock.clone());

@@ -15,11 +15,11 @@ use crate::records::CoordinatorRecordError;
 use crate::share::SharePartitionKey;
 use crate::share::records::{ShareStateRecord, ShareStateRecordValue};
 
-/// The log is shortened when it has this many records, and [`LONG`] times as many as there are states.
-const SHORT: usize = 1_000;
-const LONG: usize = 8;
+/// The log is shortened when it has this many records, and [`PRUNE_RECORDS_PER_STATE`] times as many as there are states.
+const PRUNE_MIN_RECORDS: usize = 1_000;
+const PRUNE_RECORDS_PER_STATE: usize = 8;
 /// The maximum number of whole states in one write.
-const MOST: usize = 100;
+const MAX_RECORDS_PER_WRITE: usize = 100;
 
 impl Coordinator for ShareCoordinatorShard {
     type Record = ShareStateRecord;
@@ -64,7 +64,7 @@ impl Coordinator for ShareCoordinatorShard {
         let gone = self.states.keys().filter(|key| image.topic_by_id(key.topic_id).is_none());
         let records: Vec<ShareStateRecord> =
             gone.map(|key| ShareStateRecord { key: key.clone(), value: ShareStateRecordValue::Deleted }).collect();
-        for part in records.chunks(MOST) {
+        for part in records.chunks(MAX_RECORDS_PER_WRITE) {
             self.write(&mut step, part.to_vec(), ShareStatePostWriteActions::Change(None, part.to_vec()));
         }
         step
@@ -172,14 +172,16 @@ impl Coordinator for ShareCoordinatorShard {
 impl ShareCoordinatorShard {
     /// Does the next step of shortening the log.
     fn clean(&mut self, step: &mut ShareCoordinatorResult, now: Timestamp) {
-        let Some(any) = self.states.keys().next().cloned() else { return };
+        let Some(any_key) = self.states.keys().next().cloned() else { return };
         match &self.cleaning {
-            ShareStatePruningPhase::Idle if self.records > SHORT.max(LONG * self.states.len()) => {
+            ShareStatePruningPhase::Idle
+                if self.records > PRUNE_MIN_RECORDS.max(PRUNE_RECORDS_PER_STATE * self.states.len()) =>
+            {
                 self.cleaning = ShareStatePruningPhase::Requested;
-                step.calls.push(ShareStateLogRequest::End(any));
+                step.calls.push(ShareStateLogRequest::End(any_key));
             }
             ShareStatePruningPhase::Writing { end, missing } if missing.is_empty() => {
-                step.calls.push(ShareStateLogRequest::Cut(any, *end));
+                step.calls.push(ShareStateLogRequest::Cut(any_key, *end));
                 self.cleaning = ShareStatePruningPhase::Cutting;
             }
             ShareStatePruningPhase::Writing { .. } => self.write_states(step, now),
@@ -196,7 +198,7 @@ impl ShareCoordinatorShard {
             Some(ShareStateRecord { key: key.clone(), value })
         };
         let records: Vec<ShareStateRecord> =
-            missing.iter().filter(is_settled).take(MOST).filter_map(snapshot).collect();
+            missing.iter().filter(is_settled).take(MAX_RECORDS_PER_WRITE).filter_map(snapshot).collect();
         if !records.is_empty() {
             self.write(step, records.clone(), ShareStatePostWriteActions::Change(None, records));
         }

@@ -103,7 +103,7 @@ fn accepted(offset: Offset) -> OffsetRun<DeliveryState> {
 }
 
 #[test]
-fn a_new_leader_locks_out_the_old_one_and_sees_its_last_write() {
+fn new_leader_fences_the_old_one_and_reads_its_last_write() {
     let mut world = World::new(500);
     assert_eq!(world.read(0, 1), Err(ErrorCode::INVALID_REQUEST), "there is no state yet");
     assert_eq!(world.initialize(0, 3, 5), Ok(()));
@@ -129,7 +129,7 @@ fn a_new_leader_locks_out_the_old_one_and_sees_its_last_write() {
 }
 
 #[test]
-fn only_a_later_epoch_of_the_group_replaces_a_state() {
+fn initialize_replaces_state_only_with_a_newer_group_epoch() {
     let mut world = World::new(500);
     assert_eq!((world.initialize(0, 3, 5), world.change(0, (0, 3), 7)), (Ok(()), Ok(())));
     assert_eq!(world.initialize(0, 3, 5), Ok(()), "a repeated request");
@@ -145,7 +145,7 @@ fn only_a_later_epoch_of_the_group_replaces_a_state() {
 }
 
 #[test]
-fn the_log_stays_short_and_has_every_state() {
+fn pruning_bounds_the_log_and_preserves_every_state() {
     let mut world = World::new(10);
     for partition in 0..20 {
         assert_eq!(world.initialize(partition, 1, 0), Ok(()));

@@ -19,7 +19,7 @@ use crate::transactions::records::TransactionRecord;
 /// The feature that sets the protocol of transactions.
 const FEATURE: &str = "transaction.version";
 /// How many ids one write forgets at most.
-const MAX_RECORDS_A_WRITE: usize = 1_000;
+const MAX_RECORDS_PER_WRITE: usize = 1_000;
 
 impl Coordinator for TxnCoordinatorShard {
     type Record = TransactionRecord;
@@ -86,7 +86,7 @@ impl Coordinator for TxnCoordinatorShard {
                 self.apply(&id, value);
                 self.send_markers(&mut step, &id, now);
             } else {
-                self.take_back(&mut step, &id, now);
+                self.on_write_failed(&mut step, &id, now);
             }
             self.report_settled(&mut step, &id);
         }
@@ -132,7 +132,7 @@ impl Coordinator for TxnCoordinatorShard {
             self.set_deadline(&id, Some(now.saturating_add(self.config.abort_retry_ms.max(1))));
             step.extend(self.handle(ProducerIdRequest::TimeOut(id), now));
         }
-        if self.next_expiry.is_some_and(|moment| moment <= now) {
+        if self.next_expiry.is_some_and(|expiry| expiry <= now) {
             self.next_expiry = Some(now.saturating_add(self.config.expiration_check_interval_ms));
             self.expire(&mut step, now);
         }
@@ -161,7 +161,7 @@ impl Coordinator for TxnCoordinatorShard {
 impl TxnCoordinatorShard {
     /// Allows other changes of an id after a write failed. The end of a transaction is written again, because the client
     /// has its answer already.
-    fn take_back(&mut self, step: &mut TxnCoordinatorResult, id: &str, _now: Timestamp) {
+    fn on_write_failed(&mut self, step: &mut TxnCoordinatorResult, id: &str, _now: Timestamp) {
         let Some(entry) = self.entries.get_mut(id) else { return };
         match &entry.stored {
             None => drop(self.entries.remove(id)),
@@ -190,8 +190,8 @@ impl TxnCoordinatorShard {
             !entry.is_changing && entry.stored.as_ref().is_some_and(is_unused)
         });
         let expired: Vec<(String, Option<_>)> = expired.map(|(id, _)| (id.clone(), None)).collect();
-        for piece in expired.chunks(MAX_RECORDS_A_WRITE) {
-            self.write(step, piece.to_vec(), None);
+        for batch in expired.chunks(MAX_RECORDS_PER_WRITE) {
+            self.write(step, batch.to_vec(), None);
         }
     }
 }

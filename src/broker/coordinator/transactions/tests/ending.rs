@@ -7,7 +7,7 @@ const INVALID: EndTransactionReply = Err(ErrorCode::INVALID_TXN_STATE);
 const FENCED: EndTransactionReply = Err(ErrorCode::PRODUCER_FENCED);
 
 #[test]
-fn the_client_is_answered_before_the_markers_are_written() {
+fn end_txn_responds_before_markers_are_written() {
     let mut world = World::at(2);
     let producer = world.begin("a", &[0, 1], 2);
     world.holds_markers = true;
@@ -26,7 +26,7 @@ fn the_client_is_answered_before_the_markers_are_written() {
 }
 
 #[test]
-fn a_transaction_is_settled_after_its_last_marker() {
+fn settle_replies_after_the_last_marker() {
     let mut world = World::at(2);
     assert!(world.settles("a"), "an unknown id has no change under way");
     let producer = world.begin("a", &[0, 1], 2);
@@ -46,7 +46,7 @@ fn a_transaction_is_settled_after_its_last_marker() {
 }
 
 #[test]
-fn an_old_client_keeps_its_epoch() {
+fn end_txn_keeps_the_epoch_for_old_clients() {
     let mut world = World::at(2);
     let producer = world.begin("a", &[0], 0);
     assert_eq!(world.end("a", producer, true, 0), Ok(None));
@@ -64,7 +64,7 @@ fn an_old_client_keeps_its_epoch() {
 }
 
 #[test]
-fn a_repeated_end_has_an_older_epoch_than_the_next_one() {
+fn end_txn_distinguishes_retries_by_their_older_epoch() {
     // After a commit, after an abort, and without any transaction: commit, its repeat, abort, its repeat.
     for (before, commit, repeat, aborts) in
         [(Some(true), INVALID, true, INVALID), (Some(false), INVALID, false, Ok(None)), (None, INVALID, false, FENCED)]
@@ -99,7 +99,7 @@ fn a_repeated_end_has_an_older_epoch_than_the_next_one() {
 }
 
 #[test]
-fn the_last_epoch_of_a_producer_id_ends_with_a_new_id() {
+fn end_txn_rotates_producer_id_when_epochs_are_exhausted() {
     let mut world = World::at(2);
     let producer = world.begin("a", &[0], 2);
     world.shard.entries.get_mut("a").unwrap().stored.as_mut().unwrap().producer.epoch = LAST_EPOCH;
@@ -115,7 +115,7 @@ fn the_last_epoch_of_a_producer_id_ends_with_a_new_id() {
 }
 
 #[test]
-fn a_failed_write_changes_nothing_and_the_client_tries_again() {
+fn failed_write_changes_nothing_and_retry_succeeds() {
     let mut world = World::at(2);
     let producer = world.begin("a", &[0], 2);
     world.write_error = Some(ErrorCode::NOT_ENOUGH_REPLICAS_AFTER_APPEND);
@@ -128,7 +128,7 @@ fn a_failed_write_changes_nothing_and_the_client_tries_again() {
 }
 
 #[test]
-fn the_end_is_written_again_if_that_failed_after_the_last_marker() {
+fn failed_completion_write_is_retried() {
     let mut world = World::at(2);
     let producer = world.begin("a", &[0], 2);
     world.holds_markers = true;
@@ -139,7 +139,7 @@ fn the_end_is_written_again_if_that_failed_after_the_last_marker() {
 }
 
 #[test]
-fn the_next_coordinator_sends_all_markers_again() {
+fn new_coordinator_resends_all_markers() {
     let mut world = World::at(2);
     let producer = world.begin("a", &[0, 1], 2);
     world.holds_markers = true;
@@ -156,7 +156,7 @@ fn the_next_coordinator_sends_all_markers_again() {
 }
 
 #[test]
-fn a_leader_learns_which_partitions_are_in_the_transaction() {
+fn verify_reports_which_partitions_are_in_the_transaction() {
     let mut world = World::at(2);
     let producer = world.begin("a", &[0], 0);
     let verify = |world: &World, producer| world.shard.verify(&join("a", producer, &[0, 1], 0));

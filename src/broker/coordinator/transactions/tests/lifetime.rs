@@ -6,7 +6,7 @@ const WEEK: i64 = 7 * 24 * 3_600_000;
 const HOUR: i64 = 3_600_000;
 
 #[test]
-fn a_transaction_that_is_open_for_too_long_is_aborted() {
+fn transaction_is_aborted_after_its_timeout() {
     for level in [0, 2] {
         let mut world = World::at(level);
         let producer = world.begin("a", &[0], level);
@@ -28,7 +28,7 @@ fn a_transaction_that_is_open_for_too_long_is_aborted() {
 }
 
 #[test]
-fn a_time_out_is_repeated_until_it_is_in_the_log() {
+fn timeout_abort_is_retried_after_a_failed_write() {
     let mut world = World::at(2);
     world.begin("a", &[0], 2);
     world.write_error = Some(ErrorCode::NOT_ENOUGH_REPLICAS);
@@ -39,7 +39,7 @@ fn a_time_out_is_repeated_until_it_is_in_the_log() {
 }
 
 #[test]
-fn a_time_out_counts_from_the_first_partition_also_after_a_restart() {
+fn restart_does_not_reset_the_transaction_timeout() {
     let mut world = World::at(2);
     world.begin("a", &[0], 2);
     world.wait(i64::from(TIMEOUT) / 2);
@@ -49,7 +49,7 @@ fn a_time_out_counts_from_the_first_partition_also_after_a_restart() {
 }
 
 #[test]
-fn an_id_that_is_not_used_is_forgotten() {
+fn idle_transactional_id_expires() {
     let mut world = World::at(2);
     let producer = world.begin("a", &[0], 2);
     let next = world.end("a", producer, true, 2).unwrap().unwrap();
@@ -63,7 +63,7 @@ fn an_id_that_is_not_used_is_forgotten() {
 }
 
 #[test]
-fn a_list_contains_the_transactions_that_pass_all_filters() {
+fn list_returns_transactions_that_match_all_filters() {
     let mut world = World::at(2);
     let billing = world.begin("billing", &[0], 2);
     world.init("idle", None).unwrap();
@@ -85,7 +85,7 @@ fn a_list_contains_the_transactions_that_pass_all_filters() {
 }
 
 #[test]
-fn another_leader_answers_the_requests_that_wait() {
+fn unload_fails_waiting_requests_with_not_coordinator() {
     let mut world = World::at(2);
     let request = InitTxnProducerRequest { transactional_id: "a".to_owned(), timeout_ms: TIMEOUT, current: None };
     let _ = world.shard.init(PendingRequestId(1).into(), request, world.now);

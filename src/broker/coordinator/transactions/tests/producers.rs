@@ -4,7 +4,7 @@ use super::*;
 use crate::transactions::transaction::LAST_EPOCH;
 
 #[test]
-fn each_start_of_a_producer_fences_the_one_before() {
+fn init_fences_the_previous_producer_epoch() {
     let mut world = World::at(2);
     let first = world.init("a", None).unwrap();
     assert_eq!((first.epoch, world.state("a")), (0, TransactionState::Empty));
@@ -16,7 +16,7 @@ fn each_start_of_a_producer_fences_the_one_before() {
 }
 
 #[test]
-fn invalid_requests_are_refused_before_anything_is_written() {
+fn invalid_requests_are_rejected_without_a_write() {
     let mut world = World::at(2);
     assert_eq!(world.init("", None), Err(ErrorCode::INVALID_REQUEST));
     let unknown = ProducerIdAndEpoch { id: 5, epoch: 0 };
@@ -34,7 +34,7 @@ fn invalid_requests_are_refused_before_anything_is_written() {
 }
 
 #[test]
-fn a_new_producer_aborts_the_open_transaction_and_asks_again() {
+fn init_aborts_the_open_transaction_and_succeeds_on_retry() {
     for level in [0, 2] {
         let mut world = World::at(level);
         let old = world.begin("a", &[0, 1], level);
@@ -51,7 +51,7 @@ fn a_new_producer_aborts_the_open_transaction_and_asks_again() {
 }
 
 #[test]
-fn a_repeated_request_gets_the_producer_that_the_lost_answer_contained() {
+fn retried_init_returns_the_same_producer_epoch() {
     let mut world = World::at(2);
     let first = world.init("a", None).unwrap();
     let second = world.init("a", Some(first)).unwrap();
@@ -67,7 +67,7 @@ fn a_repeated_request_gets_the_producer_that_the_lost_answer_contained() {
 }
 
 #[test]
-fn after_the_last_epoch_there_is_a_new_producer_id() {
+fn init_rotates_producer_id_when_epochs_are_exhausted() {
     let mut world = World::at(2);
     let producer = world.init("a", None).unwrap();
     world.shard.entries.get_mut("a").unwrap().stored.as_mut().unwrap().producer.epoch = LAST_EPOCH;
@@ -79,7 +79,7 @@ fn after_the_last_epoch_there_is_a_new_producer_id() {
 }
 
 #[test]
-fn without_a_producer_id_at_hand_the_client_asks_again() {
+fn init_returns_retriable_error_if_id_allocation_fails() {
     let mut world = World::at(2);
     let request = InitTxnProducerRequest { transactional_id: "a".to_owned(), timeout_ms: TIMEOUT, current: None };
     let step = world.shard.init(PendingRequestId(1).into(), request, world.now);

@@ -40,7 +40,7 @@ struct Client {
     before: ProducerIdAndEpoch,
 }
 
-fn happen(world: &mut World, clients: &mut [Option<Client>; 2], version: i16, event: &Event) {
+fn apply_event(world: &mut World, clients: &mut [Option<Client>; 2], version: i16, event: &Event) {
     let name = |id: usize| ["a", "b"][id];
     match *event {
         Event::Init { id, with_current } => {
@@ -89,7 +89,7 @@ proptest! {
         let mut world = World::at(2);
         let mut clients = [None; 2];
         for event in &events {
-            happen(&mut world, &mut clients, version, event);
+            apply_event(&mut world, &mut clients, version, event);
             prop_assert_eq!(stored(&world.restarted()), stored(&world.shard));
         }
         (world.write_error, world.holds_markers) = (None, false);
