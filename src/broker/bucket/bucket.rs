@@ -1,7 +1,7 @@
-//! Opens a data dir in an object store, to write it or only to read it, and closes it.
+//! Opens and closes a data directory in an object store, either as the writer or read-only.
 //!
-//! Its requests run on threads of their own. So a file can be loaded from any thread, even if all threads of the broker wait
-//! for it.
+//! Object store requests run on a dedicated runtime, so any thread can block on a download, even when every broker
+//! thread is blocked on one.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -39,26 +39,26 @@ use crate::scheduler::UploadScheduler;
 use crate::table::DataDirManifest;
 use crate::writer::JournalWriter;
 
-/// Above this many bytes that are not stored, producers are refused.
+/// Produce requests are rejected while more than this many bytes are waiting to be uploaded.
 const MAX_UNSTORED: u64 = 128 << 20;
-/// Above this many, compaction and restores wait, so that they never cause that refusal.
+/// Compaction and restores block above this upload backlog, so that they never push it to [`MAX_UNSTORED`].
 const MAX_UNSTORED_COPIES: u64 = 32 << 20;
-/// How long a reader waits for a start or a checkpoint to complete, and its pause between two attempts.
+/// How long a reader waits for a takeover or checkpoint to complete, and the delay between attempts.
 pub(crate) const READER_WAITS: (Duration, Duration) = (Duration::from_secs(10), Duration::from_millis(250));
 /// How long startup rereads a journal that a running broker is replacing.
 const PREVIEW_WAIT: Duration = Duration::from_secs(1);
 
-/// A data dir in an object store. It is the [file system](crate::fs) of its broker.
+/// A data directory in an object store. It serves as the broker's [file system](crate::fs).
 #[derive(Debug)]
 pub struct ObjectStoreFs {
     pub(crate) shared: Arc<ObjectStoreFsState>,
     runtime: Mutex<Option<Runtime>>,
 }
 
-/// A data dir that is only read, and a sentence if its state may not last.
+/// A read-only data directory, with a warning if an unfinished takeover may drop its newest records.
 type ReadOnlyObjectStoreFs = (Arc<ObjectStoreFs>, Option<String>);
 
-/// What the file system, the open files and the tasks share.
+/// State shared by the file system, its open files and the background tasks.
 pub(crate) struct ObjectStoreFsState {
     pub(crate) url: String,
     pub(crate) clock: SharedClock,
@@ -66,41 +66,42 @@ pub(crate) struct ObjectStoreFsState {
     pub(crate) tasks: Shutdown,
     cancel: Shutdown,
     clients: Arc<ObjectStoreClients>,
-    /// Whether the data directory was claimed, so that `table` is its newest state.
+    /// Whether this process has claimed the data directory, in which case `table` is the latest state.
     pub(crate) is_writer: AtomicBool,
     /// The chunks that the journal referred to when a chunk was last found missing.
     pub(crate) live_chunks: tokio::sync::Mutex<Option<BTreeSet<ChunkObjectName>>>,
-    /// The requests of rounds and of the checks of the claim,
+    /// The client for upload rounds and claim checks.
     pub(crate) lasting: RetryingStoreClient,
-    /// and all others.
+    /// The client for all other requests.
     pub(crate) brief: RetryingStoreClient,
     pub(crate) cache: Arc<CacheDirectory>,
     pub(crate) cache_bytes: u64,
     pub(crate) table: Arc<Mutex<DataDirManifest>>,
-    /// Lock this after the copy of a file, never before it.
+    /// Lock order: acquire a file's `copy` lock before this one, never after.
     pub(crate) files: Mutex<DataDirInodeTable>,
     /// Notified when the next round may be due earlier.
     pub(crate) wake: Arc<Notify>,
-    /// Locked while a round runs, because the bytes that it has noted must not change.
+    /// Held during an upload round, because the bytes that the round has captured must not be overwritten.
     pub(crate) round: Arc<tokio::sync::Mutex<()>>,
     pub(crate) before_round: OnceLock<PreUploadHook>,
     pub(crate) progress: watch::Sender<UploadRoundProgress>,
 }
 
-/// How far the rounds are.
+/// The progress of the upload rounds.
 #[derive(Debug, Default)]
 pub(crate) struct UploadRoundProgress {
     /// The number of the last confirmed round.
     pub(crate) confirmed: u64,
-    /// Set when there will be no more rounds; without an error if the last one has closed the data dir.
+    /// Set once uploads have stopped permanently. `Ok` means that the final round closed the data directory.
     ended: Option<Result<(), BucketErrorKind>>,
 }
 
 impl ObjectStoreFs {
-    /// Claims the data dir, or creates it. A broker that has it open is fenced. Blocks until it can be written.
+    /// Claims the data directory, creating it if necessary, and fences any broker that has it open. Blocks until it is
+    /// writable.
     ///
     /// # Errors
-    /// [`BucketError`]. Nothing has changed but the claim.
+    /// [`BucketError`]. The store is unchanged except for the claim.
     pub fn open(options: BucketOptions) -> Result<Arc<ObjectStoreFs>, BucketError> {
         let scheduler = UploadScheduler::new(options.interval);
         let bucket = ObjectStoreFs::new(options)?;
@@ -108,8 +109,9 @@ impl ObjectStoreFs {
         Ok(bucket)
     }
 
-    /// Returns the data dir with all that was acknowledged before this call, and a sentence if that state may not last. Returns
-    /// `None` if the store has no data dir. It writes nothing, so changes of its files stay on this machine.
+    /// Opens a read-only view that includes every write acknowledged before this call, with a warning if an unfinished
+    /// takeover may drop the newest records. Returns `None` if the store contains no data directory. Nothing is
+    /// uploaded, so changes to the files stay on this machine.
     ///
     /// # Errors
     /// [`BucketError`].
@@ -151,7 +153,7 @@ impl ObjectStoreFs {
         Ok(Some(bucket))
     }
 
-    /// Makes reads fail within seconds from here on, because clients wait for them.
+    /// Switches to the short retry policy, so that reads fail within seconds instead of stalling clients.
     pub fn finish_startup(&self) {
         self.shared.brief.set_patience(RetryPolicy::Brief);
     }
@@ -209,22 +211,22 @@ impl ObjectStoreFs {
         Ok(Arc::new(ObjectStoreFs { shared, runtime: Mutex::new(Some(runtime)) }))
     }
 
-    /// Returns the URL of the data dir, with which the paths of its files begin.
+    /// Returns the data directory's URL, which is the prefix of all its file paths.
     pub fn root(&self) -> &Path {
         Path::new(&self.shared.url)
     }
 
-    /// Returns a path on the local disk for files that are removed with the cache.
+    /// Returns a local path for temporary files, which are removed with the cache.
     pub fn scratch(&self) -> PathBuf {
         self.shared.cache.dir.join("scratch")
     }
 
-    /// Returns the error of the store, while the requests of rounds fail.
+    /// Returns the object store's error while uploads are failing.
     pub fn trouble(&self) -> Option<String> {
         self.shared.lasting.trouble()
     }
 
-    /// Returns why the data dir has failed, if it has.
+    /// Returns the error that stopped the data directory, if any.
     pub fn failure(&self) -> Option<BucketError> {
         match &self.shared.progress.borrow().ended {
             Some(Err(cause)) if *cause != BucketErrorKind::Closed => Some(self.shared.error(cause.clone())),
@@ -232,13 +234,13 @@ impl ObjectStoreFs {
         }
     }
 
-    /// Waits until the data dir has failed, and returns why; `None` if it is closed or killed first.
+    /// Waits until the data directory fails, and returns the error. Returns `None` if it is closed or killed first.
     pub fn failed(&self) -> impl Future<Output = Option<BucketError>> + Send + use<> {
         let ended = self.ended();
         async move { ended.await.err().filter(|error| error.cause != BucketErrorKind::Closed) }
     }
 
-    /// Waits until there are no more rounds. Returns the error, unless the data dir was closed.
+    /// Waits until uploads have stopped permanently. Returns `Ok` only after a clean close.
     fn ended(&self) -> impl Future<Output = Result<(), BucketError>> + Send + use<> {
         let (shared, mut progress) = (self.shared.clone(), self.shared.progress.subscribe());
         async move {
@@ -247,7 +249,7 @@ impl ObjectStoreFs {
         }
     }
 
-    /// Stores all changes, and removes the cache.
+    /// Uploads all pending changes, and removes the cache.
     ///
     /// # Errors
     /// The last round was not confirmed.
@@ -258,7 +260,7 @@ impl ObjectStoreFs {
         ended
     }
 
-    /// As [`ObjectStoreFs::close`], but blocks.
+    /// The blocking version of [`ObjectStoreFs::close`].
     ///
     /// # Errors
     /// The last round was not confirmed.
@@ -269,16 +271,17 @@ impl ObjectStoreFs {
         ended
     }
 
-    /// Ends all requests and removes the cache, as the loss of the machine would.
+    /// Aborts all requests and removes the cache, which has the same effect as losing the machine.
     pub fn kill(&self) {
         let Some(runtime) = self.runtime.lock().take() else { return };
         if self.shared.cache.is_inherited() {
-            // Its threads and its folder belong to the parent process.
+            // In a forked child, the runtime's threads and the cache directory belong to the parent process.
             return std::mem::forget(runtime);
         }
         self.shared.end(Err(BucketErrorKind::Closed));
         let tasks = self.shared.tasks.clone();
-        // The tasks end first, because one that has waited in place would go on without the timers of its runtime.
+        // Abort the tasks before dropping the runtime. A task that is blocked in place would otherwise resume without
+        // the runtime's timers.
         let abort = move || runtime.block_on(tasks.abort());
         if let Err(error) = self.shared.tasks.supervisor().spawn_thread("bucket-stop", abort) {
             tracing::warn!(%error, "could not start the thread that cancels object store requests");
@@ -305,7 +308,7 @@ impl RemoteFs for ObjectStoreFs {
     }
 
     fn before_each_round(&self, before: PreUploadHook) {
-        // Only the first call counts.
+        // Only the first hook is kept.
         let _ = self.shared.before_round.set(before);
     }
 
@@ -319,14 +322,14 @@ impl ObjectStoreFsState {
         BucketError { url: self.url.clone(), cause }
     }
 
-    /// Records that there will be no more rounds. Only the first call counts.
+    /// Records that uploads have stopped permanently. Later calls have no effect.
     pub(crate) fn end(&self, ended: Result<(), BucketErrorKind>) {
         self.progress.send_modify(|progress| {
             progress.ended.get_or_insert(ended);
         });
     }
 
-    /// Returns an error if there will be no more rounds.
+    /// Returns an error if uploads have stopped permanently.
     pub(crate) fn check_open(&self) -> Result<(), BucketError> {
         match &self.progress.borrow().ended {
             None => Ok(()),
@@ -334,14 +337,14 @@ impl ObjectStoreFsState {
         }
     }
 
-    /// Waits until a condition holds after a round.
+    /// Waits until the upload progress satisfies `holds`, or uploads stop.
     async fn until(&self, holds: impl Fn(&UploadRoundProgress) -> bool) -> io::Result<()> {
         let mut progress = self.progress.subscribe();
         let waiting = progress.wait_for(|progress| holds(progress) || progress.ended.is_some());
         if waiting.await.is_ok_and(|progress| holds(&progress)) { Ok(()) } else { Ok(self.check_open()?) }
     }
 
-    /// Blocks while too many bytes are not stored.
+    /// Applies backpressure: blocks while the upload backlog exceeds [`MAX_UNSTORED_COPIES`].
     pub(crate) fn wait_for_room(self: &Arc<Self>) -> io::Result<()> {
         loop {
             let round = {
@@ -356,7 +359,7 @@ impl ObjectStoreFsState {
         }
     }
 
-    /// Runs `work` on the threads of the data dir, and blocks until it is done.
+    /// Runs `work` on the data directory's runtime, and blocks until it completes.
     pub(crate) fn wait<T: Send + 'static>(&self, work: impl Future<Output = T> + Send + 'static) -> io::Result<T> {
         if self.cache.is_inherited() {
             return Err(io::Error::other(format!(
@@ -385,13 +388,13 @@ impl ObjectStoreFsState {
         outcome.ok().flatten().unwrap_or(Err(BucketErrorKind::Closed)).map_err(|cause| self.error(cause))
     }
 
-    /// Makes a loaded table the state of the data dir.
+    /// Installs a loaded manifest as the data directory's state.
     fn adopt(&self, table: DataDirManifest) {
         *self.files.lock() = DataDirInodeTable::of(&table, self.wake.clone());
         *self.table.lock() = table;
     }
 
-    /// Claims an epoch, loads the state, stores it as the first checkpoint, and starts the rounds.
+    /// Claims an epoch, loads the manifest, writes it as the epoch's first checkpoint, and starts the upload task.
     async fn start(self: Arc<Self>, scheduler: UploadScheduler) -> Result<(), BucketErrorKind> {
         let bytes = format::encode_claim(&Uuid::random().to_string(), &host_name(), self.clock.now());
         let claim = WriterEpochClaim::take(&self.brief, bytes).await?;
@@ -414,7 +417,8 @@ impl ObjectStoreFsState {
         Ok(())
     }
 
-    /// Reads the state. Repeats that while a checkpoint is being replaced, or a start has not written its first one.
+    /// Reads the manifest. Retries for up to `wait` while a checkpoint is being replaced, or while a new writer has not
+    /// yet written its first checkpoint.
     pub(crate) async fn read_state(self: Arc<Self>, wait: Duration) -> Result<JournalReadOutcome, BucketErrorKind> {
         let mut deadline = None;
         loop {
@@ -437,25 +441,26 @@ impl std::fmt::Debug for ObjectStoreFsState {
     }
 }
 
-/// Opens the data dir at a URL to read its topics, also while a broker writes it. Returns `None` if there is none.
+/// Opens the data directory at `url` read-only, even while a broker is writing to it. Returns `None` if there is no
+/// data directory at that URL.
 ///
 /// # Errors
-/// [`StorageError::Io`] if the data dir cannot be read.
+/// [`StorageError::Io`] if the data directory cannot be read.
 pub fn read_dir(url: &str, store_options: ObjectStoreOptions) -> Result<Option<ReadOnlyDataDir>, StorageError> {
     if !bucket::is_url(url) {
         return Ok(None);
     }
     let url = url.trim_end_matches('/');
     let invalid = |text: String| StorageError::NoDataDir { path: url.into(), text };
-    // Opening the store would create its folder.
+    // Check first, because opening a local store would create its directory.
     if strandline_store::folder_of(url).is_some_and(|dir| !dir.exists()) {
         return Err(invalid("its directory does not exist".to_owned()));
     }
     let (defaults, _) = ConfigValues::broker([("log.dirs", ".")]).map_err(|error| invalid(error.to_string()))?;
     let options = BucketOptions::with_keys(url, store_options, &defaults, RealFs::shared(), SystemClock::shared());
-    // The caller reads the URL as a store of remote segments next, and reports this error as such.
+    // The caller next tries the URL as a remote segment store, and reports the same error there.
     let Ok(mut options) = options else { return Ok(None) };
-    // A reader reports an outage within seconds.
+    // A reader should report an outage within seconds instead of retrying for the full timeout.
     options.timeout = Duration::ZERO;
     let read =
         ObjectStoreFs::read(options).map_err(|error| StorageError::io("reading", Path::new(url))(error.into()))?;

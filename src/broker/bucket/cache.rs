@@ -1,12 +1,12 @@
-//! The cache directory, and the state of each file in it.
+//! The local cache directory, and the in-memory state of each file.
 //!
 //! ```text
 //! bucket.cache.dir/strandline-bucket-<random>/
 //!   .lock      locked while the data dir is open, with the id of its process
 //!   1, 2, ...  the copies. Their names are only in memory, so it does not matter which names the local disk allows
 //! ```
-//! Crash: the folder stays. The next start on this machine finds its lock free, and removes it in the background, because a
-//! file system needs seconds to free gigabytes.
+//! Crash: the directory is left behind. The next startup on this machine finds it unlocked, and removes it in the
+//! background, because freeing gigabytes can take the file system several seconds.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -27,24 +27,24 @@ use crate::table::{FileId, UploadedFile};
 
 const PREFIX: &str = "strandline-bucket-";
 
-/// The folder with the copies.
+/// The directory that holds the local copies.
 #[derive(Debug)]
 pub(crate) struct CacheDirectory {
     pub(crate) fs: SharedFs,
     pub(crate) dir: PathBuf,
     lock: Mutex<Option<Box<dyn FileLock>>>,
-    /// The thread that removes the folders of killed processes.
+    /// The thread that removes cache directories left by killed processes.
     tidying: Mutex<Option<JoinHandle<()>>>,
-    /// The size of all copies.
+    /// The total size of the local copies.
     pub(crate) bytes: AtomicU64,
     pub(crate) copies: AtomicU64,
-    /// Whether the disk had little space at the last measurement.
+    /// Whether the disk was low on space when it was last measured.
     pub(crate) is_disk_small: AtomicBool,
     process: u32,
 }
 
 impl CacheDirectory {
-    /// Creates a folder in `parent`, and begins to remove those of processes that were killed.
+    /// Creates a cache directory in `parent`, and starts removing the caches left by killed processes.
     pub(crate) fn create(fs: SharedFs, parent: &Path) -> io::Result<CacheDirectory> {
         let dir = parent.join(format!("{PREFIX}{:032x}", u128::from_be_bytes(Uuid::random().0)));
         fs.create_dir_all(&dir)?;
@@ -67,12 +67,12 @@ impl CacheDirectory {
         })
     }
 
-    /// Returns whether this is a forked child of the process that has the folder.
+    /// Returns whether this process is a forked child of the process that owns the directory.
     pub(crate) fn is_inherited(&self) -> bool {
         self.process != std::process::id()
     }
 
-    /// Removes the folder, and waits until those of killed processes are removed too.
+    /// Removes the directory, and waits for the background removal of abandoned caches.
     pub(crate) fn remove(&self) {
         let Some(lock) = self.lock.lock().take() else { return };
         drop(lock);
@@ -88,11 +88,11 @@ impl CacheDirectory {
     }
 }
 
-/// Returns the folders in `parent` whose processes were killed.
+/// Returns the cache directories in `parent` that were left by killed processes.
 fn abandoned_dirs(fs: &dyn FileSystem, parent: &Path) -> io::Result<Vec<PathBuf>> {
     let is_abandoned = |dir: &PathBuf| {
         let lock = dir.join(LOCK);
-        // A lock file is empty until it was locked.
+        // An empty lock file belongs to a process that has created the file but not yet locked it.
         let was_locked = fs.stat(&lock).is_ok_and(|stat| stat.is_some_and(|stat| stat.len > 0));
         was_locked && matches!(fs.lock_holder(&lock), Ok(None))
     };
@@ -100,40 +100,41 @@ fn abandoned_dirs(fs: &dyn FileSystem, parent: &Path) -> io::Result<Vec<PathBuf>
     Ok(caches.map(|entry| parent.join(entry.name)).filter(is_abandoned).collect())
 }
 
-/// Starts a thread that removes folders, if there are any. Without a thread, they are left to the next start.
+/// Removes `dirs` on a background thread. If the thread cannot be spawned, the next startup removes them.
 fn remove_in_background(fs: SharedFs, dirs: Vec<PathBuf>) -> Option<JoinHandle<()>> {
     if dirs.is_empty() {
         return None;
     }
     let remove = move || {
         for dir in dirs {
-            // The folder may belong to another user.
+            // The directory may belong to another user.
             let _ = fs.remove_dir_all(&dir);
         }
     };
     Supervisor::default().spawn_thread("bucket-tidying", remove).ok()
 }
 
-/// A file. Its numbers change only under the lock of [`DataDirInodeTable`](crate::files::DataDirInodeTable).
+/// The in-memory state of a file. Its ID and lengths change only under the
+/// [`DataDirInodeTable`](crate::files::DataDirInodeTable) lock.
 #[derive(Debug)]
 pub(crate) struct CachedInode {
     pub(crate) id: AtomicU64,
     pub(crate) len: AtomicU64,
-    /// How many of its bytes are in the last confirmed round.
+    /// The file's length as of the last confirmed round.
     pub(crate) stored_len: AtomicU64,
     pub(crate) modified: AtomicI64,
     pub(crate) has_stored_name: AtomicBool,
-    /// Whether its bytes were counted for a round.
+    /// Whether the file's existing bytes have been added to the upload backlog.
     pub(crate) is_counted: AtomicBool,
-    /// Whether it has a copy, or is about to get one in advance.
+    /// Whether a local copy exists or is about to be prefetched.
     pub(crate) is_cached: AtomicBool,
     /// Whether the copy was used since it was loaded.
     pub(crate) was_used: AtomicBool,
     /// When the copy was last loaded or used, in microseconds of the monotonic clock.
     pub(crate) used_at: AtomicU64,
-    /// How many handles and maps there are.
+    /// The number of open handles and memory maps.
     pub(crate) users: AtomicUsize,
-    /// Locked while the copy is loaded, written or dropped.
+    /// The local copy. Locked while it is being loaded, written or evicted.
     pub(crate) copy: DiskMutex<Option<DiskCacheFile>>,
 }
 
@@ -155,7 +156,7 @@ impl CachedInode {
         })
     }
 
-    /// Returns a file that is only in the store.
+    /// Returns the inode of an uploaded file that has no local copy.
     pub(crate) fn stored(id: FileId, file: &UploadedFile) -> Arc<CachedInode> {
         let inode = CachedInode::empty(id, file.modified);
         inode.len.store(file.len, Relaxed);
@@ -177,12 +178,13 @@ impl CachedInode {
         self.modified.load(Relaxed)
     }
 
-    /// Returns whether the store has all of its bytes.
+    /// Returns whether the whole file has been uploaded.
     pub(crate) fn is_stored(&self) -> bool {
         self.stored_len.load(Relaxed) == self.len()
     }
 
-    /// Closes the copy if the file has no users. A thread that has the lock does that itself afterwards.
+    /// Closes the local copy if no handle or map uses it. If another thread holds the lock, that thread closes the copy
+    /// after unlocking.
     pub(crate) fn close_if_unused(&self) {
         if self.users.load(Relaxed) == 0
             && let Some(copy) = self.copy.try_lock().as_deref_mut().and_then(Option::as_mut)
@@ -202,7 +204,7 @@ mod tests {
 
     const PARENT: &str = "/cache";
 
-    /// Returns the folder of a cache whose process was killed.
+    /// Creates a cache directory that looks as if its process was killed, and returns the path.
     fn abandoned(fs: &SharedFs) -> PathBuf {
         CacheDirectory::create(fs.clone(), Path::new(PARENT)).unwrap().dir
     }

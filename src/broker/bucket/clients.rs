@@ -1,4 +1,4 @@
-//! The clients of a data directory's store, one for each known set of credentials.
+//! The object store clients of a data directory, one per known set of credentials.
 //!
 //! A broker keeps its credentials for as long as they work, and tries the others only after a rejection. So neither a
 //! mistyped update nor expired credentials in the stored configs can stop a healthy broker.
@@ -11,10 +11,10 @@ use strandline_store::{ObjectStoreOptions, OpenStoreError, Store};
 
 const MAX_CLIENTS: usize = 4;
 
-/// The clients; see the module.
+/// A rotating queue of clients with different credentials.
 #[derive(Debug)]
 pub(crate) struct ObjectStoreClients {
-    /// Never empty. The first is in use.
+    /// Never empty. The first client is the active one.
     queue: Mutex<VecDeque<Arc<Store>>>,
     last_offer: Mutex<Option<ObjectStoreOptions>>,
 }

@@ -1,4 +1,4 @@
-//! The local copy of a file, from some position to its end.
+//! The local copy of a file, which covers the range from `start` to the end of the file.
 //!
 //! ```text
 //! 0                  start                            end
@@ -18,14 +18,14 @@ use crate::cache::CacheDirectory;
 
 const COPY_BUFFER_BYTES: u64 = 1 << 20;
 
-/// A copy. Dropping it removes it from the disk; slices of its map stay valid.
+/// A local copy of a file. Dropping the copy deletes it from disk, but slices of its memory map stay valid.
 #[derive(Debug)]
 pub(crate) struct DiskCacheFile {
     path: PathBuf,
-    /// The position in the original file of the first byte of [`DiskCacheFile::file`] and [`DiskCacheFile::map`].
+    /// The position in the original file at which [`DiskCacheFile::file`] and [`DiskCacheFile::map`] start.
     pub(crate) start: u64,
     len: u64,
-    /// They are closed while the file has no users.
+    /// `file` and `map` are closed while no handle or map of the original file is open.
     file: Option<Arc<dyn File>>,
     map: Option<Arc<dyn MappedFile>>,
     cache: Arc<CacheDirectory>,
@@ -56,7 +56,7 @@ impl DiskCacheFile {
         Ok(self.file.insert(file))
     }
 
-    /// Returns a map that reaches at least to position `end` of the original file.
+    /// Returns a memory map that extends at least to position `end` of the original file.
     pub(crate) fn map(&mut self, end: u64) -> io::Result<&Arc<dyn MappedFile>> {
         let len = end.saturating_sub(self.start);
         let map = match self.map.take().filter(|map| map.len() >= len) {
@@ -83,7 +83,7 @@ impl DiskCacheFile {
         self.len = len;
     }
 
-    /// Copies the bytes that both have in common from another copy of the same file.
+    /// Copies the overlapping range from `other`, which is another copy of the same file.
     pub(crate) fn fill_from(&mut self, other: &mut DiskCacheFile) -> io::Result<()> {
         let source = other.file()?.clone();
         let target = self.file()?.clone();
@@ -105,7 +105,7 @@ impl Drop for DiskCacheFile {
         self.set_end(self.start);
         self.close();
         if !self.cache.is_inherited() {
-            // It is removed with the directory at the latest.
+            // If this fails, the file is removed later with the cache directory.
             let _ = self.cache.fs.remove_file(&self.path);
         }
     }

@@ -1,57 +1,57 @@
-//! Why a data dir in an object store cannot be used.
+//! Errors of a data directory in an object store.
 
 use std::io;
 
-/// An error of a data dir, as a sentence that begins with its URL.
+/// A data directory error. The message starts with the directory's URL.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{url} {cause}")]
 pub struct BucketError {
-    /// The URL of the data dir.
+    /// The data directory's URL.
     pub url: String,
-    /// What is wrong with it.
+    /// The cause of the error.
     pub cause: BucketErrorKind,
 }
 
-/// What is wrong with a data dir.
+/// The cause of a [`BucketError`].
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum BucketErrorKind {
-    /// The next epoch is claimed.
+    /// Another broker has claimed the next epoch.
     #[error(
         "was taken over by host {host} at {time}: only one broker can write it. To read while a broker is running, use open_log or \
          connect"
     )]
     TakenOver {
-        /// The host of the successor.
+        /// The new writer's host.
         host: String,
-        /// The time of its start.
+        /// When the new writer started.
         time: String,
     },
-    /// The claim of this broker is gone or differs.
+    /// This broker's claim object was deleted or overwritten.
     #[error("was deleted or replaced while this broker was running")]
     Replaced,
-    /// A request of a running broker has failed for `bucket.timeout.ms`.
+    /// A running broker's request kept failing for `bucket.timeout.ms`.
     #[error("could not be written for {seconds} s, and nothing that was acknowledged is lost: {error}")]
     Unwritable {
-        /// The time limit.
+        /// The timeout.
         seconds: u64,
-        /// The last error of the store.
+        /// The last error that the store returned.
         error: String,
     },
-    /// Another request has failed several times.
+    /// Any other request failed repeatedly.
     #[error("cannot be used: {0}")]
     Failed(String),
-    /// The store has created an object that existed.
+    /// The store accepted a create-if-absent request for an object that already existed.
     #[error(
         "ignores \"create if absent\", so two brokers could write to it: use a store that supports conditional writes"
     )]
     Unconditional,
-    /// There are objects, but no claim.
+    /// The prefix contains objects but no claim.
     #[error(
         "is not empty and is not a data directory: use an empty prefix. A URL with remote segments and tables belongs \
          in object.store.url"
     )]
     Foreign,
-    /// An object is missing or has wrong bytes.
+    /// An object is missing or corrupt.
     #[error("is damaged, because {0}: check that no lifecycle rule expires objects here")]
     Damaged(String),
     /// The broker has deleted a file that a reader still needed.
@@ -60,18 +60,18 @@ pub enum BucketErrorKind {
          it again to read the current records"
     )]
     Superseded(String),
-    /// An object has a later version of the format.
+    /// An object uses a newer format version.
     #[error("was written by a later release, because {object} has format {version}: upgrade strandline")]
     TooNew {
-        /// The object.
+        /// The object's name.
         object: String,
-        /// Its version.
+        /// The object's format version.
         version: u16,
     },
     /// The local disk has failed.
     #[error("cannot use its cache (bucket.cache.dir): {0}")]
     Cache(String),
-    /// The data dir was closed, or its broker was killed.
+    /// The data directory was closed, or its broker was killed.
     #[error("is closed")]
     Closed,
 }

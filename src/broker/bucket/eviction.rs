@@ -1,7 +1,7 @@
-//! Which files are loaded in advance, and which copies are dropped.
+//! Prefetching and eviction of local copies.
 //!
-//! Segments and their indexes are named by their offsets, so the files that follow one in its folder and have its suffix are
-//! those that a reader needs next.
+//! Segments and indexes are named after their offsets, so a sequential reader next needs the files that follow the
+//! current one in the same directory and have the same suffix.
 
 use std::collections::HashMap;
 use std::io;
@@ -16,23 +16,23 @@ use crate::copy::DiskCacheFile;
 use crate::files::DataDirEntry;
 use crate::plan::LIMITS;
 
-/// How many files and bytes are loaded in advance at most.
+/// The maximum number of files and bytes to prefetch.
 const PREFETCH_LIMITS: (usize, u64) = (32, 128 << 20);
-/// Of each kind in a folder, this many files stay if they were used within this time: one for the writer, one for a reader.
-/// Otherwise a cache that is too small for them would load a segment for each request. They are still evicted to keep
-/// the disk from filling.
+/// For each directory and suffix, this many files are exempt from the cache limit if they were used within this time:
+/// one for the writer and one for a reader. Otherwise, an undersized cache would download a segment on every request.
+/// They are still evicted to keep the disk from filling.
 const IN_USE: (usize, Duration) = (2, Duration::from_secs(10));
-/// With less space than this, reads copy their bytes: a mapped slice would keep an evicted file on the disk.
+/// Below this much disk space, reads return copies instead of mapped slices, which would keep an evicted file on disk.
 const SMALL_DISK: u64 = 1 << 30;
 
-/// Returns the folder and the suffix of a name.
+/// Returns the directory and the suffix of a file name.
 fn dir_and_suffix(name: &str) -> (&str, &str) {
     let (dir, file) = name.rsplit_once('/').unwrap_or(("", name));
     (dir, file.split_once('.').map_or("", |(_, suffix)| suffix))
 }
 
 impl ObjectStoreFsState {
-    /// Returns half of the space that the disk has for the copies.
+    /// Returns the cache limit imposed by the disk: half of the free space plus the space that the cache already uses.
     fn disk_limit(&self) -> u64 {
         let usable = self.cache.fs.volume(&self.cache.dir).map_or(u64::MAX, |volume| volume.usable);
         let space = usable.saturating_add(self.cache.bytes.load(Relaxed));
@@ -40,7 +40,7 @@ impl ObjectStoreFsState {
         space / 2
     }
 
-    /// Returns about how many cached bytes the store also has.
+    /// Estimates how many cached bytes have been uploaded and can therefore be evicted.
     pub(crate) fn evictable_bytes(&self) -> u64 {
         let unstored = |node: &DataDirEntry| match node {
             DataDirEntry::File(inode) => inode.len().saturating_sub(inode.stored_len.load(Relaxed)),
@@ -50,7 +50,7 @@ impl ObjectStoreFsState {
         self.cache.bytes.load(Relaxed).saturating_sub(unstored)
     }
 
-    /// Begins to load the files that follow `name`.
+    /// Starts prefetching the files that follow `name`.
     pub(crate) fn read_ahead(self: &Arc<Self>, name: &str) {
         let mut budget = PREFETCH_LIMITS.1.min(self.cache_bytes.min(self.disk_limit()) / 4);
         let files = self.files.lock();
@@ -62,7 +62,7 @@ impl ObjectStoreFsState {
             let DataDirEntry::File(inode) = node else { continue };
             let Some(left) = budget.checked_sub(inode.len()) else { break };
             budget = left;
-            // The table has the bytes of a smaller file.
+            // Smaller files are stored inline in the manifest, so they need no download.
             if inode.len() >= LIMITS.resting_tail && !inode.is_cached.swap(true, Relaxed) {
                 let (shared, inode, other) = (self.clone(), inode.clone(), other.clone());
                 self.tasks.supervisor().spawn_blocking(&self.runtime, move || shared.prefetch(&inode, &other));
@@ -72,9 +72,9 @@ impl ObjectStoreFsState {
 
     fn prefetch(self: &Arc<Self>, inode: &CachedInode, name: &str) {
         let mut slot = inode.copy.lock();
-        // The reader may have been faster, and its copy may have been dropped since.
+        // The reader may have loaded the file first, and that copy may already have been evicted.
         if inode.is_cached.load(Relaxed) {
-            // The reader gets the error when it needs the file.
+            // Ignore errors. The reader gets the same error when it loads the file itself.
             let _ = self.load(inode, name, 0, &mut slot);
         }
         drop(slot);
@@ -82,7 +82,7 @@ impl ObjectStoreFsState {
         self.evict();
     }
 
-    /// Drops the least recently used copies of stored files, while the cache is above its limit.
+    /// Evicts uploaded data, least recently used first, until the cache is within its limit.
     pub(crate) fn evict(&self) {
         let disk_limit = self.disk_limit();
         let limit = self.cache_bytes.min(disk_limit);
@@ -123,9 +123,9 @@ impl ObjectStoreFsState {
         }
     }
 
-    /// Drops the bytes of a copy that the store also has.
+    /// Evicts the part of a local copy that has already been uploaded.
     pub(crate) fn evict_file(&self, inode: &CachedInode) -> io::Result<()> {
-        // A write holds this lock until it has changed the length.
+        // A write holds this lock until it has updated the file's length.
         let Some(mut slot) = inode.copy.try_lock() else { return Ok(()) };
         let Some(copy) = slot.as_mut().filter(|_| inode.has_stored_name.load(Relaxed)) else { return Ok(()) };
         if inode.is_stored() {
@@ -134,7 +134,8 @@ impl ObjectStoreFsState {
             inode.was_used.store(false, Relaxed);
             return Ok(());
         }
-        // Under continuous appends a file is never completely stored, so its end moves to a new copy.
+        // A file that is appended to continuously is never fully uploaded, so replace its copy with one that holds only
+        // the tail.
         let chunked = self.table.lock().files.get(&inode.id()).map_or(0, |file| file.chunked);
         if chunked > copy.start {
             let mut shorter = DiskCacheFile::create(&self.cache, chunked)?;

@@ -1,7 +1,7 @@
-//! The names and lengths of the files as the broker sees them, and what has changed since the last round.
+//! The broker's view of the file names and lengths, and the changes since the last upload round.
 //!
-//! Each change takes effect under one lock, and a round notes them under that lock. So a round has the data dir as of one
-//! moment, in which each write is whole or absent.
+//! Every change is applied under one lock, and a round captures the changes under the same lock. A round therefore sees
+//! a point-in-time snapshot of the data directory, in which each write is either complete or absent.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -20,14 +20,14 @@ use crate::plan::{DataDirChangeSet, FilePendingUpload};
 use crate::scheduler::PendingUploadChanges;
 use crate::table::{DataDirManifest, DataDirManifestEntry, FileId};
 
-/// What a name stands for.
+/// A directory or a file.
 #[derive(Debug, Clone)]
 pub(crate) enum DataDirEntry {
     Folder,
     File(Arc<CachedInode>),
 }
 
-/// Returns whether a file with this name belongs in the store. The others describe only this machine, or are unfinished.
+/// Returns whether a file with this name is uploaded. Machine-specific and temporary files are not.
 pub(crate) fn is_stored(name: &str) -> bool {
     let file = name.rsplit('/').next().unwrap_or(name);
     let is_local = [LOCK, RECOVERY_POINT].contains(&file)
@@ -37,7 +37,7 @@ pub(crate) fn is_stored(name: &str) -> bool {
     !is_local
 }
 
-/// The files and folders of a data dir. The name of the data dir itself is empty.
+/// The files and directories of a data directory, by name. The root's name is the empty string.
 #[derive(Debug)]
 pub(crate) struct DataDirInodeTable {
     pub(crate) names: BTreeMap<String, DataDirEntry>,
@@ -45,9 +45,9 @@ pub(crate) struct DataDirInodeTable {
     grown: BTreeMap<FileId, Arc<CachedInode>>,
     last_id: FileId,
     pub(crate) pending: PendingUploadChanges,
-    /// How many rounds have begun.
+    /// The number of rounds started so far.
     pub(crate) rounds: u64,
-    /// The bytes of the round that runs.
+    /// The number of bytes that the current round is uploading.
     pub(crate) bytes_in_round: u64,
     /// Whether the next round is the last one.
     pub(crate) is_closing: bool,
@@ -56,7 +56,7 @@ pub(crate) struct DataDirInodeTable {
 }
 
 impl DataDirInodeTable {
-    /// Returns the files of a table. None is on the local disk.
+    /// Builds the inode table from a manifest. No file is cached yet.
     pub(crate) fn of(table: &DataDirManifest, wake: Arc<Notify>) -> DataDirInodeTable {
         let node = |entry: &DataDirManifestEntry| match entry {
             DataDirManifestEntry::Folder => Some(DataDirEntry::Folder),
@@ -81,19 +81,19 @@ impl DataDirInodeTable {
         if name.is_empty() { Some(&DataDirEntry::Folder) } else { self.names.get(name) }
     }
 
-    /// Returns everything in a folder and below it, with the rest of each name.
+    /// Returns all descendants of a directory, with their names relative to that directory.
     pub(crate) fn below<'a>(&'a self, dir: &str) -> impl Iterator<Item = (&'a str, &'a DataDirEntry)> + use<'a> {
         let prefix = if dir.is_empty() { String::new() } else { format!("{dir}/") };
         let from = self.names.range::<str, _>((Bound::Included(prefix.as_str()), Bound::Unbounded));
         from.map_while(move |(name, node)| Some((name.strip_prefix(&prefix)?, node)))
     }
 
-    /// Returns how many bytes are not in the store yet.
+    /// Returns the number of bytes waiting to be uploaded.
     pub(crate) fn unstored_bytes(&self) -> u64 {
         self.pending.bytes + self.bytes_in_round
     }
 
-    /// Checks that the folder of a new name exists.
+    /// Checks that the parent directory of `name` exists.
     pub(crate) fn check_parent(&self, name: &str) -> io::Result<()> {
         match self.get(name.rsplit_once('/').map_or("", |(parent, _)| parent)) {
             Some(DataDirEntry::Folder) => Ok(()),
@@ -107,14 +107,15 @@ impl DataDirInodeTable {
         self.last_id
     }
 
-    /// Gives a name to a node that has none. Returns the node that had this name.
+    /// Links an unnamed `node` as `name`. Returns the node that it replaces.
     pub(crate) fn insert(&mut self, name: &str, node: DataDirEntry, now: Duration) -> Option<DataDirEntry> {
         let replaced = self.remove(name, now);
         match &node {
             DataDirEntry::Folder => self.name_changed(name, 0, now),
             DataDirEntry::File(inode) if is_stored(name) => {
                 inode.has_stored_name.store(true, Relaxed);
-                // A file is counted when it first gets such a name, and then as it grows.
+                // A file's existing bytes join the upload backlog once, when it first gets a name that is uploaded.
+                // Later growth is counted by `written`.
                 let bytes = if inode.is_counted.swap(true, Relaxed) { 0 } else { inode.len() };
                 self.name_changed(name, bytes, now);
             }
@@ -124,7 +125,7 @@ impl DataDirInodeTable {
         replaced
     }
 
-    /// Takes the name from a node, and returns the node.
+    /// Unlinks `name`, and returns its node.
     pub(crate) fn remove(&mut self, name: &str, now: Duration) -> Option<DataDirEntry> {
         let node = self.names.remove(name)?;
         let was_stored = match &node {
@@ -137,7 +138,7 @@ impl DataDirInodeTable {
         Some(node)
     }
 
-    /// Takes the names from a node and all below it. Returns the nodes, with what followed `name` in their names.
+    /// Unlinks `name` and all its descendants. Returns each node with the part of its name that follows `name`.
     pub(crate) fn remove_tree(&mut self, name: &str, now: Duration) -> Vec<(String, DataDirEntry)> {
         let mut suffixes = vec![String::new()];
         suffixes.extend(self.below(name).map(|(rest, _)| format!("/{rest}")));
@@ -145,7 +146,7 @@ impl DataDirInodeTable {
         suffixes.into_iter().filter_map(remove).collect()
     }
 
-    /// Records that a file was written, and has `len` bytes.
+    /// Records a write that left the file `len` bytes long.
     pub(crate) fn written(&mut self, inode: &Arc<CachedInode>, len: u64, modified: Timestamp, now: Duration) {
         let before = inode.len.swap(len, Relaxed);
         inode.modified.store(modified, Relaxed);
@@ -155,7 +156,7 @@ impl DataDirInodeTable {
         }
     }
 
-    /// Records that bytes of a file were replaced or cut off. The store gets it as a new file.
+    /// Records that a file was overwritten or truncated. It gets a new ID, and is uploaded again as a new file.
     pub(crate) fn rewritten(&mut self, inode: &Arc<CachedInode>, now: Duration) {
         self.grown.remove(&inode.id());
         inode.id.store(self.next_id(), Relaxed);
@@ -178,7 +179,7 @@ impl DataDirInodeTable {
         }
     }
 
-    /// Records that a request waits for the next round, and returns the number of that round.
+    /// Records that a request is waiting for the next round, and returns that round's number.
     pub(crate) fn need_round(&mut self, now: Duration) -> u64 {
         if self.pending.need(now) {
             self.wake.notify_one();
@@ -186,13 +187,13 @@ impl DataDirInodeTable {
         self.rounds + 1
     }
 
-    /// Makes the next round the last one. It begins at once.
+    /// Makes the next round the final one, and starts it immediately.
     pub(crate) fn close(&mut self) {
         self.is_closing = true;
         self.wake.notify_one();
     }
 
-    /// Begins a round. Returns what has changed, and the files in it.
+    /// Starts a round. Returns the changes since the last round, and the inodes of the changed files.
     pub(crate) fn note(&mut self) -> (DataDirChangeSet, BTreeMap<FileId, Arc<CachedInode>>) {
         let mut inodes = std::mem::take(&mut self.grown);
         inodes.retain(|_, inode| inode.has_stored_name.load(Relaxed));

@@ -1,4 +1,4 @@
-//! The bytes of claims and of the journal's objects. A chunk has only the bytes of its file.
+//! The encoding of claims and journal objects. A chunk contains raw file bytes, without a header.
 //!
 //! ```text
 //! a claim            {"version":1,"id":"MkU3OEVBNTcwNTJENDM2Qg","host":"web-2","time":1767225600000}
@@ -11,10 +11,10 @@
 //!                    5 | file u64 | modified i64 | epoch u64 | number u64 | length u32 | CRC-32C u32    a chunk
 //! a name             length u32 | UTF-8
 //! ```
-//! Numbers are big-endian. The changes of a checkpoint apply to an empty table. `closed` is 1 in the last object of a broker
-//! that has closed the data dir.
+//! Integers are big-endian. A checkpoint's changes apply to an empty manifest. `closed` is 1 in the last object that a
+//! broker writes when it closes the data directory.
 //!
-//! Crash: an object is whole or absent. A round writes its chunks before the journal object that names them.
+//! Crash: object writes are atomic. A round writes its chunks before the journal object that refers to them.
 
 use bytes::{Buf, BufMut, Bytes, TryGetError};
 use serde_json::{Value, json};
@@ -28,19 +28,19 @@ use crate::table::{DataDirManifestEdit, DataDirManifestEntry, UploadedFileChunk}
 const MAGIC: &[u8] = b"SLBJ";
 const VERSION: u16 = 1;
 
-/// Who has claimed an epoch, as text for messages.
+/// The host and time of an epoch's claim, formatted for messages.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct WriterEpochOwner {
     pub(crate) host: String,
     pub(crate) time: String,
 }
 
-/// Returns the bytes of a claim. The id must be random, because a start recognizes its own claim by its bytes.
+/// Encodes a claim. `id` must be random, because a starting broker recognizes its own claim by comparing the bytes.
 pub(crate) fn encode_claim(id: &str, host: &str, time: Timestamp) -> Bytes {
     json!({"version": VERSION, "id": id, "host": host, "time": time}).to_string().into()
 }
 
-/// Reads a claim. Any bytes claim their epoch.
+/// Decodes a claim. This never fails, because even a malformed object claims its epoch.
 pub(crate) fn decode_claim(bytes: &[u8]) -> WriterEpochOwner {
     let claim: Value = serde_json::from_slice(bytes).unwrap_or_default();
     let host = claim["host"].as_str().unwrap_or("(unknown)").to_owned();
@@ -55,7 +55,7 @@ pub(crate) struct ManifestJournalRecord {
     pub(crate) changes: Vec<DataDirManifestEdit>,
 }
 
-/// Returns the bytes of a journal object.
+/// Encodes a journal object.
 pub(crate) fn encode(name: JournalObjectName, is_closed: bool, changes: &[DataDirManifestEdit]) -> Bytes {
     let mut out = MAGIC.to_vec();
     out.put_u16(VERSION);
@@ -104,12 +104,12 @@ fn put_change(out: &mut Vec<u8>, change: &DataDirManifestEdit) {
 }
 
 fn put_sized(out: &mut Vec<u8>, bytes: &[u8]) {
-    // The tail of a file is smaller than the journal between two checkpoints.
+    // The length fits in a `u32`, because a file's tail is smaller than the journal between two checkpoints.
     out.put_u32(bytes.len() as u32);
     out.put_slice(bytes);
 }
 
-/// Reads a journal object.
+/// Decodes and verifies a journal object.
 pub(crate) fn decode(name: JournalObjectName, mut bytes: Bytes) -> Result<ManifestJournalRecord, BucketErrorKind> {
     let object = ObjectName::Journal(name);
     let Some((body, crc)) = bytes.split_last_chunk().filter(|(body, _)| body.starts_with(MAGIC)) else {
@@ -127,7 +127,7 @@ pub(crate) fn decode(name: JournalObjectName, mut bytes: Bytes) -> Result<Manife
     }
 }
 
-/// The bytes do not follow the format.
+/// A journal object's content is malformed.
 struct BucketFormatError;
 
 impl From<TryGetError> for BucketFormatError {
@@ -171,7 +171,7 @@ fn get_sized(bytes: &mut Bytes) -> Result<Bytes, BucketFormatError> {
 
 fn get_name(bytes: &mut Bytes) -> Result<String, BucketFormatError> {
     let name = String::from_utf8(get_sized(bytes)?.into()).map_err(|_| BucketFormatError)?;
-    // A copy of the data dir must not write outside its folder.
+    // Reject path traversal, so that copying the data directory cannot write outside the destination.
     let is_inside = name.split(['/', '\\']).all(|part| !["", ".", ".."].contains(&part));
     if is_inside { Ok(name) } else { Err(BucketFormatError) }
 }

@@ -1,7 +1,8 @@
-//! The data dir as a file system. Its paths begin with its URL, and all other paths are those of the local file system.
+//! The [`FileSystem`] implementation. Paths that start with the data directory's URL refer to the object store, and all
+//! other paths go to the local file system.
 //!
-//! Names, lengths and times are in memory, so only reading and writing a file may wait for the store. Nothing is synced, and
-//! no file has a second name.
+//! File metadata is kept in memory, so only reads and writes can block on the store. Syncing is a no-op, and hard links
+//! are not supported.
 
 use std::io::{self, IoSlice};
 use std::ops::Range;
@@ -18,11 +19,11 @@ use crate::bucket::{ObjectStoreFs, ObjectStoreFsState};
 use crate::cache::CachedInode;
 use crate::files::{DataDirEntry, is_stored};
 
-/// The largest file that is compared with the one that it replaces.
+/// The size limit for comparing a renamed file with the file that it replaces.
 const MAX_COMPARED: u64 = 4 << 20;
 
 impl ObjectStoreFs {
-    /// Returns the name of a path in the data dir; `None` for a path outside.
+    /// Returns `path` relative to the data directory, or `None` if it is outside.
     fn name(&self, path: &Path) -> Option<String> {
         let inside = path.strip_prefix(&self.shared.url).ok()?;
         Some(inside.iter().map(|part| part.to_string_lossy()).collect::<Vec<_>>().join("/"))
@@ -60,7 +61,7 @@ impl ObjectStoreFs {
             (None, _) => return Err(io::ErrorKind::NotFound.into()),
             (Some(DataDirEntry::File(_)), Some(DataDirEntry::Folder)) => return Err(io::ErrorKind::IsADirectory.into()),
             (Some(DataDirEntry::Folder), Some(_)) => return Err(io::ErrorKind::AlreadyExists.into()),
-            // Its bytes may be only in the store, from which they would be deleted.
+            // The file may have no local copy, and the rename would delete its only copy from the store.
             (Some(DataDirEntry::File(_)), _) if is_stored(from) && !is_stored(to) => {
                 return Err(io::ErrorKind::Unsupported.into());
             }
@@ -72,13 +73,14 @@ impl ObjectStoreFs {
         }
         let replaced: Vec<_> =
             moved.into_iter().map(|(end, node)| files.insert(&format!("{to}{end}"), node, now)).collect();
-        // Their copies are removed from the disk without the lock.
+        // Release the lock first, because dropping the replaced files deletes their local copies.
         drop(files);
         drop(replaced);
         Ok(())
     }
 
-    /// Returns whether two small files on the local disk are equal. So a checkpoint file of an idle broker is no change.
+    /// Returns whether two small cached files are identical. This avoids an upload when an idle broker rewrites a
+    /// checkpoint file with the same content.
     fn has_same_bytes(&self, one: &str, other: &str) -> bool {
         let cached = |name: &str| match self.shared.files.lock().get(name) {
             Some(DataDirEntry::File(inode)) if inode.is_cached.load(Relaxed) && inode.len() <= MAX_COMPARED => {
@@ -221,7 +223,7 @@ impl FileSystem for ObjectStoreFs {
     }
 }
 
-/// A lock in the data dir. It does nothing, because the claim excludes other brokers.
+/// A no-op file lock. The claim already excludes other brokers.
 #[derive(Debug)]
 struct BucketLock;
 
@@ -236,7 +238,7 @@ impl FileLock for BucketLock {
 }
 
 impl ObjectStoreFsState {
-    /// Returns bytes that a file has.
+    /// Reads `range`, which must lie within the file.
     pub(crate) fn read(self: &Arc<Self>, inode: &CachedInode, name: &str, range: Range<u64>) -> io::Result<Bytes> {
         let mut bytes = vec![0; (range.end - range.start) as usize];
         if bytes.is_empty() {
@@ -260,7 +262,7 @@ impl ObjectStoreFsState {
     }
 }
 
-/// A handle or a map of a file. It does not keep the copy on the disk, but loads it again.
+/// An open handle or memory map of a file. It does not pin the local copy, which is downloaded again after an eviction.
 #[derive(Debug)]
 struct OpenFileHandle {
     shared: Arc<ObjectStoreFsState>,
@@ -290,8 +292,8 @@ struct BucketFile {
 }
 
 impl BucketFile {
-    /// Runs `write`, which changes the bytes from `position` on, and leaves the file with the length that `len` returns for
-    /// its earlier one. `write` receives the local copy, and the corresponding position in it.
+    /// Modifies the file starting at `position`. `write` receives the local copy and the corresponding position in it,
+    /// and `len` computes the file's new length from its old length.
     fn change(
         &self,
         position: u64,
@@ -303,7 +305,8 @@ impl BucketFile {
             return Err(io::ErrorKind::PermissionDenied.into());
         }
         let has_stored_name = inode.has_stored_name.load(Relaxed);
-        // Compaction and restores write new files as fast as the disk takes them. Producers wait for their rounds.
+        // Throttle compaction and restores, which write new files at disk speed. Producers are already throttled by
+        // waiting for their rounds.
         if has_stored_name && self.mode == OpenMode::Fresh {
             shared.wait_for_room()?;
         }
@@ -351,7 +354,7 @@ impl File for BucketFile {
     }
 
     fn set_len(&self, len: u64) -> io::Result<()> {
-        // The rest of a failed write does not count for the length, and is overwritten by the next one.
+        // Bytes left by a failed write are not part of the length, and the next write overwrites them.
         if len == self.user.inode.len() { Ok(()) } else { self.change(len, |_| len, |file, at| file.set_len(at)) }
     }
 
@@ -375,7 +378,7 @@ impl BucketMappedFile {
     /// Returns the map of a local copy that includes `position`, and the corresponding position in that map.
     fn local(&self, position: u64) -> io::Result<(Arc<dyn MappedFile>, u64)> {
         let OpenFileHandle { shared, inode, name } = &self.user;
-        // An empty slice at the very end still needs a map that is not empty.
+        // An empty slice at the end of the file still needs a non-empty map.
         let from = position.min(self.len.saturating_sub(1));
         shared.with_copy(inode, name, from, |copy| Ok((copy.map(self.len)?.clone(), position - copy.start)))
     }

@@ -1,24 +1,24 @@
-//! A data dir in an object store, for one broker on a machine that may disappear.
+//! A data directory in an object store, for a single broker on an ephemeral machine.
 //!
-//! An [`ObjectStoreFs`] is a file system whose local disk is only a cache. A *round* notes the names and lengths of all files at one
-//! moment, and stores what has changed since the last round. So the store always has a state that `kill -9` could have left,
-//! and logs, transactions and groups recover from it as they do from a disk. The broker acknowledges and serves nothing before
-//! its round is confirmed.
+//! An [`ObjectStoreFs`] is a file system that uses the local disk only as a cache. An upload *round* takes a snapshot
+//! of all file names and lengths, and uploads the changes since the previous round. The store therefore always holds a
+//! state that `kill -9` could have left on a disk, and logs, transactions and groups recover from it in the usual way.
+//! The broker neither acknowledges nor serves data until the round that contains it is confirmed.
 //!
-//! | to know | read |
+//! | topic | modules |
 //! |---|---|
-//! | which objects there are, and their bytes | `names`, `format` |
-//! | what the store knows of the files | `table` |
-//! | why only one broker writes, and nothing that was confirmed is lost | `protocol`, `writer` |
-//! | which bytes go into the journal, and which into chunks | `plan` |
-//! | when a round begins | `scheduler`, and `rounds`, which runs them |
-//! | how requests are repeated and limited | `requests`, `transfer_limiter`, `clients` |
-//! | the files as the broker sees them | `fs`, over the names in `files` |
-//! | which files are on the local disk | `cache`, `copy`, `loading`, `eviction` |
-//! | how a data dir is opened, read without a broker, and closed | `bucket` |
+//! | object names and encodings | `names`, `format` |
+//! | the manifest, which maps files to objects | `table` |
+//! | writer fencing and durability | `protocol`, `writer` |
+//! | splitting uploads between the journal and chunks | `plan` |
+//! | scheduling and running rounds | `scheduler`, `rounds` |
+//! | retries, transfer limits and credentials | `requests`, `transfer_limiter`, `clients` |
+//! | the file system that the broker sees | `fs`, `files` |
+//! | the local disk cache | `cache`, `copy`, `loading`, `eviction` |
+//! | opening (for writing or read-only) and closing | `bucket` |
 //!
-//! The modules up to `scheduler` have no I/O and no clock. `tests/simulation` runs them with several writers
-//! and readers.
+//! The modules from `names` through `scheduler` perform no I/O and read no clock. `tests/simulation` runs them with
+//! several writers and readers.
 
 #![cfg_attr(not(test), deny(clippy::disallowed_methods))]
 

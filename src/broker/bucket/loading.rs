@@ -1,4 +1,4 @@
-//! Downloads the part of a file that a read or a write needs: from the chunk that it touches to the end of the file.
+//! Downloads the part of a file that a read or write needs: from the first chunk accessed to the end of the file.
 
 use std::io::{self, IoSlice};
 use std::sync::Arc;
@@ -15,7 +15,7 @@ use crate::error::BucketErrorKind;
 use crate::protocol::{self, JournalReadOutcome};
 use crate::table::UploadedFileChunk;
 
-/// How many chunks of one file are requested concurrently.
+/// The maximum number of concurrent chunk downloads per file.
 const CONCURRENT_CHUNKS: usize = 32;
 
 impl ObjectStoreFsState {
@@ -37,7 +37,7 @@ impl ObjectStoreFsState {
         done.map_err(|error| self.cache_error(error))
     }
 
-    /// Returns the copy in the locked `slot` of a file, after extending it back to position `from` if necessary.
+    /// Returns the local copy in the file's locked `slot`, first extending it back to position `from` if necessary.
     pub(crate) fn load<'a>(
         self: &Arc<Self>,
         inode: &CachedInode,
@@ -52,7 +52,8 @@ impl ObjectStoreFsState {
             }
             *slot = None;
         }
-        // A shorter copy stays in the slot until the download has succeeded, because it may contain unstored bytes.
+        // A shorter copy stays in the slot until the download succeeds, because it may contain bytes that have not been
+        // uploaded.
         let copy = match slot.take_if(|copy| copy.start <= from) {
             Some(copy) => copy,
             None => {
@@ -65,7 +66,7 @@ impl ObjectStoreFsState {
         Ok(slot.insert(copy))
     }
 
-    /// Creates a copy that includes position `from`. Only the bytes that the `shorter` copy lacks are downloaded.
+    /// Creates a copy that includes position `from`. Only the bytes missing from the `shorter` copy are downloaded.
     fn download(
         self: &Arc<Self>,
         inode: &CachedInode,
@@ -94,7 +95,7 @@ impl ObjectStoreFsState {
         }
         let mut copy = DiskCacheFile::create(&self.cache, start)?;
         let file = copy.file()?.clone();
-        // The copy counts towards the cache before it takes up space.
+        // Account for the copy's full size first, so that eviction makes room before the download.
         copy.set_end(inode.len());
         self.evict();
         if !missing.is_empty() {
@@ -141,7 +142,7 @@ impl ObjectStoreFsState {
         Err(self.error(cause).into())
     }
 
-    /// Returns whether the newest state refers to a chunk. Otherwise the broker was entitled to delete it.
+    /// Returns whether the latest manifest refers to `chunk`. If not, the broker was allowed to delete the chunk.
     async fn is_live(self: &Arc<Self>, chunk: UploadedFileChunk) -> Result<bool, BucketErrorKind> {
         if self.is_writer.load(Relaxed) {
             return Ok(self.table.lock().chunks().contains(&chunk.name));
@@ -158,7 +159,7 @@ impl ObjectStoreFsState {
         }
     }
 
-    /// Converts an error of the local disk. A missing copy must not look like a missing file.
+    /// Converts a local disk error, so that a missing local copy is not reported as a missing file.
     fn cache_error(&self, error: io::Error) -> io::Error {
         match error.kind() {
             io::ErrorKind::NotFound => self.error(BucketErrorKind::Cache(error.to_string())).into(),

@@ -1,4 +1,4 @@
-//! The names of the objects.
+//! Object names.
 //!
 //! ```text
 //! writers/0000000003                          a claim: one for each start, whose epoch is 3. It is never deleted
@@ -7,14 +7,14 @@
 //! chunks/0000000003-0000000017                at most 8 MiB of one file
 //! store/                                      remote segments and Iceberg tables, which this crate leaves alone
 //! ```
-//! A name is never used for other bytes, so any request can be repeated.
+//! A name is never reused for different content, so every request is safe to retry.
 
 use std::fmt;
 
-/// The number of a start. The first one has 1.
+/// A counter that starts at 1, and increases each time a broker claims the data directory.
 pub(crate) type WriterEpoch = u64;
 
-/// The name of an object in the journal. Later objects have greater names.
+/// The name of a journal object. Names sort in the order in which the objects were written.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct JournalObjectName {
     pub(crate) epoch: WriterEpoch,
@@ -37,12 +37,12 @@ pub(crate) enum ObjectName {
     Chunk(ChunkObjectName),
 }
 
-/// The folders that are listed.
+/// The key prefixes that are listed.
 pub(crate) const JOURNAL: &str = "journal";
 pub(crate) const CHUNKS: &str = "chunks";
 
 impl ObjectName {
-    /// Returns the object with this name; `None` for a name of another form.
+    /// Parses an object name. Returns `None` unless `text` is in the exact canonical form.
     pub(crate) fn parse(text: &str) -> Option<ObjectName> {
         let (prefix, name) = text.split_once('/')?;
         let (name, suffix) = name.split_once('.').unwrap_or((name, ""));
@@ -57,7 +57,7 @@ impl ObjectName {
         (object.to_string() == text).then_some(object)
     }
 
-    /// Returns the epoch of the broker that wrote it.
+    /// Returns the epoch of the broker that wrote the object.
     pub(crate) fn epoch(self) -> WriterEpoch {
         match self {
             ObjectName::Claim(epoch) => epoch,

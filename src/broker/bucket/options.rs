@@ -1,4 +1,4 @@
-//! The options of a data dir in an object store.
+//! Options for opening a data directory in an object store.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -9,16 +9,16 @@ use strandline_config::{ConfigValues, broker as key};
 use strandline_log::fs::SharedFs;
 use strandline_store::{ObjectStoreOptions, OpenStoreError, Store};
 
-/// How a data dir is opened.
+/// Options for opening an [`ObjectStoreFs`](crate::ObjectStoreFs).
 #[derive(Debug, Clone)]
 pub struct BucketOptions {
-    /// The URL of the data dir. The paths of its files begin with it.
+    /// The data directory's URL, which is the prefix of all its file paths.
     pub url: String,
     /// The store at that URL.
     pub store: Store,
-    /// The file system of the cache, and of all paths outside the data dir.
+    /// The file system for the cache and for all paths outside the data directory.
     pub local: SharedFs,
-    /// The clock of rounds and requests.
+    /// The clock that schedules rounds and request retries.
     pub clock: SharedClock,
     /// `bucket.cache.dir`
     pub cache_dir: PathBuf,
@@ -33,10 +33,11 @@ pub struct BucketOptions {
 }
 
 impl BucketOptions {
-    /// Returns the options in the properties of a broker. Dynamic configs do not count, because changing them needs the store.
+    /// Builds the options from a broker's static properties. Dynamic configs are ignored, because changing them
+    /// requires a working store.
     ///
     /// # Errors
-    /// The URL or an option of the store is invalid, or there are no keys.
+    /// The URL or a store option is invalid, or there are no credentials.
     pub fn of(
         url: &str,
         properties: &ConfigValues,

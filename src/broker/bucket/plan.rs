@@ -1,7 +1,8 @@
-//! Which bytes of a round go into its journal object, and which into chunks: a function without I/O.
+//! Decides which bytes of a round go into its journal object, and which into chunks. Performs no I/O.
 //!
-//! A request costs the same for any size, and a start reads the whole journal. So small writes share the journal object, and
-//! move into a chunk when they have added up. Each byte is kept once, and a chunk is never merged or rewritten.
+//! A request costs the same regardless of size, and startup reads the whole journal. Small writes therefore share the
+//! journal object, and move into a chunk once enough of them have accumulated. Each byte is kept only once, and chunks
+//! are never merged or rewritten.
 
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -10,20 +11,20 @@ use strandline_common::ids::Timestamp;
 
 use crate::table::{DataDirManifest, DataDirManifestEntry, FileId};
 
-/// The sizes in bytes, and the number of objects, by which rounds are planned.
+/// The thresholds for planning a round. Sizes are in bytes.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct UploadRoundLimits {
-    /// The largest chunk.
+    /// The maximum chunk size.
     pub(crate) chunk: u64,
-    /// A file that has grown by this much in one round gets chunks at once.
+    /// A file that grew by at least this much in one round is uploaded directly as chunks.
     pub(crate) growth: u64,
-    /// A checkpoint moves a tail of this size into a chunk,
+    /// A checkpoint moves a file's tail into a chunk if the tail is at least this large.
     pub(crate) tail: u64,
-    /// and one of this size if the file has not grown since the last checkpoint.
+    /// Replaces `tail` for files that have not grown since the last checkpoint.
     pub(crate) resting_tail: u64,
-    /// A round is a checkpoint after this many objects,
+    /// The number of journal objects after which the next round writes a checkpoint.
     pub(crate) journal_objects: usize,
-    /// or if the journal would have this many bytes of files after the last checkpoint.
+    /// A round writes a checkpoint if the file data journaled since the last checkpoint would reach this size.
     pub(crate) journal_bytes: u64,
 }
 
@@ -36,18 +37,18 @@ pub(crate) const LIMITS: UploadRoundLimits = UploadRoundLimits {
     journal_bytes: 32 << 20,
 };
 
-/// What has changed in the data dir between the last round and one moment.
+/// The changes to the data directory since the previous round.
 #[derive(Debug, Default)]
 pub(crate) struct DataDirChangeSet {
     /// The names that were set or removed.
     pub(crate) names: Vec<(String, Option<DataDirManifestEntry>)>,
-    /// The files that have grown or got a name.
+    /// The files that grew, or were created or renamed.
     pub(crate) files: Vec<FilePendingUpload>,
-    /// Whether the data dir is closed after this round.
+    /// Whether the data directory is closed after this round.
     pub(crate) is_last: bool,
 }
 
-/// A file at that moment.
+/// A changed file's metadata at the start of the round.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct FilePendingUpload {
     pub(crate) id: FileId,
@@ -55,7 +56,7 @@ pub(crate) struct FilePendingUpload {
     pub(crate) modified: Timestamp,
 }
 
-/// Bytes of a file that a round stores.
+/// A byte range of a file that a round uploads, either as a chunk or inside the journal object.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct FileRangeToUpload {
     pub(crate) file: FileId,
@@ -70,7 +71,7 @@ impl FileRangeToUpload {
     }
 }
 
-/// Returns the pieces of a round. Those of a file are in the order of its bytes.
+/// Returns the ranges that a round uploads. Each file's ranges are in ascending order.
 pub(crate) fn pieces(
     table: &DataDirManifest,
     change_set: &DataDirChangeSet,
@@ -113,7 +114,7 @@ pub(crate) fn pieces(
     pieces
 }
 
-/// Returns the chunks of a file from the position `from` to its end.
+/// Splits a file into chunks, from position `from` to its end.
 fn chunks(file: FilePendingUpload, from: u64, limits: &UploadRoundLimits) -> impl Iterator<Item = FileRangeToUpload> {
     let size = limits.chunk;
     (from..file.len).step_by(size as usize).map(move |start| {
@@ -129,7 +130,7 @@ mod tests {
 
     const MIB: u64 = 1 << 20;
 
-    /// Returns the pieces for a file with a tail of `stored` bytes, which has grown to `len`.
+    /// Plans a round for a file that has grown from a tail of `stored` bytes to `len` bytes.
     fn planned(stored: u64, has_grown: bool, len: u64, is_checkpoint: bool) -> Vec<(Range<u64>, bool)> {
         let mut table = DataDirManifest::default();
         table.apply(&[DataDirManifestEdit::Bytes(1, 0, vec![0; stored as usize].into())], !has_grown);

@@ -1,18 +1,20 @@
-//! Claims, loads and deletions. Each is a state machine in the form of an async function, whose only effects are the requests
-//! of [`ObjectStoreOperations`]. `writer` has the rounds.
+//! The protocol for claiming an epoch, loading the manifest and deleting garbage. Each operation is an async function
+//! whose only side effects are [`ObjectStoreOperations`] requests. Upload rounds are in `writer`.
 //!
 //! Rules
-//!   - A start claims an epoch before it reads the state. "Create if absent" is the only condition that the store must offer.
-//!   - A round is confirmed if the claim of the next epoch is absent *after* its journal object was written. Every successor
-//!     lists the journal after its claim, and so finds that round.
-//!   - Claims are never deleted, so a broker that was paused for any time still finds its successor.
-//!   - A broker deletes only what a confirmed round has made unnecessary. Every successor loads that round, so a late deletion
-//!     is harmless.
-//!   - A checkpoint is deleted before the changes after it. A reader whose list lacks such changes therefore fails to read
-//!     their checkpoint, and lists again.
+//! - A starting broker claims an epoch before it loads the manifest. Create-if-absent is the only conditional write
+//!   that the store must support.
+//! - A round is confirmed if the next epoch's claim is absent *after* the round's journal object was written. Every
+//!   successor lists the journal after writing its claim, so it finds that round.
+//! - Claims are never deleted, so a broker detects its successor even after an arbitrarily long pause.
+//! - A broker deletes only objects that a confirmed round has made obsolete. Every successor loads that round, so a
+//!   delayed deletion is harmless.
+//! - A checkpoint is deleted before the changes that follow it. If a reader's listing misses some of those changes, the
+//!   reader therefore fails to read the checkpoint, and lists again.
 //!
-//! A list must have each object that exists during all of it, in any order. If lists are unordered, a repeated request must not
-//! write a checkpoint again after it was replaced, because a reader could take it for the newest.
+//! A listing may be in any order, but must include every object that exists for its entire duration. If listings are
+//! unordered, a delayed retry must not recreate a checkpoint that has been replaced, because a reader could mistake it
+//! for the newest one.
 
 use std::collections::BTreeSet;
 
@@ -25,32 +27,34 @@ use crate::format::{self, WriterEpochOwner};
 use crate::names::{CHUNKS, ChunkObjectName, JOURNAL, JournalObjectName, ObjectName, WriterEpoch};
 use crate::table::{DataDirManifest, UploadedFileChunk};
 
-/// How many objects of the journal are read at once.
+/// The maximum number of journal objects that are read concurrently.
 const CONCURRENT_READS: usize = 32;
-/// How often the store may refuse to create a claim that does not exist.
+/// The maximum number of retries when the store rejects the creation of a claim that does not exist.
 const MAX_CONFLICTS: usize = 20;
 
 /// The result of a request.
 pub(crate) type ObjectStoreFuture<'a, T> = BoxFuture<'a, Result<T, BucketErrorKind>>;
 
-/// The requests to a store. A request that has failed or was dropped may still have its effect, at any later time.
+/// The object store requests that the protocol uses. A failed or dropped request may still take effect at any later
+/// time.
 pub(crate) trait ObjectStoreOperations: Send + Sync {
-    /// Returns the bytes of an object of about `len` bytes; `None` if it is absent.
+    /// Reads an object whose expected size is about `len` bytes. Returns `None` if it does not exist.
     fn get(&self, object: ObjectName, len: u64) -> ObjectStoreFuture<'_, Option<Bytes>>;
 
     /// Writes an object.
     fn put(&self, object: ObjectName, bytes: Bytes) -> ObjectStoreFuture<'_, ()>;
 
-    /// Writes an object if it is absent. `false` leaves open whether this request has written it, and whether it exists.
+    /// Writes an object if it does not exist. `false` is inconclusive: this request may have written the object, and
+    /// the object may not exist at all.
     fn create(&self, object: ObjectName, bytes: Bytes) -> ObjectStoreFuture<'_, bool>;
 
-    /// Returns the objects in a folder with their lengths, without names of another form.
+    /// Lists the objects under a prefix, with their sizes. Skips names that are not valid [`ObjectName`]s.
     fn list(&self, prefix: &'static str) -> ObjectStoreFuture<'_, Vec<(ObjectName, u64)>>;
 
-    /// Returns whether there is no object with any name.
+    /// Returns whether the data directory's prefix contains no objects at all, even with foreign names.
     fn is_empty(&self) -> ObjectStoreFuture<'_, bool>;
 
-    /// Deletes objects, in any order. Absent ones are no error.
+    /// Deletes objects, in any order. Missing objects are ignored.
     fn delete(&self, objects: Vec<ObjectName>) -> ObjectStoreFuture<'_, ()>;
 }
 
@@ -62,14 +66,14 @@ pub(crate) struct WriterEpochClaim {
 }
 
 impl WriterEpochClaim {
-    /// Creates the first absent claim after the journal's newest epoch, with these bytes.
+    /// Claims the first unclaimed epoch after the newest epoch in the journal, writing `bytes` as the claim object.
     pub(crate) async fn take(
         objects: &dyn ObjectStoreOperations,
         bytes: Bytes,
     ) -> Result<WriterEpochClaim, BucketErrorKind> {
         let journal = objects.list(JOURNAL).await?;
         let newest = journal.iter().map(|(object, _)| object.epoch()).max();
-        // The first claim is read last, because another start may have created it meanwhile.
+        // Read the first claim last, because another starting broker may create it between these requests.
         if newest.is_none() && !objects.is_empty().await? && read_claim(objects, 1).await?.is_none() {
             return Err(BucketErrorKind::Foreign);
         }
@@ -102,7 +106,7 @@ impl WriterEpochClaim {
         }
     }
 
-    /// Checks that this claim still exists, and is the last one.
+    /// Checks that this claim still exists and is the newest.
     pub(crate) async fn check(&self, objects: &dyn ObjectStoreOperations) -> Result<(), BucketErrorKind> {
         if objects.get(ObjectName::Claim(self.epoch), 0).await?.as_ref() != Some(&self.bytes) {
             return Err(BucketErrorKind::Replaced);
@@ -110,7 +114,7 @@ impl WriterEpochClaim {
         self.check_next(objects).await
     }
 
-    /// Returns the state that the earlier epochs have left; `None` for a new data dir.
+    /// Loads the manifest that earlier epochs left. Returns `None` for a new data directory.
     pub(crate) async fn load(
         &self,
         objects: &dyn ObjectStoreOperations,
@@ -126,7 +130,9 @@ impl WriterEpochClaim {
         loaded
     }
 
-    /// Returns the objects of earlier epochs, except the `chunks` of this epoch's first checkpoint, which must be confirmed.
+    /// Returns the garbage left by earlier epochs: their journal objects, and their chunks that are not in `chunks`.
+    ///
+    /// `chunks` must come from this epoch's first checkpoint, which must already be confirmed.
     pub(crate) async fn leftovers(
         &self,
         objects: &dyn ObjectStoreOperations,
@@ -140,7 +146,7 @@ impl WriterEpochClaim {
     }
 }
 
-/// Returns who has claimed an epoch.
+/// Returns the owner of an epoch, or `None` if the epoch is unclaimed.
 pub(crate) async fn read_claim(
     objects: &dyn ObjectStoreOperations,
     epoch: WriterEpoch,
@@ -157,12 +163,12 @@ async fn check_no_chunks(objects: &dyn ObjectStoreOperations) -> Result<(), Buck
     }
 }
 
-/// The state in the newest object of the journal.
+/// The manifest as of the newest journal object.
 #[derive(Debug, Default)]
 pub(crate) struct RecoveredManifest {
     pub(crate) table: DataDirManifest,
     pub(crate) epoch: WriterEpoch,
-    /// Whether its broker has closed the data dir.
+    /// Whether the writer of that object closed the data directory cleanly.
     pub(crate) is_closed: bool,
 }
 
@@ -184,7 +190,7 @@ async fn load(objects: &dyn ObjectStoreOperations) -> Result<Option<RecoveredMan
     Ok(Some(loaded))
 }
 
-/// Returns the newest object of the journal, after those that it continues, from its checkpoint on.
+/// Returns the newest checkpoint and the consecutive journal objects after it, oldest first. Fails if there is a gap.
 fn newest_chain(mut listed: Vec<(ObjectName, u64)>) -> Result<Vec<(JournalObjectName, u64)>, BucketErrorKind> {
     listed.sort_unstable();
     let mut chain: Vec<(JournalObjectName, u64)> = Vec::new();
@@ -210,18 +216,20 @@ fn missing(object: ObjectName) -> BucketErrorKind {
     BucketErrorKind::Damaged(format!("{object} is missing"))
 }
 
-/// What one attempt of a reader finds.
+/// The result of one attempt to read the manifest without a claim.
 #[derive(Debug)]
 pub(crate) enum JournalReadOutcome {
-    /// There is no data dir.
+    /// There is no data directory.
     Absent,
-    /// The table has all that was confirmed before the attempt, and every successor continues it.
+    /// The manifest includes every round that was confirmed before the attempt, and all future writers will build on
+    /// it.
     Certain(DataDirManifest),
-    /// The next epoch is claimed and has no checkpoint yet, so it may drop the last round of this table.
+    /// The next epoch is claimed but has no checkpoint yet, so its writer may drop this manifest's last round.
     Uncertain(DataDirManifest, WriterEpochOwner),
 }
 
-/// Reads the state, and writes nothing. [`BucketErrorKind::Damaged`] may mean that a checkpoint was replaced meanwhile.
+/// Reads the manifest without writing anything. [`BucketErrorKind::Damaged`] may only mean that a checkpoint was
+/// replaced concurrently.
 pub(crate) async fn read(objects: &dyn ObjectStoreOperations) -> Result<JournalReadOutcome, BucketErrorKind> {
     let loaded = load(objects).await?;
     let next = read_claim(objects, loaded.as_ref().map_or(1, |loaded| loaded.epoch + 1)).await?;
@@ -243,7 +251,7 @@ pub(crate) async fn may_have_writer(objects: &dyn ObjectStoreOperations) -> Resu
     Ok(!format::decode(name, bytes)?.is_closed)
 }
 
-/// Returns the bytes of a chunk of the file with this name.
+/// Downloads a chunk and verifies its length and CRC. `file` is used in error messages.
 pub(crate) async fn read_chunk(
     objects: &dyn ObjectStoreOperations,
     chunk: UploadedFileChunk,
@@ -257,7 +265,8 @@ pub(crate) async fn read_chunk(
     }
 }
 
-/// Deletes what a confirmed round has made unnecessary. That of earlier rounds must have been deleted before.
+/// Deletes the objects that a confirmed round made obsolete, checkpoints first. The garbage of earlier rounds must
+/// already be deleted.
 pub(crate) async fn delete(objects: &dyn ObjectStoreOperations, garbage: &[ObjectName]) -> Result<(), BucketErrorKind> {
     let (checkpoints, others): (Vec<ObjectName>, Vec<ObjectName>) =
         garbage.iter().partition(|object| object.is_checkpoint());

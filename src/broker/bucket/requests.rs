@@ -1,4 +1,4 @@
-//! Sends the requests of the protocol to a store: repeats those that fail or are slow, and limits the transfers in flight.
+//! Sends the protocol's requests to an object store, with retries, timeouts and a limit on concurrent transfers.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -21,22 +21,22 @@ use crate::transfer_limiter::{InFlightTransfer, SLOWEST_RATE, TransferLimiter, t
 
 /// How often the deadline of a slow transfer is recomputed.
 const RECHECK: Duration = Duration::from_secs(1);
-/// What a list or a deletion counts as, because it may need several pages.
+/// The nominal transfer size that sets the timeout of a listing or a bulk delete, which may need several pages.
 const PAGES: u64 = 16 * SLOWEST_RATE;
-/// The first and the longest pause between two attempts.
+/// The initial and maximum retry backoff.
 const BACKOFF: (Duration, Duration) = (Duration::from_millis(25), Duration::from_secs(1));
-/// The number of attempts, and the time, after which a request with [`RetryPolicy::Brief`] fails.
+/// A request with [`RetryPolicy::Brief`] fails after this many attempts or this much time, whichever comes first.
 const BRIEF: (u32, Duration) = (8, Duration::from_secs(7));
 
-/// How long a request is repeated.
+/// How long a failing request is retried.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum RetryPolicy {
-    /// For a few seconds, because a read waits for it.
+    /// Retry for a few seconds, because a read is waiting.
     Brief,
-    /// For this time if the store has responded and the failure is transient. Otherwise briefly, so that a wrong
-    /// endpoint or wrong credentials are reported promptly.
+    /// Retry for this long if the store has responded before and the failure is transient. Otherwise retry briefly, so
+    /// that a wrong endpoint or wrong credentials are reported promptly.
     Startup(Duration),
-    /// For this time, after which the broker ends.
+    /// Retry for this long, after which the broker stops.
     Until(Duration),
 }
 
@@ -52,11 +52,11 @@ struct StoreRetryState {
 }
 
 impl RetryPolicy {
-    /// Returns the error of a request that must not be repeated again.
+    /// Returns the final error if the request must not be retried.
     fn exhausted(self, attempts: StoreRetryState, error: &str) -> Option<BucketErrorKind> {
         let StoreRetryState { count, elapsed, failure, has_responded } = attempts;
         match self {
-            // The process may have been paused during the first attempt.
+            // Always retry once, because the process may have been paused during the first attempt.
             _ if count < 2 => None,
             RetryPolicy::Startup(limit)
                 if has_responded && failure != StoreRequestFailure::Rejected && elapsed < limit =>
@@ -72,7 +72,7 @@ impl RetryPolicy {
     }
 }
 
-/// The requests to the store of one data dir.
+/// An object store client for one data directory, which retries failed requests.
 #[derive(Debug)]
 pub(crate) struct RetryingStoreClient {
     clients: Arc<ObjectStoreClients>,
@@ -82,7 +82,8 @@ pub(crate) struct RetryingStoreClient {
     has_responded: AtomicBool,
     uploads: TransferLimiter,
     downloads: TransferLimiter,
-    /// The last error of a request that has failed repeatedly. It counts as long as that request holds it.
+    /// The last error of a request that keeps failing. That request owns the string, so the error clears when the
+    /// request ends.
     trouble: Mutex<std::sync::Weak<String>>,
 }
 
@@ -117,13 +118,14 @@ impl RetryingStoreClient {
         name.split('/').fold(self.root.clone(), |path, part| path.join(part))
     }
 
-    /// Returns the name of an object inside the data dir.
+    /// Returns an object's name relative to the data directory.
     fn name(&self, path: &Path) -> String {
         let parts = path.parts().skip(self.root.parts().count());
         parts.map(|part| part.as_ref().to_owned()).collect::<Vec<_>>().join("/")
     }
 
-    /// Repeats a request until it succeeds or the patience is exhausted. It transfers `len` bytes, over `limiter` if it has one.
+    /// Retries `request` until it succeeds or the retry policy is exhausted. `len` is the transfer size, which
+    /// determines the timeout and the share of `limiter` that each attempt uses.
     async fn repeat<T, F>(
         &self,
         limiter: Option<&TransferLimiter>,
@@ -205,7 +207,7 @@ impl RetryingStoreClient {
 
     async fn write(&self, path: &Path, bytes: &Bytes) -> Result<(), Error> {
         let part = LIMITS.chunk as usize;
-        // In a folder, an upload in parts is visible before it is complete.
+        // In a local directory, a multipart upload would be visible before it is complete.
         if bytes.len() <= part || self.store().is_folder() {
             return self.store().objects().put(path, bytes.clone().into()).await.map(drop);
         }
@@ -214,7 +216,7 @@ impl RetryingStoreClient {
     }
 }
 
-/// Returns an error with its deepest cause, such as a refused connection, which its own text lacks.
+/// Formats an error, and appends its root cause (such as "connection refused") if the message omits it.
 fn describe(error: &Error) -> String {
     let text = error.to_string();
     let causes = std::iter::successors(Some(error as &dyn std::error::Error), |error| error.source());
@@ -261,7 +263,7 @@ impl ObjectStoreOperations for RetryingStoreClient {
         Box::pin(async move {
             let path = self.path(prefix);
             let list = || self.store().objects().list(Some(&path)).try_collect::<Vec<_>>();
-            // The journal has one page, and its list is the first request of a start.
+            // The journal fits in one page, and listing it is the first request at startup, so use the short timeout.
             let len = if prefix == crate::names::JOURNAL { 0 } else { PAGES };
             let listed = self.repeat(None, len, list).await?;
             Ok(listed
@@ -275,7 +277,7 @@ impl ObjectStoreOperations for RetryingStoreClient {
         let list = || async {
             let mut listed = self.store().objects().list(Some(&self.root));
             while let Some(object) = listed.try_next().await? {
-                // The consoles of clouds create a folder as an empty object with its name.
+                // Cloud consoles represent a directory as an empty object with the directory's name.
                 if object.location != self.root {
                     return Ok(false);
                 }

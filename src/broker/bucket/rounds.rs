@@ -1,4 +1,4 @@
-//! The tasks of a data dir that is written: its rounds, the check of its claim, and the deletion of garbage.
+//! The writer's background tasks: upload rounds, periodic claim checks and garbage collection.
 
 use std::collections::BTreeSet;
 use std::convert::Infallible;
@@ -18,15 +18,16 @@ use crate::scheduler::UploadScheduler;
 use crate::table::FileId;
 use crate::writer::JournalWriter;
 
-/// The pause between two checks of the claims, by which an idle broker notices its successor.
+/// The interval between claim checks, which let an idle broker detect a takeover.
 const CLAIM_CHECK_INTERVAL: Duration = Duration::from_secs(10);
-/// The pause before a deletion that has failed is tried again.
+/// The delay before a failed deletion is retried.
 const DELETE_RETRY_DELAY: Duration = Duration::from_secs(30);
-/// How long a closed data dir goes on deleting. The next start deletes the rest.
+/// How long garbage collection may continue after the final round. The next startup deletes the rest.
 const FINAL_DELETE_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl ObjectStoreFsState {
-    /// Stores the changes until the data dir is closed or fails. The first checkpoint is confirmed, and has these `chunks`.
+    /// Uploads changes until the data directory is closed or fails. The epoch's first checkpoint must be confirmed, and
+    /// `chunks` are the chunks that it refers to.
     pub(crate) async fn run(
         self: Arc<Self>,
         claim: WriterEpochClaim,
@@ -39,7 +40,7 @@ impl ObjectStoreFsState {
         let ended = tokio::select! {
             ended = self.run_rounds(writer, scheduler, garbage) => ended,
             Err(cause) = self.check_claims(&claim) => Err(cause),
-            // This goes on as long as the rounds do.
+            // Garbage collection does not finish while rounds are running.
             () = &mut deleting => Err(BucketErrorKind::Closed),
         };
         if ended.is_ok() {
@@ -60,7 +61,8 @@ impl ObjectStoreFsState {
         loop {
             self.until_due(&scheduler).await;
             let running = self.round.lock().await;
-            // The hook may miss an append from here on, so its request must remain pending for the next round.
+            // The hook may miss any append after this point, so such an append's request must stay pending for the next
+            // round.
             self.files.lock().pending.clear_requests();
             let confirm = self.before_round.get().map(|before| before());
             let (has_changes, (change_set, inodes), number) = {
@@ -92,7 +94,8 @@ impl ObjectStoreFsState {
             if is_last {
                 return Ok(());
             }
-            // This waits for the locks of partitions, whose holders may wait for the next round.
+            // Confirm on another thread: the callback takes partition locks, whose holders may be waiting for the next
+            // round.
             let shared = self.clone();
             self.tasks.supervisor().spawn_blocking(&self.runtime, move || {
                 confirm.into_iter().for_each(|confirm| confirm());
@@ -126,7 +129,7 @@ impl ObjectStoreFsState {
         }
     }
 
-    /// Deletes the leftovers of earlier epochs, and then the garbage of each round in order, until the rounds end.
+    /// Deletes the garbage left by earlier epochs, and then each round's garbage in order, until the rounds stop.
     async fn delete_garbage(
         &self,
         claim: &WriterEpochClaim,

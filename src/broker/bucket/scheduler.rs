@@ -1,36 +1,37 @@
-//! When a round begins: a state machine without I/O. Times are those of a monotonic clock.
+//! Decides when the next upload round starts. Performs no I/O, and all times come from a monotonic clock.
 //!
-//! Each round costs money. On average one begins per `bucket.journal.interval.ms`. Unused ones are saved, so that a short job
-//! never waits for the pace, and neither does a large round.
+//! Each round costs money, so a token bucket limits the average rate to one round per `bucket.journal.interval.ms`. The
+//! burst allowance keeps short jobs from being throttled, and large rounds are exempt.
 
 use std::time::Duration;
 
-/// How many unused rounds are saved.
+/// Token bucket capacity, in rounds.
 const BURST_ROUNDS: u32 = 200;
-/// A round with this many bytes is due even if no request waits, and is not paced.
+/// A round with this many bytes is due even if no request is waiting, and is not rate limited.
 const LARGE: u64 = 4 << 20;
-/// How long a change waits if no request waits for it.
+/// The upload delay for changes that no request is waiting for.
 const UNAWAITED: Duration = Duration::from_secs(30);
-/// A round waits until no file has changed for this long, so that requests that were sent together share it,
+/// A round waits until no file has changed for this long, so that requests sent together share the round.
 const QUIET: Duration = Duration::from_millis(3);
-/// but for no longer than this.
+/// The maximum time that a round waits for [`QUIET`].
 const GATHERING: Duration = Duration::from_millis(25);
-/// After a round with this many bytes, the next one waits until the producers have replaced the requests that it answered,
+/// After a round of at least this many bytes, the next round waits for producers to replace the requests that were just
+/// acknowledged. Otherwise, a producer's five in-flight requests would stay split across two rounds.
 const FULL: u64 = 512 << 10;
-/// but for no longer than this. Otherwise the five requests that a producer has in flight would stay split over two rounds.
+/// The maximum wait for replacement requests after a [`FULL`] round.
 const REFILLING: Duration = Duration::from_millis(60);
 
-/// What the next round will store.
+/// The changes and requests that are waiting for the next round.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct PendingUploadChanges {
-    /// The times of the first and of the last change.
+    /// The times of the first and the latest change.
     changed: Option<(Duration, Duration)>,
     pub(crate) bytes: u64,
-    /// Since when a request waits for the round, or it is large.
+    /// When a request first waited for the round, or the round became [`LARGE`].
     needed: Option<Duration>,
-    /// The round waits for this many bytes,
+    /// The round is delayed until this many bytes are pending.
     expected_bytes: u64,
-    /// until this time at the latest.
+    /// The deadline for reaching `expected_bytes`.
     expected_until: Duration,
 }
 
@@ -53,23 +54,24 @@ impl PendingUploadChanges {
         is_first || becomes_large || is_refilled
     }
 
-    /// Records that the round before this one was confirmed, with this many bytes.
+    /// Records that the previous round was confirmed. If that round was [`FULL`], the next one waits for a similar
+    /// amount of new data.
     pub(crate) fn follow(&mut self, confirmed_bytes: u64, now: Duration) {
         if confirmed_bytes >= FULL {
-            // The new requests may be a little smaller than the answered ones.
+            // The new requests may be slightly smaller than the acknowledged ones.
             self.expected_bytes = self.bytes + confirmed_bytes / 8 * 7;
             self.expected_until = now + REFILLING;
         }
     }
 
-    /// Records that a request waits. Returns whether the round may be due earlier.
+    /// Records that a request is waiting for the round. Returns whether the round may be due earlier.
     pub(crate) fn need(&mut self, now: Duration) -> bool {
         let is_first = self.needed.is_none();
         self.needed.get_or_insert(now);
         is_first
     }
 
-    /// Records that the round that is starting serves all requests so far.
+    /// Clears the waiting requests, because the round that is starting serves them all.
     pub(crate) fn clear_requests(&mut self) {
         self.needed = None;
     }
@@ -82,11 +84,11 @@ impl PendingUploadChanges {
     }
 }
 
-/// The rounds that may begin.
+/// A token bucket that limits the rate of upload rounds.
 #[derive(Debug)]
 pub(crate) struct UploadScheduler {
     interval: Duration,
-    /// When all rounds so far are paid for, at one per interval.
+    /// The time at which the token bucket is full again, refilling at one round per interval.
     paid_at: Duration,
 }
 
@@ -95,7 +97,8 @@ impl UploadScheduler {
         UploadScheduler { interval, paid_at: Duration::ZERO }
     }
 
-    /// Returns when the next round is due; `None` if there is no reason for one. A round without changes sends no request.
+    /// Returns when the next round is due, or `None` if no round is needed. A round without changes sends nothing to
+    /// the store, so it is not rate limited.
     pub(crate) fn due(&self, pending: &PendingUploadChanges) -> Option<Duration> {
         let Some((first, last)) = pending.changed else { return pending.needed };
         let mut gathered = pending.needed.map_or(first + UNAWAITED, |needed| (last + QUIET).min(needed + GATHERING));
@@ -106,7 +109,7 @@ impl UploadScheduler {
         Some(if pending.bytes >= LARGE { gathered } else { gathered.max(allowed) })
     }
 
-    /// Records that a round with changes begins.
+    /// Consumes a token when a round with changes starts.
     pub(crate) fn begin(&mut self, now: Duration) {
         let max_paid_at = now.saturating_add(self.interval.saturating_mul(BURST_ROUNDS));
         self.paid_at = self.paid_at.max(now).saturating_add(self.interval).min(max_paid_at);
@@ -119,7 +122,7 @@ mod tests {
 
     const INTERVAL: Duration = Duration::from_millis(250);
 
-    /// Runs a round for a request at `now`, and returns when it begins.
+    /// Simulates a write and a waiting request at `now`, and returns when their round starts.
     fn round(scheduler: &mut UploadScheduler, bytes: u64, now: Duration) -> Duration {
         let mut pending = PendingUploadChanges::default();
         pending.change(bytes, now);

@@ -1,7 +1,7 @@
-//! The table: each name in the data dir, and where the bytes of each file are.
+//! The manifest, which lists every name in the data directory and the location of each file's bytes.
 //!
-//! A file has an id, so that a rename moves no bytes, and exactly one name. Its content is its chunks, followed by its *tail*:
-//! the bytes that are in the journal.
+//! Each file has exactly one name, and an ID so that a rename moves no data. A file's content is its chunks followed by
+//! its *tail*: the bytes stored inline in the journal.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,17 +10,17 @@ use strandline_common::ids::Timestamp;
 
 use crate::names::ChunkObjectName;
 
-/// The id of a file. The bytes with an id never change.
+/// Identifies a file. The content under an ID is append-only.
 pub(crate) type FileId = u64;
 
-/// What a name stands for.
+/// A directory, or the ID of a file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum DataDirManifestEntry {
     Folder,
     File(FileId),
 }
 
-/// A part of a file that is an object of its own.
+/// A part of a file that is stored as a separate object.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct UploadedFileChunk {
     pub(crate) name: ChunkObjectName,
@@ -33,26 +33,26 @@ pub(crate) struct UploadedFileChunk {
 pub(crate) struct UploadedFile {
     pub(crate) modified: Timestamp,
     pub(crate) chunks: Vec<UploadedFileChunk>,
-    /// The length of all chunks.
+    /// The total length of the chunks.
     pub(crate) chunked: u64,
     pub(crate) tail: Vec<Bytes>,
     pub(crate) len: u64,
-    /// Whether it got bytes since the last checkpoint.
+    /// Whether the file has grown since the last checkpoint.
     pub(crate) has_grown: bool,
 }
 
-/// A change of the table.
+/// An edit to the manifest.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum DataDirManifestEdit {
-    /// Sets or removes a name, which is relative to the data dir and has `/` between its parts.
+    /// Sets or removes a name, which is a `/`-separated path relative to the data directory.
     Name(String, Option<DataDirManifestEntry>),
     /// Appends to the tail of a file, and creates the file if it is new.
     Bytes(FileId, Timestamp, Bytes),
-    /// Replaces the tail of a file by a chunk, and creates the file if it is new.
+    /// Appends a chunk that replaces the file's tail, and creates the file if it is new.
     Chunk(FileId, Timestamp, UploadedFileChunk),
 }
 
-/// The state of a data dir at one moment.
+/// A point-in-time state of a data directory.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct DataDirManifest {
     pub(crate) names: BTreeMap<String, DataDirManifestEntry>,
@@ -60,7 +60,7 @@ pub(crate) struct DataDirManifest {
 }
 
 impl DataDirManifest {
-    /// Applies the changes of one round. Returns the chunks of the files that have lost their name.
+    /// Applies one round's edits. Returns the chunks of the files that the edits deleted or replaced.
     pub(crate) fn apply(&mut self, changes: &[DataDirManifestEdit], is_checkpoint: bool) -> Vec<ChunkObjectName> {
         let names = changes.iter().filter_map(|change| match change {
             DataDirManifestEdit::Name(name, entry) => Some((name, *entry)),
@@ -107,7 +107,7 @@ impl DataDirManifest {
         file
     }
 
-    /// Returns the files that have no name after these names are set or removed.
+    /// Returns the files that would be left without a name by these name changes.
     pub(crate) fn removed_by<'a>(
         &self,
         names: impl Iterator<Item = (&'a String, Option<DataDirManifestEntry>)>,
@@ -125,7 +125,7 @@ impl DataDirManifest {
         &displaced - &named
     }
 
-    /// Returns the changes that make this table of an empty one.
+    /// Returns the edits that rebuild this manifest from an empty one.
     pub(crate) fn as_changes(&self) -> Vec<DataDirManifestEdit> {
         let mut changes = Vec::new();
         for (id, file) in &self.files {

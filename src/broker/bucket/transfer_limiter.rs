@@ -1,33 +1,34 @@
 //! Limits concurrent transfers in one direction, and decides when one has timed out.
 //!
-//! Concurrent transfers share the bandwidth, so none has a predictable duration. But a working link completes *some*
-//! transfer in the time that it needs for all bytes in flight. A transfer times out when that has not happened.
+//! Concurrent transfers share the bandwidth, so the duration of a single transfer is unpredictable. However, a working
+//! link completes *some* transfer within the time needed to move all bytes in flight. A transfer times out if none
+//! completes in that time.
 
 use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::sync::{Semaphore, SemaphorePermit};
 
-/// How long a request may take, in addition to the time for its bytes.
+/// The time allowed for a request, in addition to its transfer time.
 const LATENCY: Duration = Duration::from_secs(4);
 /// The lowest supported bandwidth, in bytes per second.
 pub(crate) const SLOWEST_RATE: u64 = 256 << 10;
 const PERMITS: u32 = 64;
-/// The bytes that may be in flight: at least, initially, and at most.
+/// The minimum, initial and maximum number of bytes in flight.
 const MIN_WINDOW: u64 = 8 << 20;
 const INITIAL_WINDOW: u64 = 16 << 20;
 const MAX_WINDOW: u64 = 64 << 20;
-/// A faster transfer widens the window.
+/// A large transfer that completes faster than this doubles the window.
 const FAST: Duration = Duration::from_secs(2);
-/// A slower transfer narrows it.
+/// A transfer that takes longer than this resets the window to its minimum.
 const SLOW: Duration = Duration::from_secs(8);
 
-/// Returns how long the slowest supported link needs for this many bytes.
+/// Returns the time allowed for transferring `bytes` over the slowest supported link.
 pub(crate) fn time_for(bytes: u64) -> Duration {
     LATENCY + Duration::from_secs(bytes / SLOWEST_RATE)
 }
 
-/// The uploads or the downloads of a data directory.
+/// An adaptive limit on the bytes in flight, for either the uploads or the downloads of a data directory.
 #[derive(Debug)]
 pub(crate) struct TransferLimiter {
     permits: Semaphore,
@@ -69,7 +70,7 @@ pub(crate) struct InFlightTransfer<'a> {
 }
 
 impl InFlightTransfer<'_> {
-    /// Returns when it times out. The deadline moves as other transfers start and complete.
+    /// Returns when the transfer times out. The deadline moves as other transfers start and complete.
     pub(crate) fn deadline(&self, began: Duration) -> Duration {
         let state = self.link.state.lock();
         let stalled_at = began.max(state.last_completion) + time_for(state.bytes_in_flight);
@@ -77,13 +78,13 @@ impl InFlightTransfer<'_> {
         stalled_at.min(began + time_for(self.len.max(INITIAL_WINDOW)))
     }
 
-    /// Records its outcome, and adapts the window.
+    /// Records the transfer's outcome, and adjusts the window.
     pub(crate) fn finish(self, began: Duration, now: Duration, has_succeeded: bool) {
         let mut state = self.link.state.lock();
         if has_succeeded {
             state.last_completion = now;
         }
-        // A small object says nothing about the bandwidth.
+        // A small transfer is not a useful measure of bandwidth.
         let is_large = self.len >= state.window / u64::from(PERMITS);
         if now - began > SLOW {
             state.window = MIN_WINDOW;

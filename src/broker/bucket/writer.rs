@@ -1,7 +1,8 @@
-//! The rounds of one epoch: a state machine whose only effects are the requests of [`ObjectStoreOperations`].
+//! Writes the upload rounds of one epoch. The only side effects are [`ObjectStoreOperations`] requests.
 //!
-//! A round uploads its chunks, then writes its journal object, and then reads the claim of the next epoch. One round runs at a
-//! time. After an error the writer must not be used again, because the names of that round may exist.
+//! A round uploads its chunks, writes its journal object, and then checks that the next epoch is unclaimed. Rounds run
+//! one at a time. The writer must not be reused after an error, because objects with the failed round's names may
+//! already exist.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -17,27 +18,28 @@ use crate::plan::{self, DataDirChangeSet, FileRangeToUpload, UploadRoundLimits};
 use crate::protocol::{ObjectStoreOperations, WriterEpochClaim};
 use crate::table::{DataDirManifest, DataDirManifestEdit, FileId, UploadedFileChunk};
 
-/// How many bytes of chunks are in memory at most, and how many chunks.
+/// The maximum total size and number of chunks that are buffered for concurrent upload.
 const CONCURRENT_UPLOAD_LIMITS: (u64, u64) = (64 << 20, 64);
 
-/// Returns bytes of a file that has grown.
+/// A callback that reads a byte range from a file that has grown.
 pub(crate) type FileRangeReader<'a> = &'a (dyn Fn(FileId, Range<u64>) -> Result<Bytes, BucketErrorKind> + Sync);
 
 /// Writes the journal of one epoch.
 #[derive(Debug)]
 pub(crate) struct JournalWriter {
     claim: WriterEpochClaim,
-    /// The state of the last confirmed round. Absent files are loaded by it.
+    /// The manifest as of the last confirmed round. It is also used to download files that are not cached.
     table: Arc<Mutex<DataDirManifest>>,
     limits: UploadRoundLimits,
-    /// The last checkpoint and the changes after it, with the bytes of files in those changes.
+    /// The last checkpoint and the journal objects after it. `journal_bytes` counts the file data in those later
+    /// objects.
     journal: Vec<JournalObjectName>,
     journal_bytes: u64,
     chunk_count: u64,
 }
 
 impl JournalWriter {
-    /// Creates the writer of an epoch, with the table that was loaded after its claim.
+    /// Creates the writer for a claimed epoch. `table` must have been loaded after the claim.
     pub(crate) fn new(
         claim: WriterEpochClaim,
         table: Arc<Mutex<DataDirManifest>>,
@@ -46,7 +48,7 @@ impl JournalWriter {
         JournalWriter { claim, table, limits, journal: Vec::new(), journal_bytes: 0, chunk_count: 0 }
     }
 
-    /// Stores what has changed. Returns when the round is confirmed, with the objects that it has made unnecessary.
+    /// Uploads a change set, and waits until the round is confirmed. Returns the objects that the round made obsolete.
     pub(crate) async fn round(
         &mut self,
         objects: &dyn ObjectStoreOperations,
@@ -74,7 +76,7 @@ impl JournalWriter {
         Ok(garbage)
     }
 
-    /// Returns whether the next round is a checkpoint, and its pieces.
+    /// Returns whether the next round is a checkpoint, and the ranges that it uploads.
     fn plan(&self, change_set: &DataDirChangeSet) -> (bool, Vec<FileRangeToUpload>) {
         let table = self.table.lock();
         let pieces = plan::pieces(&table, change_set, false, &self.limits);
@@ -84,7 +86,7 @@ impl JournalWriter {
         if is_checkpoint { (true, plan::pieces(&table, change_set, true, &self.limits)) } else { (false, pieces) }
     }
 
-    /// Uploads the pieces that are chunks, and returns the changes for all pieces.
+    /// Uploads the ranges that become chunks, and returns the manifest edits for all ranges.
     async fn upload(
         &mut self,
         objects: &dyn ObjectStoreOperations,
@@ -110,7 +112,8 @@ impl JournalWriter {
         stream::iter(named).map(store).buffered(concurrency as usize).try_collect().await
     }
 
-    /// Returns the bytes of a piece. Those that the table has are taken from there, because their file may be absent.
+    /// Returns the bytes of a range. Reads them from the manifest's tail if possible, because the file may not be
+    /// cached.
     fn bytes_of(&self, piece: &FileRangeToUpload, read: FileRangeReader<'_>) -> Result<Bytes, BucketErrorKind> {
         if let Some(file) = self.table.lock().files.get(&piece.file).filter(|file| piece.bytes.end <= file.len) {
             let start = (piece.bytes.start - file.chunked) as usize;

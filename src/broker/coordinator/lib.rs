@@ -1,16 +1,16 @@
-//! Coordinators: pure state machines over internal topics, for groups in `__consumer_offsets` and for transactions in
-//! `__transaction_state`.
+//! The group, transaction and share coordinators. Each is a pure state machine whose records are stored in an internal
+//! topic.
 //!
 //! | file | content |
 //! |---|---|
 //! | [`machine`] | [`Coordinator`]: the interface between a coordinator and its runtime |
 //! | [`shard`] | [`GroupCoordinatorShard`]: the groups and offsets of one partition of `__consumer_offsets`; the entry point of every request |
-//! | [`result`] | the result of a request to the groups: replies, and how a failed write is undone |
+//! | [`result`] | the result of a group request: replies, and actions deferred until a write completes |
 //! | [`timers`] | the shard's deadlines |
 //! | [`records`] | the records of `__consumer_offsets`, in Kafka's format |
-//! | [`groups`] | the groups: classic ones, their offsets, administrative requests |
-//! | [`transactions`] | the transactional ids of one partition of `__transaction_state`, and their transactions |
-//! | [`share`] | the records of share groups: locks, and their state in `__share_group_state` |
+//! | [`groups`] | the group types, committed offsets and administrative requests |
+//! | [`transactions`] | the transactional IDs of one partition of `__transaction_state`, and their transactions |
+//! | [`share`] | per-record delivery state of share groups: acquisition locks, and the state in `__share_group_state` |
 //!
 //! These modules do not depend on sockets, protocol versions or the location of the log.
 
@@ -34,8 +34,8 @@ pub use shard::{GroupCoordinatorConfig, GroupCoordinatorShard, ShareOffsetsChang
 pub use share::ShareCoordinatorShard;
 pub use transactions::TxnCoordinatorShard;
 
-/// Returns the partition of an internal topic that stores a group or a transactional id: Java's hash of the id, without
-/// the sign, modulo `partitions`.
+/// Returns the internal topic partition that stores a group or transactional ID: the absolute value of Java's
+/// `String.hashCode`, modulo `partitions`.
 pub fn partition_for(id: &str, partitions: i32) -> i32 {
     // Java hashes UTF-16 units, with wrapping 32-bit arithmetic.
     let hash = id.encode_utf16().fold(0i32, |hash, unit| hash.wrapping_mul(31).wrapping_add(i32::from(unit)));

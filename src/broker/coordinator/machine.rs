@@ -3,18 +3,20 @@
 //!
 //! ## How a runtime drives a [`Coordinator`]
 //!
-//! 1. Create it, [`Coordinator::replay`] each record of the partition in order and [`Coordinator::replay_marker`] each
-//!    end of a transaction, then call [`Coordinator::on_loaded`] and [`Coordinator::on_metadata`].
-//! 2. For each request, call the coordinator's own method with a new [`TypedPendingRequestId`] and the time, and handle the returned
-//!    [`CoordinatorResult`].
-//! 3. To handle a step: send its replies. Append each of its writes as one batch, and report its progress as below. Send
-//!    its calls to other brokers, and call [`Coordinator::on_answer`] with each answer. Each report and each answer
-//!    returns a further step to handle.
-//! 4. Sleep until [`Coordinator::next_deadline`], then call [`Coordinator::on_time`] and handle its step.
-//! 5. When topics are deleted, or features or configs of groups change, call [`Coordinator::on_metadata`] and handle its step.
-//! 6. When another broker leads the partition, call [`Coordinator::unload`] and send its replies.
+//! 1. Create the coordinator. In log order, call [`Coordinator::replay`] for each record and
+//!    [`Coordinator::replay_marker`] for each transaction marker. Then call [`Coordinator::on_loaded`] and
+//!    [`Coordinator::on_metadata`].
+//! 2. For each request, call the coordinator's request method with a new [`TypedPendingRequestId`] and the current
+//!    time, and handle the returned [`CoordinatorResult`].
+//! 3. To handle a result, send its replies. Append each write as one batch, and report its progress as shown below.
+//!    Send each call to the other broker, and pass the response to [`Coordinator::on_answer`]. These callbacks return
+//!    further results to handle.
+//! 4. Sleep until [`Coordinator::next_deadline`], then call [`Coordinator::on_time`] and handle its result.
+//! 5. When topics are deleted, or features or group configs change, call [`Coordinator::on_metadata`] and handle its
+//!    result.
+//! 6. When the partition's leadership moves, call [`Coordinator::unload`] and send its replies.
 //!
-//! ## The progress of a write
+//! ## Reporting the progress of a write
 //!
 //! ```text
 //! it cannot be appended                  on_written, with the error
@@ -22,13 +24,13 @@
 //! otherwise                              on_appended at once, on_written when they have it
 //! that takes too long                    on_late in between: the client gets an error, and the write goes on
 //! ```
-//! The state is never ahead of the log: a record takes effect only when it is in the log. From then on every request,
-//! deadline and expiry sees it, because a leader's log loses no records while it leads. Replies that depend on it wait
-//! until all in-sync replicas have it. State that exists only in memory (joining members, running deadlines) changes at
-//! once, as in Kafka, and is lost in a restart.
+//! The state is never ahead of the log: a record takes effect only once it is appended. From then on, it is visible to
+//! every request, timer and expiry check, because a leader never truncates its log. Replies that depend on the record
+//! wait until all in-sync replicas have it. As in Kafka, state that exists only in memory (joining members, running
+//! timers) changes immediately, and is lost on restart.
 //!
-//! Time is an argument. It is used for deadlines and for the timestamps in records, so pass a wall clock that does not
-//! jump.
+//! The caller supplies the current time. It is used for both deadlines and record timestamps, so it must be a wall
+//! clock that does not jump.
 
 use std::convert::Infallible;
 use std::fmt;
@@ -43,35 +45,36 @@ use strandline_protocol::{EncodeError, ErrorCode};
 
 use super::records::CoordinatorRecordError;
 
-/// A replicated state machine whose records are one partition of an internal topic.
+/// A replicated state machine whose records are stored in one partition of an internal topic.
 pub trait Coordinator: fmt::Debug + Send + Sized + 'static {
-    /// The type of its records.
+    /// The coordinator's log record.
     type Record: fmt::Debug + Send;
-    /// A reply to one of its requests.
+    /// A reply to a client request.
     type Reply: fmt::Debug + Send;
-    /// A request that it sends to another broker; [`Infallible`] if it sends none.
+    /// A request to another broker, or [`Infallible`] if the coordinator sends none.
     type Call: fmt::Debug + Send;
-    /// The response to a call, or the reason why there is none.
+    /// The response to a call, or the reason why the call failed.
     type Answer: fmt::Debug + Send;
 
-    /// Returns a coordinator without state, with the settings of a broker.
+    /// Creates an empty coordinator with a broker's settings.
     fn configured(values: &ConfigValues) -> Self;
 
-    /// Returns a record's key and value; no value if the record deletes its key.
+    /// Encodes a record's key and value. A tombstone has no value.
     fn encode(record: &Self::Record) -> Result<(Bytes, Option<Bytes>), EncodeError>;
 
-    /// Does the same in a format that every broker of the cluster reads, also during an upgrade.
+    /// Like [`Coordinator::encode`], but uses a format that every broker in the cluster can read, even during a rolling
+    /// upgrade.
     fn encode_for_cluster(&self, record: &Self::Record) -> Result<(Bytes, Option<Bytes>), EncodeError> {
         Self::encode(record)
     }
 
-    /// Handles the broker's current settings, before each [`Coordinator::on_metadata`].
+    /// Applies the broker's current settings. Called before each [`Coordinator::on_metadata`].
     fn on_configs(&mut self, _values: &ConfigValues) {}
 
-    /// Applies a record that is in the log. `producer` is set if the record belongs to a transaction.
+    /// Applies a record from the log. `producer` is set if the record belongs to a transaction.
     ///
     /// # Errors
-    /// The record cannot be read. It is skipped, and the replay may go on.
+    /// The record cannot be decoded. It is skipped, and the replay can continue.
     fn replay(
         &mut self,
         key: Bytes,
@@ -79,26 +82,26 @@ pub trait Coordinator: fmt::Debug + Send + Sized + 'static {
         producer: Option<ProducerIdAndEpoch>,
     ) -> Result<(), CoordinatorRecordError>;
 
-    /// Applies the end of a producer's transaction that is in the log.
+    /// Applies a transaction marker from the log.
     fn replay_marker(&mut self, producer: ProducerIdAndEpoch, committed: bool);
 
-    /// Starts the deadlines of the replayed state. `epoch` is the leader epoch in which this broker leads the partition.
+    /// Starts the timers for the replayed state. `epoch` is this broker's leader epoch for the partition.
     fn on_loaded(&mut self, epoch: LeaderEpoch, now: Timestamp) -> CoordinatorResultOf<Self>;
 
-    /// Handles the cluster's metadata: after loading, and after each change of features or of groups' configs or deletion
-    /// of topics. `deleted` contains the names of topics that were just deleted, because a new topic with the same name
-    /// may exist already.
+    /// Applies the cluster metadata. Called after loading, and whenever features or group configs change or topics are
+    /// deleted. `deleted` names the topics that were just deleted, because `image` may already contain a new topic with
+    /// the same name.
     fn on_metadata(&mut self, image: &MetadataImage, deleted: &[&str], now: Timestamp) -> CoordinatorResultOf<Self>;
 
-    /// Handles a write that is in the log, and that some in-sync replicas still lack.
+    /// Handles a write that has been appended, but has not yet reached all in-sync replicas.
     fn on_appended(&mut self, _id: CoordinatorWriteId, _now: Timestamp) -> CoordinatorResultOf<Self> {
         CoordinatorResult::default()
     }
 
-    /// Answers the request of a write that is in the log, and that was not replicated in time.
+    /// Fails the request behind a write that was appended but not replicated in time.
     fn on_late(&mut self, id: CoordinatorWriteId, error: ErrorCode, now: Timestamp) -> CoordinatorResultOf<Self>;
 
-    /// Handles the result of a write: its records are either permanently in the log, or not there.
+    /// Handles the final result of a write: its records are either replicated or not in the log.
     fn on_written(
         &mut self,
         id: CoordinatorWriteId,
@@ -106,7 +109,7 @@ pub trait Coordinator: fmt::Debug + Send + Sized + 'static {
         now: Timestamp,
     ) -> CoordinatorResultOf<Self>;
 
-    /// Handles the answer to a call. Answers arrive in any order.
+    /// Handles the response to a call. Responses may arrive in any order.
     fn on_answer(&mut self, answer: Self::Answer, now: Timestamp) -> CoordinatorResultOf<Self>;
 
     /// Returns when [`Coordinator::on_time`] must be called next.
@@ -115,27 +118,27 @@ pub trait Coordinator: fmt::Debug + Send + Sized + 'static {
     /// Performs the work whose deadline has passed.
     fn on_time(&mut self, now: Timestamp) -> CoordinatorResultOf<Self>;
 
-    /// Makes the time-outs of all clients due, because none of them can reach this cluster: it is a copy of theirs.
-    /// [`Coordinator::on_time`] then ends their sessions and transactions. Returns whether there was any.
+    /// Expires all client timeouts immediately, because this cluster is a copy that the original clients cannot reach.
+    /// [`Coordinator::on_time`] then ends their sessions and transactions. Returns whether there were any timeouts.
     fn abandon_clients(&mut self, _now: Timestamp) -> bool {
         false
     }
 
-    /// Answers all waiting requests with NOT_COORDINATOR, because another broker leads the partition or this one stops.
-    /// The coordinator has no state afterwards.
+    /// Fails all waiting requests with NOT_COORDINATOR, because leadership has moved or this broker is stopping. Clears
+    /// the coordinator's state.
     fn unload(&mut self, now: Timestamp) -> CoordinatorResultOf<Self>;
 }
 
 /// The producer of a record in a transaction.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct ProducerIdAndEpoch {
-    /// Its id.
+    /// The producer ID.
     pub id: ProducerId,
-    /// Its epoch.
+    /// The producer epoch.
     pub epoch: ProducerEpoch,
 }
 
-/// Identifies the request that a reply answers. The caller chooses it, and must not use the same value for two waiting
+/// Identifies the request that a reply belongs to. The caller chooses the value, which must be unique among waiting
 /// requests.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct PendingRequestId(pub u64);
@@ -147,7 +150,7 @@ pub struct TypedPendingRequestId<T> {
 }
 
 impl<T> TypedPendingRequestId<T> {
-    /// Returns the token without its type.
+    /// Returns the untyped ID.
     pub fn id(self) -> PendingRequestId {
         self.id
     }
@@ -188,15 +191,15 @@ pub struct CoordinatorWriteId(pub u64);
 pub struct CoordinatorWrite<R> {
     /// The id to pass to `on_written`.
     pub id: CoordinatorWriteId,
-    /// The records to append. Without any, and without the end of a transaction, the write only waits until the earlier
-    /// writes are replicated.
+    /// The records to append. If there are none, and the write is not a transaction marker, the write is a barrier that
+    /// only waits for earlier writes to be replicated.
     pub records: Vec<R>,
-    /// The part of a producer's transaction that this write is; `None` for the coordinator's own records.
+    /// How the write belongs to a producer's transaction. `None` for the coordinator's own records.
     pub transactional: Option<TransactionalWrite>,
 }
 
 impl<R> CoordinatorWrite<R> {
-    /// Creates a write of the coordinator's own records.
+    /// Creates a non-transactional write.
     pub fn of(id: CoordinatorWriteId, records: Vec<R>) -> CoordinatorWrite<R> {
         CoordinatorWrite { id, records, transactional: None }
     }
@@ -214,34 +217,34 @@ pub enum TransactionalWrite {
     Records {
         /// The producer.
         producer: ProducerIdAndEpoch,
-        /// The proof that the partition is in the transaction; see [`TxnVerificationGuard`].
+        /// Proof that the partition was added to the transaction. See [`TxnVerificationGuard`].
         guard: TxnVerificationGuard,
     },
-    /// The end of the transaction.
+    /// The marker that commits or aborts the transaction.
     End(CoordinatorEndTxnMarker),
 }
 
-/// The end of a producer's transaction in one partition.
+/// A transaction marker for one partition.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct CoordinatorEndTxnMarker {
-    /// The producer, with the epoch of the marker.
+    /// The producer ID, and the epoch to write in the marker.
     pub producer: ProducerIdAndEpoch,
-    /// Whether the transaction is committed. Otherwise it is aborted.
+    /// `true` to commit the transaction, `false` to abort it.
     pub committed: bool,
-    /// The epoch of the transaction's coordinator.
+    /// The transaction coordinator's epoch.
     pub coordinator_epoch: i32,
     /// The `transaction.version` whose rules apply to the producer's epoch.
     pub version: i16,
 }
 
-/// The actions to perform next: send the replies, append the writes, call other brokers. They are independent of each
-/// other. A reply that must wait for a write is not in the same step, but in the step that `on_written` returns.
+/// The actions that the runtime must perform: replies to send, writes to append and calls to other brokers. They are
+/// independent of each other. A reply that depends on a write is returned later, by `on_written`.
 #[derive(Debug, PartialEq)]
 #[must_use]
 pub struct CoordinatorResult<R, A, C = Infallible> {
     /// Writes to append, in this order.
     pub writes: Vec<CoordinatorWrite<R>>,
-    /// Replies to send, each to the request of its token.
+    /// Replies to send, with the ID of the request that each belongs to.
     pub replies: Vec<(PendingRequestId, A)>,
     /// Calls to send to other brokers.
     pub calls: Vec<C>,
@@ -263,7 +266,7 @@ impl<R, A, C> CoordinatorResult<R, A, C> {
         self.replies.push((token.id, reply.into()));
     }
 
-    /// Adds the actions of another step.
+    /// Appends the actions of another result.
     pub fn extend(&mut self, other: CoordinatorResult<R, A, C>) {
         self.writes.extend(other.writes);
         self.replies.extend(other.replies);
@@ -271,10 +274,11 @@ impl<R, A, C> CoordinatorResult<R, A, C> {
     }
 }
 
-/// Declares the replies, one type per request.
+/// Declares the `Reply` enum, with one variant per request type.
 macro_rules! replies {
     ($($(#[$text:meta])* $request:ident($reply:ty),)+) => {
-        /// A reply to any request. A [`TypedPendingRequestId`] ensures that each request gets the type of its own reply.
+        /// A reply to any request. [`TypedPendingRequestId`] ensures that each request gets a reply of the matching
+        /// type.
         #[derive(Debug, Clone, PartialEq)]
         pub enum Reply {
             $($(#[$text])* $request($reply),)+

@@ -10,8 +10,8 @@
 //!           `groups/share/records.rs`; streams groups: `groups/streams/records.rs`; other key types are skipped
 //! ```
 //!
-//! Crash: these are ordinary records in an ordinary log, so a batch is there completely or not at all. The topic is
-//! compacted by key: the last record of a key is its state, and replaying all records in order restores the state.
+//! Crash: these are ordinary records in an ordinary log, so each batch is atomic. The topic is compacted, so a key's
+//! last record is its current state, and replaying all records in order restores the coordinator.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use strandline_common::ids::{Timestamp, Uuid};
@@ -23,14 +23,14 @@ use super::groups::share::records::{self as share, ShareGroupRecord};
 use super::groups::streams::records::{self as streams, StreamsGroupRecord};
 
 message! {
-    /// The key of an offset's record.
+    /// The key of an offset commit record.
     OffsetCommitKey (versions 0) {
         group: Str,
         topic: Str,
         partition: i32,
     }
 
-    /// An offset.
+    /// A committed offset.
     OffsetCommitValue (versions 0-4, flexible 4+) {
         offset: i64,
         leader_epoch: i32      [3+] ignorable = -1,
@@ -40,7 +40,7 @@ message! {
         topic_id: Uuid         [4+] tag 0 ignorable,
     }
 
-    /// The key of a group's record.
+    /// The key of a classic group record.
     GroupMetadataKey (versions 0) {
         group: Str,
     }
@@ -75,44 +75,44 @@ const OFFSET_VALUE_VERSION: i16 = 4;
 const EXPIRING_OFFSET_VALUE_VERSION: i16 = 1;
 const GROUP_VALUE_VERSION: i16 = 3;
 
-/// One record.
+/// A record of `__consumer_offsets`.
 #[derive(Debug, Clone, PartialEq)]
 pub enum GroupRecord {
     /// An offset was committed or deleted.
     Offset {
-        /// The group.
+        /// The group ID.
         group_id: String,
-        /// The topic.
+        /// The topic name.
         topic: String,
-        /// The partition.
+        /// The partition index.
         partition: i32,
-        /// The offset; `None` if it was deleted.
+        /// The committed offset, or `None` if it was deleted.
         value: Option<CommittedOffset>,
     },
-    /// A group began a new generation, or was deleted.
+    /// A classic group's state was stored or deleted.
     Group {
-        /// The group.
+        /// The group ID.
         group_id: String,
-        /// The group; `None` if it was deleted.
+        /// The group's state, or `None` if it was deleted.
         value: Option<ClassicGroupSnapshot>,
     },
     /// A consumer group changed.
     Consumer {
-        /// The group.
+        /// The group ID.
         group_id: String,
         /// The change.
         record: ConsumerGroupRecord,
     },
     /// A share group changed.
     Share {
-        /// The group.
+        /// The group ID.
         group_id: String,
         /// The change.
         record: ShareGroupRecord,
     },
     /// A streams group changed.
     Streams {
-        /// The group.
+        /// The group ID.
         group_id: String,
         /// The change.
         record: StreamsGroupRecord,
@@ -122,17 +122,17 @@ pub enum GroupRecord {
 /// The stored state of a classic group.
 #[derive(Debug, Clone, PartialEq)]
 pub struct ClassicGroupSnapshot {
-    /// Its protocol type; empty if it has none.
+    /// The protocol type, or empty if the group has none.
     pub protocol_type: String,
-    /// Its generation.
+    /// The generation.
     pub generation_id: i32,
-    /// The protocol that was chosen.
+    /// The selected protocol.
     pub protocol_name: Option<String>,
-    /// Its leader.
+    /// The leader's member ID.
     pub leader_id: Option<String>,
-    /// When it reached its state; -1 if unknown.
+    /// When the group entered its current state, or -1 if unknown.
     pub state_since: Timestamp,
-    /// Its members.
+    /// The group's members.
     pub members: Vec<ClassicMemberSnapshot>,
 }
 
@@ -149,34 +149,34 @@ impl Default for ClassicGroupSnapshot {
     }
 }
 
-/// The stored state of a member.
+/// The stored state of a classic group member.
 #[derive(Debug, Clone, PartialEq)]
 pub struct ClassicMemberSnapshot {
-    /// Its id.
+    /// The member ID.
     pub member_id: String,
-    /// Its `group.instance.id`, if it is a static member.
+    /// The `group.instance.id` of a static member.
     pub group_instance_id: Option<String>,
     /// The client's `client.id`.
     pub client_id: String,
-    /// The address of the client.
+    /// The client's address.
     pub client_host: String,
-    /// How long a rebalance waits for it, in milliseconds; -1 in the oldest records.
+    /// How long a rebalance waits for this member, in milliseconds. -1 in version 0 records.
     pub rebalance_timeout_ms: i32,
     /// The session timeout, in milliseconds.
     pub session_timeout_ms: i32,
-    /// Its metadata under the chosen protocol.
+    /// The member's metadata for the selected protocol.
     pub subscription: Bytes,
-    /// Its assignment.
+    /// The member's assignment.
     pub assignment: Bytes,
 }
 
-/// The reason why a record cannot be read. During a replay, the shard skips and counts such records.
+/// The reason why a record cannot be decoded. During replay, the shard skips and counts such records.
 #[derive(Debug, Clone, PartialEq, thiserror::Error)]
 pub enum CoordinatorRecordError {
-    /// The key is shorter than its type.
+    /// The key is too short to contain its two-byte type.
     #[error("a record's key has {0} bytes: it must begin with a two-byte type")]
     ShortKey(usize),
-    /// The value is shorter than its version.
+    /// The value is too short to contain its two-byte version.
     #[error("a record's value has {0} bytes: it must begin with a two-byte version")]
     ShortValue(usize),
     /// The bytes do not match the format of their type and version.
@@ -197,12 +197,12 @@ impl GroupRecord {
         GroupRecord::Group { group_id: group_id.to_owned(), value: None }
     }
 
-    /// Returns the record's key and value as bytes.
+    /// Encodes the record's key and value.
     pub fn encode(&self) -> Result<(Bytes, Option<Bytes>), EncodeError> {
         self.encode_with(consumer::MemberStateEncoding::Kafka)
     }
 
-    /// Does the same with these codes for the states of members.
+    /// Like [`GroupRecord::encode`], but with the given numbering for member states.
     pub(super) fn encode_with(
         &self,
         codes: consumer::MemberStateEncoding,
@@ -232,7 +232,7 @@ impl GroupRecord {
         }
     }
 
-    /// Decodes a record; `None` if its key type is not supported.
+    /// Decodes a record. Returns `None` if its key type is not supported.
     pub fn decode(mut key: Bytes, value: Option<Bytes>) -> Result<Option<GroupRecord>, CoordinatorRecordError> {
         let length = key.len();
         let kind = key.try_get_i16().map_err(|_| CoordinatorRecordError::ShortKey(length))?;
@@ -330,7 +330,7 @@ fn encode_group(value: &ClassicGroupSnapshot) -> Result<Bytes, EncodeError> {
 fn decode_group(mut value: Bytes) -> Result<ClassicGroupSnapshot, CoordinatorRecordError> {
     let version = version_of(&mut value)?;
     let message = GroupMetadataValue::from_bytes(value, version)?;
-    // The record's bytes are slices of a mapped segment. They are copied, so that the segment need not stay mapped.
+    // The record's bytes are slices of a memory-mapped segment. Copy them, so that they do not keep the segment mapped.
     let member = |member: MemberMetadata| ClassicMemberSnapshot {
         member_id: member.member_id.into(),
         group_instance_id: member.group_instance_id.map(String::from),

@@ -1,7 +1,7 @@
 //! The result of a group coordinator request: records to write and replies to send.
 //!
-//! The coordinator performs no I/O. Work that depends on a write is stored in [`PendingGroupWrites`] until the runtime reports the
-//! outcome, so that a client is never told of a change that a failover could lose.
+//! The coordinator performs no I/O. Work that depends on a write is stored in [`PendingGroupWrites`] until the runtime
+//! reports the outcome, so that a client never sees a change that a failover could lose.
 
 use std::collections::BTreeMap;
 
@@ -65,10 +65,10 @@ replies! {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct TxnMarkerWriteResult(pub ErrorCode);
 
-/// The actions that wait for a write.
+/// The actions to perform when a write completes.
 #[derive(Debug)]
 pub(super) enum GroupPostWriteActions {
-    /// A group was created, and these replies wait. If the write fails, the group is removed.
+    /// A group was created, and `replies` are held until the write completes. If it fails, the group is removed.
     GroupCreated { group_id: String, replies: Vec<(PendingRequestId, Reply)> },
     /// A group became empty. Nothing waits for this write. If it fails, the last generation in the log will simply time
     /// out.
@@ -85,11 +85,11 @@ pub(super) enum GroupPostWriteActions {
     ConsumerGroupChanged { reply: Option<(PendingRequestId, Reply)>, changed: Box<PendingConsumerGroupChange> },
     /// A streams group has changed. The change takes effect once it is in the log.
     StreamsGroupChanged { reply: Option<(PendingRequestId, Reply)>, changed: Box<PendingStreamsGroupChange> },
-    /// A share group has changed. The change takes effect once it is in the log, and is `None` then.
+    /// A share group has changed. The change is applied once it is in the log, which sets `changed` to `None`.
     ShareGroupChanged { changed: Option<Box<PendingShareGroupChange>>, then: ShareGroupPostWriteActions },
     /// The records change offsets or delete groups. They take effect once they are in the log.
     ApplyRecords { reply: Option<(PendingRequestId, Reply)>, records: Vec<GroupRecord> },
-    /// The records have taken effect. Readers see their offsets after the write.
+    /// The records have been applied. Their offsets become visible to readers once the write is replicated.
     RecordsApplied { reply: Option<(PendingRequestId, Reply)>, records: Vec<GroupRecord> },
 }
 
@@ -141,7 +141,7 @@ impl PendingGroupWrites {
         self.begin_transactional(step, records, None, actions);
     }
 
-    /// As [`PendingGroupWrites::begin`], for records of a transaction or its end.
+    /// Like [`PendingGroupWrites::begin`], but for transactional records or a transaction marker.
     pub(super) fn begin_transactional(
         &mut self,
         step: &mut GroupCoordinatorResult,
@@ -196,7 +196,7 @@ pub(super) fn write_error(error: ErrorCode) -> ErrorCode {
 }
 
 impl Reply {
-    /// Returns the reply with the error of its failed write.
+    /// Converts the reply to an error reply, because the write that it depended on failed.
     pub(super) fn failed(self, error: ErrorCode) -> Reply {
         let client_error = write_error(error);
         match self {

@@ -1,5 +1,5 @@
-//! The shard: the groups and offsets of one partition of `__consumer_offsets`. It is the entry point of every request.
-//! `runtime_hooks` handles the log, the time and the cluster's metadata.
+//! The group coordinator shard, which holds the groups and offsets of one `__consumer_offsets` partition. Every group
+//! request enters here. `runtime_hooks` handles log, timer and metadata events.
 
 mod consumers;
 mod runtime_hooks;
@@ -43,7 +43,7 @@ pub(super) use consumers::PendingConsumerGroupChange;
 pub(super) use shares::{PendingShareGroupChange, ShareGroupPostWriteActions};
 pub(super) use streams::PendingStreamsGroupChange;
 
-/// The maximum number of records in one write. The expiry of many offsets is split into several writes.
+/// The maximum number of records in one write. Bulk deletions, such as offset expiry, are split into several writes.
 const MAX_RECORDS_PER_WRITE: usize = 1_000;
 
 /// The part of the broker's configuration that the coordinator uses.
@@ -95,9 +95,9 @@ impl GroupCoordinatorConfig {
 pub struct ReplayedRecordCounts {
     /// Records that were applied.
     pub applied: u64,
-    /// Records of kinds that this version does not know.
+    /// Records with an unknown key type.
     pub skipped: u64,
-    /// Records that could not be read.
+    /// Records that could not be decoded.
     pub damaged: u64,
 }
 
@@ -107,22 +107,22 @@ pub struct GroupCoordinatorShard {
     config: GroupCoordinatorConfig,
     groups: BTreeMap<String, Group>,
     offsets: OffsetStore,
-    /// The configuration of consumer groups that have configs of their own.
+    /// The effective configuration of each consumer group that has overrides.
     configured: BTreeMap<String, ConsumerGroupConfig>,
-    /// The same for share groups.
+    /// The effective configuration of each share group that has overrides.
     configured_shares: BTreeMap<String, ShareGroupConfig>,
-    /// The same for streams groups.
+    /// The effective configuration of each streams group that has overrides.
     configured_streams: BTreeMap<String, StreamsGroupConfig>,
-    /// The codes of members' states that all brokers read.
+    /// The member state numbering that every broker in the cluster can read.
     state_codes: MemberStateEncoding,
-    /// What waits for the share coordinator.
+    /// Replies and RPCs that are waiting for the share coordinator.
     shares: ShareGroupsState,
     timers: CoordinatorTimers,
     writes: PendingGroupWrites,
     replayed: ReplayedRecordCounts,
     /// The offsets that were committed in open transactions.
     pending: PendingTxnOffsets,
-    /// When to look for expired offsets next; `None` until the shard has been loaded.
+    /// When to check for expired offsets next. `None` until the shard has been loaded.
     next_expiry: Option<Timestamp>,
 }
 
@@ -158,7 +158,8 @@ impl GroupCoordinatorShard {
     fn apply_at(&mut self, record: &GroupRecord, now: Timestamp) {
         match record {
             GroupRecord::Offset { group_id, topic, partition, value } => {
-                // Offsets without a group belong to a simple consumer, which is a group that never had members.
+                // An offset without a group comes from a simple consumer. Represent it as a classic group that never
+                // had members.
                 if value.is_some() && !self.groups.contains_key(group_id) {
                     self.groups.insert(group_id.clone(), Group::Classic(ClassicGroup::new(group_id, now)));
                 }
@@ -192,7 +193,7 @@ impl GroupCoordinatorShard {
         self.pending.add(producer, (group_id, topic, *partition), value.clone());
     }
 
-    /// Applies the end of a producer's transaction.
+    /// Applies a transaction marker, which commits or discards the producer's pending offsets.
     fn end_pending(&mut self, producer: ProducerId, committed: bool, now: Timestamp) {
         for record in self.pending.end(producer, committed) {
             self.apply_at(&record, now);
@@ -213,9 +214,9 @@ impl GroupCoordinatorShard {
         }
     }
 
-    // The members of classic groups.
+    // Classic group membership.
 
-    /// Handles JoinGroup. The reply may be in a later step.
+    /// Handles JoinGroup. The reply may be deferred.
     pub fn join(
         &mut self,
         token: TypedPendingRequestId<JoinGroupReply>,
@@ -252,7 +253,7 @@ impl GroupCoordinatorShard {
         let mut tombstones = Vec::new();
         match self.groups.get(&group_id).map(|group| (group, group.kind())) {
             Some((Group::Consumer(_) | Group::Streams(_), group)) if group.is_empty() => {
-                // An empty group changes its type, and keeps its offsets.
+                // An empty group can change its type, and keeps its offsets.
                 tombstones = group.tombstones();
             }
             Some((Group::Share(_) | Group::Streams(_), _)) => {
@@ -280,7 +281,7 @@ impl GroupCoordinatorShard {
         step
     }
 
-    /// Handles SyncGroup. The reply may be in a later step.
+    /// Handles SyncGroup. The reply may be deferred.
     pub fn sync(
         &mut self,
         token: TypedPendingRequestId<SyncGroupReply>,
@@ -301,7 +302,7 @@ impl GroupCoordinatorShard {
         step
     }
 
-    /// Handles Heartbeat. The reply is in this step.
+    /// Handles Heartbeat. The reply is immediate.
     pub fn heartbeat(
         &mut self,
         token: TypedPendingRequestId<ErrorCode>,
@@ -316,7 +317,7 @@ impl GroupCoordinatorShard {
         step
     }
 
-    /// Handles LeaveGroup. The reply may be in a later step.
+    /// Handles LeaveGroup. The reply may be deferred.
     pub fn leave(
         &mut self,
         token: TypedPendingRequestId<LeaveGroupReply>,
@@ -338,7 +339,7 @@ impl GroupCoordinatorShard {
         step
     }
 
-    /// Returns the error for a member's request if the group does not exist.
+    /// Returns the error for a classic member's request if there is no classic or consumer group with this ID.
     fn missing(&self, group_id: &str) -> Option<ErrorCode> {
         match group_id {
             "" => Some(ErrorCode::INVALID_GROUP_ID),
@@ -349,7 +350,7 @@ impl GroupCoordinatorShard {
 
     // Offsets.
 
-    /// Handles OffsetCommit. The reply follows when the offsets are in the log.
+    /// Handles OffsetCommit. The reply is deferred until the offsets are written.
     pub fn commit(
         &mut self,
         token: TypedPendingRequestId<CommitOffsetsReply>,
@@ -372,8 +373,8 @@ impl GroupCoordinatorShard {
         step
     }
 
-    /// Handles TxnOffsetCommit: the offsets take effect when the transaction is committed. `guard` proves that the
-    /// partition belongs to it. The reply follows when the offsets are in the log.
+    /// Handles TxnOffsetCommit. The offsets take effect when the transaction commits, and the reply is deferred until
+    /// they are written. `guard` proves that this partition was added to the transaction.
     pub fn commit_in_transaction(
         &mut self,
         token: TypedPendingRequestId<CommitOffsetsReply>,
@@ -399,8 +400,8 @@ impl GroupCoordinatorShard {
         step
     }
 
-    /// Handles WriteTxnMarkers: writes the marker of a transaction. Its offsets take effect or are dropped when the marker
-    /// is in the log, and then the reply follows.
+    /// Handles WriteTxnMarkers. Once the marker is written, the transaction's offsets are committed or discarded, and
+    /// the reply is sent.
     pub fn end_transaction(
         &mut self,
         token: TypedPendingRequestId<TxnMarkerWriteResult>,
@@ -417,7 +418,8 @@ impl GroupCoordinatorShard {
         step
     }
 
-    /// Returns whether a transaction with an offset of this partition is open, so that the committed one may change.
+    /// Returns whether an open transaction has a pending offset for this partition, so that the committed offset may
+    /// still change.
     pub fn is_unstable(&self, group_id: &str, topic: &str, partition: i32) -> bool {
         self.pending.contains(group_id, topic, partition)
     }
@@ -430,7 +432,8 @@ impl GroupCoordinatorShard {
         }
     }
 
-    /// Checks whether a client may read the offsets of a group. `member` is its member id and epoch, if it sends them.
+    /// Checks whether a client may read a group's offsets. `member` is the member ID and epoch, if the request includes
+    /// them.
     ///
     /// # Errors
     /// UNKNOWN_MEMBER_ID, STALE_MEMBER_EPOCH.
@@ -446,7 +449,7 @@ impl GroupCoordinatorShard {
         self.offsets.fetch(group_id, topics)
     }
 
-    /// Handles OffsetDelete. The reply follows when the deletion is in the log.
+    /// Handles OffsetDelete. The reply is deferred until the deletion is written.
     pub fn delete_offsets(
         &mut self,
         token: TypedPendingRequestId<DeleteOffsetsReply>,
@@ -511,13 +514,13 @@ impl GroupCoordinatorShard {
         admin::describe(group_id, self.group(group_id))
     }
 
-    /// Returns whether there is a group with this id, of any kind.
+    /// Returns whether a group of any type has this ID.
     pub fn has_group(&self, group_id: &str) -> bool {
         self.groups.contains_key(group_id)
     }
 
-    /// Handles ListGroups: returns the groups that pass the filters. Case does not matter, and an empty filter accepts
-    /// all groups.
+    /// Handles ListGroups, returning the groups that match both filters. Matching is case-insensitive, and an empty
+    /// filter matches every group.
     pub fn list(&self, states: &[String], types: &[String]) -> Vec<ListedGroup> {
         self.groups.values().filter_map(|group| admin::list(group.kind(), states, types)).collect()
     }
@@ -538,7 +541,7 @@ impl GroupCoordinatorShard {
         self.offsets.iter()
     }
 
-    /// Returns the groups with offsets that have expired by this time.
+    /// Returns the IDs of the groups that have expired offsets as of `now`.
     pub fn expiring(&self, now: Timestamp) -> Vec<String> {
         let expires = |group: &&dyn GroupOperations| {
             !self.offsets.expire(*group, now, self.config.offsets_retention_ms, &self.pending).0.is_empty()
@@ -546,7 +549,7 @@ impl GroupCoordinatorShard {
         self.groups.values().map(Group::kind).filter(expires).map(|group| group.id().to_owned()).collect()
     }
 
-    /// Handles DeleteGroups. The reply follows when the deletion is in the log.
+    /// Handles DeleteGroups. The reply is deferred until the deletion is written.
     pub fn delete_groups(
         &mut self,
         token: TypedPendingRequestId<Vec<DeleteGroupOutcome>>,
@@ -580,7 +583,7 @@ impl GroupCoordinatorShard {
         }
     }
 
-    /// Returns how many groups and offsets the shard has.
+    /// Returns the number of groups and the number of committed offsets.
     pub fn size(&self) -> (usize, usize) {
         (self.groups.len(), self.offsets.len())
     }

@@ -1,21 +1,22 @@
-//! The shard's deadlines. The runtime sleeps until the first one, whatever its purpose.
+//! The group shard's timers. The runtime sleeps until the earliest deadline.
 
 use std::collections::{BTreeSet, HashMap};
 
 use strandline_common::ids::Timestamp;
 
-/// The purpose of a deadline.
+/// Identifies a timer.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub(super) enum CoordinatorTimerKey {
-    /// The end of a member's session, or of the time to use a pending id.
+    /// The expiry of a member's session, or of a pending member ID.
     Session { group_id: String, member_id: String },
-    /// The end of a join phase.
+    /// The timeout of a rebalance's join phase.
     Join { group_id: String },
-    /// The end of the time for SyncGroup.
+    /// The timeout for members to send SyncGroup.
     Sync { group_id: String },
-    /// The end of the time in which a member of a consumer group gives partitions up, or a classic member joins again.
+    /// The timeout for a member to revoke its partitions or tasks, or for a classic member of a consumer group to
+    /// rejoin.
     Revocation { group_id: String, member_id: String, epoch: i32 },
-    /// A consumer group gets a new target assignment.
+    /// The time at which a group's delayed target assignment is computed.
     Assignment { group_id: String },
 }
 
@@ -48,7 +49,7 @@ impl CoordinatorTimers {
         }
     }
 
-    /// Returns the first deadline.
+    /// Returns the earliest deadline.
     pub(super) fn next(&self) -> Option<Timestamp> {
         self.order.first().map(|(deadline, _)| *deadline)
     }

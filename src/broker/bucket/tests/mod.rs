@@ -1,11 +1,11 @@
-//! Tests of several modules together.
+//! Tests that span several modules.
 //!
 //! | file | what it checks |
 //! |---|---|
 //! | `simulation` | the protocol, with several writers and readers on the store of `slow_store` |
 //! | `small_disk` | eviction, and files that are only partly cached |
-//! | `states` | that the store has a state that the files really had |
-//! | `traps` | single faults of the store and of its objects |
+//! | `states` | that recovery yields a state that the file system actually passed through |
+//! | `traps` | individual store faults and damaged objects |
 
 mod simulation;
 mod slow_store;
@@ -31,7 +31,7 @@ use crate::{BucketError, BucketOptions, ObjectStoreFs};
 
 const URL: &str = "s3://shop/events";
 
-/// A store in memory, and the options of a machine that uses it.
+/// An in-memory object store with fault injection, and the options for opening a data directory in it.
 struct Site {
     objects: Arc<InMemory>,
     faulty: FaultyStore,
@@ -68,7 +68,7 @@ impl Site {
         ObjectStoreFs::read(self.options.clone()).unwrap().unwrap().0
     }
 
-    /// Returns the names of the objects in a folder, in order.
+    /// Returns the sorted names of the objects under a prefix.
     fn names(&self, prefix: &str) -> Vec<String> {
         let listed: Vec<_> = wait(self.objects.list(Some(&format!("events/{prefix}").into())).try_collect()).unwrap();
         listed.iter().map(|object| object.location.as_ref()["events/".len()..].to_owned()).collect()
@@ -96,7 +96,7 @@ fn append(fs: &dyn FileSystem, name: &str, bytes: &[u8]) {
     file.write_at(file.len().unwrap(), &mut [IoSlice::new(bytes)]).unwrap();
 }
 
-/// Appends, and waits for the round.
+/// Appends to a file, and waits until the write is uploaded.
 fn store(bucket: &ObjectStoreFs, name: &str, bytes: &[u8]) -> std::io::Result<()> {
     append(bucket, name, bytes);
     wait(bucket.stored())

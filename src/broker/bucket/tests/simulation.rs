@@ -1,13 +1,14 @@
-//! Several writers and readers run the real protocol on one store, with crashes, long pauses, lost answers, late requests, and
-//! lists that are not atomic.
+//! Runs the real protocol with several writers and readers on one store, under crashes, long pauses, lost responses,
+//! delayed requests and non-atomic listings.
 //!
-//! Each round writes its own number into the file `round`, and the rounds form a tree by the state that each has continued.
+//! Each round writes its own number to the file `round`. The rounds form a tree, in which a round's parent is the state
+//! that it built on.
 //!
-//! Rules that are checked
-//!   - All confirmed rounds, and all that a reader was certain of, lie on one path of that tree.
-//!   - After each change of the store, a new start would load all confirmed rounds, with the right bytes.
-//!   - A reader that is certain has all rounds that were confirmed before it began.
-//!   - A writer ends only because of its successor.
+//! Invariants
+//! - All confirmed rounds, and all rounds that a reader reported as `Certain`, lie on one path through that tree.
+//! - After every change to the store, a new broker would load all confirmed rounds with the correct content.
+//! - A `Certain` read includes every round that was confirmed before the read started.
+//! - A writer fails only because a successor fenced it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -31,7 +32,7 @@ const LIMITS: UploadRoundLimits =
 const STEPS: usize = 1500;
 const SEEDS: u64 = 100;
 
-/// A step of the protocol that is left out, or comes too early.
+/// A deliberate protocol bug, such as an omitted or reordered step, which the simulation must detect.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Flaw {
     ConfirmsWithoutReadingTheNextClaim,
@@ -45,12 +46,12 @@ enum Flaw {
     DeletesChangesWithTheirCheckpoint,
 }
 
-/// The files of a data dir, each with its id.
+/// The ID and content of each file, by name.
 type Files = BTreeMap<String, (FileId, Vec<u8>)>;
 
-/// What the oracle knows.
+/// The test oracle's state.
 struct History {
-    /// For each round the one that it continues, and its files. Round 0 is the empty data dir.
+    /// Each round's parent and files. Round 0 is the empty data directory.
     rounds: Vec<(usize, Files)>,
     /// The newest round that must never be lost.
     certain: usize,
@@ -78,7 +79,7 @@ impl History {
     }
 }
 
-/// Returns the round of a table. Its file is too small for a chunk.
+/// Returns the round number stored in a manifest. The `round` file is too small for a chunk, so it is always inline.
 fn round_of(table: &DataDirManifest) -> usize {
     let Some(DataDirManifestEntry::File(id)) = table.names.get("round") else { return 0 };
     let bytes = table.files[id].tail.concat();
@@ -91,7 +92,7 @@ struct Actor {
     line: Line,
     history: Arc<Mutex<History>>,
     flaw: Option<Flaw>,
-    /// Whether it has its claim.
+    /// Whether the actor has claimed an epoch.
     has_claim: bool,
 }
 
@@ -166,7 +167,7 @@ impl Actor {
         self.history.lock().require(is_fenced, &format!("a writer has ended: {cause}"));
     }
 
-    /// Does what the start and the rounds of a data dir do.
+    /// Mirrors the startup and the upload rounds of a real data directory.
     async fn start(&mut self) -> Result<(), BucketErrorKind> {
         let early = if self.has(Flaw::LoadsBeforeItClaims) { protocol::read(&self.line).await.ok() } else { None };
         let claim = WriterEpochClaim::take(self, format!("{:?}", self.line.actor).into()).await?;
@@ -179,7 +180,7 @@ impl Actor {
         if self.has(Flaw::DeletesLeftoversBeforeItsCheckpoint) {
             protocol::delete(self, &claim.leftovers(self, &chunks).await?).await?;
         }
-        // With this flaw, the only reading of the next claim is that before the write.
+        // With this flaw, the next claim is read only before the write, so hide it from the regular check.
         let has_early_check = self.has(Flaw::ReadsTheNextClaimBeforeTheJournalIsWritten);
         let blind = ActorWithoutReads(self.clone());
         let objects: &dyn ObjectStoreOperations = if has_early_check { &blind } else { self };
@@ -234,7 +235,7 @@ impl Actor {
         Ok(())
     }
 
-    /// Makes the round after `parent`: a file grows or is created, and another may be removed.
+    /// Generates the round after `parent`: one file grows or is created, and another may be removed.
     fn change(&self, parent: usize) -> (usize, DataDirChangeSet, Files) {
         let [grown, removed, len] = [self.below(3), self.below(9), 1 + self.below(14)];
         let mut history = self.history.lock();
@@ -255,7 +256,7 @@ impl Actor {
         (round, change_set, files)
     }
 
-    /// Checks what a start would load at this moment.
+    /// Checks the state that a broker would load if it started now.
     async fn inspect(&self) -> Result<(), String> {
         let table = match protocol::read(self).await {
             Ok(JournalReadOutcome::Certain(table) | JournalReadOutcome::Uncertain(table, _)) => table,
@@ -281,7 +282,7 @@ impl Actor {
     }
 }
 
-/// An actor that finds no claims.
+/// An actor whose reads return nothing, so that it never sees a claim.
 struct ActorWithoutReads(Actor);
 
 impl ObjectStoreOperations for ActorWithoutReads {
@@ -310,7 +311,7 @@ impl ObjectStoreOperations for ActorWithoutReads {
     }
 }
 
-/// Runs one seed. Returns how many rounds were made, or the rule that was broken.
+/// Runs one seed. Returns the number of rounds, or the violated invariant.
 fn run(seed: u64, flaw: Option<Flaw>) -> Result<usize, String> {
     let store = Arc::new(Mutex::new(SlowStore::new(seed)));
     let history = Arc::new(Mutex::new(History { rounds: vec![(0, Files::new())], certain: 0, violation: None }));
@@ -321,7 +322,7 @@ fn run(seed: u64, flaw: Option<Flaw>) -> Result<usize, String> {
         has_claim: false,
     };
     let below = |end| store.lock().dice.below(end);
-    // Each actor is paused until a step. Its requests wait as well.
+    // Each actor's future, and the step until which the actor and its requests are paused.
     let mut actors: Vec<(Option<BoxFuture<'static, ()>>, usize)> = Vec::new();
     for step in 0..STEPS {
         let number = Some(actors.len());

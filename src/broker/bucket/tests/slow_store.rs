@@ -1,6 +1,7 @@
-//! A store whose requests take effect, and are answered, only when a simulation says so.
+//! A simulated object store whose requests execute and complete only when the simulation advances them.
 //!
-//! A request may take effect again much later, as a repeated one does whose first attempt was only slow. A list takes many steps.
+//! A write may execute a second time much later, like a slow first attempt that arrives after its retry. A listing
+//! takes one step per object.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
@@ -14,7 +15,7 @@ use tokio::sync::oneshot;
 use crate::names::ObjectName;
 use crate::protocol::{ObjectStoreFuture, ObjectStoreOperations};
 
-/// Random numbers by a seed.
+/// A seeded random number generator.
 #[derive(Debug)]
 pub(super) struct Dice(pub(super) u64);
 
@@ -35,9 +36,9 @@ pub(super) enum Request {
     Put(ObjectName, Bytes),
     Create(ObjectName, Bytes),
     Delete(ObjectName),
-    /// The folder, the objects that it has looked for, and those that it has found.
+    /// An ordered listing: the prefix, the objects visited so far, and the results.
     List(&'static str, BTreeSet<ObjectName>, Vec<(ObjectName, u64)>),
-    /// A list in no order may miss all objects but those that existed at its start.
+    /// An unordered listing: the objects left to visit, and the results. It misses objects created after it started.
     ListOf(Vec<ObjectName>, Vec<(ObjectName, u64)>),
 }
 
@@ -48,12 +49,12 @@ enum Response {
     Listed(Vec<(ObjectName, u64)>),
 }
 
-/// A request on its way.
+/// A request in flight.
 #[derive(Debug)]
 pub(super) struct InFlightRequest {
-    /// The actor that waits for it; `None` for the late copy of a request.
+    /// The actor waiting for the response, or `None` for a delayed duplicate.
     pub(super) actor: Option<usize>,
-    /// For how many steps it is held up.
+    /// The number of steps before the request may advance.
     pub(super) delay: usize,
     request: Request,
     sender: Option<oneshot::Sender<Response>>,
@@ -64,7 +65,7 @@ pub(super) struct SlowStore {
     pub(super) objects: BTreeMap<ObjectName, Bytes>,
     pub(super) flights: Vec<InFlightRequest>,
     pub(super) dice: Dice,
-    /// With lists in no order, a checkpoint is not written again late: see `protocol`.
+    /// If listings are unordered, checkpoint writes are never duplicated, as `protocol` requires.
     has_ordered_lists: bool,
 }
 
@@ -74,7 +75,7 @@ impl SlowStore {
         SlowStore { objects: BTreeMap::new(), flights: Vec::new(), dice: Dice(seed), has_ordered_lists }
     }
 
-    /// Lets a request go on by one step. Returns whether it may have changed the store.
+    /// Advances a request by one step. Returns whether it may have changed the store.
     pub(super) fn advance(&mut self, index: usize) -> bool {
         let InFlightRequest { actor, request, sender, .. } = self.flights.swap_remove(index);
         let is_write = matches!(request, Request::Put(..) | Request::Create(..) | Request::Delete(_));
@@ -95,18 +96,18 @@ impl SlowStore {
         if self.dice.one_in(6) { self.dice.below(60) } else { 0 }
     }
 
-    /// Returns the answer, or what is left of the request.
+    /// Executes one step of a request. Returns the response, or the unfinished request as `Err`.
     fn apply(&mut self, request: Request) -> Result<Response, Request> {
         match request {
             Request::Get(object) => Ok(Response::Bytes(self.objects.get(&object).cloned())),
             Request::Put(object, bytes) => Ok(Response::Done(self.objects.insert(object, bytes).is_none())),
-            // A conflict with another request creates nothing.
+            // A conflict with a concurrent request can fail the write without creating the object.
             Request::Create(object, _) if self.objects.contains_key(&object) || self.dice.one_in(8) => {
                 Ok(Response::Done(false))
             }
             Request::Create(object, bytes) => {
                 self.objects.insert(object, bytes);
-                // If the answer is lost, the next attempt is refused.
+                // Simulate a lost response: the retry finds the object and reports a conflict.
                 Ok(Response::Done(!self.dice.one_in(4)))
             }
             Request::Delete(object) => Ok(Response::Done(self.objects.remove(&object).is_some())),
@@ -130,7 +131,7 @@ impl SlowStore {
         }
     }
 
-    /// Returns the objects in a folder after one.
+    /// Returns the objects under `prefix` that sort after `last`.
     fn after(&self, prefix: &'static str, last: Option<ObjectName>) -> impl Iterator<Item = ObjectName> {
         let later = self.objects.range((last.map_or(Bound::Unbounded, Bound::Excluded), Bound::Unbounded));
         later.map(|(object, _)| *object).filter(move |object| is_in(*object, prefix))
@@ -141,16 +142,16 @@ fn is_in(object: ObjectName, prefix: &str) -> bool {
     matches!((object, prefix), (ObjectName::Journal(_), "journal") | (ObjectName::Chunk(_), "chunks"))
 }
 
-/// The requests of one actor.
+/// One actor's connection to the store.
 #[derive(Clone)]
 pub(super) struct Line {
     pub(super) store: Arc<Mutex<SlowStore>>,
-    /// `None` if each request is answered at once, from the objects as they are.
+    /// `None` to answer reads immediately from the store's current state.
     pub(super) actor: Option<usize>,
 }
 
 impl Line {
-    /// Sends a request, which has its effect even if nothing waits for the answer.
+    /// Sends a request without waiting for the response. The request still takes effect.
     pub(super) fn post(&self, request: Request) {
         drop(self.send(request));
     }

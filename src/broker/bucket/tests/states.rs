@@ -1,5 +1,5 @@
-//! The same changes go to a data dir in a store and to a disk in memory. After each kill, the next start must have one of the
-//! states of that disk: that of the last confirmed round, or a later one.
+//! Applies the same operations to an object store data directory and to an in-memory reference file system. After each
+//! kill, the recovered state must match the reference as of the last confirmed round or later.
 
 use std::collections::BTreeMap;
 use std::io::{self, IoSlice};
@@ -24,7 +24,7 @@ enum Step {
     MakeFolder(usize),
     RenameFolder(usize),
     RemoveFolder(usize),
-    /// Lets a round begin, while the changes go on.
+    /// Requests a round without waiting for it.
     Hurry,
     Store,
     Kill,
@@ -48,7 +48,7 @@ fn step() -> impl Strategy<Value = Step> {
     ]
 }
 
-/// Each name with the length and the CRC of its file; `None` for a folder.
+/// The length and CRC of each file by name, or `None` for a directory.
 type State = BTreeMap<String, Option<(usize, u32)>>;
 
 fn state(fs: &dyn FileSystem, dir: &Path) -> State {
@@ -66,15 +66,15 @@ fn state(fs: &dyn FileSystem, dir: &Path) -> State {
     found
 }
 
-/// Makes one change in the data dir `root`. `number` makes its bytes unique.
+/// Applies one operation to the directory `root`. `number` is the fill byte, which distinguishes the writes.
 fn apply(fs: &dyn FileSystem, root: &Path, step: &Step, number: u8) -> io::Result<()> {
     let file = |index: usize| root.join(FILES[index]);
     let folder = |index: usize| root.join(FOLDERS[index]);
     let exists = |path: &Path| fs.stat(path).unwrap().is_some();
     match *step {
-        // The disk in memory does not check this.
+        // The in-memory file system does not check that the parent directory exists.
         Step::Append(index, _) | Step::Replace(index, _) if !exists(file(index).parent().unwrap()) => Ok(()),
-        // A file is created in a step of its own.
+        // Create the file in a separate step, so that each step is atomic.
         Step::Append(index, _) if !exists(&file(index)) => fs.open(&file(index), OpenMode::Create).map(drop),
         Step::Append(index, len) => {
             let file = fs.open(&file(index), OpenMode::Create)?;
@@ -94,7 +94,7 @@ fn apply(fs: &dyn FileSystem, root: &Path, step: &Step, number: u8) -> io::Resul
     }
 }
 
-/// Returns a disk that has had these changes.
+/// Returns a reference file system with these operations applied.
 fn disk_after(changes: &[(Step, u8)]) -> MemoryFs {
     let disk = MemoryFs::new();
     disk.create_dir_all(Path::new("/data")).unwrap();
@@ -115,7 +115,7 @@ proptest! {
         site.options.cache_bytes = if has_cache { u64::MAX } else { 0 };
         let (url, root) = (Path::new(URL), Path::new("/data"));
         let (mut bucket, mut disk) = (site.open(), disk_after(&[]));
-        // The changes so far, the state after each of them, and how many are confirmed.
+        // The operations so far, the state after each one, and the number that are confirmed.
         let (mut changes, mut states, mut confirmed) = (Vec::new(), vec![State::new()], 0);
         for (number, step) in (1..).zip(steps.into_iter().chain([Step::Kill])) {
             match step {

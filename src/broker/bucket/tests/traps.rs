@@ -1,4 +1,4 @@
-//! Single faults of the store and of its objects, with the real requests and rounds.
+//! Tests the real client and upload rounds against individual store faults and damaged objects.
 
 use std::io::{self, IoSlice};
 use std::sync::Arc;
@@ -19,7 +19,7 @@ use crate::{BucketErrorKind, ObjectStoreFs};
 const MIB: usize = 1 << 20;
 const FIRST_CHECKPOINT: &str = "journal/0000000001-0000000000.checkpoint";
 
-/// Runs `work` while the clock of a site runs as fast as it can. Returns the result, and how much time has passed.
+/// Runs `work` while fast-forwarding the fixture's clock. Returns the result and the simulated time that elapsed.
 fn with_fast_clock<T: Send>(site: &mut Site, work: impl FnOnce(&Site) -> T + Send) -> (T, Duration) {
     let clock = ManualClock::new(0);
     site.options.clock = clock.clone();
@@ -33,7 +33,7 @@ fn with_fast_clock<T: Send>(site: &mut Site, work: impl FnOnce(&Site) -> T + Sen
     })
 }
 
-/// Counts the requests with this name from now on.
+/// Starts counting store requests of the given type, such as `get` or `put`.
 pub(super) fn count(site: &Site, name: &'static str) -> Arc<AtomicUsize> {
     let count = Arc::new(AtomicUsize::new(0));
     let counted = count.clone();

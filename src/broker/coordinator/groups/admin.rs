@@ -7,76 +7,76 @@ use strandline_protocol::ErrorCode;
 use super::classic::group::{ClassicGroup, ClassicGroupState};
 use super::kind::GroupOperations;
 
-/// A group for the response of DescribeGroups.
+/// A group in a DescribeGroups response.
 #[derive(Debug, Clone, PartialEq)]
 pub struct DescribedGroup {
-    /// GROUP_ID_NOT_FOUND if there is no such group (the API reports this only from version 6 on).
+    /// GROUP_ID_NOT_FOUND if the group does not exist. The API reports this only in version 6 and later.
     pub error: ErrorCode,
-    /// Its id.
+    /// The group ID.
     pub group_id: String,
-    /// Its state; Dead if there is no such group.
+    /// The group's state, or `Dead` if the group does not exist.
     pub state: ClassicGroupState,
-    /// Its protocol type; empty if it never had members.
+    /// The protocol type. Empty if the group has never had members.
     pub protocol_type: String,
-    /// The protocol that was chosen; empty unless the group is stable.
+    /// The selected protocol. Empty unless the group is stable.
     pub protocol_name: String,
-    /// Its members.
+    /// The group's members.
     pub members: Vec<DescribedMember>,
 }
 
-/// A member for the response of DescribeGroups.
+/// A member in a DescribeGroups response.
 #[derive(Debug, Clone, PartialEq)]
 pub struct DescribedMember {
-    /// Its id.
+    /// The member ID.
     pub member_id: String,
-    /// Its `group.instance.id`, if it is a static member.
+    /// The `group.instance.id` of a static member.
     pub group_instance_id: Option<String>,
     /// The client's `client.id`.
     pub client_id: String,
-    /// The address of the client.
+    /// The client's address.
     pub client_host: String,
-    /// Its metadata under the chosen protocol; empty unless the group is stable.
+    /// The member's metadata for the selected protocol. Empty unless the group is stable.
     pub metadata: Bytes,
-    /// Its assignment.
+    /// The member's assignment.
     pub assignment: Bytes,
 }
 
-/// A group for the response of ListGroups.
+/// A group in a ListGroups response.
 #[derive(Debug, Clone, PartialEq)]
 pub struct ListedGroup {
-    /// Its id.
+    /// The group ID.
     pub group_id: String,
-    /// Its protocol type; empty if it never had members.
+    /// The protocol type. Empty if the group has never had members.
     pub protocol_type: String,
-    /// Kafka's name for its state.
+    /// Kafka's name for the group's state.
     pub state: &'static str,
-    /// Kafka's name for its type.
+    /// Kafka's name for the group's type.
     pub group_type: &'static str,
 }
 
-/// A group with what it has read, for metrics.
+/// A group's state and committed offsets, for metrics.
 #[derive(Debug, Clone, PartialEq)]
 pub struct GroupMetricsSnapshot {
-    /// Its id.
+    /// The group ID.
     pub group_id: String,
-    /// Kafka's name for its state.
+    /// Kafka's name for the group's state.
     pub state: &'static str,
-    /// The number of its members.
+    /// The number of members.
     pub members: usize,
-    /// Its committed offsets by topic and partition.
+    /// The committed offset of each partition.
     pub offsets: Vec<(TopicPartition, Offset)>,
 }
 
 /// The result of DeleteGroups for one group.
 #[derive(Debug, Clone, PartialEq)]
 pub struct DeleteGroupOutcome {
-    /// Its id.
+    /// The group ID.
     pub group_id: String,
     /// The error, if any.
     pub error: ErrorCode,
 }
 
-/// Describes a group, or reports that there is none.
+/// Describes a group, or reports GROUP_ID_NOT_FOUND if `group` is `None`.
 pub(crate) fn describe(group_id: &str, group: Option<&ClassicGroup>) -> DescribedGroup {
     let Some(group) = group else {
         return DescribedGroup {
@@ -107,7 +107,8 @@ pub(crate) fn describe(group_id: &str, group: Option<&ClassicGroup>) -> Describe
     }
 }
 
-/// Returns the group for a list if it passes the filters. Case does not matter, and an empty filter accepts all groups.
+/// Returns the group's ListGroups entry if it matches both filters. Matching is case-insensitive, and an empty filter
+/// matches every group.
 pub(crate) fn list(group: &dyn GroupOperations, states: &[String], types: &[String]) -> Option<ListedGroup> {
     let passes =
         |filter: &[String], word: &str| filter.is_empty() || filter.iter().any(|w| w.trim().eq_ignore_ascii_case(word));

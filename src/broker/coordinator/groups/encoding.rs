@@ -1,17 +1,17 @@
-//! What the records of consumer, share and streams groups have in common: their keys, and the epoch of the target
-//! assignment. Only the key's type says which kind of group a record is for.
+//! Record encodings shared by consumer, share and streams groups: the keys, and the target assignment epoch. Only the
+//! key type identifies which kind of group a record belongs to.
 
 use bytes::Bytes;
 use strandline_common::ids::Timestamp;
 use strandline_protocol::{DecodeError, EncodeError, Message, Str, message};
 
 message! {
-    /// The key of records that exist once for each group.
+    /// The key of a per-group record.
     GroupKey (versions 0) {
         group_id: Str,
     }
 
-    /// The key of records that exist for each member, or for each regular expression.
+    /// The key of a per-member or per-regular-expression record.
     MemberKey (versions 0) {
         group_id: Str,
         member_id: Str,
@@ -24,17 +24,17 @@ message! {
     }
 }
 
-/// Returns the key of a record that exists once for each group.
+/// Encodes the key of a per-group record.
 pub(super) fn group_key(group_id: &str) -> Result<Bytes, EncodeError> {
     GroupKey { group_id: group_id.into() }.to_bytes(0)
 }
 
-/// Returns the key of a member's record.
+/// Encodes the key of a per-member record.
 pub(super) fn member_key(group_id: &str, member_id: &str) -> Result<Bytes, EncodeError> {
     MemberKey { group_id: group_id.into(), member_id: member_id.into() }.to_bytes(0)
 }
 
-/// Returns the group and the member in a key. The member is empty unless the key is `is_member_key`.
+/// Decodes the group ID and member ID from a key. The member ID is empty unless `is_member_key` is set.
 pub(super) fn ids_of(key: Bytes, is_member_key: bool) -> Result<(String, String), DecodeError> {
     match is_member_key {
         true => MemberKey::from_bytes(key, 0).map(|key| (key.group_id.into(), key.member_id.into())),
@@ -42,7 +42,7 @@ pub(super) fn ids_of(key: Bytes, is_member_key: bool) -> Result<(String, String)
     }
 }
 
-/// Returns a record's value as bytes.
+/// Encodes a record's value.
 pub(super) fn bytes_of<M: Message>(value: Option<M>) -> Result<Option<Bytes>, EncodeError> {
     value.map(|value| value.to_bytes_with_version(0)).transpose()
 }

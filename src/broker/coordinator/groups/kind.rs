@@ -1,4 +1,4 @@
-//! The common interface of all group types: they commit offsets, are listed, expire and are deleted.
+//! The interface shared by all group types, for committing offsets, listing, expiry and deletion.
 //!
 //! To add a type, implement [`GroupOperations`] in a module beside `classic` and add a variant to [`Group`].
 
@@ -25,65 +25,65 @@ pub(crate) enum Group {
     Streams(StreamsGroup),
 }
 
-/// When the offsets of a group begin to expire.
+/// The point from which a group's offset retention is measured.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum OffsetExpirationCondition {
-    /// Not in the current state of the group.
+    /// Offsets do not expire in the group's current state.
     Never,
-    /// At their commit.
+    /// Retention is measured from each offset's commit time.
     SinceCommit,
-    /// When the group became empty.
+    /// Retention is measured from this time, when the group became empty.
     Since(Timestamp),
 }
 
-/// What the code for offsets, lists and clean-up needs from a group.
+/// The operations that offset management, listing and cleanup need from a group of any type.
 pub(crate) trait GroupOperations {
-    /// Returns its id.
+    /// Returns the group ID.
     fn id(&self) -> &str;
 
-    /// Returns Kafka's name for its type.
+    /// Returns Kafka's name for the group's type.
     fn type_name(&self) -> &'static str;
 
-    /// Returns Kafka's name for its state.
+    /// Returns Kafka's name for the group's state.
     fn state_name(&self) -> &'static str;
 
-    /// Returns the protocol type of its members; empty if it never had any.
+    /// Returns the members' protocol type, or an empty string if the group has never had members.
     fn protocol_type_name(&self) -> &str;
 
-    /// Checks whether the group accepts a commit. In a transaction, a rebalance does not matter.
+    /// Checks whether the group accepts an offset commit. Transactional commits are accepted even during a rebalance.
     ///
     /// # Errors
-    /// The error that the client gets.
+    /// The error code for the client.
     fn check_commit(&self, request: &CommitOffsetsRequest, is_transactional: bool) -> Result<(), ErrorCode>;
 
     /// Checks whether a member with this epoch may read the group's offsets.
     ///
     /// # Errors
-    /// The error that the client gets.
+    /// The error code for the client.
     fn check_fetch(&self, member_id: &str, epoch: i32) -> Result<(), ErrorCode>;
 
-    /// Checks whether offsets of topics without a subscription may be deleted.
+    /// Checks whether the group allows deleting the offsets of topics that it does not subscribe to.
     ///
     /// # Errors
-    /// The error that the client gets.
+    /// The error code for the client.
     fn check_delete_offsets(&self) -> Result<(), ErrorCode>;
 
     /// Checks whether the group may be deleted.
     ///
     /// # Errors
-    /// The error that the client gets.
+    /// The error code for the client.
     fn check_delete(&self) -> Result<(), ErrorCode>;
 
-    /// Returns whether a member subscribes to a topic.
+    /// Returns whether any member subscribes to `topic`.
     fn subscribes_to(&self, topic: &str) -> bool;
 
-    /// Returns when its offsets begin to expire.
+    /// Returns the point from which offset retention is measured.
     fn expiry(&self) -> OffsetExpirationCondition;
 
-    /// Returns the number of its members.
+    /// Returns the number of members.
     fn member_count(&self) -> usize;
 
-    /// Returns whether the group has no members, so that it is deleted together with its last offset.
+    /// Returns whether the group has no members. An empty group is deleted together with its last offset.
     fn is_empty(&self) -> bool;
 
     /// Returns the records that delete the group.
@@ -150,7 +150,7 @@ impl GroupOperations for ClassicGroup {
     fn check_delete_offsets(&self) -> Result<(), ErrorCode> {
         match self.state() {
             ClassicGroupState::Dead => Err(ErrorCode::GROUP_ID_NOT_FOUND),
-            // Only the subscriptions of consumers can be read.
+            // The coordinator cannot decode the subscriptions of other protocol types.
             ClassicGroupState::Stable
             | ClassicGroupState::PreparingRebalance
             | ClassicGroupState::CompletingRebalance

@@ -1,6 +1,7 @@
-//! Groups: [`classic`], [`consumer`] (KIP-848), [`share`] (KIP-932) and [`streams`] groups (KIP-1071), the common interface of
-//! all types (`kind`), the [`offsets`] that they commit (`pending` in transactions, `replicated` as readers see them), and
-//! [`admin`]istrative requests.
+//! The group types: [`classic`], [`consumer`] (KIP-848), [`share`] (KIP-932) and [`streams`] (KIP-1071).
+//!
+//! `kind` defines their common interface, and [`admin`] handles administrative requests. [`offsets`] stores committed
+//! offsets, `pending` holds offsets in open transactions, and `replicated` hides unreplicated commits from readers.
 
 pub mod admin;
 pub mod classic;

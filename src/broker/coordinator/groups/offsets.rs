@@ -1,19 +1,22 @@
-//! The offsets of groups: commit, fetch, delete, expiry.
+//! Committed group offsets: commit, fetch, deletion and expiry.
 //!
-//! Rules of a commit
-//!   no such group      created for a commit without a generation (a simple consumer, an administrator); otherwise
-//!                      GROUP_ID_NOT_FOUND (which the API reports as ILLEGAL_GENERATION before version 9)
-//!   an empty group     accepts commits without a generation
-//!   a member           must send its id and the current generation. While the assignment is awaited, it gets
-//!                      REBALANCE_IN_PROGRESS
-//!   in a transaction   the member and its generation are checked only if they are given, and a rebalance does not matter
-//!   metadata           at most offset.metadata.max.bytes long (Java counts UTF-16 units), otherwise
-//!                      OFFSET_METADATA_TOO_LARGE
+//! Commit rules
+//! - A commit without a generation, as sent by a simple consumer or an administrator, creates the group if necessary.
+//!   Any other commit to an unknown group gets GROUP_ID_NOT_FOUND, which the API reports as ILLEGAL_GENERATION before
+//!   version 9.
+//! - An empty group accepts commits without a generation.
+//! - A member must send its ID and the current generation. It gets REBALANCE_IN_PROGRESS while the group is waiting for
+//!   the leader's assignment.
+//! - In a transaction, the member ID and generation are checked only if they are present, and a rebalance does not
+//!   block the commit.
+//! - Metadata longer than `offset.metadata.max.bytes`, counted in UTF-16 units as in Java, gets
+//!   OFFSET_METADATA_TOO_LARGE.
 //!
-//! An offset expires offsets.retention.minutes
-//!   after its group became empty, if the group had members;
-//!   after its commit, if the group never had members, or if its current consumers no longer subscribe to the topic.
-//! A group with neither members nor offsets is deleted at the same time.
+//! An offset expires after `offsets.retention.minutes`, measured from
+//! - when the group became empty, if the group had members;
+//! - the commit, if the group never had members or its consumers no longer subscribe to the topic.
+//!
+//! A group without members is deleted together with its last offset.
 
 use std::collections::BTreeMap;
 
@@ -35,48 +38,48 @@ pub struct CommittedOffset {
     pub leader_epoch: LeaderEpoch,
     /// The client's metadata for the offset.
     pub metadata: String,
-    /// When it was committed.
+    /// When the offset was committed.
     pub commit_timestamp: Timestamp,
-    /// When it expires, if the commit request set this (versions 2 to 4 of the API could).
+    /// An explicit expiry time, which only OffsetCommit versions 2 to 4 can set.
     pub expire_timestamp: Option<Timestamp>,
-    /// The topic's id; zero if the commit did not contain it.
+    /// The topic ID, or zero if the commit did not include it.
     pub topic_id: Uuid,
 }
 
 /// An OffsetCommit request.
 #[derive(Debug, Clone)]
 pub struct CommitOffsetsRequest {
-    /// The group.
+    /// The group ID.
     pub group_id: String,
-    /// The member's generation; -1 for none.
+    /// The member's generation or epoch, or -1 if the sender is not a member.
     pub generation_id: i32,
-    /// The member; empty for none.
+    /// The member ID, or empty if the sender is not a member.
     pub member_id: String,
-    /// Its `group.instance.id`, if it is a static member.
+    /// The `group.instance.id` of a static member.
     pub group_instance_id: Option<String>,
-    /// Whether the version of the request can contain the epoch of a consumer group's member.
+    /// Whether the request version supports the member epochs of consumer groups.
     pub knows_member_epochs: bool,
-    /// How long the offsets are kept, in milliseconds; -1 for the broker's config.
+    /// The offset retention in milliseconds, or -1 to use the broker's setting.
     pub retention_time_ms: i64,
-    /// What to commit.
+    /// The offsets to commit.
     pub topics: Vec<TopicOffsetCommit>,
 }
 
-/// One topic of a commit.
+/// The offsets to commit for one topic.
 #[derive(Debug, Clone)]
 pub struct TopicOffsetCommit {
-    /// The topic.
+    /// The topic name.
     pub name: String,
-    /// Its id; zero if unknown.
+    /// The topic ID, or zero if unknown.
     pub topic_id: Uuid,
-    /// Its partitions.
+    /// The offsets to commit, by partition.
     pub partitions: Vec<PartitionOffsetCommit>,
 }
 
-/// One partition of a commit.
+/// The offset to commit for one partition.
 #[derive(Debug, Clone)]
 pub struct PartitionOffsetCommit {
-    /// The partition.
+    /// The partition index.
     pub partition: i32,
     /// The next offset to read.
     pub offset: Offset,
@@ -86,7 +89,7 @@ pub struct PartitionOffsetCommit {
     pub metadata: Option<String>,
 }
 
-/// Errors by partition, topic by topic, in the request's order.
+/// An error code for each partition, grouped by topic, in request order.
 pub type PartitionErrors = Vec<(String, Vec<(i32, ErrorCode)>)>;
 
 /// The response to OffsetCommit: an error code for each partition.
@@ -117,7 +120,7 @@ impl CommitOffsetsReply {
 /// The response to OffsetDelete.
 #[derive(Debug, Clone, PartialEq)]
 pub struct DeleteOffsetsReply {
-    /// The error of the whole request, if any. Then there are no topics.
+    /// The top-level error, if any. `topics` is empty on error.
     pub error: ErrorCode,
     /// The results by topic and partition, in the order of the request.
     pub topics: PartitionErrors,
@@ -128,19 +131,19 @@ pub struct DeleteOffsetsReply {
 pub enum OffsetFetchSelection {
     /// All committed offsets of the group.
     All,
-    /// These topics: name, id (zero if unknown), partitions.
+    /// The given partitions, as tuples of topic name, topic ID (zero if unknown) and partition indexes.
     Named(Vec<(String, Uuid, Vec<i32>)>),
 }
 
-/// The offsets of a topic by partition; `None` if nothing was committed.
+/// A topic's name and committed offsets by partition. An offset is `None` if nothing was committed.
 pub type FetchedTopicOffsets = (String, Vec<(i32, Option<CommittedOffset>)>);
 
 /// All committed offsets, by group, topic and partition.
 #[derive(Debug, Default, Clone, PartialEq)]
 pub(crate) struct OffsetStore {
-    /// The offsets as they are in the log.
+    /// The latest offsets in the log, including writes that are not yet replicated.
     groups: BTreeMap<String, BTreeMap<String, BTreeMap<i32, CommittedOffset>>>,
-    /// What readers see instead while a change is not replicated.
+    /// The earlier values that readers see until a change is replicated.
     replicated: LastReplicatedOffsetCommits,
 }
 
@@ -164,13 +167,13 @@ impl OffsetStore {
         }
     }
 
-    /// Lets readers see the current value of an offset until the write that changes it is replicated.
+    /// Keeps an offset's current value visible to readers until the write `changed_by` is replicated.
     pub(crate) fn keep(&mut self, group_id: &str, topic: &str, partition: i32, changed_by: CoordinatorWriteId) {
         let current = self.groups.get(group_id).and_then(|topics| topics.get(topic)?.get(&partition));
         self.replicated.keep((group_id, topic, partition), current, changed_by);
     }
 
-    /// Lets readers see the offsets of a write that is replicated.
+    /// Makes the offsets of a replicated write visible to readers.
     pub(crate) fn advance(&mut self, records: &[GroupRecord], changed_by: CoordinatorWriteId) {
         for record in records {
             if let GroupRecord::Offset { group_id, topic, partition, value } = record {
@@ -183,13 +186,13 @@ impl OffsetStore {
         self.groups.get(group_id)?.get(topic)?.get(&partition)
     }
 
-    /// Returns an offset as readers see it.
+    /// Returns the last replicated value of an offset.
     fn read(&self, group_id: &str, topic: &str, partition: i32) -> Option<&CommittedOffset> {
         let replicated = self.replicated.get(group_id, topic, partition);
         replicated.unwrap_or_else(|| self.get(group_id, topic, partition))
     }
 
-    /// Returns all offsets of a group as readers see them.
+    /// Returns the last replicated values of all of a group's offsets.
     fn read_all(&self, group_id: &str) -> BTreeMap<&str, BTreeMap<i32, &CommittedOffset>> {
         let mut topics: BTreeMap<&str, BTreeMap<i32, &CommittedOffset>> = BTreeMap::new();
         for (topic, partition, offset) in self.of_group(group_id) {
@@ -233,14 +236,14 @@ impl OffsetStore {
         self.groups.values().flat_map(|topics| topics.values()).map(BTreeMap::len).sum()
     }
 
-    /// Returns the offsets for the response to OffsetFetch, for one group.
+    /// Returns one group's offsets for an OffsetFetch response.
     pub(crate) fn fetch(&self, group_id: &str, topics: &OffsetFetchSelection) -> Vec<FetchedTopicOffsets> {
         match topics {
             OffsetFetchSelection::Named(topics) => topics
                 .iter()
                 .map(|(name, topic_id, partitions)| {
                     let matches_topic_id = |offset: &&CommittedOffset| {
-                        // If a topic was deleted and created again, it has another id, and its old offsets are invalid.
+                        // A recreated topic has a new ID, and the offsets of the old topic do not apply to it.
                         topic_id.is_zero() || offset.topic_id.is_zero() || offset.topic_id == *topic_id
                     };
                     let fetched = |p: &i32| (*p, self.read(group_id, name, *p).filter(matches_topic_id).cloned());
@@ -265,7 +268,7 @@ impl OffsetStore {
             .collect()
     }
 
-    /// Returns the records that delete all groups' offsets of deleted topics. `is_deleted` checks a topic's name and id.
+    /// Returns tombstones for every group's offsets of deleted topics. `is_deleted` receives a topic's name and ID.
     pub(crate) fn delete_topics(&self, is_deleted: impl Fn(&str, Uuid) -> bool) -> Vec<GroupRecord> {
         let ids = self.groups.keys();
         ids.flat_map(|group_id| {
@@ -302,7 +305,7 @@ impl OffsetStore {
         (reply, records)
     }
 
-    /// Returns the records that delete the expired offsets of a group, and whether no offsets are left.
+    /// Returns tombstones for a group's expired offsets, and whether the group has no offsets left afterwards.
     pub(crate) fn expire(
         &self,
         group: &dyn GroupOperations,
@@ -337,7 +340,7 @@ impl OffsetStore {
     }
 }
 
-/// Returns the response to an accepted commit, and its records.
+/// Builds the response and the records for an accepted commit.
 pub(crate) fn commit(
     request: CommitOffsetsRequest,
     now: Timestamp,
@@ -350,7 +353,7 @@ pub(crate) fn commit(
         let mut errors = Vec::with_capacity(topic.partitions.len());
         for partition in topic.partitions {
             let metadata = partition.metadata.unwrap_or_default();
-            // A UTF-16 unit takes at most three bytes, so only long texts must be counted.
+            // A string has no more UTF-16 units than UTF-8 bytes, so only long strings need to be counted.
             if metadata.len() > metadata_max && metadata.encode_utf16().count() > metadata_max {
                 errors.push((partition.partition, ErrorCode::OFFSET_METADATA_TOO_LARGE));
                 continue;

@@ -1,11 +1,12 @@
 //! Offsets that were committed in open transactions.
 //!
 //! Rules
-//!   the transaction commits   its offsets become the group's, whatever has happened to the group since
-//!   the transaction aborts    its offsets are dropped
-//!   a plain commit            of the same partition wins if it is later in the log: the pending offset is no longer
-//!                             applied. Until the transaction ends, the partition's offset still counts as unstable
-//!   a deletion                also removes the pending offsets
+//! - When the transaction commits, its offsets become the group's committed offsets, regardless of any later changes to
+//!   the group.
+//! - When the transaction aborts, its offsets are discarded.
+//! - A non-transactional commit of the same partition that is later in the log supersedes the pending offset. The
+//!   partition still counts as unstable until the transaction ends.
+//! - Deleting an offset also removes its pending offsets.
 
 use std::collections::BTreeMap;
 
@@ -17,7 +18,7 @@ use crate::records::GroupRecord;
 /// A group, a topic and a partition.
 pub(super) type GroupTopicPartition = (String, String, i32);
 
-/// The pending offsets by producer. `None`: a later commit has replaced the offset.
+/// Pending offsets by producer. `None` marks an offset that a later commit has superseded.
 #[derive(Debug, Default, Clone, PartialEq)]
 pub(crate) struct PendingTxnOffsets {
     producers: BTreeMap<ProducerId, BTreeMap<GroupTopicPartition, Option<CommittedOffset>>>,
@@ -28,7 +29,7 @@ pub(super) fn place(group_id: &str, topic: &str, partition: i32) -> GroupTopicPa
 }
 
 impl PendingTxnOffsets {
-    /// Adds an offset of a producer's transaction.
+    /// Adds an offset to a producer's open transaction.
     pub(crate) fn add(
         &mut self,
         producer_id: ProducerId,
@@ -39,7 +40,8 @@ impl PendingTxnOffsets {
         offsets.insert(place(group_id, topic, partition), Some(offset));
     }
 
-    /// Handles a plain commit (`replaced`) or a deletion of an offset.
+    /// Supersedes a partition's pending offsets after a non-transactional commit (`replaced`), or removes them after a
+    /// deletion.
     pub(crate) fn overrule(&mut self, group_id: &str, topic: &str, partition: i32, replaced: bool) {
         if self.producers.is_empty() {
             return;
@@ -55,7 +57,7 @@ impl PendingTxnOffsets {
         });
     }
 
-    /// Ends a producer's transaction. Returns the records that take effect.
+    /// Ends a producer's transaction. Returns the offset records to apply, which are none after an abort.
     pub(crate) fn end(&mut self, producer_id: ProducerId, committed: bool) -> Vec<GroupRecord> {
         let offsets = self.producers.remove(&producer_id).unwrap_or_default();
         let record = |((group_id, topic, partition), value): (GroupTopicPartition, Option<CommittedOffset>)| {
@@ -64,7 +66,7 @@ impl PendingTxnOffsets {
         offsets.into_iter().filter(|_| committed).filter_map(record).collect()
     }
 
-    /// Returns the records that delete the offsets of deleted topics. `is_deleted` checks a topic's name and id.
+    /// Returns tombstones for the pending offsets of deleted topics. `is_deleted` receives a topic's name and ID.
     pub(crate) fn delete_topics(&self, is_deleted: impl Fn(&str, Uuid) -> bool) -> impl Iterator<Item = GroupRecord> {
         let all = self.producers.values().flatten();
         let gone = all.filter(move |((_, topic, _), offset)| {
@@ -73,7 +75,7 @@ impl PendingTxnOffsets {
         gone.map(|((group_id, topic, partition), _)| GroupRecord::offset(group_id, topic, *partition, None))
     }
 
-    /// Returns whether a transaction with an offset of this partition is open.
+    /// Returns whether an open transaction has committed an offset for this group and partition.
     pub(crate) fn contains(&self, group_id: &str, topic: &str, partition: i32) -> bool {
         if self.producers.is_empty() {
             return false;
@@ -82,7 +84,7 @@ impl PendingTxnOffsets {
         self.producers.values().any(|offsets| offsets.contains_key(&place))
     }
 
-    /// Returns the topics and partitions of a group with pending offsets.
+    /// Returns the partitions for which a group has pending offsets.
     pub(crate) fn of_group(&self, group_id: &str) -> impl Iterator<Item = (&str, i32)> {
         let keys = self.producers.values().flat_map(BTreeMap::keys);
         let keys = keys.filter(move |(group, ..)| group == group_id);

@@ -1,7 +1,8 @@
-//! The offsets that readers see while a later change is not on all in-sync replicas.
+//! The offset values that readers see until a newer commit reaches all in-sync replicas.
 //!
-//! A change takes effect in the coordinator as soon as it is in the log, so that expiry and deletion respect it. If the
-//! leader fails, the change may be lost. So readers get the offset before it until all in-sync replicas have the change.
+//! The coordinator applies a change as soon as it is in the log, so that expiry and deletion take it into account. The
+//! change could still be lost if the leader fails, so readers see the previous value until all in-sync replicas have
+//! the change.
 
 use std::collections::BTreeMap;
 
@@ -9,7 +10,7 @@ use super::offsets::CommittedOffset;
 use super::pending::{GroupTopicPartition, place};
 use crate::CoordinatorWriteId;
 
-/// The offsets with a change that is not replicated yet.
+/// The last replicated value of each offset that has an unreplicated change.
 #[derive(Debug, Default, Clone, PartialEq)]
 pub(crate) struct LastReplicatedOffsetCommits {
     offsets: BTreeMap<GroupTopicPartition, LastReplicatedOffsetCommit>,
@@ -17,14 +18,15 @@ pub(crate) struct LastReplicatedOffsetCommits {
 
 #[derive(Debug, Clone, PartialEq)]
 struct LastReplicatedOffsetCommit {
-    /// The last replicated value; `None` if there is no offset.
+    /// The last replicated value, or `None` if the offset did not exist.
     offset: Option<CommittedOffset>,
-    /// The last change.
+    /// The most recent write to this offset.
     changed_by: CoordinatorWriteId,
 }
 
 impl LastReplicatedOffsetCommits {
-    /// Keeps the value of an offset that a write changes.
+    /// Saves an offset's current value before the write `changed_by` changes it, unless an earlier value is already
+    /// saved.
     pub(crate) fn keep(
         &mut self,
         (group_id, topic, partition): (&str, &str, i32),
@@ -36,7 +38,7 @@ impl LastReplicatedOffsetCommits {
             changed_by;
     }
 
-    /// Handles a change that all in-sync replicas have.
+    /// Records that the write `changed_by` has reached all in-sync replicas.
     pub(crate) fn advance(
         &mut self,
         (group_id, topic, partition): (&str, &str, i32),
@@ -55,7 +57,7 @@ impl LastReplicatedOffsetCommits {
         }
     }
 
-    /// Returns the replicated value of an offset whose last change is not replicated yet.
+    /// Returns an offset's last replicated value, or `None` if it has no unreplicated change.
     pub(crate) fn get(&self, group_id: &str, topic: &str, partition: i32) -> Option<Option<&CommittedOffset>> {
         if self.offsets.is_empty() {
             return None;
@@ -63,7 +65,7 @@ impl LastReplicatedOffsetCommits {
         self.offsets.get(&place(group_id, topic, partition)).map(|value| value.offset.as_ref())
     }
 
-    /// Returns these values of a group, by topic and partition.
+    /// Returns the last replicated values of a group's offsets that have unreplicated changes.
     pub(crate) fn of_group(&self, group_id: &str) -> impl Iterator<Item = (&str, i32, Option<&CommittedOffset>)> {
         let entries = self.offsets.range(place(group_id, "", i32::MIN)..);
         let entries = entries.take_while(move |((group, ..), _)| group == group_id);

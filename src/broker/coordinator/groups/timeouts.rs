@@ -1,40 +1,41 @@
-//! The times of share groups and streams groups: the broker's, or those that a group sets for itself; and when the members
-//! of a group that changes send heartbeats.
+//! Timeouts of share and streams groups, with per-group overrides, and the shorter heartbeat interval used while a
+//! group is rebalancing.
 
 use strandline_config::ConfigValues;
 use strandline_config::group::GroupTimeoutConfigKeys;
 use strandline_metadata::image::ResourceConfigMap;
 
-/// The heartbeat interval while partitions or tasks move.
+/// The heartbeat interval while partitions or tasks are moving.
 const SHORT_INTERVAL_MS: i64 = 100;
-/// How long after a change heartbeats stay frequent. Others that start together with the last member may follow.
+/// How long heartbeats stay frequent after a change, because members that were started together may still be joining.
 const SHORT_INTERVAL_WINDOW_MS: i64 = 2_000;
 
-/// Returns when each of `members` sends its next heartbeat: after the `normal` interval if the group `is_settled` and its
-/// last change was long ago, otherwise sooner.
+/// Returns the heartbeat interval for a group with `members` members: `normal` if the group is settled and has not
+/// changed recently, and otherwise a shorter interval.
 pub fn next_heartbeat_ms(members: usize, is_settled: bool, since_change_ms: i64, normal: i64) -> i64 {
     if is_settled && since_change_ms >= SHORT_INTERVAL_WINDOW_MS {
         return normal;
     }
-    // The members of a large group together send no more than a thousand heartbeats a second.
+    // Scale the interval with the group's size, so that the group sends at most 1,000 heartbeats per second.
     SHORT_INTERVAL_MS.max(i64::try_from(members).unwrap_or(i64::MAX)).min(normal)
 }
 
-/// How often members of a group send heartbeats, and what follows if they do not.
+/// A group's session timeout, heartbeat interval and assignment interval.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct GroupTimeouts {
     /// The time without a heartbeat after which a member is removed.
     pub session_ms: i64,
     /// The time between heartbeats.
     pub heartbeat_ms: i64,
-    /// The shortest time between two assignments.
+    /// The minimum time between two assignments.
     pub assignment_ms: i64,
     keys: [&'static str; 3],
     limits: [(i64, i64); 3],
 }
 
 impl GroupTimeouts {
-    /// Reads the configuration of a broker. The keys are those of the session, the heartbeat and the assignment.
+    /// Reads the timeouts from a broker's configuration. `keys` are for the session timeout, the heartbeat interval and
+    /// the assignment interval, in that order.
     pub fn new(values: &ConfigValues, keys: [GroupTimeoutConfigKeys; 3]) -> GroupTimeouts {
         let [session_ms, heartbeat_ms, assignment_ms] = keys.map(|(broker, ..)| values.get(broker));
         GroupTimeouts {
@@ -46,8 +47,7 @@ impl GroupTimeouts {
         }
     }
 
-    /// Returns the times of a group with these configs of its own. Values outside the broker's limits are moved to the
-    /// limit.
+    /// Returns the timeouts with a group's own overrides applied, clamping values to the broker's limits.
     pub fn with(&self, own: &ResourceConfigMap) -> GroupTimeouts {
         let value = |index: usize, broker_default: i64| {
             let (min, max) = self.limits[index];

@@ -1,5 +1,5 @@
-//! Requests and deadlines of consumer groups. Each changes a copy of its group, which replaces the group as soon as the
-//! records of the change are in the log.
+//! Handles the requests and timers of consumer groups. Each handler modifies a copy of the group, which replaces the
+//! original as soon as the change's records are in the log.
 
 use strandline_common::ids::Timestamp;
 use strandline_metadata::MetadataImage;
@@ -25,22 +25,22 @@ use crate::records::GroupRecord;
 use crate::result::{GroupCoordinatorResult, GroupPostWriteActions, Reply};
 use crate::timers::CoordinatorTimerKey;
 
-/// How long after a failed write the change that a timer caused is tried again.
+/// The delay before a timer-triggered change is retried after a failed write.
 const RETRY_MS: i64 = 1_000;
 
 /// A consumer group with a change that is being written.
 #[derive(Debug)]
 pub(crate) struct PendingConsumerGroupChange {
-    /// The changed group; a classic one if only classic members are left.
+    /// The updated group. It is a classic group if the change downgraded it.
     group: Group,
     /// The member whose request caused the change.
     member: Option<String>,
-    /// Whether the members of a group that became classic must join again.
+    /// Whether the members of a downgraded group must rejoin.
     rebalances: bool,
 }
 
 impl GroupCoordinatorShard {
-    /// Handles ConsumerGroupHeartbeat. The reply may be in a later step.
+    /// Handles ConsumerGroupHeartbeat. The reply may be deferred.
     pub fn consumer_heartbeat(
         &mut self,
         token: TypedPendingRequestId<ConsumerHeartbeatResult>,
@@ -59,7 +59,7 @@ impl GroupCoordinatorShard {
         step
     }
 
-    /// Returns the change that a heartbeat causes, the records that delete the predecessor of a new group, and the reply.
+    /// Computes a heartbeat's change to the group, tombstones for any group that it replaces, and the reply.
     fn beat(
         &self,
         request: &ConsumerHeartbeat,
@@ -73,8 +73,8 @@ impl GroupCoordinatorShard {
         Ok((change, tombstones, reply))
     }
 
-    /// Returns the group of a heartbeat, and the records that delete its predecessor: a classic group, whose offsets
-    /// stay. If the classic group has members, they stay too.
+    /// Finds or creates the consumer group for a heartbeat. If it replaces a group of another type, also returns that
+    /// group's tombstones. The offsets are kept, and so are the members of an upgraded classic group.
     fn joined(
         &self,
         request: &ConsumerHeartbeat,
@@ -112,7 +112,7 @@ impl GroupCoordinatorShard {
         }
     }
 
-    /// Handles JoinGroup for a consumer group with members. The reply may be in a later step.
+    /// Handles JoinGroup for a non-empty consumer group. The reply may be deferred.
     pub(super) fn join_consumers(
         &mut self,
         token: TypedPendingRequestId<JoinGroupReply>,
@@ -124,10 +124,11 @@ impl GroupCoordinatorShard {
         let rejection = |error| (error, request.member_id.clone());
         let joined = self.consumer_group(&request.group_id).ok_or(rejection(ErrorCode::UNKNOWN_MEMBER_ID));
         let joined = joined.and_then(|group| {
-            // Only the metadata of consumers can be read.
+            // Only consumer subscriptions can be decoded.
             let inconsistent = || rejection(ErrorCode::INCONSISTENT_GROUP_PROTOCOL);
             let heartbeat = classic::as_heartbeat(request, image).map_err(|_| inconsistent())?;
-            // Topics that the client may not describe are not read because of a regular expression of another member.
+            // Skip the authorization check. Any regular expressions belong to other members, so this client does not
+            // read the topics that they match.
             let topics = TopicResolver { image, may_describe: &|_| true };
             let view = TopicMetadataSnapshot::of(topics, group, &heartbeat, now).map_err(|_| inconsistent())?;
             let mut change = ConsumerGroupChange::of(group);
@@ -145,7 +146,7 @@ impl GroupCoordinatorShard {
         step
     }
 
-    /// Handles SyncGroup of a classic member; `None` if the group is not a consumer group.
+    /// Handles SyncGroup from a classic member. Returns `None` if the group is not a consumer group.
     pub(super) fn sync_consumer(
         &mut self,
         request: &ClassicSyncRequest,
@@ -159,7 +160,7 @@ impl GroupCoordinatorShard {
         Some(reply)
     }
 
-    /// Handles Heartbeat of a classic member; `None` if the group is not a consumer group.
+    /// Handles Heartbeat from a classic member. Returns `None` if the group is not a consumer group.
     pub(super) fn heartbeat_consumer(&mut self, request: &HeartbeatRequest, now: Timestamp) -> Option<ErrorCode> {
         let group = self.consumer_group(&request.group_id)?;
         let error = classic::heartbeat(group, request);
@@ -177,7 +178,7 @@ impl GroupCoordinatorShard {
         Some(error)
     }
 
-    /// Restarts the session of a classic member.
+    /// Restarts a classic member's session timer.
     fn restart_classic_session(&mut self, group_id: &str, member_id: &str, now: Timestamp) {
         let session_ms = self
             .consumer_group(group_id)
@@ -198,7 +199,7 @@ impl GroupCoordinatorShard {
         classic.map_or(self.config_of(group_id).session_timeout_ms, |classic| i64::from(classic.session_timeout_ms))
     }
 
-    /// Handles LeaveGroup for a consumer group. The reply may be in a later step.
+    /// Handles LeaveGroup for a consumer group. The reply may be deferred.
     pub(super) fn leave_consumers(
         &mut self,
         token: TypedPendingRequestId<LeaveGroupReply>,
@@ -217,7 +218,7 @@ impl GroupCoordinatorShard {
         step
     }
 
-    /// Handles a deadline of a consumer group.
+    /// Handles an expired timer of a consumer group.
     pub(super) fn consumer_time(
         &mut self,
         group_id: &str,
@@ -250,12 +251,12 @@ impl GroupCoordinatorShard {
             }
             _ => return,
         }
-        // If the change cannot be written, it is tried again.
+        // Rearm the timer, so that the change is retried if the write fails.
         self.timers.set(key.clone(), now.saturating_add(RETRY_MS));
         self.write_change(change, Vec::new(), None, None, step, now);
     }
 
-    /// Writes a change. `member` has caused it by a request, which gets `reply` afterwards.
+    /// Writes a change, and then sends `reply`. `member` is the member whose request caused the change.
     fn write_change(
         &mut self,
         change: ConsumerGroupChange,
@@ -272,7 +273,7 @@ impl GroupCoordinatorShard {
             let changed = PendingConsumerGroupChange { group: Group::Consumer(group), member, rebalances: false };
             self.change_group(changed, None, step, now);
             return match reply {
-                // The reply depends on a change that may still be lost.
+                // The reply depends on an earlier change that is not replicated yet, so wait for that write.
                 Some(_) if waits => self.writes.begin(
                     step,
                     Vec::new(),
@@ -300,7 +301,8 @@ impl GroupCoordinatorShard {
         );
     }
 
-    /// Replaces a group by its changed copy. `unreplicated` is the write with the change, if it waits for replicas.
+    /// Replaces a group with its updated copy. `unreplicated` is the change's write, if it is still waiting for
+    /// replication.
     pub(super) fn change_group(
         &mut self,
         PendingConsumerGroupChange { group, member, rebalances }: PendingConsumerGroupChange,
@@ -313,7 +315,8 @@ impl GroupCoordinatorShard {
             Group::Consumer(mut group) => {
                 group.changed_by = unreplicated.or(group.changed_by);
                 let was_classic = self.group(&group_id).is_some();
-                // The members of a classic group join again, and then get the assignment of the new group.
+                // On an upgrade, make the classic members rejoin, so that they get their assignments from the new
+                // group.
                 self.with_group(&group_id, now, step, |old, cx| {
                     rebalance::refuse_waiting(old, cx, ErrorCode::REBALANCE_IN_PROGRESS);
                 });
@@ -327,7 +330,7 @@ impl GroupCoordinatorShard {
                     self.restart_sessions(&group_id, now);
                 }
             }
-            // A consumer group never becomes one of these with its members.
+            // A change to a consumer group never produces these types.
             Group::Share(_) | Group::Streams(_) => {}
             group @ Group::Classic(_) => {
                 self.timers.cancel_group(&group_id);
@@ -343,7 +346,7 @@ impl GroupCoordinatorShard {
         }
     }
 
-    /// Sets the deadlines of a changed group. `member` has just sent a heartbeat.
+    /// Updates the timers of a changed group. `member` is the member that just sent a heartbeat.
     fn set_consumer_timers(&mut self, group: &ConsumerGroup, member: Option<&str>, now: Timestamp) {
         let group_id = group.group_id.clone();
         let before = self.consumer_group(&group_id);
@@ -351,12 +354,13 @@ impl GroupCoordinatorShard {
             let old = before.and_then(|group| group.members.get(id)).map(|member| &member.current);
             let new = group.members.get(id).map(|member| &member.current);
             let session = CoordinatorTimerKey::Session { group_id: group_id.clone(), member_id: id.to_owned() };
-            // A member that revoked some partitions has the whole time for the next ones.
+            // Restart the revocation timeout whenever the member's assignment changes and it still has partitions to
+            // revoke.
             let revokes = new.filter(|new| new.state == MemberReconciliationState::Unrevoked && old != Some(new));
             let revokes = revokes.map(|current| current.epoch);
             match new.map(|current| current.epoch) {
                 None => self.timers.cancel(&session),
-                // Its session goes on from the last heartbeat.
+                // The session timer keeps running from the last regular heartbeat.
                 Some(LEFT_FOR_A_WHILE) => {}
                 Some(_) => {
                     let session_ms = group.members.get(id).map_or(0, |member| self.session_of(&group_id, member));
@@ -378,7 +382,7 @@ impl GroupCoordinatorShard {
         }
     }
 
-    /// Gives every member of a consumer group a full session.
+    /// Restarts the session timer of every member of a consumer group.
     pub(super) fn restart_sessions(&mut self, group_id: &str, now: Timestamp) {
         let Some(group) = self.consumer_group(group_id) else { return };
         let sessions: Vec<(String, i64)> =

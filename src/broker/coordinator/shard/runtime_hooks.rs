@@ -1,4 +1,4 @@
-//! The methods that the runtime calls: the log, the time, and the cluster's metadata.
+//! The [`Coordinator`] callbacks through which the runtime reports log, timer and metadata events.
 
 use bytes::Bytes;
 use strandline_common::ids::{LeaderEpoch, Timestamp, Uuid};
@@ -93,14 +93,14 @@ impl Coordinator for GroupCoordinatorShard {
     }
 
     fn on_metadata(&mut self, image: &MetadataImage, deleted: &[&str], now: Timestamp) -> GroupCoordinatorResult {
-        // Kafka's codes came with the release that added share groups.
+        // The release that added share groups also switched to Kafka's member state numbering.
         let is_upgraded = plan::supported_by_all(image, plan::SHARE_FEATURE, 1);
         self.state_codes = if is_upgraded { MemberStateEncoding::Kafka } else { MemberStateEncoding::FromOne };
         let own = |id: &str| Some((id.to_owned(), self.config.consumer.with(image.configs(ResourceType::Group, id)?)));
         self.configured = image.configured(ResourceType::Group).filter_map(own).collect();
         let mut step = GroupCoordinatorResult::default();
         let is_deleted = |name: &str, topic_id: Uuid| match topic_id.is_zero() {
-            // An old record does not contain the id of its topic.
+            // Older records have no topic ID, so match by name.
             true => deleted.contains(&name) || image.topic(name).is_none(),
             false => image.topic_by_id(topic_id).is_none(),
         };
@@ -151,7 +151,8 @@ impl Coordinator for GroupCoordinatorShard {
                 {
                     self.consumer_time(group_id, &key, &mut step, now);
                     if !step.writes.is_empty() {
-                        // The next deadline may be of the same group, which does not have the change yet.
+                        // Stop here, because the next timer may belong to the same group, which does not reflect this
+                        // change yet.
                         return step;
                     }
                 }
@@ -212,7 +213,7 @@ impl Coordinator for GroupCoordinatorShard {
     fn on_late(&mut self, id: CoordinatorWriteId, error: ErrorCode, now: Timestamp) -> GroupCoordinatorResult {
         let mut step = GroupCoordinatorResult::default();
         match self.writes.get_mut(id) {
-            // The group returns to its state before the write, and its members try again.
+            // Treat the write as failed, so that the group rolls back and its members retry.
             Some(
                 GroupPostWriteActions::AssignmentReceived { .. } | GroupPostWriteActions::StaticMemberReplaced(..),
             ) => {
@@ -285,7 +286,8 @@ impl Coordinator for GroupCoordinatorShard {
 }
 
 impl GroupCoordinatorShard {
-    /// Applies records that are in the log. `unreplicated` is their write, if it waits for replicas.
+    /// Applies the records of a write that is in the log. `unreplicated` is the write's ID, if it is still waiting for
+    /// replication.
     fn take_effect(
         &mut self,
         after: GroupPostWriteActions,

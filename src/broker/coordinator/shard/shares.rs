@@ -1,7 +1,8 @@
-//! Requests, deadlines and answers for share groups.
+//! Handles the requests, timers and share coordinator responses of share groups.
 //!
-//! As for consumer groups, each changes a copy of its group, which replaces the group as soon as the change is in the log. Some
-//! replies also wait for the share coordinator, which is asked when all in-sync replicas have the change:
+//! As with consumer groups, each handler modifies a copy of the group, which replaces the original as soon as the
+//! change is in the log. The share coordinator is called once the change is replicated, and these replies also wait for
+//! it:
 //!
 //! ```text
 //! the first heartbeat of a member    until its partitions have a state, but not for long: then it gets them at once
@@ -31,21 +32,21 @@ use crate::records::GroupRecord;
 use crate::result::{GroupCoordinatorResult, GroupPostWriteActions, Reply, write_error};
 use crate::timers::CoordinatorTimerKey;
 
-/// How long a heartbeat waits for the states of its partitions at most.
+/// The maximum time that a heartbeat waits for share state to be initialized.
 const MAX_WAIT_MS: i64 = 2_000;
 /// The heartbeat interval of a member whose partitions have no state yet.
 const SHORT_INTERVAL_MS: i64 = 500;
-/// How long after a failed write the change that a timer caused is tried again.
+/// The delay before a timer-triggered change is retried after a failed write.
 const RETRY_MS: i64 = 1_000;
 
 /// The result of AlterShareGroupOffsets and DeleteShareGroupOffsets.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ShareOffsetsChangeResult(pub Result<(), ErrorCode>);
 
-/// A partition whose offset an admin client sets, with the name of its topic.
+/// An offset reset from an admin client: the topic ID and partition, the topic name, and the new start offset.
 pub type SharePartitionOffsetReset = ((Uuid, i32), String, Offset);
 
-/// A request, a deadline or an answer for a share group.
+/// A request, timer or share coordinator response for a share group.
 #[derive(Debug)]
 pub(super) enum ShareGroupEvent {
     Heartbeat(TypedPendingRequestId<ShareHeartbeatResult>, ShareHeartbeat, TopicPartitionCounts),
@@ -67,11 +68,11 @@ enum DeferredShareGroupReply {
     Deleted(TypedPendingRequestId<Vec<DeleteGroupOutcome>>),
 }
 
-/// What the coordinator keeps of share groups in memory.
+/// In-memory share group state: deferred replies, in-flight RPCs and pending offset resets.
 #[derive(Debug, Default)]
 pub(super) struct ShareGroupsState {
     waits: BTreeMap<String, Vec<DeferredShareGroupReply>>,
-    /// The groups with a call under way.
+    /// The groups that have an RPC in flight.
     calling: BTreeSet<String>,
     moves: BTreeMap<String, ShareOffsetResets>,
 }
@@ -80,11 +81,11 @@ pub(super) struct ShareGroupsState {
 #[derive(Debug)]
 pub(crate) struct PendingShareGroupChange {
     group: ShareGroup,
-    /// The member that has sent a heartbeat.
+    /// The member whose heartbeat caused the change.
     member: Option<String>,
 }
 
-/// What follows when all in-sync replicas have a change of a share group.
+/// The actions to perform once a share group's change is replicated.
 #[derive(Debug)]
 pub(crate) struct ShareGroupPostWriteActions {
     group_id: String,
@@ -109,7 +110,7 @@ impl GroupCoordinatorShard {
         }
     }
 
-    /// Handles ShareGroupHeartbeat. The reply may be in a later step.
+    /// Handles ShareGroupHeartbeat. The reply may be deferred.
     pub fn share_heartbeat(
         &mut self,
         token: TypedPendingRequestId<ShareHeartbeatResult>,
@@ -124,7 +125,7 @@ impl GroupCoordinatorShard {
         self.share_event(&group_id, ShareGroupEvent::Heartbeat(token, request, sizes), now)
     }
 
-    /// Handles AlterShareGroupOffsets for existing partitions. The reply is in a later step.
+    /// Handles AlterShareGroupOffsets for existing partitions. The reply is deferred until the new state exists.
     pub fn move_share_group(
         &mut self,
         token: TypedPendingRequestId<ShareOffsetsChangeResult>,
@@ -135,7 +136,7 @@ impl GroupCoordinatorShard {
         self.share_event(group_id, ShareGroupEvent::Move(token, partitions), now)
     }
 
-    /// Handles DeleteShareGroupOffsets for existing topics. The reply is in a later step.
+    /// Handles DeleteShareGroupOffsets for existing topics. The reply is deferred until their state is deleted.
     pub fn forget_share_topics(
         &mut self,
         token: TypedPendingRequestId<ShareOffsetsChangeResult>,
@@ -146,7 +147,7 @@ impl GroupCoordinatorShard {
         self.share_event(group_id, ShareGroupEvent::Forget(token, topics), now)
     }
 
-    /// Handles DeleteGroups for one share group. The reply is in a later step.
+    /// Handles DeleteGroups for one share group. The reply is deferred until the group is deleted.
     pub fn delete_share_group(
         &mut self,
         token: TypedPendingRequestId<Vec<DeleteGroupOutcome>>,
@@ -183,7 +184,7 @@ impl GroupCoordinatorShard {
             (Some(Group::Share(group)), _) => group.clone(),
             (None, ShareGroupEvent::Heartbeat(_, request, _)) if request.epoch == 0 => ShareGroup::new(group_id),
             (None, ShareGroupEvent::Move(..)) if !group_id.is_empty() => ShareGroup::new(group_id),
-            // The group is of another type, or was deleted meanwhile.
+            // The group has another type, or no longer exists.
             _ => return no_such_group(group_id, event, step),
         };
         let mut change = ShareGroupChange::of(&group);
@@ -268,7 +269,7 @@ impl GroupCoordinatorShard {
                 }
                 change.assign(self.share_config(group_id).times.assignment_ms, now);
                 if !change.records.is_empty() {
-                    // If the change cannot be written, it is tried again.
+                    // Rearm the timer, so that the change is retried if the write fails.
                     self.timers.set(key, now.saturating_add(RETRY_MS));
                 }
                 self.write_share(change, None, None, None, step, now);
@@ -276,7 +277,7 @@ impl GroupCoordinatorShard {
         }
     }
 
-    /// Writes a change. `member` has caused it by a heartbeat.
+    /// Writes a change. `member` is the member whose heartbeat caused it.
     fn write_share(
         &mut self,
         change: ShareGroupChange,
@@ -302,7 +303,7 @@ impl GroupCoordinatorShard {
         }
         self.change_share(changed, None, now);
         match waits {
-            // The reply depends on a change that may still be lost.
+            // The reply depends on an earlier change that is not replicated yet, so wait for that write.
             true => {
                 self.writes.begin(step, Vec::new(), GroupPostWriteActions::ShareGroupChanged { changed: None, then })
             }
@@ -310,7 +311,8 @@ impl GroupCoordinatorShard {
         }
     }
 
-    /// Replaces a group by its changed copy. `unreplicated` is the write with the change, if it waits for replicas.
+    /// Replaces a group with its updated copy. `unreplicated` is the change's write, if it is still waiting for
+    /// replication.
     pub(super) fn change_share(
         &mut self,
         changed: PendingShareGroupChange,
@@ -365,7 +367,7 @@ impl GroupCoordinatorShard {
         }
     }
 
-    /// Asks the share coordinator for the next step towards the states of a group.
+    /// Sends the group's next share coordinator RPC, if it needs one and has none in flight.
     pub(super) fn call_for_states(&mut self, group_id: &str, step: &mut GroupCoordinatorResult) {
         let Some(group) = self.share_group(group_id).filter(|_| !self.shares.calling.contains(group_id)) else {
             return;
@@ -378,7 +380,7 @@ impl GroupCoordinatorShard {
         }
     }
 
-    /// Answers the heartbeats that have waited too long. Their members ask again soon.
+    /// Responds to heartbeats that timed out waiting for share state. A short interval makes the members retry soon.
     fn time_out_waiting_heartbeats(&mut self, group: &ShareGroup, step: &mut GroupCoordinatorResult) {
         let mut config = self.share_config(&group.group_id).clone();
         config.times.heartbeat_ms = config.times.heartbeat_ms.min(SHORT_INTERVAL_MS);
@@ -395,7 +397,7 @@ impl GroupCoordinatorShard {
         }
     }
 
-    /// Sends the replies that waited for the present state of a group.
+    /// Sends the deferred replies whose conditions the group now meets.
     fn send_ready_share_replies(&mut self, group_id: &str, step: &mut GroupCoordinatorResult) {
         let Some(waits) = self.shares.waits.remove(group_id) else { return };
         let Some(group) = self.share_group(group_id).cloned() else { return };
@@ -436,7 +438,8 @@ impl GroupCoordinatorShard {
         }
     }
 
-    /// Continues with the states of all share groups after the shard was loaded.
+    /// Restarts the session timers and resumes the share coordinator RPCs of all share groups, after the shard is
+    /// loaded.
     pub(super) fn on_shares_loaded(&mut self, step: &mut GroupCoordinatorResult, now: Timestamp) {
         let ids: Vec<String> = self.groups.keys().filter(|id| self.share_group(id).is_some()).cloned().collect();
         for group_id in ids {
@@ -450,7 +453,7 @@ impl GroupCoordinatorShard {
         }
     }
 
-    /// Forgets the topics of share groups that were deleted.
+    /// Removes deleted topics from the share groups' partition metadata.
     pub(super) fn forget_deleted_topics(
         &mut self,
         image: &MetadataImage,
@@ -471,7 +474,7 @@ impl GroupCoordinatorShard {
         }
     }
 
-    /// Answers all waiting requests because the coordinator moves.
+    /// Fails all deferred replies with NOT_COORDINATOR, because the coordinator is moving.
     pub(super) fn refuse_share_waits(&mut self, step: &mut GroupCoordinatorResult) {
         for (group_id, waits) in std::mem::take(&mut self.shares.waits) {
             step.replies.extend(waits.into_iter().map(|wait| wait.refused(&group_id, ErrorCode::NOT_COORDINATOR)));
@@ -500,7 +503,7 @@ impl GroupCoordinatorShard {
 }
 
 impl DeferredShareGroupReply {
-    /// Returns the reply for a change that could not be written.
+    /// Returns the error reply for a change that could not be written.
     fn refused(self, group_id: &str, error: ErrorCode) -> (PendingRequestId, Reply) {
         match self {
             DeferredShareGroupReply::Assignment(token, _) => {
@@ -517,7 +520,7 @@ impl DeferredShareGroupReply {
     }
 }
 
-/// Answers a request for a share group that does not exist.
+/// Responds to a request for a share group that does not exist.
 fn no_such_group(group_id: &str, event: ShareGroupEvent, step: &mut GroupCoordinatorResult) {
     let error = ErrorCode::GROUP_ID_NOT_FOUND;
     match event {

@@ -1,6 +1,7 @@
-//! Requests and deadlines of streams groups.
+//! Handles the requests and timers of streams groups.
 //!
-//! As for consumer groups, each changes a copy of its group, which replaces the group as soon as the change is in the log.
+//! As with consumer groups, each handler modifies a copy of the group, which replaces the original as soon as the
+//! change is in the log.
 
 use strandline_common::ids::Timestamp;
 use strandline_metadata::MetadataImage;
@@ -20,14 +21,14 @@ use crate::records::GroupRecord;
 use crate::result::{GroupCoordinatorResult, GroupPostWriteActions, Reply};
 use crate::timers::CoordinatorTimerKey;
 
-/// How long after a failed write the change that a timer caused is tried again.
+/// The delay before a timer-triggered change is retried after a failed write.
 const RETRY_MS: i64 = 1_000;
 
 /// A streams group with a change that is being written.
 #[derive(Debug)]
 pub(crate) struct PendingStreamsGroupChange {
     group: StreamsGroup,
-    /// The member that has sent a heartbeat.
+    /// The member whose heartbeat caused the change.
     member: Option<String>,
 }
 
@@ -40,7 +41,7 @@ impl GroupCoordinatorShard {
         }
     }
 
-    /// Handles StreamsGroupHeartbeat. The reply may be in a later step.
+    /// Handles StreamsGroupHeartbeat. The reply may be deferred.
     pub fn streams_heartbeat(
         &mut self,
         token: TypedPendingRequestId<StreamsHeartbeatResult>,
@@ -75,8 +76,8 @@ impl GroupCoordinatorShard {
         self.configured_streams.get(group_id).unwrap_or(&self.config.streams)
     }
 
-    /// Returns the group of a heartbeat, and the records that delete its predecessor: an empty group of another type, whose
-    /// offsets stay.
+    /// Finds or creates the streams group for a heartbeat. If it replaces an empty group of another type, also returns
+    /// that group's tombstones. The offsets are kept.
     fn find_or_create_streams_group(
         &self,
         request: &StreamsHeartbeat,
@@ -94,7 +95,7 @@ impl GroupCoordinatorShard {
         }
     }
 
-    /// Handles a deadline of a streams group.
+    /// Handles an expired timer of a streams group.
     pub(super) fn streams_time(
         &mut self,
         group_id: &str,
@@ -125,12 +126,12 @@ impl GroupCoordinatorShard {
             }
             _ => return,
         }
-        // If the change cannot be written, it is tried again.
+        // Rearm the timer, so that the change is retried if the write fails.
         self.timers.set(key.clone(), now.saturating_add(RETRY_MS));
         self.write_streams(change, Vec::new(), None, None, step, now);
     }
 
-    /// Writes a change. `member` has caused it by a heartbeat, which gets `reply` afterwards.
+    /// Writes a change, and then sends `reply`. `member` is the member whose heartbeat caused the change.
     fn write_streams(
         &mut self,
         change: StreamsGroupChange,
@@ -155,7 +156,7 @@ impl GroupCoordinatorShard {
         }
         self.change_streams(changed, None, now);
         match reply {
-            // The reply depends on a change that may still be lost.
+            // The reply depends on an earlier change that is not replicated yet, so wait for that write.
             Some(_) if waits => self.writes.begin(
                 step,
                 Vec::new(),
@@ -165,7 +166,8 @@ impl GroupCoordinatorShard {
         }
     }
 
-    /// Replaces a group by its changed copy. `unreplicated` is the write with the change, if it waits for replicas.
+    /// Replaces a group with its updated copy. `unreplicated` is the change's write, if it is still waiting for
+    /// replication.
     pub(super) fn change_streams(
         &mut self,
         changed: PendingStreamsGroupChange,
@@ -189,14 +191,14 @@ impl GroupCoordinatorShard {
         if let Some(id) = member {
             let before = self.streams_group(&group_id).and_then(|group| group.members.get(id)).map(|old| &old.current);
             let new = group.members.get(id);
-            // A member that gave up some tasks has the whole time for the next ones.
+            // Restart the revocation timeout whenever the member's assignment changes and it still has tasks to revoke.
             let revokes =
                 new.filter(|new| new.current.state == StreamsMemberState::Unrevoked && before != Some(&new.current));
             let revokes = revokes.map(|new| (new.current.epoch, new.thread.rebalance_timeout_ms));
             let key = CoordinatorTimerKey::Session { group_id: group_id.clone(), member_id: id.to_owned() };
             match new.map(|new| new.current.epoch) {
                 None => self.timers.cancel(&key),
-                // Its session goes on from the last heartbeat.
+                // The session timer keeps running from the last regular heartbeat.
                 Some(LEFT_FOR_A_WHILE) => {}
                 Some(_) => self.timers.set(key, now.saturating_add(session_ms)),
             }
@@ -213,7 +215,7 @@ impl GroupCoordinatorShard {
         }
     }
 
-    /// Gives every member of a streams group a full session after the shard was loaded.
+    /// Restarts the session timers of all streams group members, after the shard is loaded.
     pub(super) fn restart_streams(&mut self, now: Timestamp) {
         let sessions = self.groups.values().filter_map(|group| match group {
             Group::Streams(group) => Some(group),
@@ -236,7 +238,7 @@ impl GroupCoordinatorShard {
     /// Applies a record of a streams group.
     pub(super) fn apply_streams(&mut self, group_id: &str, record: &StreamsGroupRecord) {
         if let Some(Group::Streams(group)) = self.groups.get_mut(group_id) {
-            // The program is deleted last.
+            // The topology's tombstone is the last record of a group's deletion.
             if *record == StreamsGroupRecord::Topology(None) {
                 self.groups.remove(group_id);
                 self.timers.cancel_group(group_id);

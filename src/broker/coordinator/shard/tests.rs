@@ -33,7 +33,8 @@ fn config() -> GroupCoordinatorConfig {
     GroupCoordinatorConfig::new(&values)
 }
 
-/// A shard with its log and its clock. Writes succeed at once, unless a test makes them fail or wait for replicas.
+/// A shard with a simulated log and clock. Writes succeed immediately, unless a test makes them fail or wait for
+/// replication.
 struct World {
     shard: GroupCoordinatorShard,
     log: Vec<(Bytes, Option<Bytes>)>,
@@ -44,9 +45,9 @@ struct World {
     write_error: Option<ErrorCode>,
     /// The calls to the share coordinator.
     calls: Vec<groups::share::ShareCoordinatorRpc>,
-    /// The writes that wait until [`World::replicate`]; `None` if all replicas are in sync.
+    /// The writes waiting for [`World::replicate`], or `None` if all replicas are in sync.
     unreplicated: Option<VecDeque<CoordinatorWriteId>>,
-    /// The length of the log when the replicas began to lag behind.
+    /// The log's length when the replicas started lagging.
     replicated: usize,
     image: MetadataImage,
 }
@@ -103,13 +104,13 @@ impl World {
         }
     }
 
-    /// Lets the replicas lag behind.
+    /// Makes the replicas lag, so that later writes stay unreplicated.
     fn lag(&mut self) {
         self.replicated = self.log.len();
         self.unreplicated = Some(VecDeque::new());
     }
 
-    /// Reports all writes as too slow.
+    /// Reports a replication timeout for all unreplicated writes.
     fn be_late(&mut self) {
         for id in self.unreplicated.clone().unwrap_or_default() {
             let step = self.shard.on_late(id, ErrorCode::REQUEST_TIMED_OUT, self.now);
@@ -125,7 +126,7 @@ impl World {
         }
     }
 
-    /// Advances the time, deadline by deadline.
+    /// Advances the clock by `ms`, firing each timer at its deadline.
     fn wait(&mut self, ms: i64) {
         let end = self.now + ms;
         while let Some(deadline) = self.shard.next_deadline().filter(|deadline| *deadline <= end) {
@@ -162,7 +163,7 @@ impl World {
         }
     }
 
-    /// Requests a member id, and joins with it. The reply is still pending.
+    /// Obtains a member ID and joins with it. Returns the member ID and the pending request.
     fn join(&mut self, group: &str) -> (String, PendingRequestId) {
         let request = self.request(group, "");
         let pending = self.send_join(request);
@@ -255,7 +256,7 @@ impl World {
         }
     }
 
-    /// Creates a stable group of `count` members in its first generation. Returns their ids, the leader's first.
+    /// Creates a stable group of `count` members in its first generation. Returns the member IDs, leader first.
     fn stable(&mut self, group: &str, count: usize) -> Vec<String> {
         let joining: Vec<_> = (0..count).map(|_| self.join(group)).collect();
         self.wait(DELAY * 2);
@@ -324,7 +325,7 @@ impl World {
         self.committed(group, topic).map(|committed| committed.offset)
     }
 
-    /// Returns the shard after a restart.
+    /// Returns a new shard rebuilt by replaying the log.
     fn restarted(&self) -> GroupCoordinatorShard {
         let mut shard = GroupCoordinatorShard::new(self.shard.config.clone());
         for (key, value) in &self.log {
@@ -333,7 +334,7 @@ impl World {
         shard
     }
 
-    /// Lets another broker lead. It has only the writes that are replicated.
+    /// Simulates a failover, which loses the unreplicated writes.
     fn fail_over(&mut self) {
         if self.unreplicated.take().is_some() {
             self.log.truncate(self.replicated);

@@ -1,4 +1,5 @@
-//! Share groups (KIP-932): the members read the same partitions together, and each record goes to one of them.
+//! Record delivery for share groups (KIP-932). Members read the same partitions concurrently, and each record is
+//! delivered to one member at a time.
 //!
 //! ```text
 //! group coordinator       members and their partitions: `groups/share`
@@ -7,10 +8,10 @@
 //! ```
 //! | file | content |
 //! |---|---|
-//! | [`partition`] | [`partition::SharePartition`]: the records of one partition that are under way in one group |
-//! | [`states`] | the stored state of records, and how reports about them are merged |
+//! | [`partition`] | [`partition::SharePartition`]: one group's in-flight records in one partition |
+//! | [`states`] | the persisted delivery states, and how updates are merged |
 //! | [`records`] | the records of `__share_group_state`, in Kafka's format |
-//! | [`shard`] | [`ShareCoordinatorShard`]: the states in one partition of `__share_group_state` |
+//! | [`shard`] | [`ShareCoordinatorShard`]: the states stored in one partition of `__share_group_state` |
 
 pub mod partition;
 pub mod records;
@@ -21,25 +22,26 @@ pub use shard::ShareCoordinatorShard;
 
 use strandline_common::ids::Uuid;
 
-/// One partition in one share group.
+/// Identifies a share partition: one topic partition in one share group.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct SharePartitionKey {
-    /// The group.
+    /// The group ID.
     pub group_id: String,
-    /// The topic.
+    /// The topic ID.
     pub topic_id: Uuid,
-    /// The partition.
+    /// The partition index.
     pub partition: i32,
 }
 
 impl SharePartitionKey {
-    /// Returns the text whose hash gives the partition of `__share_group_state`, and with which clients look up the
-    /// coordinator.
+    /// Formats the key as `group:topic_id:partition`. Clients use this string to find the coordinator, and its hash
+    /// selects the partition of `__share_group_state`.
     pub fn text(&self) -> String {
         format!("{}:{}:{}", self.group_id, self.topic_id, self.partition)
     }
 
-    /// Reads such a text. The group id may contain colons; `None` if the text is not well formed.
+    /// Parses the output of [`SharePartitionKey::text`]. The group ID may contain colons. Returns `None` if `text` is
+    /// malformed.
     pub fn parse(text: &str) -> Option<SharePartitionKey> {
         let (rest, partition) = text.rsplit_once(':')?;
         let (group_id, topic_id) = rest.rsplit_once(':')?;

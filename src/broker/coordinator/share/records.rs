@@ -4,9 +4,10 @@
 //! key    i16 type | group | topic id | partition       0  a whole state       1  the changes since then
 //! value  i16 0 | fields, flexible                      a key of type 0 without a value: the state is deleted
 //! ```
-//! The topic is not compacted. The coordinator writes whole states from time to time, and deletes the log before them.
+//! The topic is not compacted. Instead, the coordinator periodically snapshots all states, and deletes the log before
+//! the snapshots.
 //!
-//! Crash: a state is its last record of type 0 and all later records of type 1. Records are there completely or not at all.
+//! Crash: a state is rebuilt from its last snapshot and all later updates. Each record is written atomically.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use strandline_common::ids::{LeaderEpoch, Offset, Timestamp, Uuid};
@@ -25,7 +26,7 @@ message! {
         partition: i32,
     }
 
-    /// A whole state.
+    /// A full snapshot of a share partition's state.
     SnapshotValue (versions 0, flexible 0+) {
         snapshot_epoch: i32,
         state_epoch: i32,
@@ -37,7 +38,7 @@ message! {
         state_batches: Vec<StateBatchValue>,
     }
 
-    /// Changes of a state.
+    /// An incremental update to a share partition's state.
     UpdateValue (versions 0, flexible 0+) {
         snapshot_epoch: i32,
         leader_epoch: i32,
@@ -46,7 +47,7 @@ message! {
         state_batches: Vec<StateBatchValue>,
     }
 
-    /// Neighbouring records with the same progress.
+    /// A contiguous range of records with the same delivery state and count.
     StateBatchValue {
         first_offset: i64,
         last_offset: i64,
@@ -58,56 +59,56 @@ message! {
 const SNAPSHOT: i16 = 0;
 const UPDATE: i16 = 1;
 
-/// One record.
+/// A record of `__share_group_state`.
 #[derive(Debug, Clone, PartialEq)]
 pub struct ShareStateRecord {
     /// The share partition.
     pub key: SharePartitionKey,
-    /// What it says.
+    /// The snapshot, update or deletion.
     pub value: ShareStateRecordValue,
 }
 
-/// What a record says about a share partition.
+/// The value of a [`ShareStateRecord`].
 #[derive(Debug, Clone, PartialEq)]
 pub enum ShareStateRecordValue {
-    /// Its whole state.
+    /// The share partition's full state.
     Snapshot(ShareSnapshot),
-    /// Changes of its state, since the whole state with this epoch.
+    /// An incremental update, with the epoch of the snapshot that it builds on.
     Update(i32, ShareUpdate),
-    /// The state is deleted.
+    /// A tombstone, which deletes the state.
     Deleted,
 }
 
-/// A whole state.
+/// A full snapshot of a share partition's state.
 #[derive(Debug, Clone, PartialEq)]
 pub struct ShareSnapshot {
-    /// Increases with each whole state.
+    /// The snapshot epoch, which increases with each snapshot.
     pub epoch: i32,
-    /// The epoch of the group at which the state was created.
+    /// The group epoch at which the state was created.
     pub state_epoch: i32,
     /// When the state was created.
     pub created_at: Timestamp,
     /// When this record was written.
     pub written_at: Timestamp,
-    /// The rest, as in an update.
+    /// The fields that a snapshot shares with an update.
     pub update: ShareUpdate,
 }
 
-/// Changes of a state.
+/// An incremental update to a share partition's state.
 #[derive(Debug, Clone, PartialEq)]
 pub struct ShareUpdate {
-    /// The epoch of the leader that wrote it.
+    /// The epoch of the partition leader that wrote the update.
     pub leader_epoch: LeaderEpoch,
-    /// The first offset that is not done; -1 if it is unchanged or not decided.
+    /// The first offset that is not done, or -1 if it is unchanged or not yet chosen.
     pub start: Offset,
-    /// The number of records from the start offset on that are done; -1 if unknown.
+    /// The number of records at or after the start offset that are done, or -1 if unknown.
     pub done: i32,
-    /// The progress of records.
+    /// The delivery states, by offset range.
     pub batches: Vec<ShareStateBatch>,
 }
 
 impl ShareStateRecord {
-    /// Returns the record's key and value as bytes.
+    /// Encodes the record's key and value.
     pub fn encode(&self) -> Result<(Bytes, Option<Bytes>), EncodeError> {
         let SharePartitionKey { group_id, topic_id, partition } = &self.key;
         let key = StateKey { group_id: group_id.as_str().into(), topic_id: *topic_id, partition: *partition };
@@ -144,7 +145,7 @@ impl ShareStateRecord {
         Ok((bytes.freeze(), value))
     }
 
-    /// Decodes a record; `None` if its key type is unknown.
+    /// Decodes a record. Returns `None` if its key type is unknown.
     pub fn decode(mut key: Bytes, value: Option<Bytes>) -> Result<Option<ShareStateRecord>, CoordinatorRecordError> {
         let length = key.len();
         let kind = key.try_get_i16().map_err(|_| CoordinatorRecordError::ShortKey(length))?;
@@ -194,7 +195,8 @@ fn batch_value(batch: &ShareStateBatch) -> StateBatchValue {
     }
 }
 
-/// Returns a stored batch. A state of a later version of Kafka is left out, so its records are delivered again.
+/// Converts a stored batch. Returns `None` for an invalid range, or for a delivery state from a newer Kafka version, so
+/// that those records are delivered again.
 fn state_batch(value: &StateBatchValue) -> Option<ShareStateBatch> {
     let state = ShareRecordState::from_code(value.delivery_state)?;
     let delivery = DeliveryState { count: value.delivery_count, state };

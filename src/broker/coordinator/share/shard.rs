@@ -1,12 +1,12 @@
-//! The share coordinator: the states of share partitions in one partition of `__share_group_state`.
+//! The share coordinator shard, which stores share partition states in one partition of `__share_group_state`.
 //!
 //! ```text
 //! Initialize   creates a state, or replaces one of an earlier group epoch. A repeated request changes nothing
 //! Read         returns a state to the leader of the partition. From then on, earlier leaders can neither read nor write
 //! Write        adds changes. The start offset never moves back
 //! ```
-//! The log is not compacted. When it has become long, the coordinator writes all states again and deletes what was before
-//! them. `runtime_hooks` handles the log and the time.
+//! The log is not compacted. When it grows too long, the coordinator prunes it: it snapshots every state, and deletes
+//! the log before the snapshots. `runtime_hooks` handles log and metadata events.
 
 mod runtime_hooks;
 mod stored;
@@ -28,78 +28,79 @@ pub use stored::StoredShareState;
 pub type ShareCoordinatorResult = machine::CoordinatorResult<ShareStateRecord, Reply, ShareStateLogRequest>;
 
 replies! {
-    /// To InitializeShareGroupState, WriteShareGroupState and DeleteShareGroupState.
+    /// The reply to InitializeShareGroupState, WriteShareGroupState and DeleteShareGroupState.
     Change(ShareStateChangeResult),
-    /// To ReadShareGroupState.
+    /// The reply to ReadShareGroupState.
     Read(ShareStateReadResult),
 }
 
-/// The result of a change.
+/// The result of initializing, writing or deleting a state.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ShareStateChangeResult(pub Result<(), ErrorCode>);
 
-/// A state, or the reason why the leader does not get it.
+/// The result of reading a state.
 #[derive(Debug, Clone, PartialEq)]
 pub struct ShareStateReadResult(pub Result<StoredShareState, ErrorCode>);
 
-/// What the coordinator asks of its log. Both name one of its share partitions, which determines the log.
+/// A pruning request to the coordinator's own log. The key can be any of the shard's share partitions, and only
+/// identifies the log.
 #[derive(Debug, Clone, PartialEq)]
 pub enum ShareStateLogRequest {
-    /// Where does the log end?
+    /// Requests the log end offset.
     End(SharePartitionKey),
-    /// Delete the log before this offset.
+    /// Deletes the log before this offset.
     Cut(SharePartitionKey, Offset),
 }
 
-/// The answer to a call.
+/// The response to a [`ShareStateLogRequest`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ShareStateLogResponse {
-    /// The end of the log; `None` if it cannot be read now.
+    /// The log end offset, or `None` if it is currently unavailable.
     End(Option<Offset>),
-    /// The log was cut, or cannot be cut now.
+    /// The deletion has finished, whether or not it succeeded.
     Cut,
 }
 
-/// The request that a write belongs to.
+/// The records to apply and the request to respond to when a write completes.
 #[derive(Debug)]
 enum ShareStatePostWriteActions {
     Change(Option<PendingRequestId>, Vec<ShareStateRecord>),
-    /// The reader gets the state as of this write.
+    /// The reply contains the state as of this write.
     Read(TypedPendingRequestId<ShareStateReadResult>, ShareStateRecord),
 }
 
-/// The work of shortening the log.
+/// The progress of pruning the log.
 #[derive(Debug, Default)]
 enum ShareStatePruningPhase {
     #[default]
     Idle,
-    /// Waits for the end of the log.
+    /// Waiting for the log end offset.
     Requested,
-    /// These states have no record after `end` yet.
+    /// Writing snapshots. The states in `missing` have no snapshot after `end` yet.
     Writing { end: Offset, missing: BTreeSet<SharePartitionKey> },
-    /// Waits until the log is cut.
+    /// Waiting for the old records to be deleted.
     Cutting,
 }
 
-/// The states of one partition of `__share_group_state`.
+/// The share partition states stored in one partition of `__share_group_state`.
 #[derive(Debug)]
 pub struct ShareCoordinatorShard {
     /// `share.coordinator.snapshot.update.records.per.snapshot`
     updates_per_snapshot: i32,
     states: BTreeMap<SharePartitionKey, StoredShareState>,
-    /// The highest leader epoch and state epoch of each share partition, also from records that are being written.
+    /// The highest leader epoch and state epoch of each share partition, including writes in flight.
     fences: BTreeMap<SharePartitionKey, (LeaderEpoch, i32)>,
     writes: BTreeMap<CoordinatorWriteId, ShareStatePostWriteActions>,
     next_write: u64,
-    /// How many records each share partition has that are being written.
+    /// The number of records in flight for each share partition.
     pending: BTreeMap<SharePartitionKey, usize>,
-    /// The records of the log since it was last cut.
+    /// The number of records replayed or written since the last attempt to prune the log.
     records: usize,
     cleaning: ShareStatePruningPhase,
 }
 
 impl ShareCoordinatorShard {
-    /// Creates a shard without states.
+    /// Creates an empty shard.
     pub fn new(updates_per_snapshot: i32) -> ShareCoordinatorShard {
         ShareCoordinatorShard {
             updates_per_snapshot,
@@ -113,7 +114,8 @@ impl ShareCoordinatorShard {
         }
     }
 
-    /// Handles InitializeShareGroupState for one share partition. `start` is -1 if the leader decides about it.
+    /// Handles InitializeShareGroupState for one share partition. If `start` is -1, the partition leader chooses the
+    /// start offset.
     pub fn initialize(
         &mut self,
         token: TypedPendingRequestId<ShareStateChangeResult>,
@@ -129,7 +131,7 @@ impl ShareCoordinatorShard {
             return step;
         }
         if known.is_some_and(|known| known.state_epoch == state_epoch && known.created_start == start) {
-            // The response to the first request was lost.
+            // This is a retry, because the first response was lost.
             step.reply(token, ShareStateChangeResult(Ok(())));
             return step;
         }
@@ -163,7 +165,7 @@ impl ShareCoordinatorShard {
             step.reply(token, ShareStateReadResult(Ok(state.clone())));
             return step;
         }
-        // Earlier leaders are locked out from here on. Their last writes come before this record, and so are in the reply.
+        // Fence earlier leaders. Their last writes precede this record, so the reply includes them.
         fence.0 = leader_epoch;
         let update = ShareUpdate { leader_epoch, start: state.start, done: state.done, batches: Vec::new() };
         let record = ShareStateRecord { key, value: ShareStateRecordValue::Update(state.snapshot_epoch, update) };
@@ -196,7 +198,7 @@ impl ShareCoordinatorShard {
             return step;
         }
         fence.0 = update.leader_epoch;
-        // A whole state must contain all earlier changes, so none of them may still be under way.
+        // A snapshot must include all earlier updates, so write one only if none is in flight.
         let value = match state.updates >= self.updates_per_snapshot && !self.pending.contains_key(&key) {
             true => {
                 let mut next = state.clone();

@@ -1,23 +1,24 @@
-//! The stored state of a share partition: which of its records are done, and how often the others were delivered.
+//! The persisted delivery state of a share partition's records: which are done, and how often the others were
+//! delivered.
 
 use strandline_common::ids::Offset;
 use strandline_common::runs::{OffsetRangeMap, OffsetRun};
 
-/// The stored state of a record.
+/// The persisted state of a record.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum ShareRecordState {
-    /// It may be delivered.
+    /// The record can be delivered.
     Available,
-    /// A member has accepted it.
+    /// A member has accepted the record.
     Acknowledged,
-    /// It is on its way to the dead-letter topic.
+    /// The record is being written to the dead-letter topic.
     Archiving,
-    /// The group has given it up.
+    /// The record was not accepted, and will not be delivered again.
     Archived,
 }
 
 impl ShareRecordState {
-    /// Returns Kafka's number for it.
+    /// Returns Kafka's code for this state.
     pub fn code(self) -> i8 {
         match self {
             ShareRecordState::Available => 0,
@@ -27,7 +28,7 @@ impl ShareRecordState {
         }
     }
 
-    /// Returns the state with Kafka's number `code`. Locked records are never stored.
+    /// Converts Kafka's state code. There is no variant for Kafka's acquired state, because locks are never persisted.
     pub fn from_code(code: i8) -> Option<ShareRecordState> {
         match code {
             0 => Some(ShareRecordState::Available),
@@ -38,32 +39,33 @@ impl ShareRecordState {
         }
     }
 
-    /// Returns whether nothing more happens to the record.
+    /// Returns whether the state is final.
     pub fn is_done(self) -> bool {
         matches!(self, ShareRecordState::Acknowledged | ShareRecordState::Archived)
     }
 }
 
-/// How far a record has come. Of two reports about the same record, the larger one is the later one.
+/// A record's delivery count and state. Of two values for the same record, the greater one is the more recent.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct DeliveryState {
-    /// How often it was delivered.
+    /// The delivery count.
     pub count: i16,
-    /// Its state.
+    /// The record's state.
     pub state: ShareRecordState,
 }
 
-/// Neighbouring records with the same progress.
+/// A contiguous range of records with the same delivery state and count.
 pub type ShareStateBatch = OffsetRun<DeliveryState>;
 
-/// The stored progress of the records from the start offset on. Records without an entry were not delivered yet.
+/// The persisted delivery states of the records at or after the start offset. A record without an entry has not been
+/// delivered yet.
 #[derive(Debug, Clone, PartialEq, Default)]
 pub struct DeliveryStatesByOffset {
     runs: OffsetRangeMap<DeliveryState>,
 }
 
 impl DeliveryStatesByOffset {
-    /// Adds reports about records. Reports may arrive twice and in any order.
+    /// Merges updates, keeping each record's most recent state. Updates may be duplicated or out of order.
     pub fn merge(&mut self, batches: impl IntoIterator<Item = ShareStateBatch>) {
         for ShareStateBatch { first, last, value } in batches.into_iter().filter(|batch| batch.first <= batch.last) {
             let mut next = first;
@@ -87,12 +89,12 @@ impl DeliveryStatesByOffset {
         }
     }
 
-    /// Forgets the records before the start offset.
+    /// Discards the states of the records before `start`.
     pub fn remove_before(&mut self, start: Offset) {
         self.runs.remove_before(start);
     }
 
-    /// Returns all entries in the order of their offsets.
+    /// Returns all ranges in offset order.
     pub fn batches(&self) -> Vec<ShareStateBatch> {
         self.runs.from(0).map(|run| OffsetRun { first: run.first, last: run.last, value: *run.value }).collect()
     }

@@ -8,51 +8,52 @@ use strandline_common::ids::{ProducerId, Timestamp, TopicPartition};
 use super::transaction::{TransactionMetadata, TransactionState};
 use crate::machine::ProducerIdAndEpoch;
 
-/// States that Kafka names and that are never listed.
+/// Kafka state names that are valid in a filter, but never match a transaction here.
 const NEVER_LISTED: [&str; 2] = ["Dead", "PrepareEpochFence"];
 
-/// A transactional id for the response of DescribeTransactions.
+/// A transactional ID's entry in a DescribeTransactions response.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct DescribedTransaction {
-    /// The state.
+    /// The transaction's state.
     pub state: TransactionState,
     /// How long a transaction may be open, in milliseconds.
     pub timeout_ms: i32,
-    /// When the transaction began; -1 if there was none.
+    /// When the transaction started, or -1 if there has been none.
     pub started: Timestamp,
     /// The current producer.
     pub producer: ProducerIdAndEpoch,
-    /// The partitions of the open transaction. While markers are being written, only those that still lack theirs.
+    /// The partitions in the open transaction. While markers are being written, only the partitions still waiting for a
+    /// marker.
     pub partitions: BTreeSet<TopicPartition>,
 }
 
-/// A transactional id for the response of ListTransactions.
+/// A transactional ID's entry in a ListTransactions response.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ListedTransaction {
-    /// The transactional id.
+    /// The transactional ID.
     pub transactional_id: String,
-    /// The current producer id.
+    /// The current producer ID.
     pub producer_id: ProducerId,
-    /// The state.
+    /// The transaction's state.
     pub state: TransactionState,
 }
 
-/// The filters of ListTransactions. All of them must accept a transactional id.
+/// The filters of a ListTransactions request. A transactional ID is listed only if it matches all of them.
 #[derive(Debug, Default)]
 pub struct TransactionFilter {
-    /// The accepted producer ids; empty for all.
+    /// The producer IDs to match. Empty matches all.
     pub producer_ids: Vec<ProducerId>,
-    /// The names of the accepted states; empty for all.
+    /// The state names to match. Empty matches all.
     pub states: Vec<String>,
-    /// The time since the start of the transaction must be longer than this, in milliseconds; negative for any. As in
-    /// Kafka, the state does not matter.
+    /// Matches transactions that started more than this many milliseconds ago, regardless of their state, as in Kafka.
+    /// A negative value matches all.
     pub longer_than_ms: i64,
-    /// The pattern of the whole id.
+    /// A pattern that must match the entire transactional ID.
     pub pattern: Option<Regex>,
 }
 
 impl TransactionFilter {
-    /// Returns the names in [`TransactionFilter::states`] that are not states.
+    /// Returns the names in [`TransactionFilter::states`] that are not valid states.
     pub fn unknown_states(&self) -> Vec<String> {
         let is_known =
             |name: &&String| TransactionState::from_name(name).is_some() || NEVER_LISTED.contains(&name.as_str());

@@ -1,11 +1,11 @@
-//! EndTxn, and transactions that the coordinator aborts itself: after their time-out, or because the same transactional
-//! id begins again with InitProducerId.
+//! EndTxn, and aborts that the coordinator initiates: when a transaction times out, or when InitProducerId is called
+//! again for its transactional ID.
 //!
 //! Rules
-//!   another producer id      INVALID_PRODUCER_ID_MAPPING
-//!   another epoch            PRODUCER_FENCED
-//!   a change is under way    CONCURRENT_TRANSACTIONS. With `transaction.version` 2 this comes first, because the client
-//!                            may have the producer that the change is about to set
+//! - A different producer ID gets INVALID_PRODUCER_ID_MAPPING.
+//! - A different epoch gets PRODUCER_FENCED.
+//! - While another change is in flight, the response is CONCURRENT_TRANSACTIONS. With `transaction.version` 2 this is
+//!   checked first, because the client may already hold the producer ID and epoch that the change is about to set.
 //!
 //! ```text
 //!                  old client           transaction.version 2: repeat = the epoch before the current one
@@ -15,8 +15,8 @@
 //! CompleteAbort    invalid   OK         invalid   invalid       aborts    OK
 //! Empty            invalid   invalid    invalid   fenced        aborts    fenced
 //! ```
-//! "invalid" is INVALID_TXN_STATE. An abort without any partition raises the epoch: a client sends it if its first write
-//! failed, and that write may still arrive.
+//! "invalid" is INVALID_TXN_STATE. An abort without any partitions still bumps the epoch: a client sends one if its
+//! first write failed, and that write may still arrive.
 
 use strandline_protocol::ErrorCode;
 
@@ -27,20 +27,20 @@ use crate::machine::ProducerIdAndEpoch;
 /// An EndTxn request.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct EndTransactionRequest {
-    /// The transactional id.
+    /// The transactional ID.
     pub transactional_id: String,
-    /// The client's producer.
+    /// The client's producer ID and epoch.
     pub producer: ProducerIdAndEpoch,
-    /// Whether to commit. Otherwise the transaction is aborted.
+    /// `true` to commit the transaction, `false` to abort it.
     pub committed: bool,
-    /// The `transaction.version` whose protocol the client follows: 2 from version 5 of the request on.
+    /// The `transaction.version` protocol that the client uses: 2 for request version 5 and later.
     pub version: i16,
 }
 
-/// The producer for the next transaction, if the client's protocol returns it; or the error.
+/// The result of EndTxn: the producer ID and epoch for the next transaction, if the client's protocol returns them.
 pub type EndTransactionReply = Result<Option<ProducerIdAndEpoch>, ErrorCode>;
 
-/// Decides a request.
+/// Validates an EndTxn request, and decides how to handle it.
 pub(super) fn decide(
     context: &TxnRequestContext<'_>,
     request: &EndTransactionRequest,
@@ -58,7 +58,8 @@ pub(super) fn decide(
         TxnMetadataLookupResult::Settled(transaction) => (transaction, false),
     };
     let (producer, given) = (transaction.producer, request.producer);
-    // The repeat of a request whose answer was lost. Its epoch may have been the last one of the previous producer id.
+    // Detect a retry after a lost response. If the original request exhausted the epochs, the retry carries the
+    // previous producer ID.
     let is_complete = matches!(transaction.state, TransactionState::CompleteCommit | TransactionState::CompleteAbort);
     let is_next = given.id == producer.id && i32::from(given.epoch) + 1 == i32::from(producer.epoch);
     let is_rotated =
@@ -95,7 +96,7 @@ pub(super) fn decide(
     }
 }
 
-/// Decides that the coordinator aborts an open transaction. `reply` follows when this is in the log.
+/// Decides a coordinator-initiated abort of an open transaction. `reply` is sent once the abort is written.
 pub(super) fn abort<T>(
     transaction: &TransactionMetadata,
     context: &TxnRequestContext<'_>,
@@ -108,7 +109,8 @@ pub(super) fn abort<T>(
     }
 }
 
-/// Returns the state with a decided outcome; `None` if that needs a new producer id and none is available.
+/// Returns the `PrepareCommit` or `PrepareAbort` state, or `None` if that requires a new producer ID and none is
+/// available.
 fn end(
     transaction: &TransactionMetadata,
     outcome: TransactionOutcome,

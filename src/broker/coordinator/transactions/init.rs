@@ -1,16 +1,15 @@
-//! InitProducerId with a transactional id.
+//! InitProducerId for a transactional producer.
 //!
-//! Rules, in this order
-//!   the id is empty                     INVALID_REQUEST
-//!   the time-out                        INVALID_TRANSACTION_TIMEOUT unless it is from 1 to transaction.max.timeout.ms
-//!   an unknown id                       a new producer id with epoch 0
-//!   a change is under way               CONCURRENT_TRANSACTIONS
-//!   another producer id is given        PRODUCER_FENCED
-//!   a transaction is open               it is aborted, and the answer is CONCURRENT_TRANSACTIONS: the client repeats the
-//!                                       request
-//!   no epoch, or the current one        the next epoch; after the last one a new producer id
-//!   the epoch before                    the current producer again, because the first answer was lost (KIP-360)
-//!   another epoch                       PRODUCER_FENCED
+//! Rules, in order
+//! 1. An empty transactional ID gets INVALID_REQUEST.
+//! 2. A timeout outside the range from 1 to `transaction.max.timeout.ms` gets INVALID_TRANSACTION_TIMEOUT.
+//! 3. An unknown transactional ID gets a new producer ID with epoch 0.
+//! 4. While another change is in flight, the response is CONCURRENT_TRANSACTIONS.
+//! 5. A different producer ID gets PRODUCER_FENCED.
+//! 6. An open transaction is aborted. The response is CONCURRENT_TRANSACTIONS, and the client retries.
+//! 7. A request with no epoch or the current epoch gets the next epoch, or a new producer ID if epochs are exhausted.
+//! 8. The previous epoch gets the current producer ID and epoch, because the first response was lost (KIP-360).
+//! 9. Any other epoch gets PRODUCER_FENCED.
 
 use strandline_protocol::ErrorCode;
 
@@ -22,18 +21,18 @@ use crate::machine::ProducerIdAndEpoch;
 /// An InitProducerId request.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct InitTxnProducerRequest {
-    /// The transactional id.
+    /// The transactional ID.
     pub transactional_id: String,
     /// How long a transaction may be open, in milliseconds.
     pub timeout_ms: i32,
-    /// The client's current producer, if it has one.
+    /// The client's current producer ID and epoch, if it has them.
     pub current: Option<ProducerIdAndEpoch>,
 }
 
-/// The producer for the next transaction, or the error.
+/// The result of InitProducerId: the producer ID and epoch for the next transaction.
 pub type InitTxnProducerReply = Result<ProducerIdAndEpoch, ErrorCode>;
 
-/// Decides a request.
+/// Validates an InitProducerId request, and decides how to handle it.
 pub(super) fn decide(
     context: &TxnRequestContext<'_>,
     request: &InitTxnProducerRequest,
@@ -59,7 +58,7 @@ pub(super) fn decide(
         }
     };
     let producer = transaction.producer;
-    // The answer with a new producer id may have been lost.
+    // Also accept the previous producer ID, in case the response with its replacement was lost.
     let is_known = |given: ProducerIdAndEpoch| {
         given.id == producer.id || given.id == transaction.previous_id && given.epoch >= LAST_EPOCH
     };

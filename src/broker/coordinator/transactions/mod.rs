@@ -2,23 +2,23 @@
 //!
 //! | file | content |
 //! |---|---|
-//! | [`transaction`] | one transactional id, and the state that follows from each event |
+//! | [`transaction`] | the state of one transactional ID, and its transitions |
 //! | [`records`] | the topic's records, in Kafka's format |
-//! | [`init`] | InitProducerId: a new epoch, which fences the earlier producers |
+//! | [`init`] | InitProducerId: a new epoch, which fences earlier producers |
 //! | [`partitions`] | AddPartitionsToTxn and AddOffsetsToTxn: the partitions that need a marker |
-//! | [`end`] | EndTxn, and transactions that the coordinator aborts itself |
+//! | [`end`] | EndTxn, and aborts that the coordinator initiates |
 //! | [`admin`] | DescribeTransactions and ListTransactions |
-//! | [`shard`] | [`TxnCoordinatorShard`]: the transactional ids of one partition; the entry point of every request |
+//! | [`shard`] | [`TxnCoordinatorShard`]: the transactional IDs of one partition; the entry point of every request |
 //!
 //! ```text
 //!                  partition added        EndTxn, time-out          all markers written
 //! Empty, Complete ---------------> Ongoing --------------> Prepare --------------------> Complete
 //! ```
-//! Each change is written before it takes effect. Until then, and while markers are under way, other changes of the
-//! same id get CONCURRENT_TRANSACTIONS.
+//! Each change is written to the log before it takes effect. While a write or markers are in flight, other changes to
+//! the same transactional ID get CONCURRENT_TRANSACTIONS.
 //!
-//! There are two protocols. With `transaction.version` 2 (KIP-890) each end of a transaction raises the epoch, so that
-//! late records of one transaction cannot get into the next. Older clients keep their epoch.
+//! There are two protocols. With `transaction.version` 2 (KIP-890), every commit or abort bumps the producer epoch, so
+//! that delayed records from one transaction cannot leak into the next. Older clients keep their epoch.
 
 pub mod admin;
 pub mod end;

@@ -1,14 +1,14 @@
-//! AddPartitionsToTxn and AddOffsetsToTxn: notes the partitions that a transaction writes to, because each of them needs
-//! a marker. The first partition begins a transaction.
+//! AddPartitionsToTxn and AddOffsetsToTxn record the partitions that a transaction writes to, because each one needs a
+//! marker. Adding the first partition starts the transaction.
 //!
 //! Rules
-//!   a change is under way          CONCURRENT_TRANSACTIONS
-//!   another producer id            INVALID_PRODUCER_ID_MAPPING
-//!   another epoch                  PRODUCER_FENCED
-//!   all partitions are in already  nothing is written
+//! - While another change is in flight, the response is CONCURRENT_TRANSACTIONS.
+//! - A different producer ID gets INVALID_PRODUCER_ID_MAPPING.
+//! - A different epoch gets PRODUCER_FENCED.
+//! - If all partitions are already in the transaction, nothing is written.
 //!
-//! A partition's leader may also ask whether a partition is in the transaction. That changes nothing, and does not wait
-//! for a change that is being written: TRANSACTION_ABORTABLE for each partition that is not.
+//! A partition leader can also verify that partitions are in the transaction. Verification is read-only, does not wait
+//! for a write in flight, and returns TRANSACTION_ABORTABLE for each missing partition.
 
 use std::collections::BTreeSet;
 
@@ -22,13 +22,13 @@ use crate::machine::ProducerIdAndEpoch;
 /// A request to add partitions to a transaction, or to verify that they are in it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct AddTxnPartitionsRequest {
-    /// The transactional id.
+    /// The transactional ID.
     pub transactional_id: String,
-    /// The client's producer.
+    /// The client's producer ID and epoch.
     pub producer: ProducerIdAndEpoch,
-    /// The partitions.
+    /// The partitions to add or verify.
     pub partitions: BTreeSet<TopicPartition>,
-    /// The `transaction.version` whose protocol the client follows.
+    /// The `transaction.version` protocol that the client uses.
     pub version: i16,
 }
 
@@ -36,7 +36,7 @@ pub struct AddTxnPartitionsRequest {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct AddTxnPartitionsReply(pub ErrorCode);
 
-/// Decides a request to add partitions.
+/// Validates a request to add partitions, and decides how to handle it.
 pub(super) fn decide(
     context: &TxnRequestContext<'_>,
     request: &AddTxnPartitionsRequest,
@@ -58,7 +58,7 @@ pub(super) fn decide(
     TxnRequestDecision::Change(Box::new(next), AddTxnPartitionsReply(ErrorCode::NONE))
 }
 
-/// Returns for each partition whether it is in the transaction.
+/// Checks whether each requested partition is in the transaction.
 pub(super) fn verify(
     known: Option<&TransactionMetadata>,
     request: &AddTxnPartitionsRequest,

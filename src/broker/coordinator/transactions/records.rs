@@ -8,9 +8,9 @@
 //! read      value versions 0 and 1; other keys and versions are skipped
 //! ```
 //!
-//! Crash: these are ordinary records in an ordinary log, so a record is there completely or not at all. The topic is
-//! compacted by key: the last record of an id is its state. After a Prepare record, the next coordinator sends all
-//! markers again.
+//! Crash: these are ordinary records in an ordinary log, so each write is atomic. The topic is compacted, so a
+//! transactional ID's last record is its current state. If that is a Prepare record, the next coordinator resends all
+//! markers.
 
 use std::collections::BTreeMap;
 
@@ -23,12 +23,12 @@ use crate::machine::ProducerIdAndEpoch;
 use crate::records::CoordinatorRecordError;
 
 message! {
-    /// The key of a transactional id's record.
+    /// The key of a transactional ID's record.
     TransactionLogKey (versions 0) {
         transactional_id: Str,
     }
 
-    /// The state of a transactional id.
+    /// The state of a transactional ID.
     TransactionLogValue (versions 0-1, flexible 1+) {
         producer_id: i64,
         previous_producer_id: i64       [1+] tag 0 ignorable = -1,
@@ -49,22 +49,22 @@ message! {
     }
 }
 
-/// The type of the only key.
+/// The only key type in this topic.
 const KEY: i16 = 0;
 
-/// One record: the state of a transactional id.
+/// A record of `__transaction_state`, which holds the state of one transactional ID.
 #[derive(Debug, Clone, PartialEq)]
 pub struct TransactionRecord {
-    /// The transactional id.
+    /// The transactional ID.
     pub transactional_id: String,
-    /// Its state; `None` if the id is forgotten.
+    /// The state, or `None` for a tombstone.
     pub value: Option<TransactionMetadata>,
     /// The version of the value's format.
     pub version: i16,
 }
 
 impl TransactionRecord {
-    /// Returns the record's key and value as bytes.
+    /// Encodes the record's key and value.
     pub fn encode(&self) -> Result<(Bytes, Option<Bytes>), EncodeError> {
         let key = TransactionLogKey { transactional_id: Str::from(self.transactional_id.as_str()) };
         let key = versioned(KEY, &key.to_bytes(0)?);
@@ -72,7 +72,8 @@ impl TransactionRecord {
         Ok((key, value))
     }
 
-    /// Decodes a record into a transactional id and its state; `None` if the key or value has an unknown version.
+    /// Decodes a record into a transactional ID and its state. Returns `None` if the key type, value version or state
+    /// is unknown.
     pub fn decode(
         mut key: Bytes,
         value: Option<Bytes>,

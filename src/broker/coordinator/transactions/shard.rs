@@ -1,9 +1,9 @@
-//! The shard: the transactional ids of one partition of `__transaction_state`. It is the entry point of every request.
-//! `runtime_hooks` handles the log, the time and the answers of other brokers.
+//! The transaction coordinator shard, which holds the transactional IDs of one `__transaction_state` partition. Every
+//! transaction request enters here. `runtime_hooks` handles log events, timers and responses from other brokers.
 //!
-//! A request is decided by a function without side effects, which returns a `TxnRequestDecision`. A change is written, takes
-//! effect when it is in the log, and only then is the client answered. When an outcome is in the log, each partition of
-//! the transaction gets its marker, and after the last one the transaction is complete.
+//! A pure function turns each request into a `TxnRequestDecision`. A change takes effect only once it is written, and
+//! the client gets its response after that. Once a commit or abort is written, the coordinator sends a marker to each
+//! partition in the transaction. The transaction is complete when all markers are written.
 
 mod runtime_hooks;
 
@@ -47,55 +47,55 @@ impl TransactionConfig {
 }
 
 replies! {
-    /// To InitProducerId.
+    /// The reply to InitProducerId.
     Init(InitTxnProducerReply),
-    /// To AddPartitionsToTxn and AddOffsetsToTxn.
+    /// The reply to AddPartitionsToTxn and AddOffsetsToTxn.
     Join(AddTxnPartitionsReply),
-    /// To EndTxn.
+    /// The reply to EndTxn.
     End(EndTransactionReply),
-    /// To [`TxnCoordinatorShard::settle`].
+    /// The reply to [`TxnCoordinatorShard::settle`].
     Settle(TxnCompletedReply),
 }
 
-/// No change of the transactional id is under way: all partitions of its last transaction have their marker.
+/// Signals that a transactional ID has no change in flight, so all markers of its last transaction are written.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct TxnCompletedReply;
 
-/// The result of a request to the transactions.
+/// The result of a transaction coordinator request.
 pub type TxnCoordinatorResult = machine::CoordinatorResult<TransactionRecord, Reply, TxnCoordinatorRpc>;
 
 /// A request to the rest of the cluster.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum TxnCoordinatorRpc {
-    /// Allocates a producer id that was never used.
+    /// Allocates a new producer ID.
     AllocateProducerId,
-    /// Writes a marker, and repeats this until the partition has it or no longer exists.
+    /// Writes a marker, retrying until it succeeds or the partition no longer exists.
     WriteMarker(TxnMarker),
-    /// Waits a moment before the end of this transaction is written again.
+    /// Backs off briefly before retrying the write that completes this transactional ID's transaction.
     Rest(String),
 }
 
-/// The answer to a [`TxnCoordinatorRpc`].
+/// The response to a [`TxnCoordinatorRpc`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum TxnCoordinatorRpcResult {
-    /// The producer id, or the reason why there is none.
+    /// The allocated producer ID, or the allocation error.
     ProducerId(Result<ProducerId, ErrorCode>),
-    /// The partition needs no more marker of this transaction.
+    /// The marker was written, or its partition no longer exists.
     Marked(TxnMarker),
-    /// The moment is over.
+    /// The backoff for this transactional ID has elapsed.
     Rested(String),
 }
 
-/// The end of a transaction, for one partition.
+/// A commit or abort marker for one partition.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TxnMarker {
-    /// The transactional id.
+    /// The transactional ID.
     pub transactional_id: String,
-    /// The partition that gets the marker.
+    /// The partition to write the marker to.
     pub partition: TopicPartition,
-    /// The producer, with the epoch of the marker.
+    /// The producer ID, and the epoch to write in the marker.
     pub producer: ProducerIdAndEpoch,
-    /// Whether the transaction is committed. Otherwise it is aborted.
+    /// `true` for a commit marker, `false` for an abort marker.
     pub committed: bool,
     /// The leader epoch of the coordinator's partition.
     pub coordinator_epoch: LeaderEpoch,
@@ -103,86 +103,86 @@ pub struct TxnMarker {
     pub version: i16,
 }
 
-/// What is known of a transactional id.
+/// The result of looking up a transactional ID.
 #[derive(Debug, Clone, Copy)]
 pub(super) enum TxnMetadataLookupResult<'a> {
-    /// Nothing.
+    /// The ID is unknown.
     Never,
-    /// A change is being written, or markers are. `None` if the id itself is not in the log yet.
+    /// A write or markers are in flight. `None` if the ID's first write has not completed yet.
     Changing(Option<&'a TransactionMetadata>),
-    /// Its state.
+    /// The ID's current state, with no change in flight.
     Settled(&'a TransactionMetadata),
 }
 
-/// What a decision depends on besides the request.
+/// The inputs to a decision, other than the request itself.
 #[derive(Debug)]
 pub(super) struct TxnRequestContext<'a> {
-    /// What is known of the transactional id.
+    /// The transactional ID's current state.
     pub(super) known: TxnMetadataLookupResult<'a>,
     /// The cluster's `transaction.version`.
     pub(super) level: i16,
-    /// A producer id that was never used, if one is available.
+    /// An unused producer ID, if one has been allocated.
     pub(super) fresh: Option<ProducerId>,
-    /// The time.
+    /// The current time.
     pub(super) now: Timestamp,
 }
 
-/// The decision on a request.
+/// How to handle a request.
 #[derive(Debug)]
 pub(super) enum TxnRequestDecision<T> {
-    /// Replies at once.
+    /// Reply immediately.
     Reply(T),
-    /// Writes this state, and replies when it is in the log.
+    /// Write this state, and reply once it is in the log.
     Change(Box<TransactionMetadata>, T),
-    /// Decides again when a producer id that was never used is available.
+    /// Allocate a new producer ID, and then decide again.
     NeedsId,
 }
 
-/// A request that may need a producer id.
+/// A request that may need a new producer ID.
 #[derive(Debug, Clone)]
 enum ProducerIdRequest {
     Init(TypedPendingRequestId<InitTxnProducerReply>, InitTxnProducerRequest),
     End(TypedPendingRequestId<EndTransactionReply>, EndTransactionRequest),
-    /// The time-out of this transactional id.
+    /// An abort of this transactional ID's timed-out transaction.
     TimeOut(String),
 }
 
-/// A transactional id.
+/// The in-memory state of a transactional ID.
 #[derive(Debug, Default)]
 struct TransactionalIdState {
-    /// Its state in the log; `None` until the first write succeeds.
+    /// The state in the log. `None` until the first write succeeds.
     stored: Option<TransactionMetadata>,
-    /// Whether a change is being written, or markers are.
+    /// Whether a write or markers are in flight.
     is_changing: bool,
-    /// The partitions that still lack their marker.
+    /// The partitions that are still waiting for a marker.
     unmarked: BTreeSet<TopicPartition>,
-    /// When the open transaction is aborted.
+    /// When the open transaction times out.
     deadline: Option<Timestamp>,
 }
 
-/// The changes that wait for a write.
+/// The changes to apply and the reply to send when a write completes.
 #[derive(Debug)]
 struct TxnPostWriteActions {
     changes: Vec<(String, Option<TransactionMetadata>)>,
     reply: Option<(PendingRequestId, Reply)>,
 }
 
-/// The transactional ids of one partition of `__transaction_state`.
+/// The transactional IDs of one partition of `__transaction_state`.
 #[derive(Debug)]
 pub struct TxnCoordinatorShard {
     config: TransactionConfig,
     entries: BTreeMap<String, TransactionalIdState>,
-    /// The open transactions by their deadline.
+    /// The open transactions, ordered by deadline.
     deadlines: BTreeSet<(Timestamp, String)>,
-    /// When to look for unused ids next; `None` until the shard has been loaded.
+    /// When to check for expired transactional IDs next. `None` until the shard has been loaded.
     next_expiry: Option<Timestamp>,
     writes: BTreeMap<CoordinatorWriteId, TxnPostWriteActions>,
     next_write: u64,
-    /// The requests that wait for a producer id, in their order.
+    /// The requests waiting for a producer ID, in arrival order.
     waiting: VecDeque<ProducerIdRequest>,
-    /// The requests that wait until no change of a transactional id is under way.
+    /// The requests waiting for a transactional ID's in-flight change to finish.
     settling: BTreeMap<String, Vec<TypedPendingRequestId<TxnCompletedReply>>>,
-    /// Allocated producer ids that were not needed after all.
+    /// Producer IDs that are allocated but not used yet.
     spare_ids: Vec<ProducerId>,
     /// The cluster's `transaction.version`.
     level: i16,
@@ -191,7 +191,7 @@ pub struct TxnCoordinatorShard {
 }
 
 impl TxnCoordinatorShard {
-    /// Creates a shard without transactional ids.
+    /// Creates an empty shard.
     pub fn new(config: TransactionConfig) -> TxnCoordinatorShard {
         TxnCoordinatorShard {
             config,
@@ -208,7 +208,7 @@ impl TxnCoordinatorShard {
         }
     }
 
-    /// Handles InitProducerId. The reply may be in a later step.
+    /// Handles InitProducerId. The reply may be deferred.
     pub fn init(
         &mut self,
         token: TypedPendingRequestId<InitTxnProducerReply>,
@@ -218,7 +218,7 @@ impl TxnCoordinatorShard {
         self.handle(ProducerIdRequest::Init(token, request), now)
     }
 
-    /// Handles EndTxn. The reply follows when the outcome is in the log, before any marker is written.
+    /// Handles EndTxn. The reply is sent once the commit or abort is in the log, without waiting for the markers.
     pub fn end(
         &mut self,
         token: TypedPendingRequestId<EndTransactionReply>,
@@ -228,7 +228,7 @@ impl TxnCoordinatorShard {
         self.handle(ProducerIdRequest::End(token, request), now)
     }
 
-    /// Replies when no change of the transactional id is under way, that is, after the last marker.
+    /// Replies once the transactional ID has no change in flight, which includes writing all its markers.
     pub fn settle(
         &mut self,
         token: TypedPendingRequestId<TxnCompletedReply>,
@@ -240,7 +240,7 @@ impl TxnCoordinatorShard {
         step
     }
 
-    /// Adds partitions to a transaction. The reply follows when they are in the log.
+    /// Adds partitions to a transaction. The reply is deferred until the change is written.
     pub fn join(
         &mut self,
         token: TypedPendingRequestId<AddTxnPartitionsReply>,
@@ -253,15 +253,15 @@ impl TxnCoordinatorShard {
         step
     }
 
-    /// Returns for each partition whether it is in the transaction.
+    /// Checks whether each requested partition is in the transaction.
     ///
     /// # Errors
-    /// The error for all partitions.
+    /// An error that applies to all partitions.
     pub fn verify(&self, request: &AddTxnPartitionsRequest) -> Result<Vec<(TopicPartition, ErrorCode)>, ErrorCode> {
         partitions::verify(self.stored(&request.transactional_id), request)
     }
 
-    /// Handles DescribeTransactions for one id; `None` if it is unknown.
+    /// Handles DescribeTransactions for one transactional ID. Returns `None` if the ID is unknown.
     pub fn describe(&self, transactional_id: &str) -> Option<DescribedTransaction> {
         let entry = self.entries.get(transactional_id)?;
         let transaction = entry.stored.as_ref()?;
@@ -277,7 +277,7 @@ impl TxnCoordinatorShard {
         })
     }
 
-    /// Handles ListTransactions: returns the transactional ids that the filter accepts.
+    /// Handles ListTransactions, returning the transactional IDs that match the filter.
     pub fn list(&self, filter: &TransactionFilter, now: Timestamp) -> Vec<ListedTransaction> {
         let stored = self.entries.iter().filter_map(|(id, entry)| Some((id, entry.stored.as_ref()?)));
         let accepted = stored.filter(|(id, transaction)| filter.accepts(id, transaction, now));
@@ -335,7 +335,7 @@ impl TxnCoordinatorShard {
         step
     }
 
-    /// Carries out a decision. Returns whether it needs no producer id.
+    /// Executes a decision. Returns `false` if it must wait for a producer ID.
     fn execute<T: Into<Reply>>(
         &mut self,
         step: &mut TxnCoordinatorResult,
@@ -362,7 +362,7 @@ impl TxnCoordinatorShard {
         true
     }
 
-    /// Writes changes. Until they are in the log, other changes of these ids are refused.
+    /// Starts writing changes. Other changes to the same IDs are rejected until the write completes.
     fn write(
         &mut self,
         step: &mut TxnCoordinatorResult,
@@ -399,7 +399,7 @@ impl TxnCoordinatorShard {
         entry.stored = Some(transaction);
     }
 
-    /// Answers the requests that wait for the end of a change, if none is under way.
+    /// Replies to the waiting `settle` requests, if the ID has no change in flight.
     fn report_settled(&mut self, step: &mut TxnCoordinatorResult, id: &str) {
         if self.entries.get(id).is_some_and(|entry| entry.is_changing) {
             return;
@@ -423,7 +423,8 @@ impl TxnCoordinatorShard {
         }
     }
 
-    /// Sends the markers of a transaction whose outcome is in the log. Without any partition it is complete at once.
+    /// Sends the outstanding markers of a prepared transaction. If there are none, writes the record that completes the
+    /// transaction.
     fn send_markers(&mut self, step: &mut TxnCoordinatorResult, id: &str, now: Timestamp) {
         let Some(TransactionalIdState { stored: Some(transaction), unmarked, .. }) = self.entries.get(id) else {
             return;

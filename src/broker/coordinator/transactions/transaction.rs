@@ -1,4 +1,4 @@
-//! One transactional id: its producer, the state of its transaction, and the state that follows from each event.
+//! The state of one transactional ID, and its transitions.
 //!
 //! ```text
 //! event                                  epoch of old clients     epoch with transaction.version 2
@@ -6,8 +6,8 @@
 //! the coordinator aborts                 + 1, also in the markers the same
 //! InitProducerId                         + 1                      + 1
 //! ```
-//! A client gets at most epoch 32766. One more is left for the coordinator, so that it can always fence a producer.
-//! After that the id gets a new producer id with epoch 0.
+//! A client's epoch is at most 32766. The last epoch is reserved, so that the coordinator can always fence a producer.
+//! When epochs are exhausted, the transactional ID gets a new producer ID with epoch 0.
 
 use std::collections::BTreeSet;
 
@@ -18,13 +18,13 @@ use crate::machine::ProducerIdAndEpoch;
 /// The highest epoch that a client may have.
 pub(super) const LAST_EPOCH: ProducerEpoch = ProducerEpoch::MAX - 1;
 
-/// The first `transaction.version` with which each end of a transaction raises the epoch.
+/// The first `transaction.version` in which every commit or abort bumps the epoch.
 pub(super) const RAISES_EPOCH: i16 = 2;
 
-/// The state of a transactional id.
+/// The transaction state of a transactional ID.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub enum TransactionState {
-    /// It has a producer, and no transaction since.
+    /// The producer is initialized, but has not started a transaction.
     Empty,
     /// A transaction is open.
     Ongoing,
@@ -32,14 +32,14 @@ pub enum TransactionState {
     PrepareCommit,
     /// The transaction is aborted. Markers are being written.
     PrepareAbort,
-    /// All partitions of the committed transaction have their marker.
+    /// The transaction is committed, and all markers are written.
     CompleteCommit,
-    /// All partitions of the aborted transaction have their marker.
+    /// The transaction is aborted, and all markers are written.
     CompleteAbort,
 }
 
 impl TransactionState {
-    /// All states, by their number in the log.
+    /// All states, indexed by their code in the log.
     const ALL: [TransactionState; 6] = [
         TransactionState::Empty,
         TransactionState::Ongoing,
@@ -49,7 +49,7 @@ impl TransactionState {
         TransactionState::CompleteAbort,
     ];
 
-    /// Returns Kafka's name for it.
+    /// Returns Kafka's name for this state.
     pub fn name(self) -> &'static str {
         match self {
             TransactionState::Empty => "Empty",
@@ -66,12 +66,12 @@ impl TransactionState {
         TransactionState::ALL.into_iter().find(|state| state.name() == name)
     }
 
-    /// Returns its number in the log.
+    /// Returns this state's code in the log.
     pub(super) fn code(self) -> i8 {
         self as i8
     }
 
-    /// Returns the state with this number, if there is one.
+    /// Returns the state with this code, if there is one.
     pub(super) fn from_code(code: i8) -> Option<TransactionState> {
         TransactionState::ALL.get(usize::try_from(code).ok()?).copied()
     }
@@ -87,33 +87,33 @@ impl TransactionState {
     }
 }
 
-/// A transactional id as the log stores it.
+/// The persisted state of a transactional ID.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TransactionMetadata {
-    /// The state.
+    /// The transaction's state.
     pub state: TransactionState,
-    /// The current producer. While markers are under way, its epoch is that of the markers.
+    /// The current producer ID and epoch. While markers are in flight, this is the markers' epoch.
     pub producer: ProducerIdAndEpoch,
-    /// The producer id before the last change; -1 if there was none.
+    /// The producer ID before the last change, or -1 if there was none.
     pub previous_id: ProducerId,
-    /// The producer id that replaces the current one when the markers are written; -1 if it stays.
+    /// The producer ID that replaces the current one once the markers are written, or -1 if it does not change.
     pub next_id: ProducerId,
-    /// The epoch before the current one, by which a repeated request is recognised; -1 if unknown. It is not in the log.
+    /// The previous epoch, which is used to detect retries, or -1 if unknown. Not persisted in the log.
     pub last_epoch: ProducerEpoch,
     /// How long a transaction may be open, in milliseconds.
     pub timeout_ms: i32,
     /// The partitions of the open transaction.
     pub partitions: BTreeSet<TopicPartition>,
-    /// When the transaction began; -1 if there was none.
+    /// When the transaction started, or -1 if there has been none.
     pub started: Timestamp,
-    /// When the id was last written.
+    /// When this state was last written.
     pub updated: Timestamp,
-    /// The `transaction.version` of the protocol that the last change followed.
+    /// The `transaction.version` protocol that the last change used.
     pub version: i16,
 }
 
 impl TransactionMetadata {
-    /// Returns a new transactional id.
+    /// Creates the state of a new transactional ID.
     pub(super) fn new(id: ProducerId, timeout_ms: i32, now: Timestamp) -> TransactionMetadata {
         TransactionMetadata {
             state: TransactionState::Empty,
@@ -129,12 +129,12 @@ impl TransactionMetadata {
         }
     }
 
-    /// Returns the state after any change, with the fields that each change sets.
+    /// Returns a copy in the given state, with the fields that every transition updates.
     fn changed(&self, state: TransactionState, now: Timestamp) -> TransactionMetadata {
         TransactionMetadata { state, previous_id: self.producer.id, next_id: -1, updated: now, ..self.clone() }
     }
 
-    /// Returns the state with a producer for InitProducerId.
+    /// Returns the state after InitProducerId has assigned `producer`.
     pub(super) fn renewed(
         &self,
         producer: ProducerIdAndEpoch,
@@ -147,15 +147,15 @@ impl TransactionMetadata {
         TransactionMetadata { producer, last_epoch, timeout_ms, partitions, started: -1, ..changed }
     }
 
-    /// Returns the state with more partitions. The first ones begin a transaction.
+    /// Returns the state after adding partitions, which starts a transaction if none is open.
     pub(super) fn joined(&self, added: &BTreeSet<TopicPartition>, version: i16, now: Timestamp) -> TransactionMetadata {
         let started = if self.state == TransactionState::Ongoing { self.started } else { now };
         let partitions = self.partitions.union(added).cloned().collect();
         TransactionMetadata { partitions, started, version, ..self.changed(TransactionState::Ongoing, now) }
     }
 
-    /// Returns the state with a decided outcome. `next_id` is the next producer id if the epochs of the current one are
-    /// used up.
+    /// Returns the `PrepareCommit` or `PrepareAbort` state. `next_id` is the replacement producer ID, if the current
+    /// one has exhausted its epochs.
     pub(super) fn decided(
         &self,
         outcome: TransactionOutcome,
@@ -167,7 +167,7 @@ impl TransactionMetadata {
         let mut next = self.changed(state, now);
         next.version = version;
         if self.state != TransactionState::Ongoing {
-            // An abort without any partition.
+            // This is an abort without any partitions, so no start time has been set.
             next.started = now;
         }
         if version >= RAISES_EPOCH || by_coordinator {
@@ -188,17 +188,17 @@ impl TransactionMetadata {
         TransactionMetadata { producer: self.next_producer(), partitions: BTreeSet::new(), ..self.changed(state, now) }
     }
 
-    /// Returns the producer for the next transaction.
+    /// Returns the producer ID and epoch for the next transaction.
     pub(super) fn next_producer(&self) -> ProducerIdAndEpoch {
         if self.next_id >= 0 { ProducerIdAndEpoch { id: self.next_id, epoch: 0 } } else { self.producer }
     }
 
-    /// Returns whether a client must not get a higher epoch of the current producer id.
+    /// Returns whether the current producer ID has no higher epoch left for a client.
     pub(super) fn is_exhausted(&self) -> bool {
         self.producer.epoch >= LAST_EPOCH
     }
 
-    /// Returns when the coordinator aborts the open transaction.
+    /// Returns when the open transaction times out, or `None` if none is open.
     pub(super) fn deadline(&self) -> Option<Timestamp> {
         (self.state == TransactionState::Ongoing).then(|| self.started.saturating_add(i64::from(self.timeout_ms)))
     }
@@ -207,10 +207,10 @@ impl TransactionMetadata {
 /// How a transaction ends.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct TransactionOutcome {
-    /// Whether it is committed. Otherwise it is aborted.
+    /// `true` to commit, `false` to abort.
     pub(super) committed: bool,
-    /// The `transaction.version` whose protocol applies.
+    /// The `transaction.version` protocol that applies.
     pub(super) version: i16,
-    /// Whether the coordinator ends it without the client.
+    /// Whether the coordinator, rather than the client, ended the transaction.
     pub(super) by_coordinator: bool,
 }

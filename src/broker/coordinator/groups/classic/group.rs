@@ -1,4 +1,4 @@
-//! A classic group: its members, their protocols, its state.
+//! The state and members of a classic group.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -20,7 +20,7 @@ pub enum ClassicGroupState {
     Empty,
     /// Members are joining.
     PreparingRebalance,
-    /// All members have joined, and the leader's assignment is awaited.
+    /// All members have joined, and the group is waiting for the leader's assignment.
     CompletingRebalance,
     /// Every member has an assignment, or can fetch it.
     Stable,
@@ -47,7 +47,7 @@ impl fmt::Display for ClassicGroupState {
     }
 }
 
-/// The first rebalance of an empty group, which waits for more members.
+/// The delay of an empty group's first rebalance, which gives more members time to join.
 #[derive(Debug, Clone, PartialEq)]
 pub(super) struct InitialRebalanceDelay {
     pub(super) delay_ms: i64,
@@ -58,23 +58,23 @@ pub(super) struct InitialRebalanceDelay {
 /// A classic group.
 #[derive(Debug, Clone)]
 pub struct ClassicGroup {
-    /// Its id.
+    /// The group ID.
     pub group_id: String,
     pub(super) state: ClassicGroupState,
-    /// When the state was reached; `None` if an old record does not contain it.
+    /// When the group entered its current state. `None` if it was loaded from an old record without this field.
     pub(super) state_since: Option<Timestamp>,
     pub(super) generation_id: i32,
     pub(super) protocol_type: Option<String>,
     pub(super) protocol_name: Option<String>,
     pub(super) leader_id: Option<String>,
     pub(super) members: BTreeMap<String, ClassicGroupMember>,
-    /// Members by `group.instance.id`.
+    /// Member IDs by `group.instance.id`.
     pub(super) static_members: BTreeMap<String, String>,
-    /// Member ids that were sent to clients (KIP-394) and not used yet.
+    /// Member IDs that were issued to clients (KIP-394) but have not been used to join yet.
     pub(super) pending_join: BTreeSet<String>,
     /// Members that have not sent SyncGroup in this generation.
     pub(super) pending_sync: BTreeSet<String>,
-    /// The topics that its consumers subscribe to; `None` if they cannot be determined.
+    /// The topics that the members subscribe to, or `None` if they cannot be determined.
     pub(super) subscribed_topics: Option<BTreeSet<String>>,
     pub(super) initial_wait: Option<InitialRebalanceDelay>,
     /// Whether the group was empty, and no member has received an assignment since.
@@ -135,8 +135,8 @@ impl ClassicGroup {
         group
     }
 
-    /// Returns the group for a record. Where `assignments` contains a member, it replaces that member's current
-    /// assignment.
+    /// Returns the state to store in the group's record. If `assignments` is given, it replaces the members' current
+    /// assignments, and members missing from it get an empty assignment.
     pub(crate) fn snapshot(&self, assignments: Option<&BTreeMap<String, Bytes>>) -> ClassicGroupSnapshot {
         let protocol = self.protocol_name.as_deref().unwrap_or_default();
         let member = |member: &ClassicGroupMember| ClassicMemberSnapshot {
@@ -177,8 +177,8 @@ impl ClassicGroup {
         self.generation_id
     }
 
-    /// Returns the protocol type of its members (`consumer`, `connect`); `None` before the first member, and for
-    /// offsets without members.
+    /// Returns the members' protocol type, such as `consumer` or `connect`. `None` until the first member joins, as in
+    /// a group that only stores offsets.
     pub fn protocol_type(&self) -> Option<&str> {
         self.protocol_type.as_deref()
     }
@@ -198,23 +198,23 @@ impl ClassicGroup {
         self.leader_id.as_deref().unwrap_or_default()
     }
 
-    /// Returns when the state was reached; `None` if an old record does not contain it.
+    /// Returns when the group entered its current state. `None` if it was loaded from an old record without this field.
     pub fn state_since(&self) -> Option<Timestamp> {
         self.state_since
     }
 
-    /// Returns whether a consumer of this group subscribes to a topic. If the subscriptions cannot be determined, this
-    /// is assumed for consumers.
+    /// Returns whether any member subscribes to `topic`. If the subscriptions cannot be determined, a group of
+    /// consumers is assumed to subscribe to every topic.
     pub fn is_subscribed_to(&self, topic: &str) -> bool {
         self.subscribed_topics.as_ref().map_or(self.has_consumers(), |topics| topics.contains(topic))
     }
 
-    /// Returns whether its members are consumers.
+    /// Returns whether the group's protocol type is `consumer`.
     pub fn has_consumers(&self) -> bool {
         self.protocol_type.as_deref() == Some(CONSUMER_PROTOCOL_TYPE)
     }
 
-    /// Returns the topics that its consumers subscribe to; `None` if they cannot be determined.
+    /// Returns the topics that the members subscribe to, or `None` if they cannot be determined.
     pub fn subscribed_topics(&self) -> Option<&BTreeSet<String>> {
         self.subscribed_topics.as_ref()
     }
@@ -251,7 +251,8 @@ impl ClassicGroup {
         self.members.insert(member.member_id.clone(), member);
     }
 
-    /// Removes a member or a pending id. Requests that wait for the member must have been answered before.
+    /// Removes a member or a pending member ID. The caller must already have responded to the member's waiting
+    /// requests.
     pub(super) fn remove(&mut self, member_id: &str) -> Option<ClassicGroupMember> {
         let removed = self.members.remove(member_id);
         if let Some(instance) = removed.as_ref().and_then(|member| member.group_instance_id.as_ref())
@@ -279,8 +280,8 @@ impl ClassicGroup {
         self.members.values().map(|member| i64::from(member.rebalance_timeout_ms)).max().unwrap_or(0).max(0)
     }
 
-    /// Elects a leader among the members that have joined: the current leader if it has, otherwise the first member
-    /// that has. Returns whether there is one.
+    /// Keeps the current leader if it has rejoined, and otherwise elects the first member that has. Returns `false` if
+    /// no member has rejoined.
     pub(super) fn elect_joined_leader(&mut self) -> bool {
         let joined = |member: &ClassicGroupMember| member.awaiting_join.is_some();
         let present = self.leader_id.as_ref().and_then(|leader| self.members.get(leader));
@@ -308,7 +309,8 @@ impl ClassicGroup {
         if self.members.contains_key(member_id) { Ok(()) } else { Err(ErrorCode::UNKNOWN_MEMBER_ID) }
     }
 
-    /// Returns whether a member with these protocols has one in common with all others.
+    /// Returns whether a joining member has the group's protocol type and at least one protocol that all current
+    /// members support.
     pub(super) fn supports(&self, protocol_type: &str, protocols: &[ClassicMemberProtocol]) -> bool {
         if self.state == ClassicGroupState::Empty {
             return !protocol_type.is_empty() && !protocols.is_empty();
@@ -319,7 +321,7 @@ impl ClassicGroup {
             && protocols.iter().any(|protocol| supported_by_all(&protocol.name))
     }
 
-    /// Returns the protocol that all members support and most prefer. Among equals, the first by name wins.
+    /// Selects a protocol by vote among those that all members support. Ties go to the first name in sort order.
     pub(super) fn select_protocol(&self) -> Option<String> {
         let (first, rest) = {
             let mut members = self.members.values();
@@ -340,7 +342,7 @@ impl ClassicGroup {
         votes.into_iter().find(|(_, count)| *count == max_votes).map(|(name, _)| name.to_owned())
     }
 
-    /// Returns the topics of all consumers' subscriptions.
+    /// Returns the union of the members' subscribed topics, or `None` if they cannot be determined.
     pub(super) fn compute_subscribed_topics(&self) -> Option<BTreeSet<String>> {
         if !self.has_consumers() {
             return None;
@@ -357,8 +359,8 @@ impl ClassicGroup {
     }
 }
 
-/// Reads the topics at the beginning of a consumer's subscription, which are the same in every version: i16 version,
-/// then an array of strings. `None` if the bytes have another format.
+/// Decodes the topics from a consumer subscription. Every version starts with an i16 version and an array of topic
+/// names. Returns `None` if the bytes are malformed.
 fn subscription_topics(mut bytes: Bytes) -> Option<Vec<String>> {
     let _version = bytes.try_get_i16().ok()?;
     let count = usize::try_from(bytes.try_get_i32().ok()?).ok()?;

@@ -1,4 +1,4 @@
-//! Heartbeat: keeps a member's session alive, and reports a rebalance of the group.
+//! Heartbeat: keeps a member's session alive, and tells the member when the group is rebalancing.
 
 use strandline_protocol::ErrorCode;
 
@@ -8,17 +8,17 @@ use super::group::{ClassicGroup, ClassicGroupState};
 /// A Heartbeat request.
 #[derive(Debug, Clone)]
 pub struct HeartbeatRequest {
-    /// The group.
+    /// The group ID.
     pub group_id: String,
-    /// The generation that the member is in.
+    /// The member's current generation.
     pub generation_id: i32,
-    /// The member.
+    /// The member ID.
     pub member_id: String,
-    /// Its `group.instance.id`, if it is a static member.
+    /// The `group.instance.id` of a static member.
     pub group_instance_id: Option<String>,
 }
 
-/// Returns the error code for the member.
+/// Handles a Heartbeat request, and returns the response's error code.
 pub(crate) fn heartbeat(
     group: &ClassicGroup,
     cx: &mut ClassicGroupContext<'_>,

@@ -1,18 +1,18 @@
 //! JoinGroup: a member joins the group, or rejoins it for a rebalance.
 //!
 //! Rules
-//!   no id yet          a static member gets an id and joins (it replaces its predecessor, which is fenced). A dynamic
-//!                      member gets an id and must retry with it (MEMBER_ID_REQUIRED, KIP-394), or joins at once if the
-//!                      version of its request is too old for that
-//!   the first member   the group waits group.initial.rebalance.delay.ms for others, again for each new member, at most
-//!                      its rebalance timeout in total
-//!   a known id         joins the rebalance in progress. Without one, it starts a rebalance if it is the leader or its
-//!                      protocols changed, and otherwise gets the current state again
-//!   a full group       GROUP_MAX_SIZE_REACHED
-//!   another protocol   INCONSISTENT_GROUP_PROTOCOL: no protocol is supported by all members
+//! - No member ID: a static member is assigned an ID and joins, replacing and fencing any predecessor. A dynamic member
+//!   is assigned an ID and must retry with it (MEMBER_ID_REQUIRED, KIP-394), or joins immediately if its request
+//!   version predates that error.
+//! - First member: the group waits `group.initial.rebalance.delay.ms` for more members. The wait repeats while new
+//!   members arrive, up to the rebalance timeout in total.
+//! - Known member ID: the member joins the rebalance in progress. If there is none, the member starts a rebalance if it
+//!   is the leader or its protocols changed, and otherwise receives the current generation again.
+//! - Full group: GROUP_MAX_SIZE_REACHED.
+//! - No protocol that all members support: INCONSISTENT_GROUP_PROTOCOL.
 //!
-//! The response waits until all members have joined or the longest rebalance timeout has passed. Dynamic members that
-//! did not join by then are removed.
+//! The response is delayed until all members have joined or the longest rebalance timeout expires. Dynamic members that
+//! have not joined by then are removed.
 
 use bytes::Bytes;
 use strandline_common::ids::Uuid;
@@ -29,27 +29,27 @@ use crate::result::{GroupPostWriteActions, StaticMemberReplacement};
 /// A JoinGroup request.
 #[derive(Debug, Clone)]
 pub struct ClassicJoinRequest {
-    /// The group.
+    /// The group ID.
     pub group_id: String,
-    /// The member's id; empty if it has none yet.
+    /// The member ID, or empty if none has been assigned yet.
     pub member_id: String,
     /// The `group.instance.id` of a static member.
     pub group_instance_id: Option<String>,
     /// The client's `client.id`.
     pub client_id: String,
-    /// The address of the client (Kafka writes `/127.0.0.1`).
+    /// The client's address, which Kafka formats as `/127.0.0.1`.
     pub client_host: String,
     /// The session timeout, in milliseconds.
     pub session_timeout_ms: i32,
-    /// How long a rebalance waits for it, in milliseconds; -1 for the session timeout.
+    /// How long a rebalance waits for this member, in milliseconds. -1 means the session timeout.
     pub rebalance_timeout_ms: i32,
-    /// `consumer`, `connect`, ...
+    /// The protocol type, such as `consumer` or `connect`.
     pub protocol_type: String,
-    /// The protocols that it supports, in order of preference.
+    /// The protocols that the member supports, in order of preference.
     pub protocols: Vec<ClassicMemberProtocol>,
-    /// Why it joins, for the log. The state machine ignores it.
+    /// The client's reason for joining, for logging only.
     pub reason: Option<String>,
-    /// A random id for the name of a new member, because the state machine itself is deterministic.
+    /// A random UUID for a new member's ID. The caller supplies it so that the state machine stays deterministic.
     pub fresh_id: Uuid,
     /// Whether the client supports MEMBER_ID_REQUIRED (version 4 and up).
     pub requires_known_member_id: bool,
@@ -62,35 +62,35 @@ pub struct ClassicJoinRequest {
 pub struct JoinGroupReply {
     /// The error, if any.
     pub error: ErrorCode,
-    /// The generation; -1 with an error.
+    /// The generation, or -1 on error.
     pub generation_id: i32,
     /// The group's protocol type.
     pub protocol_type: Option<String>,
-    /// The protocol that was chosen.
+    /// The selected protocol.
     pub protocol_name: Option<String>,
-    /// The leader's id; empty with an error.
+    /// The leader's member ID, or empty on error.
     pub leader: String,
     /// Whether the leader can keep the current assignment.
     pub skip_assignment: bool,
-    /// The member's id.
+    /// The member ID.
     pub member_id: String,
-    /// All members with their metadata, for the leader only.
+    /// All members and their metadata. Empty unless the recipient is the leader.
     pub members: Vec<JoinGroupReplyMember>,
 }
 
-/// One member in the list for the leader.
+/// A member in the leader's JoinGroup response.
 #[derive(Debug, Clone, PartialEq)]
 pub struct JoinGroupReplyMember {
-    /// Its id.
+    /// The member ID.
     pub member_id: String,
-    /// Its `group.instance.id`, if it is a static member.
+    /// The `group.instance.id` of a static member.
     pub group_instance_id: Option<String>,
-    /// Its metadata under the chosen protocol.
+    /// The member's metadata for the selected protocol.
     pub metadata: Bytes,
 }
 
 impl JoinGroupReply {
-    /// Creates a response with an error.
+    /// Creates an error response.
     pub fn error(member_id: &str, error: ErrorCode) -> JoinGroupReply {
         JoinGroupReply {
             error,
@@ -105,11 +105,11 @@ impl JoinGroupReply {
     }
 }
 
-/// Returns whether the group may accept this member.
+/// Returns whether the group's size limit allows this member to join.
 fn has_room(group: &ClassicGroup, member_id: &str, max_size: usize) -> bool {
     match group.state {
         ClassicGroupState::Empty | ClassicGroupState::Dead => true,
-        // Members that have already joined count first, so that a group that is too large rejects the last ones.
+        // Count only the members that have already rejoined, so that an oversized group rejects the last to arrive.
         ClassicGroupState::PreparingRebalance => {
             group.members.get(member_id).is_some_and(|member| member.awaiting_join.is_some())
                 || group.awaiting_join() < max_size
@@ -120,7 +120,7 @@ fn has_room(group: &ClassicGroup, member_id: &str, max_size: usize) -> bool {
     }
 }
 
-/// Handles JoinGroup for a group, which may have been created for it.
+/// Handles a JoinGroup request. The caller creates the group first if necessary.
 pub(crate) fn join(
     group: &mut ClassicGroup,
     cx: &mut ClassicGroupContext<'_>,
@@ -174,7 +174,7 @@ fn join_known(
 ) {
     let member_id = request.member_id.clone();
     if group.pending_join.contains(&member_id) {
-        // Only dynamic members get an id in advance.
+        // Only dynamic members are assigned an ID in advance.
         if request.group_instance_id.is_some() {
             return cx.reply(token, JoinGroupReply::error(&member_id, ErrorCode::UNKNOWN_MEMBER_ID));
         }
@@ -186,13 +186,13 @@ fn join_known(
     let same_protocols = group.members.get(&member_id).is_some_and(|member| member.protocols == request.protocols);
     match group.state {
         ClassicGroupState::PreparingRebalance => rejoin(group, cx, token, request),
-        // The response to its last request may have been lost.
+        // The member may have lost the previous response, so send it again.
         ClassicGroupState::CompletingRebalance if same_protocols => {
             let reply = joined(group, &member_id);
             cx.reply(token, reply);
         }
-        // The leader may need a new assignment for a reason that is not in any member's metadata, such as new
-        // partitions.
+        // Only a follower gets the current generation again. The leader may be rejoining because of a change that no
+        // member's metadata shows, such as new partitions.
         ClassicGroupState::Stable if same_protocols && !group.is_leader(&member_id) => {
             let reply = JoinGroupReply { members: Vec::new(), ..joined(group, &member_id) };
             cx.reply(token, reply);
@@ -214,7 +214,7 @@ fn rejoin(
     super::rebalance::prepare_or_complete(group, cx);
 }
 
-/// Returns the response for a member at the end of the join phase.
+/// Builds a member's JoinGroup response for the current generation.
 pub(super) fn joined(group: &ClassicGroup, member_id: &str) -> JoinGroupReply {
     let protocol = group.protocol_name.as_deref().unwrap_or_default();
     let member = |member: &ClassicGroupMember| JoinGroupReplyMember {
@@ -260,8 +260,8 @@ fn add_member(
         awaiting_sync: None,
         is_new: true,
     });
-    // A new member sends no heartbeats while it waits, and the coordinator does not notice if its client is gone. A
-    // live client sends the request again.
+    // A new member sends no heartbeats while it waits, so only this timeout detects that its client is gone. A live
+    // client retries the request.
     cx.expect_within(group, &member_id, NEW_MEMBER_JOIN_TIMEOUT_MS);
     super::rebalance::prepare_or_complete(group, cx);
 }
@@ -285,14 +285,14 @@ fn update_member(
     member.rebalance_timeout_ms = rebalance_timeout(request.rebalance_timeout_ms, request.session_timeout_ms);
     member.session_timeout_ms = request.session_timeout_ms;
     let earlier = member.awaiting_join.replace(token);
-    // Kafka leaves the earlier request without a response, because its client is gone. This coordinator answers it, so
-    // that nothing is stored for it.
+    // Kafka never responds to the superseded request, because its client is gone. Respond anyway, so that the pending
+    // request is released.
     if let Some(earlier) = earlier {
         cx.reply(earlier, JoinGroupReply::error(member_id, ErrorCode::REBALANCE_IN_PROGRESS));
     }
 }
 
-/// Handles a static member that came back without its id, because it restarted. It replaces its predecessor.
+/// Handles a restarted static member, which joins without a member ID and replaces its predecessor.
 fn replace_static(
     group: &mut ClassicGroup,
     cx: &mut ClassicGroupContext<'_>,
@@ -305,7 +305,7 @@ fn replace_static(
     let Some(predecessor) = group.members.remove(old_id) else {
         return cx.reply(token, JoinGroupReply::error("", ErrorCode::UNKNOWN_MEMBER_ID));
     };
-    // Another client with the same name must not continue as if it were the member.
+    // Fence the predecessor, in case its client is still running with the same `group.instance.id`.
     if let Some(waiting) = predecessor.awaiting_join {
         cx.reply(waiting, JoinGroupReply::error(old_id, ErrorCode::FENCED_INSTANCE_ID));
     }
@@ -336,8 +336,8 @@ fn replace_static(
             if supports_skipping {
                 success.skip_assignment = group.is_leader(&new_id);
             } else {
-                // A client that does not support `skip_assignment` gets another member as the leader, so that it
-                // computes no assignment.
+                // The client does not support `skip_assignment`, so report the previous leader's ID. The client then
+                // does not consider itself the leader, and computes no assignment.
                 success.leader = previous_leader.clone().unwrap_or_default();
                 success.members = Vec::new();
             }
@@ -351,7 +351,7 @@ fn replace_static(
             cx.write(vec![record], GroupPostWriteActions::StaticMemberReplaced(token, Box::new(replaced)));
         }
         ClassicGroupState::Stable => super::rebalance::prepare_or_complete(group, cx),
-        // The leader may be computing an assignment for the old id.
+        // The leader may be computing an assignment for the old member ID.
         ClassicGroupState::CompletingRebalance => super::rebalance::prepare(group, cx),
         ClassicGroupState::PreparingRebalance | ClassicGroupState::Empty | ClassicGroupState::Dead => {
             super::rebalance::complete_if_all_joined(group, cx)
@@ -359,7 +359,7 @@ fn replace_static(
     }
 }
 
-/// Handles the result of the write that replaces a static member.
+/// Handles the result of the write that replaces a static member. If the write failed, restores the predecessor.
 pub(crate) fn replaced(
     group: Option<&mut ClassicGroup>,
     cx: &mut ClassicGroupContext<'_>,
@@ -392,7 +392,7 @@ pub(crate) fn replaced(
     cx.reply(token, reply);
 }
 
-/// Starts the first rebalance, which waits for more members.
+/// Starts the initial rebalance delay, which gives more members time to join.
 pub(super) fn begin_initial_wait(group: &mut ClassicGroup, cx: &mut ClassicGroupContext<'_>) {
     let delay_ms = cx.config.initial_rebalance_delay_ms;
     let remaining_ms = (group.rebalance_timeout_ms() - delay_ms).max(0);
@@ -401,8 +401,8 @@ pub(super) fn begin_initial_wait(group: &mut ClassicGroup, cx: &mut ClassicGroup
     cx.timers.set(super::join_key(group), cx.now.saturating_add(delay_ms));
 }
 
-/// Returns a member id: its `group.instance.id` or `client.id`, followed by a random id in Java's format (8-4-4-4-12
-/// hexadecimal digits).
+/// Builds a member ID from `name` (the `group.instance.id` or `client.id`) and a UUID in Java's 8-4-4-4-12 hexadecimal
+/// format.
 pub(crate) fn member_id(name: &str, id: Uuid) -> String {
     format!("{name}-{}", id.hyphenated())
 }

@@ -1,4 +1,5 @@
-//! LeaveGroup: members leave by themselves, or an administrator removes them (static members by name alone).
+//! LeaveGroup: members leave voluntarily, or an administrator removes them. A static member can be identified by its
+//! `group.instance.id` alone.
 
 use strandline_protocol::ErrorCode;
 
@@ -10,38 +11,38 @@ use crate::machine::TypedPendingRequestId;
 /// A LeaveGroup request.
 #[derive(Debug, Clone)]
 pub struct ClassicLeaveRequest {
-    /// The group.
+    /// The group ID.
     pub group_id: String,
-    /// The members that leave; only one before version 3.
+    /// The members to remove. Before version 3, there is exactly one.
     pub members: Vec<LeavingMember>,
 }
 
-/// A member that leaves.
+/// A member in a LeaveGroup request.
 #[derive(Debug, Clone, PartialEq)]
 pub struct LeavingMember {
-    /// Its id; empty if a static member is identified by its name alone.
+    /// The member ID, or empty if a static member is identified only by its `group.instance.id`.
     pub member_id: String,
-    /// Its `group.instance.id`, if it is a static member.
+    /// The `group.instance.id` of a static member.
     pub group_instance_id: Option<String>,
-    /// Why it leaves, for the log.
+    /// The client's reason for leaving, for logging only.
     pub reason: Option<String>,
 }
 
 /// The response to LeaveGroup.
 #[derive(Debug, Clone, PartialEq)]
 pub struct LeaveGroupReply {
-    /// The error of the whole request, if any.
+    /// The top-level error, if any.
     pub error: ErrorCode,
-    /// The result for each member, in the order of the request.
+    /// The result for each member, in request order.
     pub members: Vec<LeaveGroupMemberResult>,
 }
 
 /// The result for one member.
 #[derive(Debug, Clone, PartialEq)]
 pub struct LeaveGroupMemberResult {
-    /// Its id, as in the request.
+    /// The member ID from the request.
     pub member_id: String,
-    /// Its `group.instance.id`, as in the request.
+    /// The `group.instance.id` from the request.
     pub group_instance_id: Option<String>,
     /// The error, if any.
     pub error: ErrorCode,

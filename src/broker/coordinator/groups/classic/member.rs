@@ -1,4 +1,4 @@
-//! One member of a classic group.
+//! A member of a classic group.
 
 use bytes::Bytes;
 
@@ -6,44 +6,45 @@ use super::join::JoinGroupReply;
 use super::sync::SyncGroupReply;
 use crate::machine::TypedPendingRequestId;
 
-/// A protocol that a member supports, with its metadata for the leader (for a consumer: its subscription).
+/// A protocol that a member supports, with the metadata to pass to the leader. A consumer's metadata is its
+/// subscription.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ClassicMemberProtocol {
-    /// Its name (`range`).
+    /// The protocol name, such as `range`.
     pub name: String,
-    /// The member's metadata for it.
+    /// The member's metadata for this protocol.
     pub metadata: Bytes,
 }
 
-/// One member.
+/// A member of a classic group.
 #[derive(Debug, Clone, PartialEq)]
 pub struct ClassicGroupMember {
-    /// Its id, given by the coordinator.
+    /// The member ID, which the coordinator assigns.
     pub member_id: String,
     /// The `group.instance.id` of a static member.
     pub group_instance_id: Option<String>,
     /// The client's `client.id`.
     pub client_id: String,
-    /// The address of the client.
+    /// The client's address.
     pub client_host: String,
-    /// How long a rebalance waits for it, in milliseconds.
+    /// How long a rebalance waits for this member, in milliseconds.
     pub rebalance_timeout_ms: i32,
     /// The session timeout, in milliseconds.
     pub session_timeout_ms: i32,
-    /// The protocols that it supports, in order of preference.
+    /// The protocols that the member supports, in order of preference.
     pub protocols: Vec<ClassicMemberProtocol>,
-    /// What the leader assigned; empty until then.
+    /// The assignment from the leader. Empty until the leader has sent one.
     pub assignment: Bytes,
-    /// The JoinGroup that waits for the join phase to end.
+    /// The member's JoinGroup request, while it waits for the join phase to end.
     pub(super) awaiting_join: Option<TypedPendingRequestId<JoinGroupReply>>,
-    /// The SyncGroup that waits for the leader's assignment.
+    /// The member's SyncGroup request, while it waits for the leader's assignment.
     pub(super) awaiting_sync: Option<TypedPendingRequestId<SyncGroupReply>>,
-    /// Whether it has never received a JoinGroup response, and so cannot send heartbeats.
+    /// Whether the member is still waiting for its first JoinGroup response, and so cannot send heartbeats.
     pub(super) is_new: bool,
 }
 
 impl ClassicGroupMember {
-    /// Returns its metadata for a protocol; empty if it does not support the protocol.
+    /// Returns the member's metadata for `protocol`, or empty bytes if the member does not support it.
     pub fn metadata(&self, protocol: &str) -> Bytes {
         self.protocols
             .iter()
@@ -52,13 +53,13 @@ impl ClassicGroupMember {
             .unwrap_or_default()
     }
 
-    /// Returns the candidate that it prefers.
+    /// Returns the member's most preferred protocol among `candidates`.
     pub(super) fn vote(&self, candidates: &[&str]) -> Option<&str> {
         self.protocols.iter().map(|protocol| protocol.name.as_str()).find(|name| candidates.contains(name))
     }
 
-    /// Returns whether the member may be silent because it waits for the coordinator. This does not hold for a new
-    /// member, which may be gone.
+    /// Returns whether the member is exempt from the session timeout because it is waiting for the coordinator. New
+    /// members are never exempt, because their clients may be gone.
     pub(super) fn is_excused(&self) -> bool {
         !self.is_new && (self.awaiting_join.is_some() || self.awaiting_sync.is_some())
     }

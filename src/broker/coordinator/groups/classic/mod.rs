@@ -15,14 +15,14 @@
 //!
 //! | file | content |
 //! |---|---|
-//! | [`group`] | the group: its members, votes, states |
-//! | [`member`] | one member |
-//! | [`join`], [`sync`], [`heartbeat`], [`leave`] | one request each, beginning with its rules |
+//! | [`group`] | the group's state, membership and protocol selection |
+//! | [`member`] | a single member |
+//! | [`join`], [`sync`], [`heartbeat`], [`leave`] | one module per request type |
 //! | `rebalance` | the phases of a rebalance |
 //!
-//! The members of a group have a leader (the first to join). It receives the metadata of all members in its JoinGroup
-//! response, and sends the assignment of all members with SyncGroup. The coordinator reads neither, except for the
-//! topics in consumers' subscriptions, because offsets of these topics do not expire.
+//! The first member to join becomes the leader. The leader receives every member's metadata in its JoinGroup response,
+//! and sends the whole group's assignment with SyncGroup. The coordinator treats both as opaque bytes, except that it
+//! reads the topics in consumer subscriptions, because offsets of subscribed topics do not expire.
 
 pub mod group;
 pub mod heartbeat;
@@ -41,10 +41,11 @@ use super::super::timers::{CoordinatorTimerKey, CoordinatorTimers};
 use crate::records::GroupRecord;
 use group::ClassicGroup;
 
-/// How long the JoinGroup request of a new member may wait. The member cannot send heartbeats yet, and may be gone.
+/// How long a new member's JoinGroup request may wait. The member cannot send heartbeats yet, so its client may be
+/// gone.
 const NEW_MEMBER_JOIN_TIMEOUT_MS: i64 = 5 * 60 * 1000;
 
-/// The state that a transition may use besides the group itself.
+/// Everything that a state transition needs besides the group itself.
 pub(crate) struct ClassicGroupContext<'a> {
     pub(crate) config: &'a GroupCoordinatorConfig,
     pub(crate) timers: &'a mut CoordinatorTimers,

@@ -1,4 +1,4 @@
-//! The phases of a rebalance: its start, its end with a new generation, and failures of members at any time.
+//! The phases of a rebalance: starting it, completing it with a new generation, and handling member failures.
 
 use std::collections::BTreeMap;
 
@@ -20,7 +20,7 @@ pub(super) fn prepare_or_complete(group: &mut ClassicGroup, cx: &mut ClassicGrou
 /// Starts a rebalance.
 pub(crate) fn prepare(group: &mut ClassicGroup, cx: &mut ClassicGroupContext<'_>) {
     if group.state == ClassicGroupState::CompletingRebalance {
-        // Members that wait for the assignment will not get it.
+        // Fail the waiting SyncGroup requests, because this generation will not get an assignment.
         hand_out(group, cx, &BTreeMap::new(), ErrorCode::REBALANCE_IN_PROGRESS);
     }
     group.pending_sync.clear();
@@ -126,7 +126,7 @@ pub(crate) fn sync_time_is_up(group: &mut ClassicGroup, cx: &mut ClassicGroupCon
     prepare(group, cx);
 }
 
-/// Handles the end of a member's session timeout, or of the time to use a pending id.
+/// Handles the expiry of a member's session, or of a pending member ID that was never used.
 pub(crate) fn session_is_over(group: &mut ClassicGroup, cx: &mut ClassicGroupContext<'_>, member_id: &str) {
     if group.pending_join.contains(member_id) {
         group.remove(member_id);
@@ -143,7 +143,7 @@ pub(crate) fn session_is_over(group: &mut ClassicGroup, cx: &mut ClassicGroupCon
     }
 }
 
-/// Removes a member, and answers its waiting requests.
+/// Removes a member, and fails its waiting requests with UNKNOWN_MEMBER_ID.
 pub(super) fn remove_member(group: &mut ClassicGroup, cx: &mut ClassicGroupContext<'_>, member_id: &str) {
     cx.forget_session(group, member_id);
     let Some(member) = group.remove(member_id) else { return };
@@ -155,13 +155,14 @@ pub(super) fn remove_member(group: &mut ClassicGroup, cx: &mut ClassicGroupConte
     }
 }
 
-/// Answers all waiting requests because the coordinator moves. The clients then look for the new one.
+/// Marks the group dead when the coordinator moves, and fails all waiting requests with NOT_COORDINATOR so that the
+/// clients find the new coordinator.
 pub(crate) fn unload(group: &mut ClassicGroup, cx: &mut ClassicGroupContext<'_>) {
     group.transition(ClassicGroupState::Dead, cx.now);
     fail_waiting_requests(group, cx, ErrorCode::NOT_COORDINATOR);
 }
 
-/// Answers all waiting requests with an error.
+/// Fails all waiting JoinGroup and SyncGroup requests with `error`.
 pub(crate) fn fail_waiting_requests(group: &mut ClassicGroup, cx: &mut ClassicGroupContext<'_>, error: ErrorCode) {
     for member in group.members.values_mut() {
         if let Some(token) = member.awaiting_join.take() {

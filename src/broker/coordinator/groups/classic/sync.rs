@@ -1,12 +1,11 @@
-//! SyncGroup: the leader sends the assignment, and all members receive their part.
+//! SyncGroup: the leader sends the group's assignment, and each member receives its own part.
 //!
 //! Rules
-//!   joining            REBALANCE_IN_PROGRESS: the member must join again
-//!   CompletingRebalance  waits; the leader's assignment is written to the log, and then all waiting requests are
-//!                        answered
-//!   Stable             answered at once
-//!   a failed write     all waiting requests get an error, and the group rebalances
-//!   protocol type and name, if the request has them, must be the group's (INCONSISTENT_GROUP_PROTOCOL)
+//! - In `PreparingRebalance`, the response is REBALANCE_IN_PROGRESS, and the member must rejoin.
+//! - In `CompletingRebalance`, the request waits until the leader's assignment is written to the log.
+//! - In `Stable`, the response is immediate.
+//! - If writing the assignment fails, all waiting requests fail and the group rebalances.
+//! - If the request includes a protocol type or name, it must match the group's (INCONSISTENT_GROUP_PROTOCOL).
 //!
 //! Members that do not send SyncGroup within the rebalance timeout are removed.
 
@@ -24,19 +23,19 @@ use crate::result::{GroupPostWriteActions, write_error};
 /// A SyncGroup request.
 #[derive(Debug, Clone)]
 pub struct ClassicSyncRequest {
-    /// The group.
+    /// The group ID.
     pub group_id: String,
     /// The generation that the member joined.
     pub generation_id: i32,
-    /// The member.
+    /// The member ID.
     pub member_id: String,
-    /// Its `group.instance.id`, if it is a static member.
+    /// The `group.instance.id` of a static member.
     pub group_instance_id: Option<String>,
-    /// The protocol type that it expects (version 5 and up).
+    /// The protocol type that the member expects (version 5 and up).
     pub protocol_type: Option<String>,
-    /// The protocol that it expects (version 5 and up).
+    /// The protocol that the member expects (version 5 and up).
     pub protocol_name: Option<String>,
-    /// The assignment of each member; only in the leader's request.
+    /// The assignment of each member. Only the leader sends this.
     pub assignments: Vec<(String, Bytes)>,
 }
 
@@ -47,14 +46,14 @@ pub struct SyncGroupReply {
     pub error: ErrorCode,
     /// The group's protocol type.
     pub protocol_type: Option<String>,
-    /// The protocol that was chosen.
+    /// The selected protocol.
     pub protocol_name: Option<String>,
     /// The member's assignment.
     pub assignment: Bytes,
 }
 
 impl SyncGroupReply {
-    /// Creates a response with an error.
+    /// Creates an error response.
     pub fn error(error: ErrorCode) -> SyncGroupReply {
         SyncGroupReply { error, protocol_type: None, protocol_name: None, assignment: Bytes::new() }
     }
@@ -96,8 +95,8 @@ pub(crate) fn sync(
             forget_pending_sync(group, cx, &request.member_id);
             let earlier =
                 group.members.get_mut(&request.member_id).and_then(|member| member.awaiting_sync.replace(token));
-            // As with JoinGroup, the client of the earlier request is gone, but it gets an answer so that nothing is
-            // stored for it.
+            // As with JoinGroup, respond to the superseded request even though its client is gone, so that the pending
+            // request is released.
             if let Some(earlier) = earlier {
                 cx.reply(earlier, SyncGroupReply::error(ErrorCode::REBALANCE_IN_PROGRESS));
             }
@@ -138,7 +137,7 @@ fn assigned(group: &ClassicGroup, assignment: Bytes) -> SyncGroupReply {
     }
 }
 
-/// Handles the result of writing an assignment. It has no effect if the group has begun another rebalance meanwhile.
+/// Handles the result of writing an assignment. Does nothing if another rebalance has started since the write.
 pub(crate) fn written(
     group: &mut ClassicGroup,
     cx: &mut ClassicGroupContext<'_>,
@@ -162,7 +161,7 @@ pub(crate) fn written(
     }
 }
 
-/// Sets each member's assignment, if any, and answers the waiting requests.
+/// Sets each member's assignment (empty if missing from `assignments`), and responds to the waiting SyncGroup requests.
 pub(super) fn propagate_assignment(
     group: &mut ClassicGroup,
     cx: &mut ClassicGroupContext<'_>,
@@ -180,8 +179,7 @@ pub(super) fn propagate_assignment(
         member.assignment = assignment;
         if let Some(token) = member.awaiting_sync.take() {
             cx.reply(token, reply);
-            // The member's session may have expired while it waited for the coordinator. From now on the timeout
-            // applies again.
+            // Restart the session timer, which may have expired while the member was waiting for the coordinator.
             cx.expect_heartbeat(group, &member_id);
         }
     }

@@ -13,10 +13,11 @@ use strandline_common::ids::Uuid;
 
 use super::PartitionsByTopic;
 
-/// The rounds in which `uniform` moves partitions, if members subscribe to different topics.
+/// The maximum number of balancing passes in `uniform`. Several passes may be needed if members subscribe to different
+/// topics.
 const ROUNDS: usize = 16;
 
-/// An assignor of the broker.
+/// A server-side partition assignor.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ServerSideAssignor {
     /// `uniform`
@@ -25,14 +26,14 @@ pub enum ServerSideAssignor {
     Range,
 }
 
-/// A member for an assignor.
+/// An assignor's input for one member.
 #[derive(Debug, Clone, Default)]
 pub struct ConsumerAssignorMember {
-    /// Its `group.instance.id`, if it is a static member.
+    /// The `group.instance.id` of a static member.
     pub instance_id: Option<String>,
-    /// The topics that it subscribes to.
+    /// The IDs of the subscribed topics.
     pub topics: BTreeSet<Uuid>,
-    /// Its target assignment so far.
+    /// The member's previous target assignment.
     pub owned: PartitionsByTopic,
 }
 
@@ -46,7 +47,7 @@ impl ServerSideAssignor {
         }
     }
 
-    /// Returns its name.
+    /// Returns the assignor's name.
     pub fn name(self) -> &'static str {
         match self {
             ServerSideAssignor::Uniform => "uniform",
@@ -54,7 +55,7 @@ impl ServerSideAssignor {
         }
     }
 
-    /// Assigns the partitions of all topics, which are given with their number of partitions.
+    /// Assigns all partitions to members. `topics` maps each topic ID to its partition count.
     pub fn assign(
         self,
         members: &BTreeMap<String, ConsumerAssignorMember>,
@@ -74,7 +75,7 @@ fn range(
     let mut assigned: BTreeMap<String, PartitionsByTopic> =
         members.keys().map(|id| (id.clone(), PartitionsByTopic::new())).collect();
     let mut order: Vec<(&String, &ConsumerAssignorMember)> = members.iter().collect();
-    // Static members come first, so that their partitions do not depend on member ids, which change with each restart.
+    // Static members sort first, so that their partitions do not depend on member IDs, which change on every restart.
     order.sort_by_key(|(id, member)| (member.instance_id.is_none(), member.instance_id.clone(), (*id).clone()));
     for (topic, count) in topics {
         let subscribers: Vec<&String> =
@@ -95,7 +96,7 @@ fn range(
     assigned
 }
 
-/// The members in the order of their number of partitions.
+/// An assignment under construction, with each member's partition count.
 struct MembersByPartitionCount<'a> {
     assigned: BTreeMap<&'a str, PartitionsByTopic>,
     loads: BTreeMap<&'a str, usize>,
@@ -111,7 +112,7 @@ impl<'a> MembersByPartitionCount<'a> {
         *self.loads.entry(member).or_default() += 1;
     }
 
-    /// Takes one partition of a topic from a member.
+    /// Removes one partition of `topic` from a member's assignment.
     fn take(&mut self, member: &'a str, topic: Uuid) -> Option<i32> {
         let topics = self.assigned.get_mut(member)?;
         let partition = topics.get_mut(&topic)?.pop_last()?;
@@ -150,7 +151,7 @@ fn uniform(
     };
     let mut order: Vec<(Uuid, Vec<&str>)> = topics.keys().map(|topic| (*topic, subscribers(topic))).collect();
     order.retain(|(_, subscribers)| !subscribers.is_empty());
-    // Topics with many partitions for each subscriber come first, so that the others can even out the differences.
+    // Assign topics with many partitions per subscriber first, so that the smaller topics can even out the imbalance.
     order.sort_by_key(|(topic, subscribers)| {
         let count = usize::try_from(topics[topic]).unwrap_or(0);
         std::cmp::Reverse(count * members.len() / subscribers.len())

@@ -1,13 +1,13 @@
-//! Members of a consumer group that use the classic protocol, while their applications change to the consumer protocol
-//! one by one.
+//! Support for classic protocol members in a consumer group, which lets applications migrate to the consumer protocol
+//! one member at a time.
 //!
 //! Rules
-//!   JoinGroup    is answered at once. The generation is the member's epoch, and the protocol the first in the member's
-//!                list. There is no leader
-//!   SyncGroup    returns the assignment that the coordinator chose. REBALANCE_IN_PROGRESS if there is a newer one
-//!   Heartbeat    REBALANCE_IN_PROGRESS if the member must join again: its epoch is old, it must give partitions up, or
-//!                the partitions that it waits for are free
-//!   LeaveGroup   removes the member
+//! - JoinGroup responds immediately. The generation is the member's epoch, the protocol is the first in the member's
+//!   list, and there is no leader.
+//! - SyncGroup returns the assignment that the coordinator computed, or REBALANCE_IN_PROGRESS if there is a newer one.
+//! - Heartbeat returns REBALANCE_IN_PROGRESS if the member must rejoin: its epoch is stale, it must revoke partitions,
+//!   or the partitions that it is waiting for have been released.
+//! - LeaveGroup removes the member.
 
 use std::collections::BTreeSet;
 
@@ -31,18 +31,18 @@ use crate::groups::classic::leave::{LeaveGroupMemberResult, LeavingMember};
 use crate::groups::classic::member::ClassicMemberProtocol;
 use crate::groups::classic::sync::{ClassicSyncRequest, SyncGroupReply};
 
-/// Returns the ids of partitions that a classic member names. Deleted topics are left out.
+/// Converts a classic member's partitions from topic names to topic IDs. Skips deleted topics.
 pub(super) fn by_id(topics: &[TopicIndexes], image: &MetadataImage) -> OwnedPartitions {
     let known = topics.iter().filter_map(|topic| Some((image.topic(&topic.topic)?.id, &topic.partitions)));
     known.flat_map(|(id, partitions)| partitions.iter().map(move |index| (id, *index))).collect()
 }
 
-/// Returns the heartbeat that reports the same as a JoinGroup request.
+/// Converts a JoinGroup request to the equivalent consumer heartbeat.
 ///
 /// # Errors
 /// The subscription cannot be decoded.
 pub fn as_heartbeat(request: &ClassicJoinRequest, image: &MetadataImage) -> Result<ConsumerHeartbeat, DecodeError> {
-    // All protocols have the same topics and partitions.
+    // Every protocol's metadata lists the same topics and partitions, so use the first.
     let metadata = request.protocols.first().map(|protocol| protocol.metadata.clone()).unwrap_or_default();
     let (_, subscription): (_, Subscription) = embedded::read(metadata)?;
     let name = request.group_instance_id.as_deref().unwrap_or(&request.client_id);
@@ -69,10 +69,10 @@ pub fn as_heartbeat(request: &ClassicJoinRequest, image: &MetadataImage) -> Resu
     })
 }
 
-/// Handles JoinGroup. `heartbeat` reports the same as the request.
+/// Handles JoinGroup. `heartbeat` must be the result of [`as_heartbeat`] for `request`.
 ///
 /// # Errors
-/// The error code of a refused request, and the member id for its response.
+/// The error code, and the member ID to include in the response.
 pub fn join(
     change: &mut ConsumerGroupChange,
     request: &ClassicJoinRequest,
@@ -120,8 +120,8 @@ pub fn join(
     })
 }
 
-/// Returns whether a member with these protocols has one in common with all other classic members. They need it if the
-/// group becomes a classic group.
+/// Returns whether a joining member shares a protocol with all other classic members. A common protocol is needed if
+/// the group is downgraded to a classic group.
 fn supports(group: &ConsumerGroup, member_id: &str, protocol_type: &str, protocols: &[ClassicMemberProtocol]) -> bool {
     let others = group.members.iter().filter(|(id, _)| *id != member_id);
     let others: Vec<&ClassicProtocolMetadata> =
@@ -132,7 +132,7 @@ fn supports(group: &ConsumerGroup, member_id: &str, protocol_type: &str, protoco
         && protocols.iter().any(|protocol| others.iter().all(|other| is_known(&protocol.name, other)))
 }
 
-/// Returns the classic member that sends a request.
+/// Looks up the classic member that sent a request, and validates its instance ID and generation.
 fn find<'a>(
     group: &'a ConsumerGroup,
     member_id: &str,
@@ -169,7 +169,7 @@ pub fn sync(group: &ConsumerGroup, request: &ClassicSyncRequest, image: &Metadat
     {
         return SyncGroupReply::error(ErrorCode::INCONSISTENT_GROUP_PROTOCOL);
     }
-    // A member that must give partitions up learns of them here.
+    // A member that must revoke partitions stays at its old epoch, and needs this response to find out which ones.
     if member.current.epoch < group.assignment_epoch && member.current.state != MemberReconciliationState::Unrevoked {
         return SyncGroupReply::error(ErrorCode::REBALANCE_IN_PROGRESS);
     }
@@ -182,7 +182,7 @@ pub fn sync(group: &ConsumerGroup, request: &ClassicSyncRequest, image: &Metadat
     }
 }
 
-/// Returns a member's assignment in the version of its own subscription.
+/// Encodes a member's assignment, using the same format version as its subscription.
 pub(super) fn assignment(
     member: &ConsumerGroupMember,
     protocol: Option<&ClassicMemberProtocol>,
@@ -197,7 +197,7 @@ pub(super) fn assignment(
     embedded::write(&Assignment { assigned_partitions, user_data: None }, version)
 }
 
-/// Handles Heartbeat. Returns the error code for the member.
+/// Handles Heartbeat, and returns the response's error code.
 pub fn heartbeat(group: &ConsumerGroup, request: &HeartbeatRequest) -> ErrorCode {
     match find(group, &request.member_id, request.group_instance_id.as_deref(), request.generation_id) {
         Ok((member, _)) if must_rejoin(group, &request.member_id, member) => ErrorCode::REBALANCE_IN_PROGRESS,
@@ -206,10 +206,10 @@ pub fn heartbeat(group: &ConsumerGroup, request: &HeartbeatRequest) -> ErrorCode
     }
 }
 
-/// Returns whether a classic member must join again to get on with its assignment.
+/// Returns whether a classic member must rejoin to continue reconciling its assignment.
 pub fn must_rejoin(group: &ConsumerGroup, member_id: &str, member: &ConsumerGroupMember) -> bool {
     let are_free = || reconcile::next(group, member_id, member, None).state == MemberReconciliationState::Stable;
-    // The next assignment needs the topics, which a request brings.
+    // Computing the next assignment requires topic metadata, which the member's JoinGroup request supplies.
     let awaits_topics = || group.assignment_epoch < group.epoch && !target::knows_topics(group);
     member.current.epoch < group.assignment_epoch
         || awaits_topics()

@@ -1,4 +1,4 @@
-//! A consumer group: the state that its records describe, and changes that are not in the log yet.
+//! The state of a consumer group, as built from its records, and changes that are not yet in the log.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -12,37 +12,37 @@ use super::records::{
 };
 use crate::CoordinatorWriteId;
 
-/// The epoch with which a static member leaves for a while.
+/// The epoch with which a static member leaves temporarily.
 pub const LEFT_FOR_A_WHILE: i32 = -2;
 
-/// A member.
+/// A member of a consumer group.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct ConsumerGroupMember {
-    /// Its client and its subscription.
+    /// The member's client details and subscription.
     pub subscription: ConsumerMemberMetadata,
-    /// Its current assignment.
+    /// The member's current assignment.
     pub current: ConsumerMemberAssignment,
 }
 
-/// A topic that the group reads.
+/// A topic that the group subscribes to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct SubscribedTopic {
-    /// Its id.
+    /// The topic ID.
     pub id: Uuid,
-    /// The number of its partitions.
+    /// The partition count.
     pub partitions: i32,
 }
 
 /// A consumer group.
 #[derive(Debug, Clone, Default)]
 pub struct ConsumerGroup {
-    /// Its id.
+    /// The group ID.
     pub group_id: String,
-    /// Increases with each change that matters to the assignment.
+    /// The group epoch, which increases with every change that affects the assignment.
     pub epoch: i32,
-    /// A hash of the subscribed topics, with their partitions, as of the epoch.
+    /// A hash of the subscribed topics and their partition counts, as of `epoch`.
     pub metadata_hash: i64,
-    /// The epoch for which the target assignment was computed.
+    /// The group epoch for which the target assignment was computed.
     pub assignment_epoch: i32,
     /// When the target assignment was computed.
     pub assigned_at: Timestamp,
@@ -52,13 +52,13 @@ pub struct ConsumerGroup {
     pub target: BTreeMap<String, Arc<PartitionsByTopic>>,
     /// The subscribed regular expressions, with the topics that match.
     pub expressions: BTreeMap<String, Arc<ResolvedTopicRegex>>,
-    /// The members that hold each partition: they may use it, or have not given it up yet.
+    /// The member that holds each partition, either assigned or pending revocation.
     holders: BTreeMap<(Uuid, i32), String>,
-    /// The subscribed topics as of the last heartbeat. They are not in the log.
+    /// The subscribed topics as of the last heartbeat. Not persisted in the log.
     pub topics: Arc<BTreeMap<String, SubscribedTopic>>,
     /// When the epoch last changed on this broker.
     pub changed_at: Timestamp,
-    /// The last write that changed the group and had to wait for replicas.
+    /// The last write to this group that had to wait for replication.
     pub changed_by: Option<CoordinatorWriteId>,
 }
 
@@ -69,7 +69,7 @@ impl ConsumerGroup {
         ConsumerGroup { group_id: group_id.to_owned(), epoch: 1, ..ConsumerGroup::default() }
     }
 
-    /// Applies a record. After compaction, any record may be the first of its member.
+    /// Applies a record. After compaction, a member's records may appear in any order.
     pub fn apply(&mut self, record: &ConsumerGroupRecord) {
         match record {
             ConsumerGroupRecord::Group(value) => (self.epoch, self.metadata_hash) = value.unwrap_or_default(),
@@ -107,11 +107,11 @@ impl ConsumerGroup {
         }
     }
 
-    /// Frees the partitions of a member.
+    /// Releases all partitions that a member holds.
     fn release(&mut self, id: &str) {
         let Some(member) = self.members.get(id) else { return };
         for partition in member.current.assigned.keys().chain(member.current.revoked.keys()) {
-            // Another member may have taken it over.
+            // Another member may already hold the partition.
             if self.holders.get(partition).is_some_and(|holder| holder == id) {
                 self.holders.remove(partition);
             }
@@ -123,7 +123,7 @@ impl ConsumerGroup {
         self.holders.get(&partition).map(String::as_str)
     }
 
-    /// Returns the static member with this `group.instance.id`, with its member id.
+    /// Returns the member ID and the state of the static member with this `group.instance.id`.
     pub fn static_member(&self, instance_id: &str) -> Option<(&String, &Arc<ConsumerGroupMember>)> {
         self.members.iter().find(|(_, member)| member.subscription.instance_id.as_deref() == Some(instance_id))
     }
@@ -141,7 +141,7 @@ impl ConsumerGroup {
         }
     }
 
-    /// Returns whether a member has its whole target assignment.
+    /// Returns whether a member has reached its target assignment, or is a static member that has left temporarily.
     pub fn is_settled(&self, member: &ConsumerGroupMember) -> bool {
         let ConsumerMemberAssignment { epoch, state, .. } = &member.current;
         *epoch == LEFT_FOR_A_WHILE || (*epoch == self.assignment_epoch && *state == MemberReconciliationState::Stable)
@@ -174,34 +174,34 @@ impl ConsumerGroup {
     }
 }
 
-/// A changed copy of a group, and the records of the changes.
+/// A modified copy of a group, with the records that describe the modifications.
 #[derive(Debug)]
 pub struct ConsumerGroupChange {
-    /// The group with all changes.
+    /// The group with all changes applied.
     pub group: ConsumerGroup,
     /// The records to write.
     pub records: Vec<ConsumerGroupRecord>,
 }
 
 impl ConsumerGroupChange {
-    /// Begins with a group as it is in the log.
+    /// Starts a change from the group's current state.
     pub fn of(group: &ConsumerGroup) -> ConsumerGroupChange {
         ConsumerGroupChange { group: group.clone(), records: Vec::new() }
     }
 
-    /// Changes the group by a record.
+    /// Applies a record to the copy, and queues it for writing.
     pub fn write(&mut self, record: ConsumerGroupRecord) {
         self.group.apply(&record);
         self.records.push(record);
     }
 
-    /// Begins a new epoch of the group.
+    /// Bumps the group epoch.
     pub fn begin_epoch(&mut self, metadata_hash: i64, now: Timestamp) {
         self.write(ConsumerGroupRecord::Group(Some((self.group.epoch + 1, metadata_hash))));
         self.group.changed_at = now;
     }
 
-    /// Deletes the records of a member, which frees its partitions at once.
+    /// Deletes a member's records, which releases its partitions immediately.
     pub fn delete(&mut self, member_id: &str) {
         self.write(ConsumerGroupRecord::Current(member_id.to_owned(), None));
         self.write(ConsumerGroupRecord::TargetMember(member_id.to_owned(), None));

@@ -1,15 +1,16 @@
-//! ConsumerGroupHeartbeat: members join, report changes and leave with it, and receive their assignment.
+//! ConsumerGroupHeartbeat: the request with which members join, report changes, receive assignments and leave.
 //!
 //! Rules
-//!   member epoch 0   joins. A member that is in the group keeps its place
-//!   the current one  is accepted, and so is the previous one if the member owns nothing that it was not assigned: the
-//!                    last response was lost. Any other epoch is FENCED_MEMBER_EPOCH, and the member joins again
-//!   -1, -2           the member leaves; with -2 a static member keeps its partitions until its session times out
-//!   null fields      are unchanged
-//!   assignment       all partitions that the member may use now. Null if they are the same as before, unless the member
-//!                    joined or sent all fields, which it does after an error
-//!   interval         short while partitions move, so that a free partition is soon read again
-//!   subscription     a member that changes it gets its new assignment with the next heartbeat
+//! - Member epoch 0 joins the group. An existing member keeps its state.
+//! - The member's current epoch is accepted. So is its previous epoch if it owns only partitions that are assigned to
+//!   it, because the last response may have been lost. Any other epoch gets FENCED_MEMBER_EPOCH, and the member must
+//!   rejoin.
+//! - Epochs -1 and -2 leave the group. With -2, a static member keeps its partitions until its session times out.
+//! - A null field means that the value is unchanged.
+//! - The response's assignment lists all partitions that the member may use. It is null if unchanged, unless the member
+//!   is joining or sent a full request, as clients do after an error.
+//! - The heartbeat interval is short while partitions are moving, so that a released partition is picked up quickly.
+//! - A member that changes its subscription receives its new assignment with the next heartbeat.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -33,7 +34,7 @@ use crate::result::write_error;
 
 /// The epoch with which a member leaves.
 const LEAVE_GROUP_EPOCH: i32 = -1;
-/// How long the topics that match a regular expression are not looked up again.
+/// How long the topics that match a regular expression are cached.
 const EXPRESSION_AGE_MS: i64 = 10_000;
 
 /// The part of the broker's configuration that consumer groups use.
@@ -49,16 +50,16 @@ pub struct ConsumerGroupConfig {
     pub max_size: usize,
     /// group.consumer.assignors
     pub assignors: Vec<ServerSideAssignor>,
-    /// Whether a classic group with members may become a consumer group, by group.consumer.migration.policy.
+    /// Whether `group.consumer.migration.policy` allows upgrading a non-empty classic group to a consumer group.
     pub may_upgrade: bool,
     /// Whether a consumer group may become a classic group when only classic members are left.
     pub may_downgrade: bool,
-    /// The limits of the session timeout, the heartbeat interval and the assignment interval.
+    /// The minimum and maximum of the session timeout, the heartbeat interval and the assignment interval.
     limits: [(i64, i64); 3],
 }
 
 impl ConsumerGroupConfig {
-    /// Reads a broker's configuration. Values outside their limits are moved to the limit.
+    /// Reads the settings from a broker's configuration, clamping values to their limits.
     pub fn new(values: &ConfigValues) -> ConsumerGroupConfig {
         let limits = group::LIMITS.map(|(_, min, max)| (values.get(min), values.get(max)));
         let [session, heartbeat, assignment] = limits;
@@ -81,8 +82,7 @@ impl ConsumerGroupConfig {
         }
     }
 
-    /// Returns the configuration of a group that has these configs of its own. Values outside their limits are moved to
-    /// the limit.
+    /// Returns the configuration with a group's own overrides applied, clamping values to their limits.
     pub fn with(&self, overrides: &ResourceConfigMap) -> ConsumerGroupConfig {
         let [session, heartbeat, assignment] = self.limits;
         let value = |key: Key<IntMs>, limits: (i64, i64), broker_default: i64| {
@@ -106,65 +106,65 @@ fn within(value: i64, (min, max): (i64, i64)) -> i64 {
     value.min(max).max(min)
 }
 
-/// A heartbeat. Fields that are `None`, and a timeout of -1, are unchanged.
+/// A ConsumerGroupHeartbeat request. `None`, or -1 for the timeout, means that the value is unchanged.
 #[derive(Debug, Clone, Default)]
 pub struct ConsumerHeartbeat {
-    /// The group.
+    /// The group ID.
     pub group_id: String,
-    /// The member.
+    /// The member ID.
     pub member_id: String,
-    /// The member's epoch; 0 to join, -1 and -2 to leave.
+    /// The member's epoch: 0 to join, and -1 or -2 to leave.
     pub epoch: i32,
-    /// Its `group.instance.id`, if it is a static member.
+    /// The `group.instance.id` of a static member.
     pub instance_id: Option<String>,
-    /// Its `client.rack`.
+    /// The client's `client.rack`.
     pub rack_id: Option<String>,
-    /// How long it may take to give partitions up.
+    /// How long the member may take to revoke partitions.
     pub rebalance_timeout_ms: i32,
     /// The subscribed topics.
     pub topics: Option<BTreeSet<String>>,
-    /// The subscribed regular expression; empty for none.
+    /// The subscribed regular expression. An empty string clears it.
     pub expression: Option<String>,
-    /// The assignor that it prefers.
+    /// The member's preferred assignor.
     pub assignor: Option<String>,
-    /// The partitions that it owns.
+    /// The partitions that the member currently owns.
     pub owned: Option<OwnedPartitions>,
-    /// Its `client.id`.
+    /// The client's `client.id`.
     pub client_id: String,
-    /// The address of the client.
+    /// The client's address.
     pub client_host: String,
-    /// What a member that uses the classic protocol adds; `None` for the others.
+    /// Additional metadata of a classic protocol member. `None` for other members.
     pub classic: Option<ClassicProtocolMetadata>,
 }
 
 /// The response to a heartbeat.
 #[derive(Debug, Clone, PartialEq)]
 pub struct ConsumerHeartbeatReply {
-    /// The member's epoch; the request's if it leaves.
+    /// The member's epoch. For a leaving member, the epoch from the request.
     pub epoch: i32,
-    /// When the next heartbeat is due.
+    /// The time until the next heartbeat is due.
     pub interval_ms: i64,
-    /// All partitions that the member may use, if they have changed.
+    /// All partitions that the member may use, or `None` if they are unchanged.
     pub assignment: Option<PartitionsByTopic>,
 }
 
-/// The reason why a heartbeat is refused.
+/// The reason why a heartbeat was rejected.
 #[derive(Debug, Clone, PartialEq)]
 pub struct HeartbeatError {
     /// The error code.
     pub code: ErrorCode,
-    /// What was wrong.
+    /// The error message for the client.
     pub reason: String,
 }
 
 impl HeartbeatError {
-    /// Creates a refusal.
+    /// Creates an error with a code and a message.
     pub fn new(code: ErrorCode, reason: impl Into<String>) -> HeartbeatError {
         HeartbeatError { code, reason: reason.into() }
     }
 }
 
-/// Returns the refusal of a heartbeat whose records could not be written.
+/// Returns the error for a heartbeat whose records could not be written.
 pub fn not_written(error: ErrorCode) -> HeartbeatError {
     HeartbeatError::new(write_error(error), "The change of the group could not be written.")
 }
@@ -172,26 +172,26 @@ pub fn not_written(error: ErrorCode) -> HeartbeatError {
 /// The result of a heartbeat.
 pub type ConsumerHeartbeatResult = Result<ConsumerHeartbeatReply, HeartbeatError>;
 
-/// The topics of the cluster, for the client of a heartbeat.
+/// The cluster's topics, as visible to the client that sent a heartbeat.
 #[derive(Clone, Copy)]
 pub struct TopicResolver<'a> {
-    /// The metadata.
+    /// The cluster metadata.
     pub image: &'a MetadataImage,
     /// Returns whether the client may describe a topic. Regular expressions match only such topics.
     pub may_describe: &'a dyn Fn(&str) -> bool,
 }
 
-/// The topics that a heartbeat may need.
+/// The topic metadata needed to process one heartbeat.
 #[derive(Debug, Clone, Default)]
 pub struct TopicMetadataSnapshot {
-    /// The topics by name; `None` if there is no such topic.
+    /// The topics by name. `None` if the topic does not exist.
     topics: BTreeMap<String, Option<SubscribedTopic>>,
-    /// The topics that match a regular expression.
+    /// The matching topic names for each regular expression that was resolved.
     matches: BTreeMap<String, BTreeSet<String>>,
 }
 
 impl TopicMetadataSnapshot {
-    /// Looks up the topics of a request and of its group.
+    /// Resolves the topics and regular expressions that the request and the group subscribe to.
     ///
     /// # Errors
     /// INVALID_REGULAR_EXPRESSION.
@@ -234,7 +234,7 @@ impl TopicMetadataSnapshot {
 /// Handles a heartbeat whose fields passed `check`.
 ///
 /// # Errors
-/// The refusal for the client. The change must not be written then.
+/// The error for the client. The caller must then discard `change`.
 pub fn heartbeat(
     change: &mut ConsumerGroupChange,
     request: &ConsumerHeartbeat,
@@ -281,9 +281,10 @@ pub(super) fn advance(
     current
 }
 
-/// Returns whether a member has only changed its subscription. Its partitions follow with the next heartbeat, which is due
-/// soon: programs may change it several times in a row. librdkafka never joins again if it unsubscribes while it gives
-/// partitions up.
+/// Returns whether a heartbeat only changes the member's subscription.
+///
+/// Reconciliation is then deferred to the next heartbeat, which is due soon. Applications may change their subscription
+/// several times in a row, and librdkafka never rejoins if it unsubscribes while revoking partitions.
 fn only_changes_subscription(request: &ConsumerHeartbeat, before: &ConsumerGroupMember) -> bool {
     let old = &before.subscription;
     let has_other_topics = request.topics.as_ref().is_some_and(|topics| *topics != old.topics);
@@ -302,14 +303,14 @@ pub(super) fn by_topic(current: &ConsumerMemberAssignment) -> PartitionsByTopic 
     topics
 }
 
-/// Returns when members send their next heartbeat.
+/// Returns the heartbeat interval for the response.
 fn interval(group: &ConsumerGroup, config: &ConsumerGroupConfig, now: Timestamp) -> i64 {
     let is_settled =
         group.epoch == group.assignment_epoch && group.members.values().all(|member| group.is_settled(member));
     next_heartbeat_ms(group.members.len(), is_settled, now - group.changed_at, config.heartbeat_interval_ms)
 }
 
-/// Checks the fields of a request.
+/// Validates the fields of a request.
 pub(crate) fn check(request: &ConsumerHeartbeat, config: &ConsumerGroupConfig) -> Result<(), HeartbeatError> {
     let invalid = |reason: &str| Err(HeartbeatError::new(ErrorCode::INVALID_REQUEST, reason));
     let is_blank = |text: &Option<String>| text.as_ref().is_some_and(|text| text.trim().is_empty());
@@ -352,7 +353,7 @@ pub(crate) fn check(request: &ConsumerHeartbeat, config: &ConsumerGroupConfig) -
     Ok(())
 }
 
-/// Checks whether the group may accept one more member.
+/// Checks that the group has room for another member.
 pub(super) fn check_size(group: &ConsumerGroup, config: &ConsumerGroupConfig) -> Result<(), HeartbeatError> {
     if group.members.len() < config.max_size {
         return Ok(());
@@ -361,8 +362,8 @@ pub(super) fn check_size(group: &ConsumerGroup, config: &ConsumerGroupConfig) ->
     Err(HeartbeatError::new(ErrorCode::GROUP_MAX_SIZE_REACHED, reason))
 }
 
-/// Returns the member that sends the request; a new one if it joins. A static member that returns takes over the
-/// records of its predecessor.
+/// Looks up the member that sent the request and validates its epoch, or returns a new member if it is joining. A
+/// returning static member takes over its predecessor's records.
 fn find(
     change: &mut ConsumerGroupChange,
     request: &ConsumerHeartbeat,
@@ -383,7 +384,7 @@ fn find(
                 let reason = format!("Static member {id} with instance id {instance} was fenced by member {holder}.");
                 return Err(HeartbeatError::new(ErrorCode::FENCED_INSTANCE_ID, reason));
             }
-            // A member that changes from the classic protocol to this one replaces itself.
+            // A static member that is migrating from the classic protocol may replace a predecessor that has not left.
             if member.current.epoch != LEFT_FOR_A_WHILE && member.subscription.classic.is_none() {
                 let reason = format!(
                     "Static member {id} with instance id {instance} cannot join the group because the instance id is \
@@ -477,7 +478,7 @@ fn subscribe(
         let matches = ResolvedTopicRegex { topics: topics.clone(), since: now };
         let known = change.group.expressions.get(expression).map(|known| &known.topics);
         if known == Some(topics) {
-            // Only the time has changed, which is not worth a record.
+            // Only the timestamp changed, so update the cache without writing a record.
             change.group.expressions.insert(expression.clone(), Arc::new(matches));
         } else {
             affects_assignment = true;
@@ -487,7 +488,7 @@ fn subscribe(
     affects_assignment || preferred != target::preferred(&change.group)
 }
 
-/// Updates the group's topics, and begins a new epoch if they have changed or `is_new_epoch` is set.
+/// Updates the group's topic metadata, and bumps the group epoch if the metadata changed or `is_new_epoch` is set.
 fn refresh_topics(change: &mut ConsumerGroupChange, view: &TopicMetadataSnapshot, is_new_epoch: bool, now: Timestamp) {
     let names = change.group.all_subscribed().into_iter();
     let topics = names.filter_map(|name| Some((name.to_owned(), view.topics.get(name).copied()??)));
@@ -498,7 +499,7 @@ fn refresh_topics(change: &mut ConsumerGroupChange, view: &TopicMetadataSnapshot
     }
 }
 
-/// Handles the last heartbeat of a member.
+/// Handles a heartbeat with which a member leaves the group.
 fn leave(
     change: &mut ConsumerGroupChange,
     request: &ConsumerHeartbeat,
@@ -507,7 +508,7 @@ fn leave(
 ) -> ConsumerHeartbeatResult {
     let member = find(change, request, config);
     let member = match member {
-        // The member may leave with any epoch.
+        // Ignore FENCED_MEMBER_EPOCH, because a leave request does not carry the member's epoch.
         Err(error) if error.code != ErrorCode::FENCED_MEMBER_EPOCH => return Err(error),
         _ => change.group.members.get(&request.member_id).cloned().unwrap_or_default(),
     };

@@ -25,7 +25,7 @@ use crate::groups::classic::group::ClassicGroup;
 use crate::groups::classic::member;
 use crate::records::{ClassicGroupSnapshot, ClassicMemberSnapshot};
 
-/// Returns the consumer group that continues a classic group.
+/// Converts a classic group to a consumer group.
 ///
 /// # Errors
 /// The reason why the group must stay classic.
@@ -73,12 +73,13 @@ pub fn upgrade(
         change.write(ConsumerGroupRecord::TargetMember(id.clone(), Some(by_topic(&member.current))));
         change.write(ConsumerGroupRecord::Current(id, Some(member.current)));
     }
-    // The time is 0, so that the new member does not wait for its assignment.
+    // Use timestamp 0, so that the assignment interval does not delay the new member's assignment.
     change.write(ConsumerGroupRecord::Target(Some((epoch, 0))));
     Ok(change)
 }
 
-/// Returns a classic member as a member of a consumer group; `None` if its metadata cannot be converted.
+/// Converts a classic member to a consumer group member. Returns `None` if its metadata cannot be decoded, or its
+/// assignment contains user data.
 fn converted(
     group: &ClassicGroup,
     member: &member::ClassicGroupMember,
@@ -90,7 +91,7 @@ fn converted(
     };
     let (_, subscription): (_, embedded::Subscription) = embedded::read(protocol.metadata.clone()).ok()?;
     let assigned = match member.assignment.is_empty() {
-        // It has joined, and no assignment followed yet.
+        // The member has joined but has not received an assignment yet.
         true => Vec::new(),
         false => {
             let (_, assignment): (_, embedded::Assignment) = embedded::read(member.assignment.clone()).ok()?;
@@ -126,8 +127,8 @@ fn converted(
     })
 }
 
-/// Returns the classic group that continues a consumer group; `None` if the group stays as it is, or must wait until its
-/// topics are known.
+/// Converts a consumer group to a classic group. Returns `None` if the group cannot be downgraded, or must wait until
+/// its topic metadata is known.
 pub fn downgrade(
     group: &ConsumerGroup,
     config: &ConsumerGroupConfig,
@@ -172,7 +173,7 @@ pub fn downgrade(
     Some(ClassicGroup::from_snapshot(&group.group_id, &snapshot))
 }
 
-/// Returns whether the members of a group that becomes `classic` can keep their generation and their assignment.
+/// Returns whether the members can keep their generation and assignment when `group` is downgraded to `classic`.
 pub fn is_settled(group: &ConsumerGroup, classic: &ClassicGroup) -> bool {
     let has_protocol = |member: &ConsumerGroupMember| {
         let protocols = member.subscription.classic.as_ref().map(|classic| &classic.protocols);

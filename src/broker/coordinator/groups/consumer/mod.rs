@@ -1,4 +1,5 @@
-//! Consumer groups (KIP-848): the coordinator decides who reads which partition, and moves partitions one by one.
+//! Consumer groups (KIP-848): the coordinator computes the assignment, and moves partitions between members
+//! incrementally.
 //!
 //! ```text
 //! heartbeat  the member's changes -> group epoch -> target assignment -> the member's own step towards it
@@ -9,15 +10,15 @@
 //! ```
 //! | file | content |
 //! |---|---|
-//! | [`records`] | the group's records |
-//! | [`group`] | [`ConsumerGroup`]: the state that the records describe |
-//! | [`heartbeat`] | the request of members: join, report, leave |
-//! | [`target`] | when a new target assignment is due, and how it is computed |
-//! | [`assignor`] | the assignors `uniform` and `range` |
-//! | [`reconcile`] | the step of a member towards its target: give up first, then take over |
+//! | [`records`] | the group's log records |
+//! | [`group`] | [`ConsumerGroup`]: the state built from those records |
+//! | [`heartbeat`] | the request with which members join, report changes and leave |
+//! | [`target`] | when and how the target assignment is computed |
+//! | [`assignor`] | the `uniform` and `range` assignors |
+//! | [`reconcile`] | moving a member towards its target: revoke first, then assign |
 //! | [`classic`] | members that use the classic protocol |
-//! | [`migration`] | a group with members changes from one protocol to the other |
-//! | [`offsets`] | which commits a member may make; the group for the code that all group types share |
+//! | [`migration`] | upgrading or downgrading a non-empty group |
+//! | [`offsets`] | offset commit validation, and the interface shared by all group types |
 //!
 //! A request works on a copy of the group ([`ConsumerGroupChange`]) and produces records. The copy replaces the group when the
 //! records are in the log.

@@ -1,4 +1,4 @@
-//! A consumer group for the code that all group types share: commits, lists, expiry, deletion.
+//! Implements `GroupOperations` for consumer groups: offset validation, listing, expiry and deletion.
 
 use strandline_protocol::ErrorCode;
 
@@ -24,8 +24,8 @@ impl GroupOperations for ConsumerGroup {
         "consumer"
     }
 
-    /// A member commits with its epoch. With an older one it may commit partitions that it has held since then, so that
-    /// the last commit before it gives partitions up succeeds.
+    /// A member normally commits with its current epoch. An older epoch is accepted for partitions that the member has
+    /// held since that epoch, so that its final commit before revoking partitions succeeds.
     fn check_commit(&self, request: &CommitOffsetsRequest, is_transactional: bool) -> Result<(), ErrorCode> {
         let is_anonymous = request.member_id.is_empty() && request.group_instance_id.is_none();
         if request.generation_id < 0 && (self.members.is_empty() || (is_transactional && is_anonymous)) {

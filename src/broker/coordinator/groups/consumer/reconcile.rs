@@ -18,7 +18,8 @@ use super::records::{ConsumerMemberAssignment, MemberReconciliationState};
 /// Partitions that a member owns.
 pub type OwnedPartitions = BTreeSet<(Uuid, i32)>;
 
-/// Returns the next assignment of a member. `owned` are the partitions that it reports; `None` proves nothing.
+/// Computes a member's next assignment. `owned` lists the partitions that the member reports owning. `None` means that
+/// it sent no report, so no revocation is acknowledged.
 pub fn next(
     group: &ConsumerGroup,
     member_id: &str,
@@ -28,7 +29,7 @@ pub fn next(
     let current = &member.current;
     let is_behind = current.epoch != group.assignment_epoch;
     match current.state {
-        // A later version of Kafka may require more than this one knows: everything must go first.
+        // `Unknown` comes from a newer Kafka version, and is treated like `Stable`.
         MemberReconciliationState::Stable | MemberReconciliationState::Unknown
             if !is_behind && has_only_subscribed(group, member) =>
         {
@@ -69,7 +70,7 @@ fn towards_target(
         .collect();
     let (mut assigned, revoked): (BTreeMap<_, _>, BTreeMap<_, _>) =
         current.assigned.iter().map(|(partition, epoch)| (*partition, *epoch)).partition(|(p, _)| target.contains(p));
-    // A member that lists its partitions has given up those that are not in the list.
+    // If the member reported its owned partitions, it has already revoked any that are not listed.
     let must_revoke = revoked.keys().any(|lost| owned.is_none_or(|owned| owned.contains(lost)));
     if must_revoke {
         let (epoch, previous_epoch) = (current.epoch, current.epoch);

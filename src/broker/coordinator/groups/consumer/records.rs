@@ -1,4 +1,4 @@
-//! The records of consumer groups in `__consumer_offsets`, in the format of Apache Kafka.
+//! The consumer group records in `__consumer_offsets`, in Apache Kafka's format.
 //!
 //! ```text
 //! key    i16 type | group [, member or expression]         value  i16 0 | fields, flexible
@@ -7,8 +7,8 @@
 //!  5  a member: its subscription and its client             7  a member's target assignment
 //! 16  a regular expression, and the topics it matches       8  a member's current assignment
 //! ```
-//! After compaction, any of these records may be the first of its group. A group's deletion writes one record without a
-//! value for each key: first all of type 8, then 7, 6, 5, 16 and 3.
+//! After compaction, any of these records may be a group's first. Deleting a group writes a tombstone for each key, in
+//! this order of types: 8, 7, 6, 5, 16, 3.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -21,13 +21,13 @@ use crate::groups::classic::member::ClassicMemberProtocol;
 use crate::groups::encoding::{bytes_of, group_key, ids_of, member_key, target_bytes, target_of, value_of};
 
 message! {
-    /// A group.
+    /// A group's epoch and topic metadata hash.
     GroupValue (versions 0, flexible 0+) {
         epoch: i32,
         metadata_hash: i64 [0+] tag 0,
     }
 
-    /// A member's subscription and client.
+    /// A member's subscription and client details.
     MemberValue (versions 0, flexible 0+) {
         instance_id: Option<Str>,
         rack_id: Option<Str>,
@@ -40,7 +40,7 @@ message! {
         classic_member_metadata: Option<ClassicMemberValue> [0+] tag 0,
     }
 
-    /// The part of a member that uses the classic protocol.
+    /// Additional metadata of a classic protocol member.
     ClassicMemberValue {
         session_timeout_ms: i32,
         supported_protocols: Vec<ClassicProtocolValue>,
@@ -72,7 +72,7 @@ message! {
         partitions_pending_revocation: Vec<CurrentPartitions>,
     }
 
-    /// Partitions of one topic, each with the epoch at which the member got it.
+    /// The partitions of one topic, with the epoch at which each was assigned to the member.
     CurrentPartitions {
         topic_id: Uuid,
         partitions: Vec<i32>,
@@ -94,12 +94,12 @@ const TARGET_MEMBER: i16 = 7;
 const CURRENT: i16 = 8;
 const EXPRESSION: i16 = 16;
 
-/// A change of a consumer group. A missing value deletes the key.
+/// A change to a consumer group. A value of `None` is a tombstone.
 #[derive(Debug, Clone, PartialEq)]
 pub enum ConsumerGroupRecord {
     /// The group's epoch and the hash of its topics.
     Group(Option<(i32, i64)>),
-    /// A member.
+    /// A member's subscription and client details.
     Member(String, Option<ConsumerMemberMetadata>),
     /// The epoch of the target assignment, and when it was computed.
     Target(Option<(i32, Timestamp)>),
@@ -107,7 +107,7 @@ pub enum ConsumerGroupRecord {
     TargetMember(String, Option<PartitionsByTopic>),
     /// A member's current assignment.
     Current(String, Option<ConsumerMemberAssignment>),
-    /// A regular expression.
+    /// A regular expression and the topics that match it.
     Expression(String, Option<ResolvedTopicRegex>),
 }
 
@@ -126,81 +126,82 @@ impl ConsumerGroupRecord {
     }
 }
 
-/// A member's client and subscription.
+/// A member's client details and subscription.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct ConsumerMemberMetadata {
-    /// Its `group.instance.id`, if it is a static member.
+    /// The `group.instance.id` of a static member.
     pub instance_id: Option<String>,
-    /// Its `client.rack`.
+    /// The client's `client.rack`.
     pub rack_id: Option<String>,
-    /// Its `client.id`.
+    /// The client's `client.id`.
     pub client_id: String,
-    /// The address of the client.
+    /// The client's address.
     pub client_host: String,
     /// The subscribed topics.
     pub topics: BTreeSet<String>,
-    /// The regular expression that it subscribes to.
+    /// The subscribed regular expression.
     pub expression: Option<String>,
-    /// How long it may take to give partitions up.
+    /// How long the member may take to revoke partitions.
     pub rebalance_timeout_ms: i32,
-    /// The assignor that it prefers.
+    /// The member's preferred assignor.
     pub assignor: Option<String>,
-    /// What a member that uses the classic protocol adds; `None` for the others.
+    /// Additional metadata of a classic protocol member. `None` for other members.
     pub classic: Option<ClassicProtocolMetadata>,
 }
 
-/// What a member that uses the classic protocol adds to its subscription.
+/// Additional metadata of a member that uses the classic protocol.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct ClassicProtocolMetadata {
-    /// Its session timeout.
+    /// The member's session timeout.
     pub session_timeout_ms: i32,
-    /// The protocols that it supports, in order of preference.
+    /// The protocols that the member supports, in order of preference.
     pub protocols: Vec<ClassicMemberProtocol>,
 }
 
 /// A member's current assignment.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct ConsumerMemberAssignment {
-    /// The assignment epoch that it has reached.
+    /// The member epoch: the assignment epoch that the member has reached.
     pub epoch: i32,
-    /// The epoch before.
+    /// The previous member epoch.
     pub previous_epoch: i32,
-    /// What it waits for.
+    /// The member's reconciliation state.
     pub state: MemberReconciliationState,
-    /// The partitions that it may use, each with the epoch at which it got them.
+    /// The partitions that the member may use, with the epoch at which each was assigned.
     pub assigned: BTreeMap<(Uuid, i32), i32>,
-    /// The partitions that it must give up.
+    /// The partitions that the member must revoke.
     pub revoked: BTreeMap<(Uuid, i32), i32>,
 }
 
-/// What a member waits for.
+/// A member's progress towards its target assignment.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum MemberReconciliationState {
-    /// Nothing: it has its whole target assignment.
+    /// The member has reached its target assignment.
     #[default]
     Stable,
-    /// It must give partitions up.
+    /// The member must revoke partitions.
     Unrevoked,
-    /// Other members must give partitions up.
+    /// The member is waiting for other members to release partitions.
     Unreleased,
-    /// A state of a later version of Apache Kafka.
+    /// A state written by a newer version of Apache Kafka.
     Unknown,
 }
 
 /// The topics that match a regular expression.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct ResolvedTopicRegex {
-    /// Their names.
+    /// The matching topic names.
     pub topics: BTreeSet<String>,
-    /// When they were looked up.
+    /// When the expression was resolved.
     pub since: Timestamp,
 }
 
-/// How the state of a member is stored.
+/// The numbering used to store a member's reconciliation state.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum MemberStateEncoding {
     Kafka = 0,
-    /// As the first releases did. They would take Kafka's code for a member that must give partitions up as stable.
+    /// The numbering of early Strandline releases, which starts at 1. Those releases would misread Kafka's code for
+    /// `Unrevoked` as `Stable`.
     FromOne = 1,
 }
 
@@ -214,8 +215,8 @@ impl MemberReconciliationState {
         }
     }
 
-    /// Returns the state in a record. The first releases counted from 1, so a code may have two meanings. But only
-    /// a member that must give partitions up has partitions that are revoked.
+    /// Decodes a stored state. Early releases numbered the states from 1, so a code can be ambiguous. `has_revoked`
+    /// resolves this, because only an `Unrevoked` member has partitions pending revocation.
     fn from_code(code: i8, has_revoked: bool) -> MemberReconciliationState {
         match code {
             0..=3 if has_revoked => MemberReconciliationState::Unrevoked,
@@ -231,7 +232,7 @@ pub(crate) fn is_consumer_key(kind: i16) -> bool {
     matches!(kind, GROUP | MEMBER | TARGET | TARGET_MEMBER | CURRENT | EXPRESSION)
 }
 
-/// Returns the type and the bytes of a record's key, and its value.
+/// Encodes a record as its key type, key and value.
 pub(crate) fn encode(
     group_id: &str,
     record: &ConsumerGroupRecord,
@@ -277,7 +278,8 @@ pub(crate) fn encode(
     })
 }
 
-/// Decodes the key of type `kind` and its value. Returns the group and the change; `None` for another type.
+/// Decodes a record whose key type is `kind`. Returns the group ID and the record, or `None` if it is not a consumer
+/// group record.
 pub(crate) fn decode(
     kind: i16,
     key: Bytes,
@@ -388,7 +390,8 @@ fn by_topic(partitions: &BTreeMap<(Uuid, i32), i32>) -> Vec<CurrentPartitions> {
     topics
 }
 
-/// Returns the partitions with their epochs. Older records have none: the member's epoch counts.
+/// Returns each partition with its assignment epoch. Older records have no assignment epochs, and default to
+/// `member_epoch`.
 fn with_epochs(topics: &[CurrentPartitions], member_epoch: i32) -> BTreeMap<(Uuid, i32), i32> {
     let partitions = topics.iter().flat_map(|topic| {
         let epochs = topic.assignment_epochs.as_deref().unwrap_or_default();

@@ -1,7 +1,7 @@
-//! The target assignment of a group: when it is due, and how it is computed.
+//! When and how a group's target assignment is computed.
 //!
-//! A group gets a new target when its epoch is ahead of the assignment epoch, but not more often than
-//! `group.consumer.assignment.interval.ms`. The coordinator's own timer computes a delayed one.
+//! A new target is computed when the group epoch is ahead of the assignment epoch, at most once per
+//! `group.consumer.assignment.interval.ms`. If the interval delays the computation, a coordinator timer runs it later.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -13,18 +13,18 @@ use super::assignor::{ConsumerAssignorMember, ServerSideAssignor};
 use super::group::{ConsumerGroup, ConsumerGroupChange, SubscribedTopic};
 use super::records::ConsumerGroupRecord;
 
-/// Returns whether the sizes of the subscribed topics are known. After a restart they are not until a request brings the
-/// cluster's metadata.
+/// Returns whether the cached metadata of the subscribed topics is current. After a restart, it is missing until a
+/// request supplies the cluster metadata.
 pub fn knows_topics(group: &ConsumerGroup) -> bool {
     metadata_hash(&group.topics) == group.metadata_hash
 }
 
-/// Returns a hash of the subscribed topics: it changes with their ids and numbers of partitions. No topics give 0.
+/// Hashes the names, IDs and partition counts of the subscribed topics. Returns 0 if there are none.
 pub fn metadata_hash(topics: &BTreeMap<String, SubscribedTopic>) -> i64 {
     if topics.is_empty() {
         return 0;
     }
-    // FNV-1a: the value is stored, so it must be the same in every version.
+    // FNV-1a. The hash is persisted, so it must be stable across versions.
     let mut hash = 0xcbf2_9ce4_8422_2325_u64;
     let mut add = |bytes: &[u8]| {
         for byte in bytes {
@@ -40,13 +40,13 @@ pub fn metadata_hash(topics: &BTreeMap<String, SubscribedTopic>) -> i64 {
     i64::from_be_bytes(hash.to_be_bytes())
 }
 
-/// Returns when the next target assignment is due; `None` if the group has one for its epoch.
+/// Returns when the next target assignment is due, or `None` if the target is current or the group is empty.
 pub fn due_at(group: &ConsumerGroup, interval_ms: i64) -> Option<Timestamp> {
     let is_behind = group.assignment_epoch < group.epoch && !group.members.is_empty();
     is_behind.then(|| group.assigned_at.saturating_add(interval_ms))
 }
 
-/// Returns the assignor that most members prefer; `None` without a preference.
+/// Returns the assignor that most members prefer, or `None` if no member has a preference.
 pub fn preferred(group: &ConsumerGroup) -> Option<ServerSideAssignor> {
     let mut votes: BTreeMap<&str, usize> = BTreeMap::new();
     for name in group.members.values().filter_map(|member| member.subscription.assignor.as_deref()) {
@@ -56,7 +56,7 @@ pub fn preferred(group: &ConsumerGroup) -> Option<ServerSideAssignor> {
     winner.and_then(|(name, _)| ServerSideAssignor::named(name))
 }
 
-/// Returns the assignor of the group: without a preference of its members, the first of the broker's.
+/// Returns the members' preferred assignor if the broker allows it, and otherwise the broker's first assignor.
 pub fn assignor(group: &ConsumerGroup, known: &[ServerSideAssignor]) -> ServerSideAssignor {
     let preferred = preferred(group).filter(|assignor| known.contains(assignor));
     preferred.or_else(|| known.first().copied()).unwrap_or(ServerSideAssignor::Uniform)

@@ -1,8 +1,9 @@
-//! The assignor of share groups, `simple`. Every member reads all partitions, so that none waits for a member that is busy with
-//! a slow record.
+//! The `simple` assignor for share groups. Normally every member is assigned every partition, so that no partition
+//! waits for a member that is busy with a slow record.
 //!
-//! If there are very many partitions, each member reads only some: every partition has the same number of members, and every
-//! member about as many partitions. What fits stays. If members subscribe to different topics, each topic is assigned by itself.
+//! With very many partitions, each member is assigned a subset: every partition gets the same number of members, and
+//! every member gets about the same number of partitions. Existing assignments are kept where possible. If members
+//! subscribe to different topics, each topic is assigned separately.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,18 +11,18 @@ use strandline_common::ids::Uuid;
 
 use crate::groups::consumer::PartitionsByTopic;
 
-/// Kafka's name for it.
+/// Kafka's name for this assignor.
 pub const NAME: &str = "simple";
 
-/// The most partitions of a member, unless a partition would have no member then.
+/// The maximum number of partitions per member, unless more are needed to cover every partition.
 const MAX_PARTITIONS_PER_MEMBER: usize = 100;
 
-/// A member for the assignor.
+/// The assignor's input for one member.
 #[derive(Debug, Clone, Default)]
 pub struct ShareAssignorMember {
-    /// The topics that it subscribes to.
+    /// The IDs of the subscribed topics.
     pub topics: BTreeSet<Uuid>,
-    /// Its target assignment so far.
+    /// The member's previous target assignment.
     pub owned: PartitionsByTopic,
 }
 
@@ -77,7 +78,8 @@ fn assign_pool<'a>(
     let (base_quota, with_one_more) = (slots / readers.len(), slots % readers.len());
     let mut users: BTreeMap<(Uuid, i32), usize> = pool.iter().map(|partition| (*partition, 0)).collect();
     let mut held: Vec<BTreeSet<(Uuid, i32)>> = vec![BTreeSet::new(); readers.len()];
-    // Members keep what they have, up to their part. Some of them may have one more.
+    // Members keep their partitions up to their quota. The first `with_one_more` members to exceed it may keep one
+    // extra.
     let mut extra_slots = with_one_more;
     for (held, (_, reader)) in held.iter_mut().zip(readers) {
         for partition in flat(reader.owned.iter()) {
@@ -94,14 +96,15 @@ fn assign_pool<'a>(
     }
     for (partition, users) in &users {
         for _ in *users..members_each {
-            // The member with the fewest partitions that does not have this one.
+            // Pick the least loaded member that does not already have this partition.
             let next = held.iter_mut().filter(|held| !held.contains(partition)).min_by_key(|held| held.len());
             if let Some(held) = next {
                 held.insert(*partition);
             }
         }
     }
-    // A partition with several open places went to several members, so that the parts may be uneven.
+    // The result may still be uneven, because a member cannot take the same partition twice. Move partitions to balance
+    // it.
     let largest = |held: &[BTreeSet<(Uuid, i32)>]| (0..held.len()).max_by_key(|index| held[*index].len());
     let smallest = |held: &[BTreeSet<(Uuid, i32)>]| (0..held.len()).min_by_key(|index| held[*index].len());
     while let (Some(from), Some(to)) = (largest(&held), smallest(&held))

@@ -1,4 +1,4 @@
-//! A share group: the state that its records describe, and changes that are not in the log yet.
+//! The state of a share group, as built from its records, and changes that are not yet in the log.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -16,25 +16,25 @@ use crate::groups::kind::{GroupOperations, OffsetExpirationCondition};
 use crate::groups::offsets::CommitOffsetsRequest;
 use crate::records::GroupRecord;
 
-/// A member.
+/// A member of a share group.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct ShareMember {
-    /// Its client and its topics.
+    /// The member's client details and subscription.
     pub subscriber: ShareMemberMetadata,
-    /// Its current assignment.
+    /// The member's current assignment.
     pub current: ShareMemberAssignment,
 }
 
 /// A share group.
 #[derive(Debug, Clone, Default)]
 pub struct ShareGroup {
-    /// Its id.
+    /// The group ID.
     pub group_id: String,
-    /// Increases with each change that matters to the assignment.
+    /// The group epoch, which increases with every change that affects the assignment.
     pub epoch: i32,
-    /// A hash of the subscribed topics, with their partitions, as of the epoch.
+    /// A hash of the subscribed topics and their partition counts, as of `epoch`.
     pub metadata_hash: i64,
-    /// The epoch for which the target assignment was computed.
+    /// The group epoch for which the target assignment was computed.
     pub assignment_epoch: i32,
     /// When the target assignment was computed.
     pub assigned_at: Timestamp,
@@ -42,11 +42,11 @@ pub struct ShareGroup {
     pub members: BTreeMap<String, Arc<ShareMember>>,
     /// The target assignment by member.
     pub target: BTreeMap<String, Arc<PartitionsByTopic>>,
-    /// The partitions with a state at the share coordinator.
+    /// The partitions that have state in the share coordinator.
     pub states: Arc<ShareStatePartitionMetadata>,
-    /// The subscribed topics as of the last heartbeat. They are not in the log.
+    /// The subscribed topics as of the last heartbeat. Not persisted in the log.
     pub topics: Arc<BTreeMap<String, SubscribedTopic>>,
-    /// The last write that waited for replicas.
+    /// The last write to this group that had to wait for replication.
     pub changed_by: Option<CoordinatorWriteId>,
 }
 
@@ -56,7 +56,7 @@ impl ShareGroup {
         ShareGroup { group_id: group_id.to_owned(), ..ShareGroup::default() }
     }
 
-    /// Applies a record. After compaction, any record may be the first of its member.
+    /// Applies a record. After compaction, a member's records may appear in any order.
     pub fn apply(&mut self, record: &ShareGroupRecord) {
         match record {
             ShareGroupRecord::Group(value) => (self.epoch, self.metadata_hash) = value.unwrap_or_default(),
@@ -92,7 +92,7 @@ impl ShareGroup {
         names.filter_map(|name| self.topics.get(name)).map(|topic| topic.id).collect()
     }
 
-    /// Returns whether a partition that the member subscribes to has no state yet.
+    /// Returns whether share state is being initialized or deleted for any topic that the member subscribes to.
     pub fn waits_for_states(&self, member_id: &str) -> bool {
         let Some(member) = self.members.get(member_id) else { return false };
         let topics = self.topics_of(member);
@@ -101,10 +101,10 @@ impl ShareGroup {
             .any(|topic| self.states.initializing.contains_key(topic) || self.states.deleting.contains_key(topic))
     }
 
-    /// Returns when the next target assignment is due; `None` if the group has one for its epoch.
+    /// Returns when the next target assignment is due, or `None` if the target is current or the group is empty.
     pub fn assignment_due_at(&self, interval_ms: i64) -> Option<Timestamp> {
         let is_behind = self.assignment_epoch < self.epoch && !self.members.is_empty();
-        // A new member does not wait, because the others need not give anything up for it.
+        // Skip the interval for a member without partitions, because no other member has to revoke anything.
         let has_none = |id: &String| self.target.get(id).is_none_or(|partitions| partitions.is_empty());
         let is_urgent = is_behind && self.members.keys().any(has_none);
         is_behind.then(|| if is_urgent { Timestamp::MIN } else { self.assigned_at.saturating_add(interval_ms) })
@@ -157,7 +157,7 @@ impl GroupOperations for ShareGroup {
         self.members.len()
     }
 
-    /// A share group stays without members, because its states say what was processed.
+    /// A share group is kept even without members, because its share state records what has been processed.
     fn is_empty(&self) -> bool {
         false
     }
@@ -174,28 +174,28 @@ impl GroupOperations for ShareGroup {
     }
 }
 
-/// A changed copy of a group, and the records of the changes.
+/// A modified copy of a group, with the records that describe the modifications.
 #[derive(Debug)]
 pub struct ShareGroupChange {
-    /// The group with all changes.
+    /// The group with all changes applied.
     pub group: ShareGroup,
     /// The records to write.
     pub records: Vec<ShareGroupRecord>,
 }
 
 impl ShareGroupChange {
-    /// Begins with a group as it is in the log.
+    /// Starts a change from the group's current state.
     pub fn of(group: &ShareGroup) -> ShareGroupChange {
         ShareGroupChange { group: group.clone(), records: Vec::new() }
     }
 
-    /// Changes the group by a record.
+    /// Applies a record to the copy, and queues it for writing.
     pub fn write(&mut self, record: ShareGroupRecord) {
         self.group.apply(&record);
         self.records.push(record);
     }
 
-    /// Begins a new epoch of the group.
+    /// Bumps the group epoch.
     pub fn begin_epoch(&mut self) {
         let hash = metadata_hash(&self.group.topics);
         self.write(ShareGroupRecord::Group(Some((self.group.epoch + 1, hash))));
@@ -233,14 +233,14 @@ impl ShareGroupChange {
         self.write(ShareGroupRecord::Target(Some((self.group.epoch, now))));
     }
 
-    /// Gives a member its target assignment. The others keep theirs.
+    /// Moves one member to its target assignment. Other members are unaffected.
     pub fn advance(&mut self, member_id: &str) {
         let Some(member) = self.group.members.get(member_id) else { return };
         let (epoch, known) = (self.group.assignment_epoch, &member.current);
         let mut assigned =
             self.group.target.get(member_id).map(|target| PartitionsByTopic::clone(target)).unwrap_or_default();
         if epoch != self.group.epoch {
-            // The next target waits for the assignment interval, but a topic that the member has left goes at once.
+            // The next target is delayed by the assignment interval, but unsubscribed topics are removed immediately.
             let names = member.subscriber.topics.iter();
             let subscribed: Vec<_> =
                 names.filter_map(|name| self.group.topics.get(name)).map(|topic| topic.id).collect();

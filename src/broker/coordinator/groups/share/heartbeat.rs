@@ -1,12 +1,12 @@
-//! ShareGroupHeartbeat: members join, report and leave with it, and receive their assignment.
+//! ShareGroupHeartbeat: the request with which members join, report changes, receive assignments and leave.
 //!
 //! Rules
-//!   member epoch 0   joins, with at least one topic. A member that is in the group keeps its place
-//!   the current one  is accepted, and so is the previous one, because the last response may be lost. Any other epoch is
-//!                    FENCED_MEMBER_EPOCH, and the member joins again
-//!   -1               the member leaves
-//!   null fields      are unchanged
-//!   assignment       null if it is the same as before, unless the member joined or named its topics
+//! - Member epoch 0 joins the group, and requires at least one topic. An existing member keeps its state.
+//! - The member's current epoch is accepted. So is its previous epoch, because the last response may have been lost.
+//!   Any other epoch gets FENCED_MEMBER_EPOCH, and the member must rejoin.
+//! - Epoch -1 leaves the group.
+//! - A null field means that the value is unchanged.
+//! - The response's assignment is null if unchanged, unless the member is joining or sent its topics.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -28,55 +28,55 @@ use crate::groups::timeouts::GroupTimeouts;
 /// The epoch with which a member leaves.
 const LEAVE_GROUP_EPOCH: i32 = -1;
 
-/// The configs of a share group that its coordinator follows.
+/// The share group settings that the group coordinator uses.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ShareGroupConfig {
-    /// How often members send heartbeats.
+    /// The session timeout, the heartbeat interval and the assignment interval.
     pub times: GroupTimeouts,
     /// group.share.max.size
     pub max_size: usize,
 }
 
 impl ShareGroupConfig {
-    /// Reads the configs of a broker.
+    /// Reads the settings from a broker's configuration.
     pub fn new(values: &ConfigValues) -> ShareGroupConfig {
         let max_size = usize::try_from(values.get(share::MAX_SIZE)).unwrap_or(usize::MAX);
         ShareGroupConfig { times: GroupTimeouts::new(values, share::GROUP_TIMES), max_size }
     }
 
-    /// Returns the configs of a group with these of its own.
+    /// Returns the configuration with a group's own overrides applied.
     pub fn with(&self, overrides: &ResourceConfigMap) -> ShareGroupConfig {
         ShareGroupConfig { times: self.times.with(overrides), max_size: self.max_size }
     }
 }
 
-/// A heartbeat. Fields that are `None` are unchanged.
+/// A ShareGroupHeartbeat request. `None` means that the value is unchanged.
 #[derive(Debug, Clone, Default)]
 pub struct ShareHeartbeat {
-    /// The group.
+    /// The group ID.
     pub group_id: String,
-    /// The member.
+    /// The member ID.
     pub member_id: String,
-    /// The member's epoch; 0 to join, -1 to leave.
+    /// The member's epoch: 0 to join, and -1 to leave.
     pub epoch: i32,
-    /// Its `client.rack`.
+    /// The client's `client.rack`.
     pub rack_id: Option<String>,
     /// The subscribed topics.
     pub topics: Option<BTreeSet<String>>,
-    /// Its `client.id`.
+    /// The client's `client.id`.
     pub client_id: String,
-    /// The address of the client.
+    /// The client's address.
     pub client_host: String,
 }
 
 /// The response to a heartbeat.
 #[derive(Debug, Clone, PartialEq)]
 pub struct ShareHeartbeatReply {
-    /// The member's epoch; -1 if it leaves.
+    /// The member's epoch, or -1 if it is leaving.
     pub epoch: i32,
-    /// When the next heartbeat is due.
+    /// The time until the next heartbeat is due.
     pub interval_ms: i64,
-    /// All partitions that the member reads, if they have changed.
+    /// All partitions assigned to the member, or `None` if they are unchanged.
     pub assignment: Option<PartitionsByTopic>,
 }
 
@@ -84,10 +84,11 @@ pub struct ShareHeartbeatReply {
 #[derive(Debug, Clone, PartialEq)]
 pub struct ShareHeartbeatResult(pub Result<ShareHeartbeatReply, HeartbeatError>);
 
-/// The topics that a heartbeat may need, as of its arrival; `None` if there is no such topic.
+/// The ID and partition count of each topic that a heartbeat may need, as of its arrival. `None` if the topic does not
+/// exist.
 pub type TopicPartitionCounts = BTreeMap<String, Option<SubscribedTopic>>;
 
-/// Looks up topics.
+/// Looks up the IDs and partition counts of the named topics.
 pub fn sizes<'a>(image: &MetadataImage, names: impl Iterator<Item = &'a str>) -> TopicPartitionCounts {
     let topic = |name: &str| {
         let topic = image.topic(name)?;
@@ -99,7 +100,7 @@ pub fn sizes<'a>(image: &MetadataImage, names: impl Iterator<Item = &'a str>) ->
 /// Handles a heartbeat.
 ///
 /// # Errors
-/// The refusal for the client. The change must not be written then.
+/// The error for the client. The caller must then discard `change`.
 pub fn heartbeat(
     change: &mut ShareGroupChange,
     request: &ShareHeartbeat,
@@ -161,18 +162,18 @@ pub fn heartbeat(
     })
 }
 
-/// Returns the reply to a member that has waited for the states of its partitions.
+/// Builds the delayed response for a member that was waiting for its share state to be initialized.
 pub fn late_reply(group: &ShareGroup, member_id: &str, config: &ShareGroupConfig) -> ShareHeartbeatReply {
     let current = group.members.get(member_id).map(|member| member.current.clone()).unwrap_or_default();
     let interval_ms = config.times.heartbeat_ms;
     ShareHeartbeatReply { epoch: current.epoch, interval_ms, assignment: Some(current.assigned) }
 }
 
-/// Updates the group's topics, and begins a new epoch if they have changed or `affects_assignment` is set. Partitions without a state
-/// are marked, so that the share coordinator creates it.
+/// Updates the group's topic metadata, and bumps the group epoch if the metadata changed or `affects_assignment` is
+/// set. Partitions without share state are marked for initialization.
 fn refresh_topics(change: &mut ShareGroupChange, sizes: &TopicPartitionCounts, affects_assignment: bool) {
     let names = change.group.subscribed();
-    // A subscription may have changed after the topics were looked up. The next heartbeat looks again.
+    // A subscription may have changed after the topics were looked up. The next heartbeat then repeats the lookup.
     if names.iter().all(|name| sizes.contains_key(*name)) {
         let topics = names.iter().filter_map(|name| Some(((*name).to_owned(), sizes.get(*name).copied()??)));
         change.group.topics = Arc::new(topics.collect());
@@ -183,7 +184,7 @@ fn refresh_topics(change: &mut ShareGroupChange, sizes: &TopicPartitionCounts, a
     }
 }
 
-/// Checks the fields of a request.
+/// Validates the fields of a request.
 fn check(request: &ShareHeartbeat) -> Result<(), HeartbeatError> {
     let invalid = |reason: &str| Err(HeartbeatError::new(ErrorCode::INVALID_REQUEST, reason));
     if request.group_id.trim().is_empty() {
@@ -192,7 +193,7 @@ fn check(request: &ShareHeartbeat) -> Result<(), HeartbeatError> {
     if request.member_id.trim().is_empty() {
         return invalid("MemberId can't be empty.");
     }
-    // Kafka's own ids have 22 characters, and those of other clients 36.
+    // Kafka's own member IDs have 22 characters, and other clients' IDs have 36.
     if request.member_id.len() > 36 {
         return invalid("Invalid member id in the request.");
     }

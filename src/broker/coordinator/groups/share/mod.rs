@@ -1,4 +1,5 @@
-//! Share groups (KIP-932): who reads which partition. Several members may read one, so none has to give anything up first.
+//! Share group (KIP-932) membership and assignment. Several members may read the same partition, so there is no
+//! revocation step.
 //!
 //! ```text
 //! a topic that is new to the group    the share coordinator creates a state for each partition, and then the partitions
@@ -7,11 +8,11 @@
 //! ```
 //! | file | content |
 //! |---|---|
-//! | [`records`] | the group's records |
-//! | [`group`] | [`ShareGroup`]: the state that the records describe |
-//! | [`heartbeat`] | the request of members: join, report, leave |
-//! | [`assignor`] | which member reads which partition |
-//! | [`states`] | the partitions with a state at the share coordinator: created, reset, deleted |
+//! | [`records`] | the group's log records |
+//! | [`group`] | [`ShareGroup`]: the state built from those records |
+//! | [`heartbeat`] | the request with which members join, report changes and leave |
+//! | [`assignor`] | assigning partitions to members |
+//! | [`states`] | initializing, resetting and deleting partition state in the share coordinator |
 
 pub mod assignor;
 pub mod group;

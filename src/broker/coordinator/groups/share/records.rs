@@ -1,4 +1,4 @@
-//! The records of share groups in `__consumer_offsets`, in the format of Apache Kafka.
+//! The share group records in `__consumer_offsets`, in Apache Kafka's format.
 //!
 //! ```text
 //! key    i16 type | group [, member]                       value  i16 0 | fields, flexible
@@ -7,8 +7,8 @@
 //! 11  the group: its epoch, and a hash of the topics       14  a member's current assignment
 //! 12  the epoch of the target assignment                   15  the partitions with a state at the share coordinator
 //! ```
-//! After compaction, any of these records may be the first of its group. A group's deletion writes one record without a
-//! value for each key: first all of type 14, then 13, 12, 10, 15 and 11.
+//! After compaction, any of these records may be a group's first. Deleting a group writes a tombstone for each key, in
+//! this order of types: 14, 13, 12, 10, 15, 11.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -20,7 +20,7 @@ use crate::groups::consumer::PartitionsByTopic;
 use crate::groups::encoding::{bytes_of, group_key, ids_of, member_key, target_bytes, target_of, value_of};
 
 message! {
-    /// A member.
+    /// A member's subscription and client details.
     MemberValue (versions 0, flexible 0+) {
         rack_id: Option<Str>,
         client_id: Str,
@@ -28,7 +28,7 @@ message! {
         subscribed_topic_names: Vec<Str>,
     }
 
-    /// A group.
+    /// A group's epoch and topic metadata hash.
     GroupValue (versions 0, flexible 0+) {
         epoch: i32,
         metadata_hash: i64,
@@ -53,14 +53,14 @@ message! {
         partitions: Vec<i32>,
     }
 
-    /// The partitions with a state at the share coordinator.
+    /// The partitions that have state in the share coordinator.
     StatesValue (versions 0, flexible 0+) {
         initializing_topics: Vec<NamedPartitions>,
         initialized_topics: Vec<NamedPartitions>,
         deleting_topics: Vec<NamedTopic>,
     }
 
-    /// Partitions of one topic, with its name.
+    /// A topic's ID, name and partitions.
     NamedPartitions {
         topic_id: Uuid,
         topic_name: Str,
@@ -81,15 +81,15 @@ const TARGET_MEMBER: i16 = 13;
 const CURRENT: i16 = 14;
 const STATES: i16 = 15;
 
-/// Kafka's number for a member that has its assignment. Members of share groups have no other state.
+/// Kafka's code for a stable member, which is the only state that share group members have.
 const STABLE: i8 = 0;
 
-/// A change of a share group. A missing value deletes the key.
+/// A change to a share group. A value of `None` is a tombstone.
 #[derive(Debug, Clone, PartialEq)]
 pub enum ShareGroupRecord {
     /// The group's epoch and the hash of its topics.
     Group(Option<(i32, i64)>),
-    /// A member.
+    /// A member's subscription and client details.
     Member(String, Option<ShareMemberMetadata>),
     /// The epoch of the target assignment, and when it was computed.
     Target(Option<(i32, Timestamp)>),
@@ -97,18 +97,18 @@ pub enum ShareGroupRecord {
     TargetMember(String, Option<PartitionsByTopic>),
     /// A member's current assignment.
     Current(String, Option<ShareMemberAssignment>),
-    /// The partitions with a state.
+    /// The partitions that have state in the share coordinator.
     States(Option<ShareStatePartitionMetadata>),
 }
 
-/// A member's client and its topics.
+/// A member's client details and subscription.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct ShareMemberMetadata {
-    /// Its `client.rack`.
+    /// The client's `client.rack`.
     pub rack_id: Option<String>,
-    /// Its `client.id`.
+    /// The client's `client.id`.
     pub client_id: String,
-    /// The address of the client.
+    /// The client's address.
     pub client_host: String,
     /// The subscribed topics.
     pub topics: BTreeSet<String>,
@@ -117,25 +117,25 @@ pub struct ShareMemberMetadata {
 /// A member's current assignment.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct ShareMemberAssignment {
-    /// The assignment epoch that it has reached.
+    /// The member epoch: the assignment epoch that the member has reached.
     pub epoch: i32,
-    /// The epoch before.
+    /// The previous member epoch.
     pub previous_epoch: i32,
-    /// The partitions that it reads.
+    /// The assigned partitions.
     pub assigned: PartitionsByTopic,
 }
 
-/// Partitions by topic id, each topic with its name.
+/// Maps each topic ID to the topic's name and a set of its partitions.
 pub type NamedTopicPartitions = BTreeMap<Uuid, (String, BTreeSet<i32>)>;
 
-/// The partitions with a state at the share coordinator.
+/// Tracks which partitions have state in the share coordinator.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct ShareStatePartitionMetadata {
-    /// Their states are being created.
+    /// The partitions whose state is being initialized.
     pub initializing: NamedTopicPartitions,
-    /// They have a state.
+    /// The partitions whose state exists.
     pub initialized: NamedTopicPartitions,
-    /// The states of these topics are being deleted.
+    /// The topics whose state is being deleted.
     pub deleting: BTreeMap<Uuid, String>,
 }
 
@@ -154,7 +154,7 @@ impl ShareGroupRecord {
     }
 }
 
-/// Returns the type and the bytes of a record's key, and its value.
+/// Encodes a record as its key type, key and value.
 pub(crate) fn encode(group_id: &str, record: &ShareGroupRecord) -> Result<(i16, Bytes, Option<Bytes>), EncodeError> {
     let (group, member) = (|| group_key(group_id), |id: &str| member_key(group_id, id));
     Ok(match record {
@@ -205,7 +205,8 @@ pub(crate) fn is_share_key(kind: i16) -> bool {
     (MEMBER..=STATES).contains(&kind)
 }
 
-/// Decodes the key of type `kind` and its value. Returns the group and the change; `None` for another type.
+/// Decodes a record whose key type is `kind`. Returns the group ID and the record, or `None` if it is not a share group
+/// record.
 pub(crate) fn decode(
     kind: i16,
     key: Bytes,

@@ -1,11 +1,12 @@
-//! The partitions of a share group that have a state at the share coordinator.
+//! Tracks the lifecycle of a share group's partition state in the share coordinator.
 //!
 //! ```text
 //! initializing ---- the share coordinator has created the state ----> initialized
 //!      ^                                                                 |
 //!      +--- an admin client sets the offset                              +--- deleting ---> gone
 //! ```
-//! These steps are in the log, so a new coordinator continues them. Calls may be repeated.
+//! Each transition is written to the log, so a new coordinator resumes where the old one stopped. RPCs may therefore be
+//! repeated.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,51 +15,51 @@ use strandline_common::ids::{Offset, Uuid};
 use super::group::ShareGroupChange;
 use super::records::{NamedTopicPartitions, ShareGroupRecord, ShareStatePartitionMetadata};
 
-/// What the coordinator asks of the share coordinator.
+/// A request from the group coordinator to the share coordinator.
 #[derive(Debug, Clone, PartialEq)]
 pub enum ShareCoordinatorRpc {
-    /// Create the states of these partitions.
+    /// Initializes the state of these partitions.
     Create {
-        /// The group.
+        /// The group ID.
         group_id: String,
-        /// Its epoch.
+        /// The group epoch.
         epoch: i32,
-        /// The partitions, each with its first offset.
+        /// The start position of each partition.
         partitions: BTreeMap<(Uuid, i32), ShareStartPosition>,
     },
-    /// Delete the states of these partitions.
+    /// Deletes the state of these partitions.
     Delete {
-        /// The group.
+        /// The group ID.
         group_id: String,
-        /// The partitions by topic.
+        /// The partitions, ordered by topic.
         partitions: Vec<(Uuid, i32)>,
     },
 }
 
-/// Where a share group begins to read a partition.
+/// Where a share group starts reading a partition.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ShareStartPosition {
-    /// As `share.auto.offset.reset` says, unless there is a state from an earlier attempt.
+    /// At the position given by `share.auto.offset.reset`, unless an earlier attempt already created the state.
     Reset,
-    /// At this offset, unless there is a state from an earlier attempt.
+    /// At this offset, unless an earlier attempt already created the state.
     Offset(Offset),
-    /// At this offset, whatever the state is.
+    /// At this offset, replacing any existing state.
     Moved(Offset),
 }
 
-/// The answer to a call.
+/// The result of a [`ShareCoordinatorRpc`].
 #[derive(Debug, Clone, PartialEq)]
 pub enum ShareCoordinatorRpcResult {
-    /// These partitions have a state.
+    /// The state of these partitions was initialized.
     Created {
-        /// The group.
+        /// The group ID.
         group_id: String,
         /// The partitions.
         partitions: Vec<(Uuid, i32)>,
     },
-    /// The states of these topics are deleted.
+    /// The state of these topics was deleted.
     Deleted {
-        /// The group.
+        /// The group ID.
         group_id: String,
         /// The topics.
         topics: BTreeSet<Uuid>,
@@ -66,7 +67,7 @@ pub enum ShareCoordinatorRpcResult {
 }
 
 impl ShareCoordinatorRpcResult {
-    /// Returns the group of the call.
+    /// Returns the ID of the group that the RPC was for.
     pub fn group_id(&self) -> &str {
         match self {
             ShareCoordinatorRpcResult::Created { group_id, .. }
@@ -75,15 +76,16 @@ impl ShareCoordinatorRpcResult {
     }
 }
 
-/// Partitions whose offset an admin client sets. If the coordinator moves, they keep their old state.
+/// Pending offset resets from an admin client. They are lost if the coordinator moves, and the partitions then keep
+/// their old state.
 pub type ShareOffsetResets = BTreeMap<(Uuid, i32), Offset>;
 
 impl ShareStatePartitionMetadata {
-    /// Returns the next call for the group; `None` if all states are as they should be.
+    /// Returns the next RPC that the group needs, or `None` if no state is being initialized or deleted.
     pub fn next_call(&self, group_id: &str, epoch: i32, resets: &ShareOffsetResets) -> Option<ShareCoordinatorRpc> {
         let group_id = group_id.to_owned();
         if !self.deleting.is_empty() {
-            // The partitions of a topic that is being deleted stay in the other lists until then.
+            // A topic's partitions stay in `initialized` or `initializing` until its deletion completes.
             let partitions = self.deleting.keys().flat_map(|topic| {
                 let known = [&self.initialized, &self.initializing].into_iter().filter_map(|named| named.get(topic));
                 known.flat_map(|(_, partitions)| partitions.iter().map(|partition| (*topic, *partition)))
@@ -92,7 +94,7 @@ impl ShareStatePartitionMetadata {
         }
         let start_position = |topic: &Uuid, partition: i32| match resets.get(&(*topic, partition)) {
             Some(offset) => ShareStartPosition::Moved(*offset),
-            // The topic has grown. Its new partitions are read from their first record on, so nothing is left out.
+            // Partitions were added to the topic. Start them at offset 0, so that no record is skipped.
             None if self.initialized.contains_key(topic) => ShareStartPosition::Offset(0),
             None => ShareStartPosition::Reset,
         };
@@ -106,7 +108,7 @@ impl ShareStatePartitionMetadata {
 }
 
 impl ShareGroupChange {
-    /// Marks the subscribed partitions without a state, so that it is created.
+    /// Marks subscribed partitions that have no state for initialization.
     pub(super) fn create_missing_states(&mut self) {
         let mut states = ShareStatePartitionMetadata::clone(&self.group.states);
         for (name, topic) in self.group.topics.iter() {
@@ -124,7 +126,7 @@ impl ShareGroupChange {
         self.set_states(states);
     }
 
-    /// Applies the answer of the share coordinator.
+    /// Applies the result of a share coordinator RPC.
     pub fn answered(&mut self, result: &ShareCoordinatorRpcResult) {
         let mut states = ShareStatePartitionMetadata::clone(&self.group.states);
         match result {
@@ -151,7 +153,7 @@ impl ShareGroupChange {
         }
     }
 
-    /// Marks topics whose states are to be deleted.
+    /// Marks the state of these topics for deletion.
     pub fn delete_states(&mut self, topics: impl IntoIterator<Item = Uuid>) {
         let mut states = ShareStatePartitionMetadata::clone(&self.group.states);
         for topic in topics {
@@ -163,7 +165,7 @@ impl ShareGroupChange {
         self.set_states(states);
     }
 
-    /// Marks partitions whose state begins again at another offset.
+    /// Marks partitions to be reinitialized at a new start offset.
     pub fn move_states(&mut self, partitions: impl IntoIterator<Item = (Uuid, String, i32)>) {
         let mut states = ShareStatePartitionMetadata::clone(&self.group.states);
         for (topic, name, index) in partitions {
@@ -174,12 +176,12 @@ impl ShareGroupChange {
         }
         states.initialized.retain(|_, (_, partitions)| !partitions.is_empty());
         if self.set_states(states) {
-            // The new states replace those of an earlier epoch.
+            // Bump the epoch, so that the new state supersedes the state from earlier epochs.
             self.begin_epoch();
         }
     }
 
-    /// Forgets deleted topics. The share coordinator deletes their states by itself.
+    /// Stops tracking deleted topics. The share coordinator deletes their state automatically.
     pub fn forget_topics(&mut self, is_gone: impl Fn(&Uuid) -> bool) {
         let mut states = ShareStatePartitionMetadata::clone(&self.group.states);
         states.initializing.retain(|topic, _| !is_gone(topic));

@@ -1,4 +1,4 @@
-//! Which member runs which task: Kafka's sticky assignor.
+//! Kafka's sticky task assignor for streams groups.
 //!
 //! ```text
 //! 1  an active task stays with its member, if that has room
@@ -6,7 +6,8 @@
 //! 3  else to the process with the fewest tasks for each of its threads, and there to the thread with the fewest
 //! 4  standby tasks follow the same order, but never to a process that has the task already
 //! ```
-//! Room is an equal share of the tasks. A share that does not come out even is computed again for the rest when a member is full.
+//! A member's quota is an equal share of the tasks, rounded up. Whenever a member reaches it, the quota is recomputed
+//! for the remaining members.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -14,18 +15,19 @@ use std::sync::Arc;
 
 use super::tasks::{StreamsTaskAssignment, StreamsTaskId};
 
-/// A member, as the assignor sees it.
+/// The assignor's input for one member.
 #[derive(Debug, Clone, Default)]
 pub struct StreamsAssignorMember {
-    /// Its process.
+    /// The ID of the member's process.
     pub process: String,
-    /// The tasks that it should have had before.
+    /// The member's previous target assignment.
     pub owned: StreamsTaskAssignment,
-    /// The state that it has, also of tasks that it does not run: a sum of offsets.
+    /// The sum of the restored changelog offsets for each task with local state, including tasks that the member does
+    /// not run.
     pub restored: BTreeMap<StreamsTaskId, i64>,
 }
 
-/// Distributes the tasks of each subtopology. Only `stateful` ones get standby tasks.
+/// Assigns the tasks of each subtopology to members. Only `stateful` subtopologies get standby tasks.
 pub fn assign(
     members: &BTreeMap<String, StreamsAssignorMember>,
     subtopologies: &BTreeMap<Arc<str>, i32>,
@@ -52,7 +54,7 @@ pub fn assign(
 
     let stateful_tasks = tasks.iter().rev().filter(|task| stateful.contains(&task.subtopology));
     let stateful_tasks: Vec<&StreamsTaskId> = stateful_tasks.collect();
-    // Active tasks count too.
+    // The standby quota includes the active tasks.
     builder.share = StreamsTaskQuota::new(tasks.len() + stateful_tasks.len() * standbys, members.len());
     builder.share.fill(builder.members.values().map(|member| member.count()));
     for task in stateful_tasks {
@@ -65,7 +67,7 @@ pub fn assign(
     builder.members.into_iter().map(|(id, member)| (id.to_owned(), member.tasks)).collect()
 }
 
-/// How many tasks each member gets.
+/// The per-member task quota, computed from the remaining tasks and the members that are not yet full.
 #[derive(Debug, Default)]
 struct StreamsTaskQuota {
     tasks: usize,
@@ -78,7 +80,7 @@ impl StreamsTaskQuota {
         StreamsTaskQuota { tasks, members, each: tasks.div_ceil(members.max(1)) }
     }
 
-    /// Notes that a member has `count` tasks.
+    /// Recomputes the quota for the other members if a member with `count` tasks has just reached it.
     fn reached(&mut self, count: usize) {
         if count == self.each && self.members > 0 {
             (self.tasks, self.members) = (self.tasks.saturating_sub(count), self.members - 1);
@@ -112,9 +114,9 @@ impl StreamsMemberTasks<'_> {
 #[derive(Debug)]
 struct TaskAssignmentBuilder<'a> {
     members: BTreeMap<&'a str, StreamsMemberTasks<'a>>,
-    /// The former owner of each active task.
+    /// The previous owner of each active task.
     owners: BTreeMap<&'a StreamsTaskId, &'a str>,
-    /// The members with the state of a task, those with a standby task first, then by the amount of it.
+    /// The members that have local state for each task: previous standbys first, then by descending restored offset.
     states: BTreeMap<&'a StreamsTaskId, Vec<(bool, i64, &'a str)>>,
     share: StreamsTaskQuota,
 }
@@ -149,7 +151,7 @@ impl<'a> TaskAssignmentBuilder<'a> {
         }
     }
 
-    /// Returns how many tasks a process has for each of its threads, as a fraction.
+    /// Returns a process's load as a fraction: its number of tasks and its number of threads.
     fn load(&self, process: &str) -> (usize, usize) {
         let threads = self.members.values().filter(|member| member.process == process);
         threads.fold((0, 0), |(tasks, count), member| (tasks + member.count(), count + 1))
@@ -171,13 +173,14 @@ impl<'a> TaskAssignmentBuilder<'a> {
         self.members.get(id).is_some_and(|member| member.count() < self.share.each)
     }
 
-    /// Leaves an active task where it was.
+    /// Assigns an active task to its previous owner, if that member is below its quota. Returns whether it was
+    /// assigned.
     fn keep(&mut self, task: &StreamsTaskId) -> bool {
         let owner = self.owners.get(task).copied().filter(|owner| self.has_room(owner));
         owner.map(|owner| self.give(owner, task, true)).is_some()
     }
 
-    /// Gives the standby task to the member that ran the active one.
+    /// Assigns a standby task to the previous owner of the active task, if possible. Returns whether it was assigned.
     fn assign_standby_to_owner(&mut self, task: &StreamsTaskId) -> bool {
         let owner = self.owners.get(task).copied().filter(|owner| self.has_room(owner));
         let owner = owner.filter(|owner| {
@@ -187,7 +190,7 @@ impl<'a> TaskAssignmentBuilder<'a> {
         owner.map(|owner| self.give(owner, task, false)).is_some()
     }
 
-    /// Gives a task to the least loaded member that has its state.
+    /// Assigns a task to the least loaded member that has local state for it. Returns whether it was assigned.
     fn assign_by_local_state(&mut self, task: &StreamsTaskId, is_active: bool) -> bool {
         let mut best: Option<((usize, usize), usize, &str)> = None;
         for (_, _, id) in self.states.get(task).into_iter().flatten() {
@@ -206,7 +209,7 @@ impl<'a> TaskAssignmentBuilder<'a> {
         best.map(|id| self.give(id, task, is_active)).is_some()
     }
 
-    /// Gives a task to the least loaded member. A standby task may find no place.
+    /// Assigns a task to the least loaded member. A standby task is skipped if every process already has that task.
     fn assign_to_least_loaded(&mut self, task: &StreamsTaskId, is_active: bool) {
         let processes: BTreeSet<&str> = self.members.values().map(|member| member.process).collect();
         let mut least_loaded: Option<((usize, usize), &str)> = None;
@@ -230,7 +233,7 @@ impl<'a> TaskAssignmentBuilder<'a> {
     }
 }
 
-/// Compares two fractions.
+/// Returns whether the first load, in tasks per thread, is lower than the second.
 fn is_less((tasks, threads): (usize, usize), (others, other_threads): (usize, usize)) -> bool {
     tasks * other_threads < others * threads
 }

@@ -1,4 +1,4 @@
-//! Which member answers queries about which partitions: applications ask each other for the state of a key.
+//! Maps member endpoints to the partitions that they host, so that applications can route interactive queries.
 
 use std::collections::BTreeMap;
 
@@ -10,7 +10,8 @@ use super::tasks::StreamsTaskId;
 use super::topology::sources;
 use crate::groups::share::heartbeat::TopicPartitionCounts;
 
-/// Returns one entry for each member with an endpoint. Threads of one process have the same endpoint, and an entry each.
+/// Returns one entry per member that has an endpoint. Threads of the same process share an endpoint, but get separate
+/// entries.
 pub fn by_endpoint(group: &StreamsGroup, sizes: &TopicPartitionCounts) -> Vec<EndpointToPartitions> {
     let entry = |member: &super::group::StreamsMember| {
         let held = &member.current.assigned;

@@ -1,4 +1,4 @@
-//! A streams group: the state that its records describe, and changes that are not in the log yet.
+//! The state of a streams group, as built from its records, and changes that are not yet in the log.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -18,32 +18,32 @@ use crate::groups::kind::{GroupOperations, OffsetExpirationCondition};
 use crate::groups::offsets::CommitOffsetsRequest;
 use crate::records::GroupRecord;
 
-/// A member.
+/// A member of a streams group.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct StreamsMember {
-    /// Its client and its process.
+    /// The member's client and process details.
     pub thread: StreamsMemberMetadata,
-    /// Its current assignment.
+    /// The member's current assignment.
     pub current: StreamsMemberAssignment,
 }
 
-/// How much of the state of its tasks a member has restored, and how much there is: sums of offsets.
+/// A member's progress in restoring task state, as sums of changelog offsets per task.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct TaskRestoreProgress {
-    /// How far it is.
+    /// The offsets restored so far.
     pub offsets: BTreeMap<StreamsTaskId, i64>,
-    /// The ends of the changelogs.
+    /// The end offsets of the changelogs.
     pub ends: BTreeMap<StreamsTaskId, i64>,
 }
 
 /// A streams group.
 #[derive(Debug, Clone, Default)]
 pub struct StreamsGroup {
-    /// Its id.
+    /// The group ID.
     pub group_id: String,
-    /// The group as of its last epoch.
+    /// The current group epoch and its metadata.
     pub epoch: GroupEpochMetadata,
-    /// The epoch for which the target assignment was computed.
+    /// The group epoch for which the target assignment was computed.
     pub assignment_epoch: i32,
     /// When the target assignment was computed.
     pub assigned_at: Timestamp,
@@ -51,28 +51,28 @@ pub struct StreamsGroup {
     pub members: BTreeMap<String, Arc<StreamsMember>>,
     /// The target assignment by member.
     pub target: BTreeMap<String, Arc<StreamsTaskAssignment>>,
-    /// The program. It stays when all members have left.
+    /// The topology. It is kept even after all members have left.
     pub topology: Option<Arc<Topology>>,
-    /// What is not in the log.
+    /// The state that is not persisted in the log.
     pub soft: StreamsGroupSoftState,
 }
 
-/// The part of a group's state that is not in the log. After a change of the coordinator, the next heartbeats bring it back.
+/// The in-memory part of a group's state. After a coordinator failover, it is rebuilt from the next heartbeats.
 #[derive(Debug, Clone, Default)]
 pub struct StreamsGroupSoftState {
-    /// The tasks of the program, or why it cannot run. `None` until the topics are known.
+    /// The topology's tasks, or the reason why it cannot run. `None` until the topic metadata is known.
     pub layout: Option<Arc<Result<ConfiguredTopology, TopologyStatus>>>,
-    /// The reports of members about their state.
+    /// The restore progress that each member has reported.
     pub restored: BTreeMap<String, Arc<TaskRestoreProgress>>,
     /// Increases when a member's tasks or its endpoint change.
     pub endpoint_epoch: i32,
-    /// The member that has asked all to stop.
+    /// The member that requested a shutdown of the whole application.
     pub shutdown_by: Option<String>,
-    /// When the first target assignment is computed, after members had time to join.
+    /// When the initial rebalance delay ends, and the first target assignment is computed.
     pub first_assignment_at: Option<Timestamp>,
     /// When the epoch last changed on this broker.
     pub changed_at: Timestamp,
-    /// The last write that waited for replicas.
+    /// The last write to this group that had to wait for replication.
     pub changed_by: Option<CoordinatorWriteId>,
 }
 
@@ -84,7 +84,7 @@ impl StreamsGroup {
         StreamsGroup { group_id: group_id.to_owned(), epoch, assignment_epoch: 1, ..StreamsGroup::default() }
     }
 
-    /// Applies a record. After compaction, any record may be the first of its member.
+    /// Applies a record. After compaction, a member's records may appear in any order.
     pub fn apply(&mut self, record: &StreamsGroupRecord) {
         match record {
             StreamsGroupRecord::Group(value) => self.epoch = value.clone().unwrap_or_default(),
@@ -112,12 +112,12 @@ impl StreamsGroup {
         }
     }
 
-    /// Returns the static member with this `group.instance.id`, with its member id.
+    /// Returns the member ID and the state of the static member with this `group.instance.id`.
     pub fn static_member(&self, instance_id: &str) -> Option<(&String, &Arc<StreamsMember>)> {
         self.members.iter().find(|(_, member)| member.thread.instance_id.as_deref() == Some(instance_id))
     }
 
-    /// Returns whether a member has its whole target assignment.
+    /// Returns whether a member has reached its target assignment, or is a static member that has left temporarily.
     pub fn is_settled(&self, member: &StreamsMember) -> bool {
         let StreamsMemberAssignment { epoch, state, .. } = &member.current;
         *epoch == LEFT_FOR_A_WHILE || (*epoch == self.assignment_epoch && *state == StreamsMemberState::Stable)
@@ -138,21 +138,21 @@ impl StreamsGroup {
         }
     }
 
-    /// Returns the tasks of the program, if all its topics exist and fit.
+    /// Returns the configured topology, if all its topics exist and have valid partition counts.
     pub fn layout(&self) -> Option<&ConfiguredTopology> {
         let layout = self.soft.layout.as_deref()?.as_ref().ok()?;
         layout.missing.is_empty().then_some(layout)
     }
 
-    /// Returns when the next target assignment is due; `None` if the group has one for its epoch.
+    /// Returns when the next target assignment is due, or `None` if the target is current or the group is empty.
     pub fn assignment_due_at(&self, interval_ms: i64) -> Option<Timestamp> {
         let is_behind = self.assignment_epoch < self.epoch.number && !self.members.is_empty();
         let due = self.soft.first_assignment_at.unwrap_or_else(|| self.assigned_at.saturating_add(interval_ms));
         is_behind.then_some(due)
     }
 
-    /// Returns whether a member may commit offsets of a partition with an older epoch: it runs a task that reads the
-    /// partition since then.
+    /// Returns whether the member has held the active task that reads this partition since `epoch`. If so, it may
+    /// commit the partition with that older epoch.
     fn has_run(&self, member: &StreamsMember, topic: &str, partition: i32, epoch: i32) -> bool {
         let parts = self.topology.iter().flat_map(|topology| &topology.subtopologies);
         let mut readers = parts.filter(|part| topology::sources(part).any(|source| source == topic));
@@ -181,7 +181,8 @@ impl GroupOperations for StreamsGroup {
         "streams"
     }
 
-    /// A member commits with its epoch. With an older one it may commit partitions whose tasks it has run since then.
+    /// A member normally commits with its current epoch. An older epoch is accepted for partitions whose tasks the
+    /// member has run since that epoch.
     fn check_commit(&self, request: &CommitOffsetsRequest, is_transactional: bool) -> Result<(), ErrorCode> {
         let is_anonymous = request.member_id.is_empty() && request.group_instance_id.is_none();
         if request.generation_id < 0 && (self.members.is_empty() || (is_transactional && is_anonymous)) {
@@ -218,7 +219,7 @@ impl GroupOperations for StreamsGroup {
         if self.members.is_empty() { Ok(()) } else { Err(ErrorCode::NON_EMPTY_GROUP) }
     }
 
-    /// The members together run the whole program.
+    /// A non-empty group subscribes to every source topic of its topology.
     fn subscribes_to(&self, topic: &str) -> bool {
         let parts = self.topology.iter().flat_map(|topology| &topology.subtopologies);
         !self.members.is_empty() && parts.flat_map(topology::sources).any(|source| source == topic)
@@ -248,28 +249,28 @@ impl GroupOperations for StreamsGroup {
     }
 }
 
-/// A changed copy of a group, and the records of the changes.
+/// A modified copy of a group, with the records that describe the modifications.
 #[derive(Debug)]
 pub struct StreamsGroupChange {
-    /// The group with all changes.
+    /// The group with all changes applied.
     pub group: StreamsGroup,
     /// The records to write.
     pub records: Vec<StreamsGroupRecord>,
 }
 
 impl StreamsGroupChange {
-    /// Begins with a group as it is in the log.
+    /// Starts a change from the group's current state.
     pub fn of(group: &StreamsGroup) -> StreamsGroupChange {
         StreamsGroupChange { group: group.clone(), records: Vec::new() }
     }
 
-    /// Changes the group by a record.
+    /// Applies a record to the copy, and queues it for writing.
     pub fn write(&mut self, record: StreamsGroupRecord) {
         self.group.apply(&record);
         self.records.push(record);
     }
 
-    /// Begins a new epoch of the group. `change` may change what else belongs to it.
+    /// Bumps the group epoch. `change` can update the rest of the epoch's metadata.
     pub fn begin_epoch(&mut self, now: Timestamp, change: impl FnOnce(&mut GroupEpochMetadata)) {
         let mut epoch = self.group.epoch.clone();
         epoch.number += 1;
@@ -297,7 +298,7 @@ impl StreamsGroupChange {
         }
     }
 
-    /// Computes the target assignment for the group's epoch. A program that cannot run has no tasks.
+    /// Computes the target assignment for the group epoch. If the topology cannot run, no tasks are assigned.
     pub fn assign(&mut self, standbys: usize, now: Timestamp) {
         let members = self.group.members.iter().map(|(id, member)| {
             let owned =
@@ -321,7 +322,7 @@ impl StreamsGroupChange {
         self.write(StreamsGroupRecord::Target(Some((self.group.epoch.number, now))));
     }
 
-    /// Returns the names of all topics of the program.
+    /// Returns the names of all topics in the topology.
     pub fn topics(&self) -> BTreeSet<String> {
         let topology = self.group.topology.as_deref();
         topology.map(topology::topics).into_iter().flatten().map(str::to_owned).collect()

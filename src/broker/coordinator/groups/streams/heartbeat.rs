@@ -1,15 +1,18 @@
-//! StreamsGroupHeartbeat: the threads of an application join, report and leave with it, and receive their tasks.
+//! StreamsGroupHeartbeat: the request with which an application's threads join, report changes, receive tasks and
+//! leave.
 //!
 //! Rules
-//!   member epoch 0   joins, with the program. A member that is in the group keeps its place
-//!   the current one  is accepted, and so is the previous one if the member has no task that it was not given: the last
-//!                    response was lost. Any other epoch is FENCED_MEMBER_EPOCH, and the member joins again
-//!   -1, -2           the member leaves; with -2 a static member keeps its tasks until its session times out
-//!   null fields      are unchanged
-//!   tasks            all that the member may run now. Null if they are the same as before, unless the member joined or sent
-//!                    its own
-//!   conditions       whatever keeps the program from running. They are no errors: the member stays and waits
-//!   interval         short while tasks move
+//! - Member epoch 0 joins the group, and must include the topology. An existing member keeps its state.
+//! - The member's current epoch is accepted. So is its previous epoch if it owns only tasks that are assigned to it,
+//!   because the last response may have been lost. Any other epoch gets FENCED_MEMBER_EPOCH, and the member must
+//!   rejoin.
+//! - Epochs -1 and -2 leave the group. With -2, a static member keeps its tasks until its session times out.
+//! - A null field means that the value is unchanged.
+//! - The response lists all tasks that the member may run. The lists are null if unchanged, unless the member is
+//!   joining or reported its own tasks.
+//! - Problems that prevent the topology from running are reported as statuses, not errors, so the member stays in the
+//!   group and waits.
+//! - The heartbeat interval is short while tasks are moving.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -35,29 +38,29 @@ use crate::groups::timeouts::{GroupTimeouts, next_heartbeat_ms};
 /// The epoch with which a member leaves.
 const LEAVE_GROUP_EPOCH: i32 = -1;
 
-/// The configs of a streams group that its coordinator follows.
+/// The streams group settings that the group coordinator uses.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct StreamsGroupConfig {
-    /// How often members send heartbeats.
+    /// The session timeout, the heartbeat interval and the assignment interval.
     pub times: GroupTimeouts,
     /// group.streams.max.size
     pub max_size: usize,
-    /// How many standby tasks a task has.
+    /// The number of standby replicas per stateful task.
     pub standbys: usize,
-    /// The highest number of them.
+    /// The upper limit for a group's override of `standbys`.
     max_standbys: usize,
     /// How long an empty group waits for more members.
     pub initial_delay_ms: i64,
-    /// How often members report the state that they have restored.
+    /// How often members report their restore progress.
     pub offset_interval_ms: i64,
-    /// How far behind a restored state may be.
+    /// The maximum changelog lag at which restored state counts as caught up.
     pub recovery_lag: i64,
-    /// The tags that members must have.
+    /// The client tags that members must set for rack-aware assignment.
     pub tags: Vec<String>,
 }
 
 impl StreamsGroupConfig {
-    /// Reads the configs of a broker.
+    /// Reads the settings from a broker's configuration.
     pub fn new(values: &ConfigValues) -> StreamsGroupConfig {
         StreamsGroupConfig {
             times: GroupTimeouts::new(values, key::GROUP_TIMES),
@@ -71,7 +74,7 @@ impl StreamsGroupConfig {
         }
     }
 
-    /// Returns the configs of a group with these of its own.
+    /// Returns the configuration with a group's own overrides applied.
     pub fn with(&self, overrides: &ResourceConfigMap) -> StreamsGroupConfig {
         let number = |name: &str| overrides.get(name).and_then(|text| text.trim().parse::<i64>().ok());
         let standbys = number(key::GROUP_NUM_STANDBY_REPLICAS.name()).and_then(|count| usize::try_from(count).ok());
@@ -89,7 +92,7 @@ impl StreamsGroupConfig {
         }
     }
 
-    /// Returns those on which the assignment depends, as the group's record has them.
+    /// Returns the configs that affect the assignment, in the form stored in the group's record.
     fn assignment_configs(&self) -> BTreeMap<String, String> {
         let standbys = (key::GROUP_NUM_STANDBY_REPLICAS.name().to_owned(), self.standbys.to_string());
         let tags = (key::GROUP_RACK_AWARE_ASSIGNMENT_TAGS.name().to_owned(), self.tags.join(","));
@@ -97,67 +100,67 @@ impl StreamsGroupConfig {
     }
 }
 
-/// A heartbeat. Fields that are `None`, and a timeout of -1, are unchanged.
+/// A StreamsGroupHeartbeat request. `None`, or -1 for the timeout, means that the value is unchanged.
 #[derive(Debug, Clone, Default)]
 pub struct StreamsHeartbeat {
-    /// The group: the application's id.
+    /// The group ID, which is the `application.id`.
     pub group_id: String,
-    /// The member.
+    /// The member ID.
     pub member_id: String,
-    /// The member's epoch; 0 to join, -1 and -2 to leave.
+    /// The member's epoch: 0 to join, and -1 or -2 to leave.
     pub epoch: i32,
-    /// The last endpoint epoch that it has received.
+    /// The last endpoint epoch that the member received.
     pub endpoint_epoch: i32,
-    /// Its `group.instance.id`, if it is a static member.
+    /// The `group.instance.id` of a static member.
     pub instance_id: Option<String>,
-    /// Its `client.rack`.
+    /// The client's `client.rack`.
     pub rack_id: Option<String>,
-    /// How long it may take to give tasks up.
+    /// How long the member may take to revoke tasks.
     pub rebalance_timeout_ms: i32,
-    /// Its program.
+    /// The member's topology, which is sent only when joining.
     pub topology: Option<Topology>,
-    /// The tasks that it has.
+    /// The tasks that the member currently owns.
     pub owned: Option<StreamsTaskAssignment>,
-    /// The id of its process.
+    /// The ID of the member's process.
     pub process_id: Option<String>,
-    /// Where it answers queries.
+    /// The host and port for interactive queries.
     pub endpoint: Option<(String, u16)>,
-    /// Its tags.
+    /// The member's client tags.
     pub tags: Option<BTreeMap<String, String>>,
-    /// How much of its state it has restored.
+    /// The sum of the restored changelog offsets of each task.
     pub offsets: Option<BTreeMap<StreamsTaskId, i64>>,
-    /// The ends of the changelogs.
+    /// The sum of the changelog end offsets of each task.
     pub ends: Option<BTreeMap<StreamsTaskId, i64>>,
-    /// Whether all members must stop.
+    /// Whether the member requests a shutdown of the whole application.
     pub shuts_down: bool,
-    /// Whether it knows the condition of missing tags.
+    /// Whether the request version supports the `MISSING_CLIENT_TAGS` status.
     pub knows_tags: bool,
-    /// Its `client.id`.
+    /// The client's `client.id`.
     pub client_id: String,
-    /// The address of the client.
+    /// The client's address.
     pub client_host: String,
 }
 
 /// The response to a heartbeat.
 #[derive(Debug, Clone, PartialEq)]
 pub struct StreamsHeartbeatReply {
-    /// The member's epoch; the request's if it leaves.
+    /// The member's epoch. For a leaving member, the epoch from the request.
     pub epoch: i32,
-    /// When the next heartbeat is due.
+    /// The time until the next heartbeat is due.
     pub interval_ms: i64,
-    /// How often the member reports the state that it has restored.
+    /// How often the member should report its restore progress.
     pub offset_interval_ms: i64,
-    /// How far behind a restored state may be.
+    /// The maximum changelog lag at which restored state counts as caught up.
     pub recovery_lag: i64,
-    /// What keeps the program from running, and what the member should know.
+    /// Statuses for the member, such as problems that prevent the topology from running.
     pub conditions: Vec<TopologyStatus>,
-    /// All tasks that the member may run, if they have changed.
+    /// All tasks that the member may run, or `None` if they are unchanged.
     pub tasks: Option<StreamsTaskAssignment>,
     /// Increases when an endpoint or its tasks change.
     pub endpoint_epoch: i32,
-    /// The partitions by endpoint, if the member does not know them.
+    /// The partitions hosted at each endpoint, if the member's endpoint epoch is out of date.
     pub endpoints: Option<Vec<EndpointToPartitions>>,
-    /// The topics to create for the program.
+    /// The internal topics that must be created for the topology.
     pub missing: Vec<TopicInfo>,
 }
 
@@ -168,7 +171,7 @@ pub struct StreamsHeartbeatResult(pub Result<StreamsHeartbeatReply, HeartbeatErr
 /// Handles a heartbeat.
 ///
 /// # Errors
-/// The refusal for the client. The change must not be written then.
+/// The error for the client. The caller must then discard `change`.
 pub fn heartbeat(
     change: &mut StreamsGroupChange,
     request: &StreamsHeartbeat,
@@ -205,7 +208,7 @@ pub fn heartbeat(
         });
     }
     match change.group.assignment_due_at(config.times.assignment_ms) {
-        // A member that has tasks goes on with them.
+        // Report the delay only to members without tasks. The others keep running theirs.
         Some(due) if due > now && before.current.assigned.is_empty() => conditions.push(delayed(&change.group)),
         Some(due) if due > now => {}
         Some(_) => change.assign(config.standbys, now),
@@ -247,11 +250,12 @@ fn tasks_of(current: &StreamsMemberAssignment) -> StreamsTaskAssignment {
     StreamsTaskAssignment { active, standby: held.standby.clone(), warmup: held.warmup.clone() }
 }
 
-/// Returns when members send their next heartbeat.
+/// Returns the heartbeat interval for the response.
 fn interval(group: &StreamsGroup, config: &StreamsGroupConfig, now: Timestamp) -> i64 {
     let normal = config.times.heartbeat_ms;
     if matches!(group.soft.layout.as_deref(), Some(Err(_))) {
-        // Somebody must create or change a topic. Clients give up after two intervals.
+        // A user must create or alter a topic first. Keep the normal interval, because clients give up after two
+        // intervals.
         return normal;
     }
     let is_settled =
@@ -259,7 +263,7 @@ fn interval(group: &StreamsGroup, config: &StreamsGroupConfig, now: Timestamp) -
     next_heartbeat_ms(group.members.len(), is_settled, now - group.soft.changed_at, normal)
 }
 
-/// Checks the fields of a request.
+/// Validates the fields of a request.
 fn check(request: &StreamsHeartbeat) -> Result<(), HeartbeatError> {
     let invalid = |reason: &str| Err(HeartbeatError::new(ErrorCode::INVALID_REQUEST, reason));
     let is_blank = |text: &Option<String>| text.as_ref().is_some_and(|text| text.trim().is_empty());
@@ -308,8 +312,8 @@ fn check(request: &StreamsHeartbeat) -> Result<(), HeartbeatError> {
     Ok(())
 }
 
-/// Returns the member that sends the request; a new one if it joins. A static member that returns takes over the records of
-/// its predecessor.
+/// Looks up the member that sent the request and validates its epoch, or returns a new member if it is joining. A
+/// returning static member takes over its predecessor's records.
 fn find(
     change: &mut StreamsGroupChange,
     request: &StreamsHeartbeat,
@@ -376,7 +380,7 @@ fn take_over(change: &mut StreamsGroupChange, holder: &str, member: StreamsMembe
     StreamsMember { thread: member.thread, current }
 }
 
-/// Updates the description of the member. Returns whether the group needs a new epoch.
+/// Updates the member's metadata. Returns whether the group needs a new epoch.
 fn update_member(change: &mut StreamsGroupChange, request: &StreamsHeartbeat, before: &StreamsMember) -> bool {
     let old = &before.thread;
     let new = StreamsMemberMetadata {
@@ -390,7 +394,7 @@ fn update_member(change: &mut StreamsGroupChange, request: &StreamsHeartbeat, be
         },
         topology_epoch: request.topology.as_ref().map_or(old.topology_epoch, |topology| topology.epoch),
         process_id: request.process_id.clone().unwrap_or_else(|| old.process_id.clone()),
-        // A member that joins again may have none any more.
+        // When a member rejoins, a missing endpoint means that it has none, not that it is unchanged.
         endpoint: if request.epoch == 0 {
             request.endpoint.clone()
         } else {
@@ -411,7 +415,8 @@ fn update_member(change: &mut StreamsGroupChange, request: &StreamsHeartbeat, be
     needs_epoch
 }
 
-/// Compares the program of a member with that of the group. The first one is stored.
+/// Stores the member's topology if the group has none, and otherwise validates it against the group's. Returns a status
+/// if it is stale.
 fn register_topology(
     change: &mut StreamsGroupChange,
     topology: &Topology,
@@ -436,10 +441,10 @@ fn register_topology(
     Ok(None)
 }
 
-/// Finds out which tasks the program has now. Returns whether that has changed.
+/// Recomputes the topology's tasks from the current topic metadata. Returns whether they changed.
 fn lay_out(change: &mut StreamsGroupChange, sizes: &TopicPartitionCounts) -> Result<bool, HeartbeatError> {
     let Some(topology) = change.group.topology.clone() else { return Ok(false) };
-    // A program may have come after the topics were looked up. The next heartbeat looks again.
+    // The topology may have been set after the topics were looked up. The next heartbeat then repeats the lookup.
     if !topology::topics(&topology).into_iter().all(|topic| sizes.contains_key(topic)) {
         return Ok(false);
     }
@@ -488,7 +493,7 @@ fn check_tasks(group: &StreamsGroup, owned: Option<&StreamsTaskAssignment>) -> R
     }
 }
 
-/// Stores what a member reports about its state and about the application.
+/// Stores a member's restore progress and any shutdown request.
 fn report(change: &mut StreamsGroupChange, request: &StreamsHeartbeat) {
     let (id, soft) = (&request.member_id, &mut change.group.soft);
     if request.offsets.is_some() || request.ends.is_some() {
@@ -512,7 +517,7 @@ fn delayed(group: &StreamsGroup) -> TopologyStatus {
     TopologyStatus { code: topology::ASSIGNMENT_DELAYED, text }
 }
 
-/// Returns what keeps the program from running, and what the member should know.
+/// Returns the statuses for a member: topic problems, a requested shutdown and missing client tags.
 fn statuses(
     group: &StreamsGroup,
     thread: &StreamsMemberMetadata,
@@ -548,7 +553,7 @@ fn statuses(
     conditions
 }
 
-/// Handles the last heartbeat of a member.
+/// Handles a heartbeat with which a member leaves the group.
 fn leave(
     change: &mut StreamsGroupChange,
     request: &StreamsHeartbeat,
@@ -556,7 +561,7 @@ fn leave(
     now: Timestamp,
 ) -> Result<StreamsHeartbeatReply, HeartbeatError> {
     match find(change, request, config) {
-        // The member may leave with any epoch.
+        // Ignore FENCED_MEMBER_EPOCH, because a leave request does not carry the member's epoch.
         Err(error) if error.code != ErrorCode::FENCED_MEMBER_EPOCH => return Err(error),
         _ => {}
     }

@@ -1,4 +1,5 @@
-//! Streams groups (KIP-1071): the coordinator distributes the tasks of a Kafka Streams application, and knows its program.
+//! Streams groups (KIP-1071): the coordinator stores the topology of a Kafka Streams application, and assigns its
+//! tasks.
 //!
 //! ```text
 //! the first member      brings the program (the topology). Later ones must have the same
@@ -8,14 +9,14 @@
 //! ```
 //! | file | content |
 //! |---|---|
-//! | [`records`] | the group's records |
-//! | [`tasks`] | tasks and sets of them |
-//! | [`topology`] | the topics that a program needs, and the number of its tasks |
-//! | [`group`] | [`StreamsGroup`]: the state that the records describe |
-//! | [`heartbeat`] | the request of members: join, report, leave |
-//! | [`assignor`] | which member runs which task |
-//! | [`reconcile`] | the step of a member towards its target assignment |
-//! | [`endpoints`] | which member answers queries about which partitions |
+//! | [`records`] | the group's log records |
+//! | [`tasks`] | task IDs and task sets |
+//! | [`topology`] | the topics that a topology needs, and its task counts |
+//! | [`group`] | [`StreamsGroup`]: the state built from the records |
+//! | [`heartbeat`] | the request with which members join, report changes and leave |
+//! | [`assignor`] | assigning tasks to members |
+//! | [`reconcile`] | moving a member towards its target assignment |
+//! | [`endpoints`] | routing information for interactive queries |
 
 pub mod assignor;
 pub mod endpoints;

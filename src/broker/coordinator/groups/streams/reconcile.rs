@@ -1,4 +1,4 @@
-//! The step of one member towards its target assignment: first it gives tasks up, then it gets new ones.
+//! Reconciles a member with its target assignment: first revoke old tasks, then assign new ones.
 //!
 //! ```text
 //! 1  tasks that are not in the target must go. The member stays at its epoch, and gets nothing new
@@ -6,15 +6,16 @@
 //! 3  the member reaches the epoch of the target, and gets the new tasks that are free. If others still have some, each later
 //!    heartbeat tries again
 //! ```
-//! Two members never run the same active task. Two threads of one process never have the same task in any role, because they
-//! share the directory with its state. A thread may turn its own standby task into the active one, or the reverse, and keeps
-//! the state.
+//! Two members never run the same active task. Two threads of one process never hold the same task in any role, because
+//! they share its state directory. A thread may promote its own standby task to active, or demote an active task, and
+//! keeps the state.
 
 use super::group::{StreamsGroup, StreamsMember};
 use super::records::{StreamsMemberAssignment, StreamsMemberState};
 use super::tasks::{OwnedStreamsTasks, StreamsTaskAssignment, StreamsTaskId};
 
-/// Returns the next assignment of a member. `owned` are the tasks that it reports; `None` proves nothing.
+/// Computes a member's next assignment. `owned` lists the tasks that the member reports owning. `None` means that it
+/// sent no report, so no revocation is acknowledged.
 pub fn next(
     group: &StreamsGroup,
     member_id: &str,
@@ -40,7 +41,7 @@ fn towards_target(
     let is_kept = |task: &&StreamsTaskId| target.standby.contains(*task) || target.active.contains(*task);
     let mut assigned = OwnedStreamsTasks {
         active: held.active.iter().filter(|(task, _)| target.active.contains(*task)).map(copied).collect(),
-        // A standby task that becomes the active one stays until then.
+        // Keep a standby task that is due for promotion until the active task is released.
         standby: held.standby.iter().filter(is_kept).cloned().collect(),
         warmup: held.warmup.iter().filter(|task| target.warmup.contains(*task)).cloned().collect(),
     };
@@ -49,7 +50,7 @@ fn towards_target(
         standby: held.standby.iter().filter(|task| !is_kept(task)).cloned().collect(),
         warmup: held.warmup.iter().filter(|task| !target.warmup.contains(*task)).cloned().collect(),
     };
-    // The state of a former active task is there already.
+    // A demoted active task becomes a standby immediately, because its state is already local.
     assigned.standby.extend(revoked.active.keys().filter(|task| target.standby.contains(*task)).cloned());
     if !revoked.is_empty() && owned.is_none_or(|owned| revoked.overlaps(owned)) {
         let (epoch, previous_epoch) = (current.epoch, current.epoch);
@@ -123,7 +124,7 @@ mod tests {
         tasks.map(|task| task.partition).collect()
     }
 
-    /// Two members, `a` and `b`, in these processes.
+    /// Creates a group with the members `a` and `b`, in the given processes.
     fn group(processes: [&str; 2]) -> StreamsGroup {
         let mut group = StreamsGroup::new("g");
         for (id, process) in ["a", "b"].iter().zip(processes) {

@@ -1,4 +1,4 @@
-//! The records of streams groups in `__consumer_offsets`, in the format of Apache Kafka.
+//! The streams group records in `__consumer_offsets`, in Apache Kafka's format.
 //!
 //! ```text
 //! key    i16 type | group [, member]                       value  i16 0 | fields, flexible
@@ -7,8 +7,8 @@
 //! 19  a member: its client and its process                 22  a member's current assignment
 //! 20  the epoch of the target assignment                   23  the topology
 //! ```
-//! After compaction, any of these records may be the first of its group. A group's deletion writes one record without a
-//! value for each key: first all of type 22, then 21, 20, 19, 17 and 23.
+//! After compaction, any of these records may be a group's first. Deleting a group writes a tombstone for each key, in
+//! this order of types: 22, 21, 20, 19, 17, 23.
 
 use std::collections::BTreeMap;
 
@@ -21,11 +21,11 @@ use super::tasks::{ActiveStreamsTasks, OwnedStreamsTasks, StreamsTaskAssignment,
 use crate::groups::encoding::{bytes_of, group_key, ids_of, member_key, target_bytes, target_of, value_of};
 
 message! {
-    /// A group.
+    /// A group's epoch and its metadata.
     GroupValue (versions 0, flexible 0+) {
         epoch: i32,
         metadata_hash: i64,
-        /// The epoch of the topology whose topics exist and fit; -1 if there is none.
+        /// The topology epoch whose topics were validated, or -1 if there is none.
         validated_topology_epoch: i32 [0+] tag 0 = -1,
         /// The configs that the assignment depends on.
         last_assignment_configs: Option<Vec<KeyValue>> [0+] tag 1,
@@ -33,7 +33,7 @@ message! {
         failed_description_topology_epoch: i32 [0+] tag 3 = -1,
     }
 
-    /// A member.
+    /// A member's client and process details.
     MemberValue (versions 0, flexible 0+) {
         instance_id: Option<Str>,
         rack_id: Option<Str>,
@@ -70,11 +70,11 @@ message! {
     GivenTasks {
         subtopology_id: Str,
         partitions: Vec<i32>,
-        /// The assignment epoch in which the member got each task.
+        /// The epoch at which each task was assigned to the member.
         assignment_epochs: Option<Vec<i32>> [0+] tag 0,
     }
 
-    /// The program.
+    /// The group's topology.
     TopologyValue (versions 0, flexible 0+) {
         epoch: i32,
         subtopologies: Vec<Subtopology>,
@@ -88,12 +88,12 @@ const TARGET_MEMBER: i16 = 21;
 const CURRENT: i16 = 22;
 const TOPOLOGY: i16 = 23;
 
-/// A change of a streams group. A missing value deletes the key.
+/// A change to a streams group. A value of `None` is a tombstone.
 #[derive(Debug, Clone, PartialEq)]
 pub enum StreamsGroupRecord {
-    /// The group's epoch and its topics.
+    /// The group's epoch and its metadata.
     Group(Option<GroupEpochMetadata>),
-    /// A member.
+    /// A member's client and process details.
     Member(String, Option<StreamsMemberMetadata>),
     /// The epoch of the target assignment, and when it was computed.
     Target(Option<(i32, Timestamp)>),
@@ -101,18 +101,18 @@ pub enum StreamsGroupRecord {
     TargetMember(String, Option<StreamsTaskAssignment>),
     /// A member's current assignment.
     Current(String, Option<StreamsMemberAssignment>),
-    /// The program.
+    /// The group's topology.
     Topology(Option<Topology>),
 }
 
-/// The group as of an epoch.
+/// A group epoch, and the inputs to the assignment at that epoch.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct GroupEpochMetadata {
-    /// Increases with each change that matters to the assignment.
+    /// The group epoch, which increases with every change that affects the assignment.
     pub number: i32,
-    /// A hash of the topics, with their partitions.
+    /// A hash of the topology's topics and their partition counts.
     pub metadata_hash: i64,
-    /// The epoch of the topology whose topics exist and fit; -1 if there is none.
+    /// The topology epoch whose topics were validated, or -1 if there is none.
     pub validated_topology: i32,
     /// The configs that the assignment depends on.
     pub configs: BTreeMap<String, String>,
@@ -124,40 +124,40 @@ impl Default for GroupEpochMetadata {
     }
 }
 
-/// A member: a thread of an application.
+/// The metadata of a member, which is one stream thread of an application.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct StreamsMemberMetadata {
-    /// Its `group.instance.id`, if it is a static member.
+    /// The `group.instance.id` of a static member.
     pub instance_id: Option<String>,
-    /// Its `client.rack`.
+    /// The client's `client.rack`.
     pub rack_id: Option<String>,
-    /// Its `client.id`.
+    /// The client's `client.id`.
     pub client_id: String,
-    /// The address of the client.
+    /// The client's address.
     pub client_host: String,
-    /// How long it may take to give tasks up.
+    /// How long the member may take to revoke tasks.
     pub rebalance_timeout_ms: i32,
-    /// The epoch of its topology.
+    /// The epoch of the member's topology.
     pub topology_epoch: i32,
-    /// The id of its process.
+    /// The ID of the member's process.
     pub process_id: String,
-    /// Where it answers queries: host and port.
+    /// The host and port for interactive queries.
     pub endpoint: Option<(String, u16)>,
-    /// Its tags.
+    /// The member's client tags.
     pub tags: BTreeMap<String, String>,
 }
 
-/// How far a member is on its way to the target assignment.
+/// A member's progress towards its target assignment.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum StreamsMemberState {
-    /// It has what it can get.
+    /// The member has reached its target assignment.
     #[default]
     Stable = 0,
-    /// It must give tasks up first.
+    /// The member must revoke tasks.
     Unrevoked = 1,
-    /// Others still have some of its tasks.
+    /// The member is waiting for other members to release tasks.
     Unreleased = 2,
-    /// A later version of Kafka has written the state.
+    /// A state written by a newer version of Apache Kafka.
     Unknown = 127,
 }
 
@@ -175,15 +175,15 @@ impl StreamsMemberState {
 /// A member's current assignment.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct StreamsMemberAssignment {
-    /// The assignment epoch that it has reached.
+    /// The member epoch: the assignment epoch that the member has reached.
     pub epoch: i32,
-    /// The epoch before.
+    /// The previous member epoch.
     pub previous_epoch: i32,
-    /// How far it is.
+    /// The member's reconciliation state.
     pub state: StreamsMemberState,
-    /// The tasks that it runs.
+    /// The tasks that the member may run.
     pub assigned: OwnedStreamsTasks,
-    /// The tasks that it must give up.
+    /// The tasks that the member must revoke.
     pub revoked: OwnedStreamsTasks,
 }
 
@@ -202,7 +202,7 @@ impl StreamsGroupRecord {
     }
 }
 
-/// Returns the type and the bytes of a record's key, and its value.
+/// Encodes a record as its key type, key and value.
 pub(crate) fn encode(group_id: &str, record: &StreamsGroupRecord) -> Result<(i16, Bytes, Option<Bytes>), EncodeError> {
     let (group, member) = (|| group_key(group_id), |id: &str| member_key(group_id, id));
     Ok(match record {
@@ -262,7 +262,8 @@ pub(crate) fn encode(group_id: &str, record: &StreamsGroupRecord) -> Result<(i16
     })
 }
 
-/// Decodes the key of type `kind` and its value. Returns the group and the change; `None` for another type.
+/// Decodes a record whose key type is `kind`. Returns the group ID and the record, or `None` if it is not a streams
+/// group record.
 pub(crate) fn decode(
     kind: i16,
     key: Bytes,
@@ -326,17 +327,17 @@ pub(crate) fn decode(
     Ok(Some((group_id, record)))
 }
 
-/// Returns an endpoint as messages have it.
+/// Converts an endpoint to its wire format.
 pub fn endpoint((host, port): &(String, u16)) -> Endpoint {
     Endpoint { host: host.as_str().into(), port: *port }
 }
 
-/// Returns configs or tags as messages have them.
+/// Converts configs or tags to their wire format.
 pub fn pairs(map: &BTreeMap<String, String>) -> Vec<KeyValue> {
     map.iter().map(|(key, value)| KeyValue { key: key.as_str().into(), value: value.as_str().into() }).collect()
 }
 
-/// Returns configs or tags by name.
+/// Converts configs or tags from their wire format to a map.
 pub fn map(pairs: Vec<KeyValue>) -> BTreeMap<String, String> {
     pairs.into_iter().map(|pair| (pair.key.into(), pair.value.into())).collect()
 }

@@ -1,4 +1,4 @@
-//! Tasks: a subtopology of the program and the number of a partition.
+//! Streams tasks. A task is identified by a subtopology and a partition number.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::{Deref, DerefMut};
@@ -6,46 +6,46 @@ use std::sync::Arc;
 
 use strandline_protocol::messages::streams_group_heartbeat::TaskIds;
 
-/// A task.
+/// Identifies a task.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct StreamsTaskId {
-    /// The part of the program that it runs.
+    /// The ID of the subtopology that the task runs.
     pub subtopology: Arc<str>,
-    /// The partition of that part's topics.
+    /// The partition that the task reads from each of the subtopology's source topics.
     pub partition: i32,
 }
 
-/// Tasks of one kind.
+/// A set of tasks with the same role.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct StreamsTaskSet(BTreeSet<StreamsTaskId>);
 
-/// Active tasks, each with the assignment epoch in which the member got it.
+/// Maps each active task to the epoch at which it was assigned to the member.
 pub type ActiveStreamsTasks = BTreeMap<StreamsTaskId, i32>;
 
-/// The tasks that a member shall have.
+/// A member's tasks by role, either as a target assignment or as reported by the member.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct StreamsTaskAssignment {
-    /// They process records.
+    /// Active tasks process records.
     pub active: StreamsTaskSet,
-    /// They keep a copy of the state of an active task.
+    /// Standby tasks keep a replica of an active task's state.
     pub standby: StreamsTaskSet,
-    /// They restore the state of a task that is about to move.
+    /// Warm-up tasks restore the state of a task that is about to move.
     pub warmup: StreamsTaskSet,
 }
 
-/// The tasks that a member has.
+/// The tasks that a member holds, with assignment epochs for the active tasks.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct OwnedStreamsTasks {
-    /// They process records.
+    /// Active tasks process records.
     pub active: ActiveStreamsTasks,
-    /// They keep a copy of the state of an active task.
+    /// Standby tasks keep a replica of an active task's state.
     pub standby: StreamsTaskSet,
-    /// They restore the state of a task that is about to move.
+    /// Warm-up tasks restore the state of a task that is about to move.
     pub warmup: StreamsTaskSet,
 }
 
 impl StreamsTaskSet {
-    /// Reads the tasks of a message.
+    /// Converts task IDs from their wire format.
     pub fn of(ids: &[TaskIds]) -> StreamsTaskSet {
         ids.iter()
             .flat_map(|ids| {
@@ -57,13 +57,13 @@ impl StreamsTaskSet {
             .collect()
     }
 
-    /// Returns the tasks as messages have them.
+    /// Converts the tasks to their wire format.
     pub fn ids(&self) -> Vec<TaskIds> {
         ids(self.iter())
     }
 }
 
-/// Returns tasks as messages have them.
+/// Converts tasks to their wire format, grouping consecutive tasks of the same subtopology.
 pub fn ids<'a>(tasks: impl Iterator<Item = &'a StreamsTaskId>) -> Vec<TaskIds> {
     let mut ids: Vec<TaskIds> = Vec::new();
     for task in tasks {
@@ -101,12 +101,12 @@ impl OwnedStreamsTasks {
         self.active.is_empty() && self.standby.is_empty() && self.warmup.is_empty()
     }
 
-    /// Returns whether these are the same tasks, whenever the member got them.
+    /// Returns whether both contain the same tasks, ignoring assignment epochs.
     pub fn has_same_tasks(&self, other: &OwnedStreamsTasks) -> bool {
         self.active.keys().eq(other.active.keys()) && self.standby == other.standby && self.warmup == other.warmup
     }
 
-    /// Returns whether any of these tasks is among those that a member reports.
+    /// Returns whether the member still reports any of these tasks in the same role.
     pub fn overlaps(&self, owned: &StreamsTaskAssignment) -> bool {
         self.active.keys().any(|task| owned.active.contains(task))
             || self.standby.iter().any(|task| owned.standby.contains(task))

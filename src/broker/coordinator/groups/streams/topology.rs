@@ -1,6 +1,7 @@
-//! The topics of a program: how many partitions each must have, and which are missing.
+//! Derives the partition count of each topic in a topology, and finds the topics that are missing.
 //!
-//! The program names its internal topics, but mostly not their number of partitions. That follows from its source topics:
+//! A topology names its internal topics, but usually leaves their partition counts to be derived from its source
+//! topics:
 //!
 //! ```text
 //! repartition topic    the largest number among the sources of the subtopology that writes it, unless the program sets one
@@ -18,12 +19,13 @@ use strandline_protocol::messages::streams_group_heartbeat::{Subtopology, TopicI
 use crate::groups::consumer::heartbeat::HeartbeatError;
 use crate::groups::share::heartbeat::TopicPartitionCounts;
 
-/// Why a program cannot run now. Members receive it, and stay in the group.
+/// A Kafka Streams status, such as a reason why the topology cannot run yet. It is not an error, so the member stays in
+/// the group.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TopologyStatus {
-    /// Kafka's number.
+    /// Kafka's status code.
     pub code: i8,
-    /// What is wrong.
+    /// The status message.
     pub text: String,
 }
 
@@ -31,27 +33,27 @@ pub struct TopologyStatus {
 pub const STALE_TOPOLOGY: i8 = 0;
 const MISSING_SOURCE_TOPICS: i8 = 1;
 const INCORRECTLY_PARTITIONED_TOPICS: i8 = 2;
-/// Topics that the broker creates do not exist yet.
+/// Internal topics, which the broker creates, do not exist yet.
 pub const MISSING_INTERNAL_TOPICS: i8 = 3;
-/// A member has asked all to stop.
+/// A member requested a shutdown of the whole application.
 pub const SHUTDOWN_APPLICATION: i8 = 4;
-/// The group waits for more members.
+/// The assignment is delayed by the initial rebalance delay or the assignment interval.
 pub const ASSIGNMENT_DELAYED: i8 = 5;
-/// The member lacks tags that the group's config names.
+/// The member is missing client tags that the group's config requires.
 pub const MISSING_CLIENT_TAGS: i8 = 6;
 
-/// The tasks of a program, and the topics to create for it.
+/// A topology's task counts, and the internal topics that must be created for it.
 #[derive(Debug, Clone, PartialEq, Default)]
 pub struct ConfiguredTopology {
-    /// The number of tasks of each subtopology.
+    /// The number of tasks in each subtopology.
     pub tasks: BTreeMap<Arc<str>, i32>,
-    /// The subtopologies whose tasks have a state.
+    /// The subtopologies that have changelog topics.
     pub stateful: BTreeSet<Arc<str>>,
-    /// The topics to create, with their number of partitions.
+    /// The internal topics to create, with their partition counts.
     pub missing: Vec<TopicInfo>,
 }
 
-/// Returns the topics that a program needs.
+/// Returns all topics that a topology uses.
 pub fn topics(topology: &Topology) -> BTreeSet<&str> {
     let mut topics = BTreeSet::new();
     for subtopology in &topology.subtopologies {
@@ -76,7 +78,7 @@ pub fn sources(subtopology: &Subtopology) -> impl Iterator<Item = &str> {
         .chain(subtopology.repartition_source_topics.iter().map(|topic| &*topic.name))
 }
 
-/// Returns a program in the order of its names, so that equal ones are equal.
+/// Sorts a topology into a canonical order, so that equivalent topologies compare equal.
 pub fn sorted(mut topology: Topology) -> Topology {
     topology.subtopologies.sort_by(|one, other| one.subtopology_id.cmp(&other.subtopology_id));
     for subtopology in &mut topology.subtopologies {
@@ -93,7 +95,8 @@ fn invalid(reason: impl Into<String>) -> HeartbeatError {
     HeartbeatError::new(ErrorCode::STREAMS_INVALID_TOPOLOGY, reason)
 }
 
-/// Returns the tasks of a program, or why it cannot have any now.
+/// Derives a topology's tasks and internal topics. The inner error is a status that explains why the topology cannot
+/// run yet.
 ///
 /// # Errors
 /// STREAMS_INVALID_TOPOLOGY.
@@ -168,7 +171,7 @@ pub fn lay_out(
     Ok(Ok(layout))
 }
 
-/// Returns the number of partitions of each repartition topic, without regard to copartitioning.
+/// Returns the partition count of each repartition topic, before copartitioning is enforced.
 fn repartition_counts(
     subtopologies: &[Subtopology],
     existing: &impl Fn(&str) -> Option<i32>,
@@ -212,7 +215,7 @@ fn repartition_counts(
     }
 }
 
-/// Gives the repartition topics among `names` the same number of partitions as the other topics.
+/// Enforces copartitioning: sets the repartition topics in `names` to the same partition count as the other topics.
 fn copartition(
     names: &BTreeSet<String>,
     subtopologies: &[Subtopology],
@@ -249,13 +252,13 @@ fn copartition(
     Ok(())
 }
 
-/// Returns the number that all of them are; `None` if they differ.
+/// Returns the common value of all counts, or `None` if they differ.
 fn same(mut counts: impl Iterator<Item = i32>) -> Option<i32> {
     let first = counts.next()?;
     counts.all(|count| count == first).then_some(first)
 }
 
-/// Returns the first few names as text.
+/// Formats up to three names, followed by the number of names omitted.
 pub fn few<'a>(names: impl Iterator<Item = &'a str>) -> String {
     let names: Vec<&str> = names.collect();
     let (shown, left) = names.split_at(names.len().min(3));
@@ -284,7 +287,7 @@ mod tests {
         topics.iter().map(topic).collect()
     }
 
-    /// Text is split into words, which are counted: the program of Kafka's first example.
+    /// Returns the topology of Kafka's word count example.
     fn word_count() -> Topology {
         let split = Subtopology {
             subtopology_id: "0".into(),

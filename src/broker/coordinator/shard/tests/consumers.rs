@@ -1,4 +1,4 @@
-//! Consumer groups (KIP-848), with members that behave as Apache Kafka's consumer does.
+//! Tests of consumer groups (KIP-848), with simulated members that behave like Apache Kafka's consumer.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,7 +14,7 @@ const TOPIC: Uuid = Uuid([1; 16]);
 const OTHER: Uuid = Uuid([2; 16]);
 const INTERVAL: i64 = 5_000;
 
-/// Returns metadata with topics `t` and `u`.
+/// Returns metadata in which topic `t` has `partitions` partitions, and topic `u` has `others`.
 pub(super) fn image_of_size(partitions: i32, others: i32) -> MetadataImage {
     let mut image = MetadataImage::default();
     for (name, topic_id, count) in [("t", TOPIC, partitions), ("u", OTHER, others)] {
@@ -28,7 +28,7 @@ pub(super) fn image_of_size(partitions: i32, others: i32) -> MetadataImage {
     image
 }
 
-/// A consumer.
+/// A simulated consumer that uses the consumer protocol.
 #[derive(Debug, Clone)]
 pub(super) struct Reader {
     pub(super) id: String,
@@ -60,7 +60,7 @@ impl Reader {
         }
     }
 
-    /// Sends a heartbeat and follows the response.
+    /// Sends a heartbeat, and applies the response.
     pub(super) fn beat(&mut self, world: &mut World, image: &MetadataImage) -> ConsumerHeartbeatResult {
         let result = world.consumer_heartbeat(self.request(), image);
         match &result {
@@ -74,7 +74,7 @@ impl Reader {
                     self.owned = owned;
                 }
             }
-            // It drops all partitions and joins again.
+            // After an error, the consumer drops all its partitions and rejoins.
             Err(_) => *self = Reader { id: self.id.clone(), topics: self.topics.clone(), ..Reader::new("", &[]) },
         }
         result
@@ -109,7 +109,7 @@ impl World {
     }
 }
 
-/// Lets all readers send heartbeats until each has its whole assignment.
+/// Sends 20 rounds of heartbeats from all consumers, and asserts that the group is stable.
 fn settle(world: &mut World, image: &MetadataImage, readers: &mut [&mut Reader]) {
     for _ in 0..20 {
         world.wait(500);
@@ -131,7 +131,7 @@ fn new_member_gets_partitions_only_after_they_are_revoked() {
     let joined = b.beat(&mut world, &image).unwrap();
     assert_eq!((joined.epoch, joined.assignment.unwrap().len()), (3, 0));
     assert_eq!(world.group_state(), "Reconciling");
-    // A keeps its epoch until it has given one partition up.
+    // Member `a` stays at its epoch until it has revoked one partition.
     assert_eq!(a.beat(&mut world, &image).unwrap().epoch, 2);
     assert_eq!(a.partitions(), [0]);
     assert_eq!(b.beat(&mut world, &image).unwrap().assignment, None);
@@ -181,7 +181,7 @@ fn member_that_never_revokes_is_removed_after_rebalance_timeout() {
     b.beat(&mut world, &image).unwrap();
     world.wait(1_000);
     a.beat(&mut world, &image).unwrap();
-    // Its callback hangs, and its heartbeats go on without the partitions that it owns.
+    // Simulate a hung revocation callback: heartbeats continue, but never report the owned partitions.
     a.reports = false;
     for _ in 0..=REBALANCE as i64 / INTERVAL {
         world.wait(INTERVAL);
@@ -198,7 +198,7 @@ fn previous_epoch_is_accepted_after_a_lost_response() {
     let mut a = Reader::new("a", &["t"]);
     settle(&mut world, &image, &mut [&mut a]);
     let before = a.clone();
-    // The group gets a new epoch, and the response does not arrive.
+    // The group epoch increases, but the member loses the response.
     world.wait(1_000);
     a.beat(&mut world, &image_of_size(4, 0)).unwrap();
     let complete = ConsumerHeartbeat {
@@ -250,7 +250,7 @@ fn group_configs_override_broker_timeouts() {
     let mut a = Reader::new("a", &["t"]);
     settle(&mut world, &image, &mut [&mut a]);
     assert_eq!(a.beat(&mut world, &image).unwrap().interval_ms, 9_000);
-    // A stored value below the broker's limit counts as the limit.
+    // The group's session timeout is below the broker's minimum, so it is clamped to that minimum.
     world.wait(44_000);
     assert_eq!(world.group_state(), "Stable");
     world.wait(2_000);
@@ -317,7 +317,7 @@ enum Event {
     Beat {
         reader: usize,
     },
-    /// The response is lost.
+    /// A heartbeat whose response is lost.
     BeatWithLostResponse {
         reader: usize,
     },
@@ -330,7 +330,7 @@ enum Event {
     },
     Restart,
     FailNextWrite,
-    /// The replicas lag behind until `Replicate` or `FailOver`.
+    /// The replicas lag until `Replicate` or `FailOver`.
     Lag,
     BeLate,
     Replicate,
@@ -372,7 +372,7 @@ proptest! {
                 }
                 Event::BeatWithLostResponse { reader } => {
                     let _ = world.consumer_heartbeat(readers[reader].request(), &image);
-                    // After an error the client sends all fields, and here it simply joins again.
+                    // A real client would resend all fields after an error. This one simply rejoins.
                     readers[reader] = Reader { epoch: 0, owned: OwnedPartitions::new(), reports: true, ..readers[reader].clone() };
                     last_beat.insert(reader, world.now);
                 }

@@ -1,4 +1,4 @@
-//! Tests of members that join, sync, send heartbeats, leave and fail.
+//! Tests of classic group membership: joining, syncing, heartbeats, leaving and failures.
 
 use super::*;
 

@@ -1,4 +1,4 @@
-//! Groups with members of both protocols, and changes from one protocol to the other.
+//! Tests of groups with members of both protocols, and of migration between the protocols.
 
 use std::collections::BTreeSet;
 
@@ -10,7 +10,7 @@ use super::*;
 use crate::groups::classic::join::JoinGroupReplyMember;
 use crate::groups::consumer::heartbeat::ConsumerHeartbeat;
 
-/// A consumer of the classic protocol that gives all partitions up before it joins again.
+/// A simulated classic protocol consumer that rebalances eagerly: it revokes all partitions before rejoining.
 #[derive(Debug, Clone, Default)]
 struct Classic {
     id: String,
@@ -35,7 +35,7 @@ impl Classic {
         self.joining = Some(world.send_join(request));
     }
 
-    /// Sends a heartbeat, or joins.
+    /// Sends a heartbeat, and joins or rejoins if necessary.
     fn act(&mut self, world: &mut World) {
         if self.joining.is_none() && self.syncing.is_none() {
             let is_member = !self.id.is_empty();
@@ -51,7 +51,7 @@ impl Classic {
         self.receive(world);
     }
 
-    /// Handles the responses that have arrived, and returns whether there was one.
+    /// Handles any responses that have arrived. Returns whether there were any.
     fn receive(&mut self, world: &mut World) -> bool {
         let mut has_received = false;
         loop {
@@ -79,7 +79,7 @@ impl Classic {
                 self.id = reply.member_id;
                 self.join(world);
             }
-            // It joins at the next event, like a client that waits before it tries again.
+            // Retry at the next event, like a client that backs off.
             _ => *self = Classic { instance: self.instance.clone(), ..Classic::default() },
         }
     }
@@ -94,7 +94,7 @@ impl Classic {
     }
 }
 
-/// Returns what the leader assigns to each member, as text of the bytes.
+/// Computes the leader's round-robin assignment. Each member's encoded assignment is returned as a string.
 fn assign_round_robin(image: &MetadataImage, members: &[JoinGroupReplyMember]) -> Vec<(String, String)> {
     let partitions = image.topic("t").map_or(0, |topic| topic.partitions.len() as i32);
     let share = |(at, member): (usize, &JoinGroupReplyMember)| {
@@ -112,7 +112,7 @@ fn world(partitions: i32) -> World {
     world
 }
 
-/// Checks that no partition has two owners, and returns how many have one.
+/// Asserts that no partition has two owners, and returns the number of owned partitions.
 #[track_caller]
 fn owned(classic: &[Classic], readers: &[Reader]) -> usize {
     let all: Vec<i32> = classic
@@ -125,7 +125,7 @@ fn owned(classic: &[Classic], readers: &[Reader]) -> usize {
     distinct.len()
 }
 
-/// Lets all members act until nothing changes any more.
+/// Runs all members long enough for the group to stabilize.
 fn settle(world: &mut World, classic: &mut [Classic], readers: &mut [Reader]) {
     let image = world.image.clone();
     for _ in 0..60 {
@@ -260,7 +260,8 @@ proptest! {
         let image = world.image.clone();
         let mut classic = vec![Classic::default(); 3];
         let mut readers = vec![Reader::new("x", &["t"]), Reader::new("y", &["t"])];
-        // A member whose session ends keeps its partitions until it asks again, as with every protocol.
+        // With either protocol, a member whose session has expired still believes that it owns its partitions until its
+        // next request.
         let mut last_seen = [0i64; 5];
         for event in events {
             match event {
@@ -295,7 +296,7 @@ proptest! {
             owned(&classic, &readers);
         }
         world.write_error = None;
-        // Members whose session has ended learn of it.
+        // Let members whose sessions have expired find out.
         classic.iter_mut().for_each(|member| member.act(&mut world));
         readers.iter_mut().for_each(|reader| drop(reader.beat(&mut world, &image)));
         settle(&mut world, &mut classic, &mut readers);

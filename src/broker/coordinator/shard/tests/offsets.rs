@@ -191,7 +191,7 @@ fn delete_offsets_rejects_active_non_consumer_group() {
     assert_eq!(world.delete_offsets("g", &[]).error, ErrorCode::NON_EMPTY_GROUP);
 }
 
-/// Returns an image with only these topics.
+/// Returns a metadata image that contains only these topics.
 pub(super) fn image_of(topics: &[(&str, Uuid)]) -> MetadataImage {
     let mut image = MetadataImage::default();
     for (name, topic_id) in topics {
@@ -224,7 +224,7 @@ fn metadata_update_deletes_offsets_of_recreated_topics() {
     let image = image_of(&[("t", new), ("v", new), ("w", new)]);
     let step = world.shard.on_metadata(&image, &["w"], world.now);
     world.take(step);
-    // The record of `v` does not show which topic of that name was meant.
+    // The offset for `v` has no topic ID and no deletion was reported, so it is kept.
     let left: Vec<_> = ["t", "u", "v", "w"].into_iter().filter(|topic| world.offset("g", topic).is_some()).collect();
     assert_eq!(left, ["v"]);
     assert_eq!(world.restarted().size().1, 1);

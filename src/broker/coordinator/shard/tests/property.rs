@@ -1,5 +1,5 @@
-//! Property tests: after any events, replaying the records in order restores the stored state, and no request waits
-//! forever.
+//! Property tests: after any sequence of events, replaying the log restores the persistent state, and every request
+//! eventually gets a response.
 
 use proptest::prelude::*;
 
@@ -39,7 +39,7 @@ fn event() -> impl Strategy<Value = Event> {
     ]
 }
 
-/// A client that has a member id: its group, its id, its `group.instance.id`.
+/// A client's group ID, member ID and `group.instance.id`.
 type KnownClient = (String, String, Option<String>);
 
 fn apply_event(world: &mut World, known: &mut Vec<KnownClient>, event: Event) {
@@ -110,7 +110,7 @@ fn apply_event(world: &mut World, known: &mut Vec<KnownClient>, event: Event) {
     }
 }
 
-/// Returns the stored state of a group that is not rebalancing.
+/// Returns the persistent state of a group that is not rebalancing.
 fn persistent_state(group: &ClassicGroup) -> impl PartialEq + std::fmt::Debug + use<> {
     let member = |m: &groups::classic::member::ClassicGroupMember| {
         (m.member_id.clone(), m.group_instance_id.clone(), m.assignment.clone(), m.session_timeout_ms)
@@ -130,8 +130,8 @@ proptest! {
     ) {
         let mut world = World::new();
         let mut known = Vec::new();
-        // If a write fails while a group becomes empty, the log is one generation behind, as in Kafka. The states are
-        // not compared then.
+        // If a write fails while a group is becoming empty, the log stays one generation behind, as in Kafka. Group
+        // states are therefore not compared after a failed write.
         let mut failed = false;
         for event in events {
             failed |= matches!(event, Event::FailNextWrite);

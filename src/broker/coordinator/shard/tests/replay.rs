@@ -1,4 +1,4 @@
-//! Tests of restarts, which restore the state in the log.
+//! Tests of restoring the state from the log after a restart.
 
 use super::*;
 
@@ -34,7 +34,7 @@ fn group_over_max_size_after_restart_drops_excess_members() {
 #[test]
 fn replay_skips_unknown_records_and_reports_damaged_ones() {
     let mut shard = GroupCoordinatorShard::new(config());
-    // A kind of record that later versions may have.
+    // An unknown key type, which a newer version might write.
     shard.replay(Bytes::from_static(b"\0\x63\0\x01g"), Some(Bytes::from_static(b"\0\0\0\0\0\x01")), None).unwrap();
     let short = shard.replay(Bytes::from_static(b"\0"), None, None).unwrap_err();
     assert_eq!(short.to_string(), "a record's key has 1 bytes: it must begin with a two-byte type");
@@ -70,7 +70,7 @@ fn record_encoding_matches_kafka() {
 #[test]
 fn version_0_records_are_decoded() {
     let mut shard = GroupCoordinatorShard::new(config());
-    // An offset of version 0 under the legacy key, and a group of version 0 whose member has one timeout.
+    // A version 0 offset with the legacy key, and a version 0 group, whose member has no rebalance timeout.
     let key = Bytes::from_static(b"\0\0\0\x01g\0\x01t\0\0\0\0");
     shard.replay(key, Some(Bytes::from_static(b"\0\0\0\0\0\0\0\0\0\x05\0\0\0\0\0\0\0\0\0\x01")), None).unwrap();
     let group =
@@ -82,8 +82,8 @@ fn version_0_records_are_decoded() {
     assert_eq!(shard.size(), (1, 1));
 }
 
-/// The records that Apache Kafka 4.3.1 wrote for two groups of its console consumer: `h`, which joined, committed and
-/// left, and `g`, which still has a static member. Each has the key and value in hexadecimal.
+/// Records written by Apache Kafka 4.3.1 for two console consumer groups: `h`, whose member joined, committed and left,
+/// and `g`, which still has a static member. Keys and values are hexadecimal.
 const WRITTEN_BY_KAFKA: &[(&str, &str)] = &[
     ("0002000168", "0003000000000000ffffffff000001a20a54e79400000000"),
     (

@@ -1,11 +1,11 @@
-//! Tests with writes that wait for replicas.
+//! Tests of writes that wait for replication.
 
 use super::consumers::{Reader, image_of_size};
 use super::offsets::{CHECK, RETENTION, image_of};
 use super::*;
 use crate::groups::consumer::heartbeat::{ConsumerHeartbeat, TopicResolver};
 
-/// Returns a world in which group `g` has committed 5, and whose replicas lag behind from then on.
+/// Returns a `World` in which group `g` has committed offset 5, and later writes stay unreplicated.
 fn lagging() -> World {
     let mut world = World::new();
     world.commit("g", "", -1, "t", 5);
@@ -14,7 +14,7 @@ fn lagging() -> World {
 }
 
 impl World {
-    /// Sends a commit of a group without members. The reply waits for the replicas.
+    /// Sends a commit for a group without members. The reply waits for replication.
     fn begin_commit(&mut self, group: &str, topic: &str, offset: i64) -> PendingRequestId {
         let token = self.token();
         let request = self.commit_of(group, "", -1, topic, offset);
@@ -32,7 +32,7 @@ impl World {
         }
     }
 
-    /// Sends a heartbeat of a consumer. The reply may wait for the replicas.
+    /// Sends a consumer heartbeat. The reply may wait for replication.
     fn send_beat(&mut self, request: &ConsumerHeartbeat) -> PendingRequestId {
         let (token, image) = (self.token(), self.image.clone());
         let topics = TopicResolver { image: &image, may_describe: &|_| true };
@@ -152,7 +152,7 @@ fn consumer_stays_a_member_while_replicas_lag() {
         other => panic!("{other:?} is no error of ConsumerGroupHeartbeat"),
     };
     assert_eq!(refused(&world, joined), ErrorCode::COORDINATOR_NOT_AVAILABLE);
-    // It joins again and again. Each reply depends on a change that may still be lost.
+    // The consumer keeps rejoining. Every reply waits, because it depends on the unreplicated change.
     let mut last = joined;
     for _ in 0..20 {
         world.wait(5_000);

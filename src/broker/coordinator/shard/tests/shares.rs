@@ -1,4 +1,4 @@
-//! Share groups (KIP-932), with a share coordinator that the tests answer for.
+//! Tests of share groups (KIP-932), in which the tests play the share coordinator.
 
 use super::consumers::image_of_size;
 use super::*;
@@ -29,7 +29,7 @@ impl World {
         }
     }
 
-    /// Answers the call for new states.
+    /// Completes the pending `Create` RPC, and returns the start position of each partition.
     fn create_states(&mut self) -> Vec<(i32, ShareStartPosition)> {
         let Some(ShareCoordinatorRpc::Create { group_id, partitions, .. }) = self.calls.pop() else {
             panic!("no state is to be created")
@@ -56,7 +56,7 @@ fn first_heartbeat_waits_for_share_state_and_returns_partitions() {
     assert_eq!(count(&joined), Some(2));
     let b = world.send_share("b", 0, &image);
     assert_eq!(world.shared(b).map(|reply| count(&reply)), Ok(Some(2)), "members share the partitions");
-    // The epoch before is accepted, because a response may be lost.
+    // The previous epoch is accepted, because a response may have been lost.
     for _ in 0..2 {
         let again = world.send_share("a", joined.epoch, &image);
         assert!(world.shared(again).unwrap().epoch > joined.epoch);

@@ -1,4 +1,4 @@
-//! Tests of static members: they return, are replaced, and are fenced.
+//! Tests of static members: rejoining, replacement and fencing.
 
 use super::*;
 
@@ -12,7 +12,7 @@ impl World {
         self.send_join(request)
     }
 
-    /// Creates a stable group of static members with these names, and returns their ids.
+    /// Creates a stable group of static members with these instance IDs, and returns their member IDs.
     fn stable_static(&mut self, group: &str, instances: &[&str]) -> Vec<String> {
         let tokens: Vec<_> = instances.iter().map(|instance| self.static_join(group, instance)).collect();
         self.wait(DELAY * 2);

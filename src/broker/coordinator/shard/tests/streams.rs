@@ -1,4 +1,4 @@
-//! Streams groups (KIP-1071), with members that behave as Kafka Streams does.
+//! Tests of streams groups (KIP-1071), with simulated members that behave like Kafka Streams.
 
 use strandline_metadata::MetadataRecord;
 use strandline_metadata::records::{PartitionRecord, TopicRecord};
@@ -23,7 +23,7 @@ fn image(names: &[&str]) -> MetadataImage {
     image
 }
 
-/// Text is split into words, which are counted.
+/// Returns a word count topology.
 fn program() -> Topology {
     let info = |name: &str| TopicInfo { name: name.into(), ..TopicInfo::default() };
     let split = Subtopology {
@@ -41,12 +41,12 @@ fn program() -> Topology {
     Topology { epoch: 0, subtopologies: vec![split, count] }
 }
 
-/// A thread of an application.
+/// A simulated stream thread.
 struct Thread {
     id: &'static str,
     epoch: i32,
     tasks: StreamsTaskAssignment,
-    /// Whether the next heartbeat lists its tasks.
+    /// Whether the next heartbeat reports the thread's tasks.
     reports: bool,
     program: Topology,
 }
@@ -56,7 +56,7 @@ impl Thread {
         Thread { id, epoch: 0, tasks: StreamsTaskAssignment::default(), reports: true, program: program() }
     }
 
-    /// Sends a heartbeat and follows the response.
+    /// Sends a heartbeat, and applies the response.
     fn beat(&mut self, world: &mut World, image: &MetadataImage) -> Result<StreamsHeartbeatReply, ErrorCode> {
         let joins = self.epoch == 0;
         let request = StreamsHeartbeat {
@@ -93,7 +93,7 @@ fn codes(reply: &StreamsHeartbeatReply) -> Vec<i8> {
     reply.conditions.iter().map(|condition| condition.code).collect()
 }
 
-/// Lets the threads send heartbeats until nothing changes any more.
+/// Sends 20 rounds of heartbeats from all threads, and asserts that the group is stable.
 fn settle(world: &mut World, image: &MetadataImage, threads: &mut [&mut Thread]) {
     for _ in 0..20 {
         world.wait(500);
@@ -141,7 +141,7 @@ fn tasks_survive_a_restart_and_move_when_a_thread_leaves() {
     a.beat(&mut world, &image).unwrap();
     settle(&mut world, &image, &mut [&mut b]);
     assert_eq!(b.active().len(), 4);
-    // A thread that is silent loses its place.
+    // A thread that stops sending heartbeats is removed.
     world.wait(45_000);
     assert_eq!(b.beat(&mut world, &image).unwrap_err(), ErrorCode::UNKNOWN_MEMBER_ID);
 }

@@ -1,7 +1,8 @@
-//! What became of the records that a member has locked.
+//! Handles members' acknowledgements of acquired records.
 //!
-//! An acknowledgement names neighbouring records, with one type for all of them or one for each. If one of the records is not
-//! locked by the member, none of the request's acknowledgements for this partition has an effect.
+//! An acknowledgement covers a contiguous offset range, with either one type for the whole range or one type per
+//! record. If the member does not hold the lock on every record, all of the request's acknowledgements for this
+//! partition are rejected.
 
 use strandline_common::ids::{Offset, Timestamp};
 use strandline_protocol::ErrorCode;
@@ -10,27 +11,28 @@ use super::{AcquisitionLock, InFlightRecordState, SharePartition, SharePartition
 use crate::machine::PendingRequestId;
 use crate::share::states::ShareRecordState;
 
-/// What became of a record.
+/// A member's verdict on a delivered record.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum AcknowledgeType {
-    /// There is no record at this offset: it was compacted away, or is a control record.
+    /// There is no data record at this offset, because it was compacted away or is a control record.
     Gap,
-    /// It was processed.
+    /// The record was processed successfully.
     Accept,
-    /// It may be delivered again.
+    /// The record can be delivered again.
     Release,
-    /// It cannot be processed.
+    /// The record cannot be processed, and must not be delivered again.
     Reject,
-    /// The member needs more time.
+    /// The member needs more time, so the lock is extended.
     Renew,
-    /// It may be delivered again, and this delivery does not count: the member stops, or never began with it.
+    /// Like `Release`, but the delivery is not counted, because the member is stopping or never started processing the
+    /// record.
     HandBack,
-    /// The member has written it to a dead-letter topic of its own.
+    /// The member has written the record to its own dead-letter topic.
     DeadLetter,
 }
 
 impl AcknowledgeType {
-    /// Returns the decision with Kafka's number `code`.
+    /// Converts Kafka's acknowledge type code. Returns `None` for an unknown code.
     pub fn from_code(code: i8) -> Option<AcknowledgeType> {
         Some(match code {
             0 => AcknowledgeType::Gap,
@@ -43,19 +45,19 @@ impl AcknowledgeType {
     }
 }
 
-/// Neighbouring records, and what became of them.
+/// An acknowledgement of a contiguous range of records.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ShareAcknowledgement {
     /// The first offset.
     pub first: Offset,
     /// The last offset.
     pub last: Offset,
-    /// One decision for all records, or one for each.
+    /// One type for the whole range, or one per record.
     pub decisions: Vec<AcknowledgeType>,
 }
 
 impl ShareAcknowledgement {
-    /// Returns ranges with the same decision.
+    /// Splits the acknowledgement into ranges that each have a single type.
     fn ranges(&self) -> Vec<(Offset, Offset, AcknowledgeType)> {
         let mut ranges: Vec<(Offset, Offset, AcknowledgeType)> = Vec::new();
         for (offset, decision) in (self.first..).zip(&self.decisions) {
@@ -71,8 +73,8 @@ impl ShareAcknowledgement {
     }
 }
 
-/// Returns whether the acknowledgements of a request are well formed: in the order of their offsets, without overlap, and
-/// with one decision or as many as there are records.
+/// Returns whether a request's acknowledgements are well formed: in offset order, not overlapping, and each with either
+/// one type or one per record.
 pub fn is_well_formed(acknowledgements: &[ShareAcknowledgement]) -> bool {
     let is_valid = |acknowledgement: &ShareAcknowledgement| {
         acknowledgement.first >= 0
@@ -85,10 +87,10 @@ pub fn is_well_formed(acknowledgements: &[ShareAcknowledgement]) -> bool {
 }
 
 impl SharePartition {
-    /// Handles the acknowledgements of a member. The reply follows when they are in the log; renewed locks need no write.
+    /// Handles a member's acknowledgements. The reply is deferred until they are written, unless they only renew locks.
     ///
-    /// The error INVALID_RECORD_STATE means that the member has no lock on one of the records: its time was up, or it has
-    /// acknowledged the record already.
+    /// The reply is INVALID_RECORD_STATE if the member does not hold the lock on one of the records, because the lock
+    /// expired or the record was already acknowledged.
     pub fn acknowledge(
         &mut self,
         token: PendingRequestId,
@@ -115,7 +117,7 @@ impl SharePartition {
             }
             let state = match decision {
                 AcknowledgeType::HandBack => {
-                    // The stored count is that of the delivery before, so it does not decrease.
+                    // The persisted count does not include the current delivery yet, so this never decreases it.
                     self.records.change(first, last, |run| run.value.count -= 1);
                     self.make_available(first, last);
                     has_changes = true;
@@ -150,19 +152,20 @@ impl SharePartition {
         step
     }
 
-    /// Returns how many records members have locked.
+    /// Returns the number of records that members currently hold locks on.
     pub fn locked(&self) -> i64 {
         let locked =
             self.records.from(self.start).filter(|run| matches!(run.value.state, InFlightRecordState::Acquired(_)));
         locked.map(|run| run.last - run.first + 1).sum()
     }
 
-    /// Returns how many records were given up since the last call.
+    /// Returns the number of records that were rejected, dead-lettered or hit the delivery limit since the last call.
     pub fn take_given_up(&mut self) -> i64 {
         std::mem::take(&mut self.given_up)
     }
 
-    /// Checks that a member has locked all records that it acknowledges. Records before the start offset do not matter.
+    /// Checks that a member holds the lock on every record that it acknowledges. Records before the start offset are
+    /// ignored.
     fn check(&self, member: &str, acknowledgements: &[ShareAcknowledgement]) -> Result<(), ErrorCode> {
         for acknowledgement in acknowledgements.iter().filter(|acknowledgement| acknowledgement.last >= self.start) {
             if acknowledgement.last >= self.end {

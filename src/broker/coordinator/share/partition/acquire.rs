@@ -1,6 +1,6 @@
-//! Which records a member of a share group gets.
+//! Selects and locks the records that are delivered to a share group member.
 //!
-//! The leader reads the log from [`SharePartition::next_offset`] on, and passes the batches that it found to
+//! The partition leader reads the log starting at [`SharePartition::next_offset`], and passes the batches to
 //! [`SharePartition::acquire`].
 //!
 //! ```text
@@ -17,58 +17,60 @@ use strandline_common::ids::{Offset, Timestamp};
 use super::{AcquisitionLock, InFlightRecord, InFlightRecordState, MemberId, SharePartition};
 use crate::share::states::ShareRecordState;
 
-/// A batch of the log.
+/// A record batch in the log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ShareFetchBatchInfo {
-    /// Its first offset.
+    /// The batch's first offset.
     pub first: Offset,
-    /// Its last offset.
+    /// The batch's last offset.
     pub last: Offset,
-    /// Whether no member gets its records.
+    /// Whether the batch is never delivered, because it is a control batch or was aborted.
     pub is_skipped: bool,
-    /// Its size in bytes.
+    /// The batch's size in bytes.
     pub size: usize,
 }
 
-/// How many bytes of batches for others may be between those of a member. The response contains them.
+/// The maximum size of a gap between acquired batches. The response has to include the batches in the gap, even though
+/// the member cannot use them.
 const MAX_UNUSED: usize = 16 << 10;
 
-/// How many records a member wants.
+/// The limits on how many records a member acquires in one fetch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ShareAcquireLimit {
-    /// The number of records.
+    /// The number of records requested.
     pub records: i64,
-    /// Whether it must not get more. Otherwise it gets whole batches.
+    /// Whether `records` is a hard limit. Otherwise, whole batches are acquired even if they exceed it.
     pub is_strict: bool,
-    /// The number of records after which a new range begins at the next batch.
+    /// The target size of an acquired range. Once it is reached, the next batch starts a new range.
     pub range: i64,
-    /// The delivery from which the member writes a record to its own dead-letter topic without processing it; 0 if never.
+    /// The delivery count at which the member writes a record to its own dead-letter topic instead of processing it. 0
+    /// means never.
     pub dead_letter_delivery: i16,
 }
 
-/// Neighbouring records that are locked for a member.
+/// A contiguous range of records acquired by a member.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct AcquiredOffsetRange {
     /// The first offset.
     pub first: Offset,
     /// The last offset.
     pub last: Offset,
-    /// How often they were delivered, this time included.
+    /// The delivery count, including this delivery.
     pub count: i16,
 }
 
-/// The records that a member gets.
+/// The records acquired so far in one fetch.
 #[derive(Debug, Default)]
 struct ShareAcquiredRecords {
     ranges: Vec<AcquiredOffsetRange>,
     records: i64,
-    /// Whether nothing may be added.
+    /// Whether no more records may be added.
     is_closed: bool,
 }
 
 impl SharePartition {
-    /// Returns the first offset that a member can get; `None` if there is none until something else happens. There may be
-    /// no record at this offset yet.
+    /// Returns the first offset that a member can acquire, or `None` if nothing can be acquired until the state
+    /// changes. The log may not contain this offset yet.
     pub fn next_offset(&mut self) -> Option<Offset> {
         if !self.is_decided {
             return None;
@@ -80,7 +82,7 @@ impl SharePartition {
         found.or_else(|| (self.end - self.start < self.rules.max_locks).then_some(self.end))
     }
 
-    /// Locks records for a member. `batches` are the batches of the log from `offset` on, without a gap between the reads.
+    /// Acquires records for a member. `batches` must be consecutive log batches, starting at `offset`.
     pub fn acquire(
         &mut self,
         member: &MemberId,
@@ -121,7 +123,7 @@ impl SharePartition {
         acquired.ranges
     }
 
-    /// Marks offsets as done that have no record for a member.
+    /// Archives offsets that contain no deliverable record.
     fn skip(&mut self, first: Offset, last: Offset) {
         let first = first.max(self.start);
         let mut done = 0;
@@ -150,7 +152,7 @@ impl SharePartition {
         self.end - self.start < self.rules.max_locks
     }
 
-    /// Locks the available records of a batch.
+    /// Acquires the available records of one batch.
     fn take(
         &mut self,
         acquired: &mut ShareAcquiredRecords,
@@ -212,7 +214,8 @@ impl SharePartition {
 }
 
 impl ShareAcquiredRecords {
-    /// Adds records, to the last range if they follow it and `starts_range` is not set.
+    /// Adds a range. It is merged into the previous range if the two are adjacent, have the same delivery count, and
+    /// `starts_range` is not set.
     fn add(&mut self, more: AcquiredOffsetRange, starts_range: bool) {
         self.records += more.last - more.first + 1;
         match self.ranges.last_mut() {

@@ -1,5 +1,5 @@
-//! A share partition: the records of one partition that are under way in one share group. The leader of the partition has
-//! it in memory.
+//! A share partition: one share group's in-flight records in one topic partition. The partition's leader keeps this
+//! state in memory.
 //!
 //! ```text
 //!          start                              end                    high watermark
@@ -11,24 +11,26 @@
 //!      +--- release, time is up ----+--- accept --> acknowledged
 //!                                   +--- reject, or delivered too often --> [archiving: to the dead-letter topic] --> archived
 //! ```
-//! **An accepted record never comes back**: its new state is in the log of the share coordinator before the member gets its
-//! answer. One write is under way at a time, and the changes that arrive meanwhile are in the next one. If a write fails,
-//! its records are locked as before.
+//! **An accepted record is never redelivered.** Its new state is written to the share coordinator's log before the
+//! member gets a response. Only one write is in flight at a time, and changes that arrive during it go into the next
+//! write. If a write fails, its records return to the acquired state.
 //!
-//! **A released record keeps its delivery count.** A record that no member can process is thus given up after some deliveries.
-//! Records near that limit are delivered in ever smaller groups and at last alone, so that one of them does not take its
-//! neighbours with it. Only a record that its member hands back gets its delivery back.
+//! **A released record keeps its delivery count**, so a record that no member can process is eventually archived.
+//! Records near the delivery limit are delivered in progressively smaller groups and finally alone, so that a poison
+//! record does not cause its neighbors to be archived too. A delivery is not counted if the member hands the record
+//! back.
 //!
-//! **The last delivery to a member with a dead-letter topic of its own ends only with that member's decision.** The member
-//! does not process the record then. If the response is lost or the member crashes, the last delivery is repeated.
+//! **If a member has its own dead-letter topic, the final delivery is repeated until the member acknowledges it.** On
+//! that delivery, the member dead-letters the record instead of processing it, so a lost response or a crash must not
+//! archive the record.
 //!
-//! The start offset is the first offset that is not done. It moves on when the records before it are done.
+//! The start offset is the first offset that is not done, meaning acknowledged or archived.
 //!
 //! | file | content |
 //! |---|---|
-//! | [`acquire`] | which records a member gets |
-//! | [`acknowledge`] | what became of them |
-//! | [`writes`] | what is written, and what follows from the result |
+//! | [`acquire`] | selecting and locking records for a member |
+//! | [`acknowledge`] | handling acknowledgements |
+//! | [`writes`] | persisting changes, and handling write results |
 
 pub mod acknowledge;
 pub mod acquire;
@@ -46,7 +48,7 @@ use super::states::{ShareRecordState, ShareStateBatch};
 use crate::machine::PendingRequestId;
 use writes::ShareStateWriteQueue;
 
-/// The configs of a share group that its share partitions follow.
+/// The share group settings that apply to its share partitions.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SharePartitionConfig {
     /// `share.record.lock.duration.ms`
@@ -57,17 +59,17 @@ pub struct SharePartitionConfig {
     pub max_locks: i64,
     /// `share.renew.acknowledge.enable`
     pub may_renew: bool,
-    /// Whether there is a dead-letter topic.
+    /// Whether the group has a dead-letter topic.
     pub has_dead_letters: bool,
 }
 
-/// A member of the share group.
+/// The ID of a share group member.
 pub type MemberId = Arc<str>;
 
-/// What the leader knows of a record that is under way.
+/// The delivery state of an in-flight record.
 #[derive(Debug, Clone, PartialEq)]
 struct InFlightRecord {
-    /// How often it was delivered.
+    /// The delivery count.
     count: i16,
     state: InFlightRecordState,
 }
@@ -77,9 +79,9 @@ enum InFlightRecordState {
     Available,
     /// Locked by a member.
     Acquired(AcquisitionLock),
-    /// Locked by a member, which has decided about it. The new state is being written.
+    /// Still locked, while the new state is being written.
     Deciding(AcquisitionLock, ShareRecordState),
-    /// The new state is in the log.
+    /// The new state has been written.
     Done(ShareRecordState),
 }
 
@@ -91,69 +93,69 @@ struct AcquisitionLock {
     dead_letter_delivery: i16,
 }
 
-/// What the leader does next.
+/// The actions that the partition leader must perform.
 #[derive(Debug, Default, PartialEq)]
 #[must_use]
 pub struct SharePartitionEffects {
-    /// The change to write; [`SharePartition::on_written`] gets the result.
+    /// A state change to write. Report the result to [`SharePartition::on_written`].
     pub write: Option<ShareStateChange>,
     /// Replies to acknowledgements.
     pub replies: Vec<(PendingRequestId, Result<(), ErrorCode>)>,
-    /// Records to write to the dead-letter topic; [`SharePartition::on_buried`] gets the result.
+    /// Records to write to the dead-letter topic. Report completion to [`SharePartition::on_buried`].
     pub dead_letters: Vec<DeadLetterRange>,
 }
 
-/// A change of the stored state.
+/// An update to a share partition's persisted state.
 #[derive(Debug, Clone, PartialEq)]
 pub struct ShareStateChange {
     /// The new start offset.
     pub start: Offset,
-    /// The number of records from the start offset on that are done.
+    /// The number of records at or after the start offset that are done.
     pub done: i32,
-    /// The records with a new progress.
+    /// The ranges whose delivery state changed.
     pub batches: Vec<ShareStateBatch>,
 }
 
-/// Neighbouring records for the dead-letter topic.
+/// A contiguous range of records to write to the dead-letter topic.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct DeadLetterRange {
     /// The first offset.
     pub first: Offset,
     /// The last offset.
     pub last: Offset,
-    /// How often they were delivered.
+    /// The delivery count.
     pub count: i16,
-    /// Whether a member rejected them. Otherwise they were delivered too often.
+    /// `true` if a member rejected the records, and `false` if they reached the delivery limit.
     pub is_rejected: bool,
 }
 
-/// The records of a partition that are under way in a share group.
+/// One share group's in-flight records in one topic partition.
 #[derive(Debug)]
 pub struct SharePartition {
     rules: SharePartitionConfig,
     /// The first offset that is not done.
     start: Offset,
-    /// The offset after the last one that was ever delivered.
+    /// The offset after the highest offset ever delivered.
     end: Offset,
     /// The records from `start` to `end`.
     records: OffsetRangeMap<InFlightRecord>,
-    /// How many of them are done.
+    /// The number of records in `records` that are done.
     done: i64,
-    /// How many records were given up since [`SharePartition::take_given_up`].
+    /// The counter that [`SharePartition::take_given_up`] returns and resets.
     given_up: i64,
     /// No record before this offset is available.
     first_available: Offset,
-    /// No lock ends before this time.
+    /// A lower bound on the next lock expiry.
     next_timeout: Timestamp,
     writes: ShareStateWriteQueue,
-    /// Whether the start offset is in the log. Before that nothing is delivered, because another leader might decide
-    /// differently.
+    /// Whether the start offset has been persisted. Nothing is delivered until then, because another leader might
+    /// choose a different start offset.
     is_decided: bool,
 }
 
 impl SharePartition {
-    /// Creates a share partition from its stored state. `is_decided` is unset if `start` is new, so that it must be written
-    /// first.
+    /// Creates a share partition from its persisted state. Pass `is_decided = false` if `start` was just chosen, and
+    /// still has to be written.
     pub fn load(
         rules: SharePartitionConfig,
         start: Offset,
@@ -176,7 +178,8 @@ impl SharePartition {
         for OffsetRun { first, last, value } in batches.into_iter().filter(|batch| batch.last >= start) {
             let first = first.max(start);
             if first > partition.end {
-                // These records were not delivered, or their delivery was never written.
+                // A gap in the persisted state: these records were never delivered, or their delivery was never
+                // written.
                 partition.records.set(
                     partition.end,
                     first - 1,
@@ -205,7 +208,7 @@ impl SharePartition {
         (partition, step)
     }
 
-    /// Sets the configs of the group. Locks that members have keep their time.
+    /// Updates the group's settings. Existing locks keep their expiry time.
     pub fn set_rules(&mut self, rules: SharePartitionConfig) {
         self.rules = rules;
     }
@@ -215,13 +218,13 @@ impl SharePartition {
         self.start
     }
 
-    /// Returns how long records are locked.
+    /// Returns the duration of an acquisition lock.
     pub fn lock_ms(&self) -> i64 {
         self.rules.lock_ms
     }
 
-    /// Returns whether the stored state has everything: nothing is being written, no record is on its way to the dead-letter
-    /// topic, and none is locked.
+    /// Returns whether the persisted state is complete: no write is pending, no record is waiting for the dead-letter
+    /// topic, and no record is locked.
     pub fn is_idle(&self) -> bool {
         let is_open = |state: &InFlightRecordState| {
             matches!(state, InFlightRecordState::Acquired(_) | InFlightRecordState::Done(ShareRecordState::Archiving))
@@ -234,7 +237,7 @@ impl SharePartition {
         (self.next_timeout != Timestamp::MAX).then_some(self.next_timeout)
     }
 
-    /// Ends the locks whose time is up.
+    /// Releases the records whose locks have expired.
     pub fn on_time(&mut self, now: Timestamp) -> SharePartitionEffects {
         let mut step = SharePartitionEffects::default();
         self.expire(now);
@@ -242,7 +245,7 @@ impl SharePartition {
         step
     }
 
-    /// Releases all records of a member, because its session has ended.
+    /// Releases all records that a member holds, because its session has ended.
     pub fn release(&mut self, member: &str) -> SharePartitionEffects {
         let mut step = SharePartitionEffects::default();
         self.release_if(|lock| &*lock.member == member);
@@ -250,7 +253,7 @@ impl SharePartition {
         step
     }
 
-    /// Moves the start offset to the start of the log: the records before it were deleted.
+    /// Advances the start offset to the log start offset, after earlier records were deleted.
     pub fn on_log_start(&mut self, log_start: Offset) -> SharePartitionEffects {
         let mut step = SharePartitionEffects::default();
         if log_start > self.start {
@@ -287,7 +290,8 @@ impl SharePartition {
                     && run.value.count >= limit
                     && (1..=run.value.count).contains(&lock.dead_letter_delivery)
                 {
-                    // The member has not reported the dead letter, and may never have got the record.
+                    // The member never confirmed the dead letter, and may not have received the record, so allow one
+                    // more delivery.
                     run.value.count = limit - 1;
                 }
             });
@@ -295,7 +299,7 @@ impl SharePartition {
         }
     }
 
-    /// Makes locked records available again, or gives them up if they were delivered too often.
+    /// Makes locked records available again, or archives them if they have reached the delivery limit.
     fn make_available(&mut self, first: Offset, last: Offset) {
         let given_up =
             if self.rules.has_dead_letters { ShareRecordState::Archiving } else { ShareRecordState::Archived };

@@ -27,7 +27,7 @@ fn one(first: Offset, last: Offset, decision: AcknowledgeType) -> ShareAcknowled
     ShareAcknowledgement { first, last, decisions: vec![decision] }
 }
 
-/// A share partition with its log and its stored state.
+/// A share partition with a simulated log and clock. It records the partition's writes, replies and dead letters.
 struct Harness {
     partition: SharePartition,
     batches: Vec<ShareFetchBatchInfo>,
@@ -35,7 +35,7 @@ struct Harness {
     replies: Vec<(u64, Result<(), ErrorCode>)>,
     letters: Vec<DeadLetterRange>,
     now: Timestamp,
-    /// Whether writes wait for [`Harness::written`].
+    /// Whether writes stay in flight until the test calls [`Harness::written`].
     holds_writes: bool,
 }
 
@@ -153,7 +153,7 @@ fn poison_record_does_not_cause_its_neighbors_to_be_archived() {
     while harness.partition.start() < 100 {
         let ranges = harness.acquire("a", ANY);
         assert!(!ranges.is_empty(), "only {accepted:?}");
-        // The member fails at the bad record, and releases all that it got.
+        // The member fails on the poison record, and releases everything that it acquired.
         if ranges.iter().any(|(first, last, _)| (*first..=*last).contains(&bad)) {
             harness.acknowledge(
                 0,
@@ -194,7 +194,8 @@ fn lock_on_a_record_delivered_alone_expires() {
 
 #[test]
 fn final_delivery_is_repeated_for_member_with_dead_letter_topic() {
-    // A member that assumes a higher limit processes the record, which may be the reason of its crashes.
+    // A member that expects a higher limit still processes the record, which may be what crashes it, so the delivery is
+    // not repeated.
     for (dead_letter_delivery, expected) in [(5, vec![1, 2, 3, 4, 5, 5, 5]), (6, vec![1, 2, 3, 4, 5])] {
         let mut harness = Harness::new(rules(), &[(0, 0)]);
         let mut counts = Vec::new();
@@ -305,7 +306,7 @@ fn start_offset_waits_for_dead_letter_writes() {
     ];
     assert_eq!((&*harness.letters, harness.partition.start()), (&letters[..], 0));
 
-    // The next leader continues.
+    // A new leader resumes the dead-letter writes.
     let stored = harness.writes.iter().flat_map(|write| write.batches.clone());
     let mut states = DeliveryStatesByOffset::default();
     states.merge(stored);
@@ -361,7 +362,8 @@ fn event() -> impl Strategy<Value = Event> {
 }
 
 proptest! {
-    /// Whatever happens, a record is with one member at a time, an accepted one never comes back, and none is lost.
+    /// For any sequence of events, a record is held by at most one member, an accepted record is never redelivered, and
+    /// no record is lost.
     #[test]
     fn records_are_locked_exclusively_and_not_redelivered_once_accepted(events in proptest::collection::vec(event(), 1..150)) {
         const MEMBERS: [&str; 3] = ["a", "b", "c"];
@@ -417,7 +419,7 @@ proptest! {
                 Event::Wait(time) => {
                     harness.now += time;
                     if harness.partition.next_deadline().is_some_and(|deadline| deadline <= harness.now) {
-                        // The locks that end are not tracked here.
+                        // The model does not track which locks expire, so release them all.
                         for member in MEMBERS {
                             let step = harness.partition.release(member);
                             harness.follow(step);
@@ -435,7 +437,8 @@ proptest! {
                         stored.merge(write.batches);
                         stored.remove_before(stored_start);
                     } else {
-                        // The members whose decisions failed keep their records, or lose them to the time.
+                        // After a failed write, records either stay locked or expire. Release them all to keep the
+                        // model exact.
                         for member in MEMBERS {
                             let step = harness.partition.release(member);
                             harness.follow(step);
@@ -465,7 +468,7 @@ proptest! {
             }
             seen = harness.replies.len();
         }
-        // Everything that is left can be processed.
+        // All remaining records can still be delivered and accepted.
         harness.holds_writes = false;
         while !harness.partition.writes.is_idle() {
             harness.written(Ok(()));

@@ -1,4 +1,4 @@
-//! The stored state of a share partition: what is written, and what follows from the result.
+//! Persists a share partition's state changes, and handles the write results.
 
 use strandline_common::ids::{Offset, Timestamp};
 use strandline_common::runs::OffsetRun;
@@ -8,23 +8,23 @@ use super::{DeadLetterRange, InFlightRecordState, SharePartition, SharePartition
 use crate::machine::PendingRequestId;
 use crate::share::states::{DeliveryState, ShareRecordState};
 
-/// Changes of a share partition.
+/// The changes that go into one write.
 #[derive(Debug, Default)]
 struct PendingShareStateChanges {
     /// The ranges of records that have changed.
     ranges: Vec<(Offset, Offset)>,
-    /// Those of them whose members have decided. The decisions become final with the write.
+    /// The ranges in the `Deciding` state, which become final when the write succeeds.
     decided: Vec<(Offset, Offset)>,
-    /// The acknowledgements that wait until they are in the log.
+    /// The acknowledgement requests that are waiting for the write.
     tokens: Vec<PendingRequestId>,
 }
 
-/// The changes that are being written, and those that come next.
+/// The write in flight, and the changes queued for the next write.
 #[derive(Debug)]
 pub(super) struct ShareStateWriteQueue {
     current: Option<PendingShareStateChanges>,
     next: PendingShareStateChanges,
-    /// The start offset in the log.
+    /// The start offset of the most recent write.
     stored_start: Offset,
     is_forced: bool,
 }
@@ -33,7 +33,7 @@ pub(super) struct ShareStateWriteQueue {
 pub type ShareStateWriteOutcome = Result<(), ErrorCode>;
 
 impl ShareStateWriteQueue {
-    /// Begins with a state whose start offset is in the log.
+    /// Creates an empty queue for a partition whose persisted start offset is `start`.
     pub(super) fn stored(start: Offset) -> ShareStateWriteQueue {
         ShareStateWriteQueue {
             current: None,
@@ -47,12 +47,12 @@ impl ShareStateWriteQueue {
         self.next.ranges.push((first, last));
     }
 
-    /// Answers an acknowledgement when the changes so far are in the log.
+    /// Defers the reply to an acknowledgement until the queued changes are written.
     pub(super) fn answer(&mut self, token: PendingRequestId) {
         self.next.tokens.push(token);
     }
 
-    /// Writes the state even if nothing has changed.
+    /// Forces a write, even if nothing has changed.
     pub(super) fn force(&mut self) {
         self.is_forced = true;
     }
@@ -63,7 +63,7 @@ impl ShareStateWriteQueue {
 }
 
 impl SharePartition {
-    /// Begins the next write, if there is anything to write and no other write is under way.
+    /// Starts the next write, if there is anything to write and no write is in flight.
     pub(super) fn write_next(&mut self, step: &mut SharePartitionEffects) {
         let must_write = self.start > self.writes.stored_start || self.writes.is_forced;
         if self.writes.current.is_some() || (self.writes.next.ranges.is_empty() && !must_write) {
@@ -79,7 +79,8 @@ impl SharePartition {
                 let state = match &run.value.state {
                     InFlightRecordState::Available => ShareRecordState::Available,
                     InFlightRecordState::Acquired(_) => {
-                        // If this leader fails, its members may lose the record through no fault of their own.
+                        // Do not persist the current delivery, so that it does not count against the record if this
+                        // leader fails.
                         count -= 1;
                         ShareRecordState::Available
                     }
@@ -96,7 +97,8 @@ impl SharePartition {
                 batches.push(OffsetRun { first: run.first, last: run.last, value });
             }
         }
-        // The start offset after this write. Only one write is under way, so all that is decided is in it.
+        // Compute the start offset after this write. Only one write is in flight, so it includes every `Deciding`
+        // record.
         let is_done = |run: &OffsetRun<&super::InFlightRecord>| match &run.value.state {
             InFlightRecordState::Deciding(_, state) | InFlightRecordState::Done(state) => state.is_done(),
             _ => false,
@@ -109,7 +111,7 @@ impl SharePartition {
         step.write = Some(ShareStateChange { start, done, batches });
     }
 
-    /// Handles the result of a write. After a failure the records are locked as before.
+    /// Handles the result of a write. After a failure, the records return to the acquired state.
     pub fn on_written(&mut self, result: ShareStateWriteOutcome, now: Timestamp) -> SharePartitionEffects {
         let mut step = SharePartitionEffects::default();
         let Some(changes) = self.writes.current.take() else { return step };
@@ -120,7 +122,7 @@ impl SharePartition {
                 self.advance();
             }
             Err(_) => {
-                // It is unknown what the log has. The next write contains everything again.
+                // The write may or may not have reached the log, so repeat all its changes in the next write.
                 self.writes.force();
                 self.writes.next.ranges.extend(changes.ranges);
                 changes.decided.iter().for_each(|(first, last)| self.roll_back(*first, *last));
@@ -133,7 +135,7 @@ impl SharePartition {
         step
     }
 
-    /// Makes the decisions about these records final.
+    /// Finalizes the `Deciding` records in a range after a successful write.
     fn settle(&mut self, first: Offset, last: Offset, step: &mut SharePartitionEffects) {
         let (mut done, limit) = (0, self.rules.delivery_limit);
         self.records.change(first.max(self.start), last, |run| {
@@ -158,7 +160,7 @@ impl SharePartition {
         });
     }
 
-    /// Handles records that are in the dead-letter topic, or that cannot get there any more.
+    /// Archives records after their dead-letter write has succeeded or permanently failed.
     pub fn on_buried(&mut self, letters: DeadLetterRange) -> SharePartitionEffects {
         let mut step = SharePartitionEffects::default();
         let first = letters.first.max(self.start);
@@ -179,7 +181,7 @@ impl SharePartition {
     }
 }
 
-/// Returns the ranges in order, without overlaps.
+/// Sorts the ranges, and merges those that overlap or are adjacent.
 fn joined(mut ranges: Vec<(Offset, Offset)>) -> Vec<(Offset, Offset)> {
     ranges.sort_unstable();
     let mut joined: Vec<(Offset, Offset)> = Vec::with_capacity(ranges.len());

@@ -1,4 +1,4 @@
-//! The methods that the runtime calls: the log, the time, and the cluster's metadata.
+//! The [`Coordinator`] callbacks through which the runtime reports log and metadata events, and log pruning.
 
 use bytes::Bytes;
 use strandline_common::ids::{LeaderEpoch, Timestamp};
@@ -15,10 +15,10 @@ use crate::records::CoordinatorRecordError;
 use crate::share::SharePartitionKey;
 use crate::share::records::{ShareStateRecord, ShareStateRecordValue};
 
-/// The log is shortened when it has this many records, and [`PRUNE_RECORDS_PER_STATE`] times as many as there are states.
+/// The log is pruned once it exceeds both this many records and [`PRUNE_RECORDS_PER_STATE`] records per state.
 const PRUNE_MIN_RECORDS: usize = 1_000;
 const PRUNE_RECORDS_PER_STATE: usize = 8;
-/// The maximum number of whole states in one write.
+/// The maximum number of snapshots or tombstones in one write.
 const MAX_RECORDS_PER_WRITE: usize = 100;
 
 impl Coordinator for ShareCoordinatorShard {
@@ -73,7 +73,7 @@ impl Coordinator for ShareCoordinatorShard {
     fn on_late(&mut self, id: CoordinatorWriteId, error: ErrorCode, _: Timestamp) -> ShareCoordinatorResult {
         let mut step = ShareCoordinatorResult::default();
         let Some(after) = self.writes.get_mut(&id) else { return step };
-        // The change may still take effect, but no request waits for it.
+        // Fail the request, but keep the records, because the write may still succeed.
         match std::mem::replace(after, ShareStatePostWriteActions::Change(None, Vec::new())) {
             ShareStatePostWriteActions::Change(token, records) => {
                 step.replies.extend(token.map(|token| (token, ShareStateChangeResult(Err(retriable(error))).into())));
@@ -111,7 +111,7 @@ impl Coordinator for ShareCoordinatorShard {
             }
         }
         if result.is_err() && matches!(self.cleaning, ShareStatePruningPhase::Writing { .. }) {
-            // The log is shortened when it has grown further.
+            // Abandon this pruning attempt. The next one starts when the log has grown again.
             self.cleaning = ShareStatePruningPhase::Idle;
         }
         match after {
@@ -120,7 +120,7 @@ impl Coordinator for ShareCoordinatorShard {
                 step.replies.push((token, ShareStateChangeResult(result.map_err(retriable)).into()))
             }
             ShareStatePostWriteActions::Read(token, record) => {
-                // The state may have been deleted meanwhile.
+                // The state may have been deleted while the write was in flight.
                 let state = self.states.get(&record.key).cloned().ok_or(ErrorCode::INVALID_REQUEST);
                 step.reply(token, ShareStateReadResult(result.map_err(retriable).and(state)));
             }
@@ -131,7 +131,7 @@ impl Coordinator for ShareCoordinatorShard {
 
     fn on_answer(&mut self, answer: ShareStateLogResponse, now: Timestamp) -> ShareCoordinatorResult {
         let mut step = ShareCoordinatorResult::default();
-        // A new attempt follows when the log has grown further.
+        // Reset the count, so that the next pruning attempt waits until the log has grown again.
         self.records = 0;
         self.cleaning = match (answer, &self.cleaning) {
             (ShareStateLogResponse::End(Some(end)), ShareStatePruningPhase::Requested) => {
@@ -170,7 +170,7 @@ impl Coordinator for ShareCoordinatorShard {
 }
 
 impl ShareCoordinatorShard {
-    /// Does the next step of shortening the log.
+    /// Advances log pruning to its next phase, if possible.
     fn clean(&mut self, step: &mut ShareCoordinatorResult, now: Timestamp) {
         let Some(any_key) = self.states.keys().next().cloned() else { return };
         match &self.cleaning {
@@ -189,7 +189,8 @@ impl ShareCoordinatorShard {
         }
     }
 
-    /// Writes the whole states that are missing. One with a change under way follows when that is in the log.
+    /// Writes the snapshots that pruning still needs. A state with a write in flight is snapshotted after that write
+    /// completes.
     fn write_states(&mut self, step: &mut ShareCoordinatorResult, now: Timestamp) {
         let ShareStatePruningPhase::Writing { missing, .. } = &self.cleaning else { return };
         let is_settled = |key: &&SharePartitionKey| !self.pending.contains_key(*key);
@@ -205,7 +206,7 @@ impl ShareCoordinatorShard {
     }
 }
 
-/// Returns the error for the leader of a partition, which tries again.
+/// Maps a write error to the coordinator error that the partition leader expects, which is usually retriable.
 fn retriable(error: ErrorCode) -> ErrorCode {
     match error {
         ErrorCode::NOT_LEADER_OR_FOLLOWER | ErrorCode::KAFKA_STORAGE_ERROR => ErrorCode::NOT_COORDINATOR,

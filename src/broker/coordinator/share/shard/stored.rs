@@ -8,20 +8,20 @@ use crate::share::states::DeliveryStatesByOffset;
 /// The stored state of a share partition.
 #[derive(Debug, Clone, PartialEq)]
 pub struct StoredShareState {
-    /// The epoch of the group at which it was created.
+    /// The group epoch at which the state was created.
     pub state_epoch: i32,
-    /// The epoch of the last leader that read or wrote it.
+    /// The epoch of the last partition leader that read or wrote the state.
     pub leader_epoch: LeaderEpoch,
-    /// The first offset that is not done; -1 if it is not decided.
+    /// The first offset that is not done, or -1 if it has not been chosen yet.
     pub start: Offset,
-    /// The number of records from the start offset on that are done; -1 if unknown.
+    /// The number of records at or after the start offset that are done, or -1 if unknown.
     pub done: i32,
-    /// The progress of the records from the start offset on.
+    /// The delivery states of the records at or after the start offset.
     pub states: DeliveryStatesByOffset,
-    /// The start offset with which it was created.
+    /// The initial start offset, which is used to detect a retried Initialize request.
     pub(super) created_start: Offset,
     pub(super) snapshot_epoch: i32,
-    /// How many updates there are since the last whole state.
+    /// The number of updates since the last snapshot.
     pub(super) updates: i32,
     created_at: Timestamp,
 }
@@ -43,7 +43,7 @@ impl Default for StoredShareState {
 }
 
 impl StoredShareState {
-    /// Returns the state that a record contains.
+    /// Builds the state from a snapshot.
     pub(super) fn of(snapshot: &ShareSnapshot) -> StoredShareState {
         let mut state = StoredShareState {
             state_epoch: snapshot.state_epoch,
@@ -53,14 +53,14 @@ impl StoredShareState {
         };
         state.apply(&snapshot.update);
         state.updates = 0;
-        // Only the first record of a state has the time of its creation.
+        // Only a state's initial snapshot is written at its creation time.
         if snapshot.created_at == snapshot.written_at && snapshot.update.batches.is_empty() {
             state.created_start = snapshot.update.start;
         }
         state
     }
 
-    /// Adds changes.
+    /// Applies an update.
     pub(super) fn apply(&mut self, update: &ShareUpdate) {
         self.leader_epoch = self.leader_epoch.max(update.leader_epoch);
         if update.start > self.start {
@@ -73,12 +73,12 @@ impl StoredShareState {
         self.updates = self.updates.saturating_add(1);
     }
 
-    /// Returns whether it has progress of the record at `end` or of a later one.
+    /// Returns whether the state records progress for any offset at or after `end`.
     pub fn reaches_beyond(&self, end: Offset) -> bool {
         self.start > end || self.states.batches().last().is_some_and(|batch| batch.last >= end)
     }
 
-    /// Returns the record that replaces this state by what `other` has of the records before `end`.
+    /// Returns a snapshot that replaces this state with `other`, truncated to the offsets before `end`.
     pub fn replaced_by(&self, other: &StoredShareState, end: Offset, now: Timestamp) -> ShareSnapshot {
         let mut batches = other.states.batches();
         batches.retain(|batch| batch.first < end);
@@ -89,7 +89,7 @@ impl StoredShareState {
         ShareSnapshot { state_epoch: other.state_epoch, update, ..self.snapshot(now) }
     }
 
-    /// Returns a record with the whole state.
+    /// Returns the next snapshot of this state.
     pub(super) fn snapshot(&self, now: Timestamp) -> ShareSnapshot {
         ShareSnapshot {
             epoch: self.snapshot_epoch + 1,

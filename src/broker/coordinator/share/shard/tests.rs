@@ -7,7 +7,7 @@ use super::*;
 use crate::machine::Coordinator;
 use crate::share::states::{DeliveryState, ShareRecordState};
 
-/// A shard with its log.
+/// A shard with a simulated log.
 struct World {
     shard: ShareCoordinatorShard,
     log: Vec<ShareStateRecord>,
@@ -82,7 +82,7 @@ impl World {
         }
     }
 
-    /// Loads the log from its start, as the next coordinator does.
+    /// Rebuilds the shard from the retained log, as a new coordinator would.
     fn reloaded(&self) -> ShareCoordinatorShard {
         let mut next = ShareCoordinatorShard::new(500);
         for record in &self.log[self.start..] {

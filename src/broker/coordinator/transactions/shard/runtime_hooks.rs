@@ -1,4 +1,4 @@
-//! The methods that the runtime calls: the log, the time, and the answers of other brokers.
+//! The [`Coordinator`] callbacks through which the runtime reports log events, timers and responses from other brokers.
 
 use bytes::Bytes;
 use strandline_common::ids::{LeaderEpoch, Timestamp};
@@ -16,9 +16,9 @@ use crate::result::write_error;
 use crate::transactions::partitions::AddTxnPartitionsReply;
 use crate::transactions::records::TransactionRecord;
 
-/// The feature that sets the protocol of transactions.
+/// The feature that selects the transaction protocol.
 const FEATURE: &str = "transaction.version";
-/// How many ids one write forgets at most.
+/// The maximum number of expired IDs that one write deletes.
 const MAX_RECORDS_PER_WRITE: usize = 1_000;
 
 impl Coordinator for TxnCoordinatorShard {
@@ -54,7 +54,7 @@ impl Coordinator for TxnCoordinatorShard {
         self.epoch = epoch;
         self.next_expiry = Some(now.saturating_add(self.config.expiration_check_interval_ms));
         let mut step = TxnCoordinatorResult::default();
-        // Each partition gets its marker again, because it is not known which have one.
+        // Resend all markers of prepared transactions, because the log does not record which were written.
         let ids: Vec<String> = self.entries.keys().cloned().collect();
         ids.iter().for_each(|id| self.send_markers(&mut step, id, now));
         step
@@ -67,7 +67,7 @@ impl Coordinator for TxnCoordinatorShard {
 
     fn on_late(&mut self, id: CoordinatorWriteId, error: ErrorCode, _now: Timestamp) -> TxnCoordinatorResult {
         let mut step = TxnCoordinatorResult::default();
-        // Until the change is replicated, the repeated request gets CONCURRENT_TRANSACTIONS.
+        // Until the change is replicated, the client's retries get CONCURRENT_TRANSACTIONS.
         let reply = self.writes.get_mut(&id).and_then(|after| after.reply.take());
         step.replies.extend(reply.map(|(token, reply)| (token, reply.failed(error))));
         step
@@ -128,7 +128,7 @@ impl Coordinator for TxnCoordinatorShard {
     fn on_time(&mut self, now: Timestamp) -> TxnCoordinatorResult {
         let mut step = TxnCoordinatorResult::default();
         while let Some((_, id)) = self.deadlines.first().filter(|(deadline, _)| *deadline <= now).cloned() {
-            // If the transaction is still open by then, it is aborted once more.
+            // Rearm the deadline, so that the abort is retried if the transaction is still open by then.
             self.set_deadline(&id, Some(now.saturating_add(self.config.abort_retry_ms.max(1))));
             step.extend(self.handle(ProducerIdRequest::TimeOut(id), now));
         }
@@ -159,8 +159,8 @@ impl Coordinator for TxnCoordinatorShard {
 }
 
 impl TxnCoordinatorShard {
-    /// Allows other changes of an id after a write failed. The end of a transaction is written again, because the client
-    /// has its answer already.
+    /// Unblocks a transactional ID after a failed write. If the write was completing a transaction, it is retried
+    /// instead, because the client has already received its response.
     fn on_write_failed(&mut self, step: &mut TxnCoordinatorResult, id: &str, _now: Timestamp) {
         let Some(entry) = self.entries.get_mut(id) else { return };
         match &entry.stored {
@@ -172,7 +172,7 @@ impl TxnCoordinatorShard {
         }
     }
 
-    /// Answers a request for which there is no producer id.
+    /// Fails a request for which no producer ID could be allocated.
     fn refuse(&mut self, step: &mut TxnCoordinatorResult, request: ProducerIdRequest, code: ErrorCode, now: Timestamp) {
         tracing::warn!(%code, "could not allocate a producer id for a transaction");
         if let ProducerIdRequest::TimeOut(id) = &request {
@@ -181,7 +181,7 @@ impl TxnCoordinatorShard {
         request.fail(step, ErrorCode::COORDINATOR_LOAD_IN_PROGRESS);
     }
 
-    /// Forgets the ids that were not used for `transactional.id.expiration.ms`.
+    /// Deletes the transactional IDs that have been idle for `transactional.id.expiration.ms`.
     fn expire(&mut self, step: &mut TxnCoordinatorResult, now: Timestamp) {
         let limit = now.saturating_sub(self.config.expiration_ms);
         let expired = self.entries.iter().filter(|(_, entry)| {
@@ -197,7 +197,7 @@ impl TxnCoordinatorShard {
 }
 
 impl ProducerIdRequest {
-    /// Answers the client, if there is one, with an error.
+    /// Sends an error reply, if the request came from a client.
     fn fail(self, step: &mut TxnCoordinatorResult, code: ErrorCode) {
         match self {
             ProducerIdRequest::Init(token, _) => step.reply(token, Err(code)),
@@ -208,7 +208,7 @@ impl ProducerIdRequest {
 }
 
 impl Reply {
-    /// Returns the reply with the error of its failed write, as Kafka maps it.
+    /// Converts the reply to an error reply after a failed write, mapping the error as Kafka does.
     fn failed(self, error: ErrorCode) -> Reply {
         let code = write_error(error);
         match self {

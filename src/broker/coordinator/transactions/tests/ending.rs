@@ -1,4 +1,4 @@
-//! Tests of EndTxn and of markers, with both protocols.
+//! Tests of EndTxn and transaction markers, with both protocols.
 
 use super::*;
 use crate::transactions::transaction::LAST_EPOCH;
@@ -65,7 +65,8 @@ fn end_txn_keeps_the_epoch_for_old_clients() {
 
 #[test]
 fn end_txn_distinguishes_retries_by_their_older_epoch() {
-    // After a commit, after an abort, and without any transaction: commit, its repeat, abort, its repeat.
+    // For each prior state (committed, aborted, no transaction), test a commit, a retried commit, a retried abort and
+    // an abort.
     for (before, commit, repeat, aborts) in
         [(Some(true), INVALID, true, INVALID), (Some(false), INVALID, false, Ok(None)), (None, INVALID, false, FENCED)]
     {
@@ -92,7 +93,7 @@ fn end_txn_distinguishes_retries_by_their_older_epoch() {
         assert_eq!(world.end("a", earlier, true, 2), expected, "{before:?}");
         let expected = if aborts == Ok(None) { Ok(Some(producer)) } else { aborts };
         assert_eq!(world.end("a", earlier, false, 2), expected, "{before:?}");
-        // A client whose first write failed aborts, although no partition is known.
+        // A client whose first write failed sends an abort, although the transaction has no partitions.
         assert_eq!(world.end("a", producer, false, 2), Ok(Some(epoch(producer, producer.epoch + 1))), "{before:?}");
         assert_eq!(world.state("a"), TransactionState::CompleteAbort);
     }

@@ -1,4 +1,4 @@
-//! Tests of time-outs and expiry, and of what administrators see.
+//! Tests of transaction timeouts, transactional ID expiry and administrative requests.
 
 use super::*;
 
@@ -78,7 +78,7 @@ fn list_returns_transactions_that_match_all_filters() {
     let filter = TransactionFilter { states, ..all() };
     assert_eq!(filter.unknown_states(), ["Sleeping"]);
     assert_eq!(list(filter), ["billing"]);
-    // As in Kafka, an id without a transaction counts as very old.
+    // As in Kafka, a transactional ID without a transaction counts as very old.
     assert_eq!(list(TransactionFilter { longer_than_ms: 5_000, ..all() }), ["idle"]);
     assert_eq!(list(TransactionFilter { longer_than_ms: 4_999, ..all() }), ["billing", "idle"]);
     assert!(world.shard.describe("unknown").is_none());

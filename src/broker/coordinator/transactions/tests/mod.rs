@@ -13,14 +13,14 @@ use super::*;
 use crate::machine::Coordinator;
 
 const TIMEOUT: i32 = 60_000;
-/// The epoch in which the shard's partition is led.
+/// The leader epoch of the shard's partition.
 const COORDINATOR_EPOCH: i32 = 3;
 
 fn config() -> TransactionConfig {
     TransactionConfig::new(&ConfigValues::broker::<_, &str, &str>([]).unwrap().0)
 }
 
-/// A shard with its log and its clock. Writes and markers succeed at once, unless a test holds them back.
+/// A shard with a simulated log and clock. Writes and markers succeed immediately, unless a test fails or delays them.
 struct World {
     shard: TxnCoordinatorShard,
     log: Vec<(Bytes, Option<Bytes>)>,
@@ -28,19 +28,19 @@ struct World {
     next_token: u64,
     next_id: ProducerId,
     replies: BTreeMap<PendingRequestId, Reply>,
-    /// The result of the next write.
+    /// An error to inject into the next write.
     write_error: Option<ErrorCode>,
     /// Whether markers wait for [`World::deliver`].
     holds_markers: bool,
     markers: VecDeque<TxnMarker>,
-    /// The markers that the partitions got, in their order.
+    /// The markers written to partitions, in order.
     written: Vec<TxnMarker>,
-    /// The ids whose end must be written again.
+    /// The transactional IDs that are backing off before retrying their completion write.
     resting: Vec<String>,
 }
 
 impl World {
-    /// Returns a world at a level of `transaction.version`.
+    /// Creates a `World` with the given `transaction.version`.
     fn at(level: i16) -> World {
         let mut shard = TxnCoordinatorShard::new(config());
         assert_eq!(shard.on_loaded(COORDINATOR_EPOCH, 1_000), TxnCoordinatorResult::default());
@@ -102,7 +102,7 @@ impl World {
         }
     }
 
-    /// Writes the markers that were held back.
+    /// Writes the delayed markers, and ends any backoffs.
     fn deliver(&mut self) {
         while let Some(marker) = self.markers.pop_front() {
             self.written.push(marker.clone());
@@ -115,7 +115,7 @@ impl World {
         }
     }
 
-    /// Advances the time, deadline by deadline.
+    /// Advances the clock by `ms`, firing each timer at its deadline.
     fn wait(&mut self, ms: i64) {
         let end = self.now + ms;
         while let Some(deadline) = self.shard.next_deadline().filter(|deadline| *deadline <= end) {
@@ -159,7 +159,7 @@ impl World {
         }
     }
 
-    /// Waits for the end of a change. Returns the token of the request.
+    /// Sends a `settle` request, and returns its ID.
     fn settle(&mut self, id: &str) -> PendingRequestId {
         let token = self.token();
         let step = self.shard.settle(token.into(), id);
@@ -167,13 +167,13 @@ impl World {
         token
     }
 
-    /// Returns whether no change is under way.
+    /// Returns whether the transactional ID has no change in flight.
     fn settles(&mut self, id: &str) -> bool {
         let token = self.settle(id);
         self.replies.contains_key(&token)
     }
 
-    /// Returns a new producer with a transaction over these partitions.
+    /// Initializes a producer, and starts a transaction on these partitions.
     fn begin(&mut self, id: &str, partitions: &[i32], version: i16) -> ProducerIdAndEpoch {
         let producer = self.init(id, None).unwrap();
         assert_eq!(self.join(id, producer, partitions, version), ErrorCode::NONE);
@@ -185,7 +185,7 @@ impl World {
         self.shard.stored(id).unwrap().state
     }
 
-    /// Returns the shard of the next coordinator, before it sends any marker.
+    /// Returns a new shard rebuilt by replaying the log. It has not sent any markers yet.
     fn restarted(&self) -> TxnCoordinatorShard {
         let mut shard = TxnCoordinatorShard::new(self.shard.config.clone());
         for (key, value) in &self.log {
@@ -194,7 +194,7 @@ impl World {
         shard
     }
 
-    /// Loads the shard again. The markers that were under way are lost.
+    /// Simulates a coordinator restart, which loses the markers in flight.
     fn restart(&mut self) {
         self.markers.clear();
         self.resting.clear();

@@ -43,7 +43,7 @@ fn init_aborts_the_open_transaction_and_succeeds_on_retry() {
         assert_eq!(world.state("a"), TransactionState::PrepareAbort);
         assert_eq!(world.init("a", None), Err(ErrorCode::CONCURRENT_TRANSACTIONS), "markers are under way");
         world.deliver();
-        // The epoch is raised once for the abort and once for the new producer.
+        // The epoch is bumped once for the abort and once for the new producer.
         assert_eq!(world.init("a", None), Ok(epoch(old, 2)));
         let markers: Vec<_> = world.written.iter().map(|marker| (marker.committed, marker.producer.epoch)).collect();
         assert_eq!(markers, [(false, 1), (false, 1)]);
@@ -57,7 +57,7 @@ fn retried_init_returns_the_same_producer_epoch() {
     let second = world.init("a", Some(first)).unwrap();
     assert_eq!(second.epoch, 1);
     assert_eq!(world.init("a", Some(first)), Ok(second));
-    // Another producer has begun since.
+    // After another producer has initialized, the old epoch is fenced.
     let third = world.init("a", None).unwrap();
     assert_eq!(world.init("a", Some(second)), Err(ErrorCode::PRODUCER_FENCED));
     assert_eq!(

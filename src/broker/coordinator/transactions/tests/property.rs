@@ -1,5 +1,5 @@
-//! Property tests: after any events, a restart restores the stored state, no partition gets two different outcomes of one
-//! transaction, no id stays blocked, and each request is answered.
+//! Property tests: after any sequence of events, a restart restores the stored state, a transaction has the same
+//! outcome in every partition, no transactional ID stays blocked, and every request gets a response.
 
 use proptest::prelude::*;
 
@@ -33,7 +33,7 @@ fn event() -> impl Strategy<Value = Event> {
     ]
 }
 
-/// A client: its producer, and the one before its last EndTxn.
+/// A client's current producer ID and epoch, and the ones it used for its last EndTxn.
 #[derive(Clone, Copy)]
 struct Client {
     producer: ProducerIdAndEpoch,
@@ -74,7 +74,7 @@ fn apply_event(world: &mut World, clients: &mut [Option<Client>; 2], version: i1
 
 fn stored(shard: &TxnCoordinatorShard) -> Vec<(String, TransactionMetadata)> {
     let entries = shard.entries.iter().filter_map(|(id, entry)| Some((id.clone(), entry.stored.clone()?)));
-    // The last epoch is not in the log.
+    // Ignore `last_epoch`, which is not persisted.
     entries.map(|(id, transaction)| (id, TransactionMetadata { last_epoch: -1, ..transaction })).collect()
 }
 
@@ -99,7 +99,7 @@ proptest! {
             prop_assert!(transaction.state.is_idle(), "{} stays in {:?}", id, transaction.state);
             prop_assert!(world.init(&id, None).is_ok());
         }
-        // With epochs of its own, a transaction has one outcome in all partitions.
+        // In version 2, each transaction has its own epoch, so all markers with the same epoch must agree.
         if version == 2 {
             let mut outcomes = BTreeMap::new();
             for marker in &world.written {
