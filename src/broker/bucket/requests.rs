@@ -1,4 +1,4 @@
-//! Sends the requests of the protocol to a store: repeats those that fail or are slow, and limits the transfers in flight.
+//! Sends the protocol's requests to an object store, with retries, timeouts and a limit on concurrent transfers.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -21,22 +21,22 @@ use crate::transfer_limiter::{InFlightTransfer, SLOWEST_RATE, TransferLimiter, t
 
 /// How often the deadline of a slow transfer is recomputed.
 const RECHECK: Duration = Duration::from_secs(1);
-/// What a list or a deletion counts as, because it may need several pages.
+/// The nominal transfer size that sets the timeout of a listing or a bulk delete, which may need several pages.
 const PAGES: u64 = 16 * SLOWEST_RATE;
-/// The first and the longest pause between two attempts.
-const PAUSES: (Duration, Duration) = (Duration::from_millis(25), Duration::from_secs(1));
-/// The number of attempts, and the time, after which a request with [`RetryPolicy::Brief`] fails.
+/// The initial and maximum retry backoff.
+const BACKOFF: (Duration, Duration) = (Duration::from_millis(25), Duration::from_secs(1));
+/// A request with [`RetryPolicy::Brief`] fails after this many attempts or this much time, whichever comes first.
 const BRIEF: (u32, Duration) = (8, Duration::from_secs(7));
 
-/// How long a request is repeated.
+/// How long a failing request is retried.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum RetryPolicy {
-    /// For a few seconds, because a read waits for it.
+    /// Retry for a few seconds, because a read is waiting.
     Brief,
-    /// For this time if the store has responded and the failure is transient. Otherwise briefly, so that a wrong
-    /// endpoint or wrong credentials are reported promptly.
+    /// Retry for this long if the store has responded before and the failure is transient. Otherwise retry briefly, so
+    /// that a wrong endpoint or wrong credentials are reported promptly.
     Startup(Duration),
-    /// For this time, after which the broker ends.
+    /// Retry for this long, after which the broker stops.
     Until(Duration),
 }
 
@@ -52,11 +52,11 @@ struct StoreRetryState {
 }
 
 impl RetryPolicy {
-    /// Returns the error of a request that must not be repeated again.
+    /// Returns the final error if the request must not be retried.
     fn exhausted(self, attempts: StoreRetryState, error: &str) -> Option<BucketErrorKind> {
         let StoreRetryState { count, elapsed, failure, has_responded } = attempts;
         match self {
-            // The process may have been paused during the first attempt.
+            // Always retry once, because the process may have been paused during the first attempt.
             _ if count < 2 => None,
             RetryPolicy::Startup(limit)
                 if has_responded && failure != StoreRequestFailure::Rejected && elapsed < limit =>
@@ -72,17 +72,18 @@ impl RetryPolicy {
     }
 }
 
-/// The requests to the store of one data dir.
+/// An object store client for one data directory, which retries failed requests.
 #[derive(Debug)]
 pub(crate) struct RetryingStoreClient {
     clients: Arc<ObjectStoreClients>,
     root: Path,
     clock: SharedClock,
-    patience: Mutex<RetryPolicy>,
+    retry_policy: Mutex<RetryPolicy>,
     has_responded: AtomicBool,
     uploads: TransferLimiter,
     downloads: TransferLimiter,
-    /// The last error of a request that has failed repeatedly. It counts as long as that request holds it.
+    /// The last error of a request that keeps failing. That request owns the string, so the error clears when the
+    /// request ends.
     trouble: Mutex<std::sync::Weak<String>>,
 }
 
@@ -90,13 +91,13 @@ impl RetryingStoreClient {
     pub(crate) fn new(
         clients: Arc<ObjectStoreClients>,
         clock: SharedClock,
-        patience: RetryPolicy,
+        policy: RetryPolicy,
     ) -> RetryingStoreClient {
         RetryingStoreClient {
             root: clients.current().root.clone(),
             clients,
             clock,
-            patience: Mutex::new(patience),
+            retry_policy: Mutex::new(policy),
             has_responded: AtomicBool::new(false),
             uploads: TransferLimiter::new(),
             downloads: TransferLimiter::new(),
@@ -104,8 +105,8 @@ impl RetryingStoreClient {
         }
     }
 
-    pub(crate) fn set_patience(&self, patience: RetryPolicy) {
-        *self.patience.lock() = patience;
+    pub(crate) fn set_patience(&self, policy: RetryPolicy) {
+        *self.retry_policy.lock() = policy;
     }
 
     /// Returns the error of a request that has failed repeatedly, and has not succeeded since.
@@ -117,16 +118,17 @@ impl RetryingStoreClient {
         name.split('/').fold(self.root.clone(), |path, part| path.join(part))
     }
 
-    /// Returns the name of an object inside the data dir.
+    /// Returns an object's name relative to the data directory.
     fn name(&self, path: &Path) -> String {
         let parts = path.parts().skip(self.root.parts().count());
         parts.map(|part| part.as_ref().to_owned()).collect::<Vec<_>>().join("/")
     }
 
-    /// Repeats a request until it succeeds or the patience is exhausted. It transfers `len` bytes, over `link` if it has one.
+    /// Retries `request` until it succeeds or the retry policy is exhausted. `len` is the transfer size, which
+    /// determines the timeout and the share of `limiter` that each attempt uses.
     async fn repeat<T, F>(
         &self,
-        link: Option<&TransferLimiter>,
+        limiter: Option<&TransferLimiter>,
         len: u64,
         request: impl Fn() -> F,
     ) -> Result<T, BucketErrorKind>
@@ -134,26 +136,26 @@ impl RetryingStoreClient {
         F: Future<Output = Result<T, Error>>,
     {
         let mut count = 0;
-        let mut pause = PAUSES.0;
-        let mut first_began = None;
+        let mut backoff = BACKOFF.0;
+        let mut first_started = None;
         let mut _trouble = None;
         loop {
-            let transfer = match link {
-                Some(link) => Some(link.admit(len).await),
+            let transfer = match limiter {
+                Some(limiter) => Some(limiter.admit(len).await),
                 None => None,
             };
             let store = self.store();
-            let began = self.clock.monotonic();
+            let started = self.clock.monotonic();
             let result = tokio::select! {
                 biased;
                 result = request() => result.map_err(|error| (StoreRequestFailure::classify(&error), describe(&error))),
-                waited = self.time_out(transfer.as_ref(), len, began) => {
+                waited = self.time_out(transfer.as_ref(), len, started) => {
                     Err((StoreRequestFailure::Unreachable, format!("the store did not respond within {} s", waited.as_secs())))
                 }
             };
             let now = self.clock.monotonic();
             if let Some(transfer) = transfer {
-                transfer.finish(began, now, result.is_ok());
+                transfer.finish(started, now, result.is_ok());
             }
             if !matches!(result, Err((StoreRequestFailure::Unreachable, _))) {
                 self.has_responded.store(true, Ordering::Relaxed);
@@ -166,17 +168,17 @@ impl RetryingStoreClient {
                 self.clients.rejected(&store);
             }
             count += 1;
-            let elapsed = now - *first_began.get_or_insert(began);
+            let elapsed = now - *first_started.get_or_insert(started);
             let attempts =
                 StoreRetryState { count, elapsed, failure, has_responded: self.has_responded.load(Ordering::Relaxed) };
-            let patience = *self.patience.lock();
-            if let Some(cause) = patience.exhausted(attempts, &error) {
+            let retry_policy = *self.retry_policy.lock();
+            if let Some(cause) = retry_policy.exhausted(attempts, &error) {
                 return Err(cause);
             }
             tracing::debug!(url = store.url, %error, failures = count, "retrying a request to the object store");
             if count >= 2 {
                 // A running broker reports this through its health checks.
-                if matches!(patience, RetryPolicy::Startup(_))
+                if matches!(retry_policy, RetryPolicy::Startup(_))
                     && failure != StoreRequestFailure::Rejected
                     && self.trouble().is_none()
                 {
@@ -185,18 +187,18 @@ impl RetryingStoreClient {
                 *self.trouble.lock() = Arc::downgrade(&error);
                 _trouble = Some(error);
             }
-            self.clock.sleep(pause).await;
-            pause = PAUSES.1.min(2 * pause);
+            self.clock.sleep(backoff).await;
+            backoff = BACKOFF.1.min(2 * backoff);
         }
     }
 
     /// Waits until an attempt has timed out, and returns its duration.
-    async fn time_out(&self, transfer: Option<&InFlightTransfer<'_>>, len: u64, began: Duration) -> Duration {
+    async fn time_out(&self, transfer: Option<&InFlightTransfer<'_>>, len: u64, started: Duration) -> Duration {
         self.clock.sleep(time_for(len)).await;
-        while transfer.is_some_and(|transfer| self.clock.monotonic() < transfer.deadline(began)) {
+        while transfer.is_some_and(|transfer| self.clock.monotonic() < transfer.deadline(started)) {
             self.clock.sleep(RECHECK).await;
         }
-        self.clock.monotonic() - began
+        self.clock.monotonic() - started
     }
 
     fn store(&self) -> Arc<Store> {
@@ -205,7 +207,7 @@ impl RetryingStoreClient {
 
     async fn write(&self, path: &Path, bytes: &Bytes) -> Result<(), Error> {
         let part = LIMITS.chunk as usize;
-        // In a folder, an upload in parts is visible before it is complete.
+        // In a local directory, a multipart upload would be visible before it is complete.
         if bytes.len() <= part || self.store().is_folder() {
             return self.store().objects().put(path, bytes.clone().into()).await.map(drop);
         }
@@ -214,7 +216,7 @@ impl RetryingStoreClient {
     }
 }
 
-/// Returns an error with its deepest cause, such as a refused connection, which its own text lacks.
+/// Formats an error, and appends its root cause (such as "connection refused") if the message omits it.
 fn describe(error: &Error) -> String {
     let text = error.to_string();
     let causes = std::iter::successors(Some(error as &dyn std::error::Error), |error| error.source());
@@ -257,14 +259,17 @@ impl ObjectStoreOperations for RetryingStoreClient {
         })
     }
 
-    fn list(&self, folder: &'static str) -> ObjectStoreFuture<'_, Vec<(ObjectName, u64)>> {
+    fn list(&self, prefix: &'static str) -> ObjectStoreFuture<'_, Vec<(ObjectName, u64)>> {
         Box::pin(async move {
-            let path = self.path(folder);
+            let path = self.path(prefix);
             let list = || self.store().objects().list(Some(&path)).try_collect::<Vec<_>>();
-            // The journal has one page, and its list is the first request of a start.
-            let len = if folder == crate::names::JOURNAL { 0 } else { PAGES };
+            // The journal fits in one page, and listing it is the first request at startup, so use the short timeout.
+            let len = if prefix == crate::names::JOURNAL { 0 } else { PAGES };
             let listed = self.repeat(None, len, list).await?;
-            Ok(listed.iter().filter_map(|it| Some((ObjectName::parse(&self.name(&it.location))?, it.size))).collect())
+            Ok(listed
+                .iter()
+                .filter_map(|object| Some((ObjectName::parse(&self.name(&object.location))?, object.size)))
+                .collect())
         })
     }
 
@@ -272,7 +277,7 @@ impl ObjectStoreOperations for RetryingStoreClient {
         let list = || async {
             let mut listed = self.store().objects().list(Some(&self.root));
             while let Some(object) = listed.try_next().await? {
-                // The consoles of clouds create a folder as an empty object with its name.
+                // Cloud consoles represent a directory as an empty object with the directory's name.
                 let name = self.name(&object.location);
                 if object.location != self.root && !name.split('/').any(strandline_log::ownership::is_system_entry) {
                     return Ok(Some(name));
@@ -309,7 +314,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn startup_outlasts_only_transient_failures_of_a_store_that_has_responded() {
+    fn startup_keeps_retrying_only_transient_errors_after_a_response() {
         let timeout = Duration::from_secs(100);
         let is_retried = |failure, has_responded, seconds| {
             let attempts = StoreRetryState { count: 50, elapsed: Duration::from_secs(seconds), failure, has_responded };

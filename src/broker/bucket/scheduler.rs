@@ -1,36 +1,37 @@
-//! When a round begins: a state machine without I/O. Times are those of a monotonic clock.
+//! Decides when the next upload round starts. Performs no I/O, and all times come from a monotonic clock.
 //!
-//! Each round costs money. On average one begins per `bucket.journal.interval.ms`. Unused ones are saved, so that a short job
-//! never waits for the pace, and neither does a large round.
+//! Each round costs money, so a token bucket limits the average rate to one round per `bucket.journal.interval.ms`. The
+//! burst allowance keeps short jobs from being throttled, and large rounds are exempt.
 
 use std::time::Duration;
 
-/// How many unused rounds are saved.
-const SAVED: u32 = 200;
-/// A round with this many bytes is due even if no request waits, and is not paced.
+/// Token bucket capacity, in rounds.
+const BURST_ROUNDS: u32 = 200;
+/// A round with this many bytes is due even if no request is waiting, and is not rate limited.
 const LARGE: u64 = 4 << 20;
-/// How long a change waits if no request waits for it.
+/// The upload delay for changes that no request is waiting for.
 const UNAWAITED: Duration = Duration::from_secs(30);
-/// A round waits until no file has changed for this long, so that requests that were sent together share it,
+/// A round waits until no file has changed for this long, so that requests sent together share the round.
 const QUIET: Duration = Duration::from_millis(3);
-/// but for no longer than this.
+/// The maximum time that a round waits for [`QUIET`].
 const GATHERING: Duration = Duration::from_millis(25);
-/// After a round with this many bytes, the next one waits until the producers have replaced the requests that it answered,
+/// After a round of at least this many bytes, the next round waits for producers to replace the requests that were just
+/// acknowledged. Otherwise, a producer's five in-flight requests would stay split across two rounds.
 const FULL: u64 = 512 << 10;
-/// but for no longer than this. Otherwise the five requests that a producer has in flight would stay split over two rounds.
+/// The maximum wait for replacement requests after a [`FULL`] round.
 const REFILLING: Duration = Duration::from_millis(60);
 
-/// What the next round will store.
+/// The changes and requests that are waiting for the next round.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct PendingUploadChanges {
-    /// The times of the first and of the last change.
+    /// The times of the first and the latest change.
     changed: Option<(Duration, Duration)>,
     pub(crate) bytes: u64,
-    /// Since when a request waits for the round, or it is large.
+    /// When a request first waited for the round, or the round became [`LARGE`].
     needed: Option<Duration>,
-    /// The round waits for this many bytes,
+    /// The round is delayed until this many bytes are pending.
     expected_bytes: u64,
-    /// until this time at the latest.
+    /// The deadline for reaching `expected_bytes`.
     expected_until: Duration,
 }
 
@@ -53,23 +54,24 @@ impl PendingUploadChanges {
         is_first || becomes_large || is_refilled
     }
 
-    /// Records that the round before this one was confirmed, with this many bytes.
+    /// Records that the previous round was confirmed. If that round was [`FULL`], the next one waits for a similar
+    /// amount of new data.
     pub(crate) fn follow(&mut self, confirmed_bytes: u64, now: Duration) {
         if confirmed_bytes >= FULL {
-            // The new requests may be a little smaller than the answered ones.
+            // The new requests may be slightly smaller than the acknowledged ones.
             self.expected_bytes = self.bytes + confirmed_bytes / 8 * 7;
             self.expected_until = now + REFILLING;
         }
     }
 
-    /// Records that a request waits. Returns whether the round may be due earlier.
+    /// Records that a request is waiting for the round. Returns whether the round may be due earlier.
     pub(crate) fn need(&mut self, now: Duration) -> bool {
         let is_first = self.needed.is_none();
         self.needed.get_or_insert(now);
         is_first
     }
 
-    /// Records that the round that is starting serves all requests so far.
+    /// Clears the waiting requests, because the round that is starting serves them all.
     pub(crate) fn clear_requests(&mut self) {
         self.needed = None;
     }
@@ -82,11 +84,11 @@ impl PendingUploadChanges {
     }
 }
 
-/// The rounds that may begin.
+/// A token bucket that limits the rate of upload rounds.
 #[derive(Debug)]
 pub(crate) struct UploadScheduler {
     interval: Duration,
-    /// When all rounds so far are paid for, at one per interval.
+    /// The time at which the token bucket is full again, refilling at one round per interval.
     paid_at: Duration,
 }
 
@@ -95,21 +97,22 @@ impl UploadScheduler {
         UploadScheduler { interval, paid_at: Duration::ZERO }
     }
 
-    /// Returns when the next round is due; `None` if there is no reason for one. A round without changes sends no request.
+    /// Returns when the next round is due, or `None` if no round is needed. A round without changes sends nothing to
+    /// the store, so it is not rate limited.
     pub(crate) fn due(&self, pending: &PendingUploadChanges) -> Option<Duration> {
         let Some((first, last)) = pending.changed else { return pending.needed };
         let mut gathered = pending.needed.map_or(first + UNAWAITED, |needed| (last + QUIET).min(needed + GATHERING));
         if pending.bytes < pending.expected_bytes {
             gathered = gathered.max(pending.expected_until);
         }
-        let allowed = self.paid_at.saturating_sub(self.interval.saturating_mul(SAVED - 1));
+        let allowed = self.paid_at.saturating_sub(self.interval.saturating_mul(BURST_ROUNDS - 1));
         Some(if pending.bytes >= LARGE { gathered } else { gathered.max(allowed) })
     }
 
-    /// Records that a round with changes begins.
+    /// Consumes a token when a round with changes starts.
     pub(crate) fn begin(&mut self, now: Duration) {
-        let most = now.saturating_add(self.interval.saturating_mul(SAVED));
-        self.paid_at = self.paid_at.max(now).saturating_add(self.interval).min(most);
+        let max_paid_at = now.saturating_add(self.interval.saturating_mul(BURST_ROUNDS));
+        self.paid_at = self.paid_at.max(now).saturating_add(self.interval).min(max_paid_at);
     }
 }
 
@@ -119,55 +122,55 @@ mod tests {
 
     const INTERVAL: Duration = Duration::from_millis(250);
 
-    /// Runs a round for a request at `now`, and returns when it begins.
-    fn round(pace: &mut UploadScheduler, bytes: u64, now: Duration) -> Duration {
+    /// Simulates a write and a waiting request at `now`, and returns when their round starts.
+    fn round(scheduler: &mut UploadScheduler, bytes: u64, now: Duration) -> Duration {
         let mut pending = PendingUploadChanges::default();
         pending.change(bytes, now);
         pending.need(now);
-        let begins = pace.due(&pending).unwrap();
-        pace.begin(begins);
-        begins
+        let start = scheduler.due(&pending).unwrap();
+        scheduler.begin(start);
+        start
     }
 
     #[test]
-    fn small_writes_use_the_saved_rounds_and_then_one_per_interval() {
-        let mut pace = UploadScheduler::new(INTERVAL);
+    fn small_writes_use_the_burst_allowance_then_one_round_per_interval() {
+        let mut scheduler = UploadScheduler::new(INTERVAL);
         let mut now = Duration::ZERO;
-        for _ in 0..SAVED {
-            let begins = round(&mut pace, 1, now);
-            assert_eq!(begins, now + QUIET);
-            now = begins;
+        for _ in 0..BURST_ROUNDS {
+            let start = round(&mut scheduler, 1, now);
+            assert_eq!(start, now + QUIET);
+            now = start;
         }
         let mut rounds = 0;
         while now < Duration::from_secs(3600) {
-            now = round(&mut pace, 1, now);
+            now = round(&mut scheduler, 1, now);
             rounds += 1;
         }
         assert_eq!(rounds, 4 * 3600);
-        assert_eq!(round(&mut pace, LARGE, now), now + QUIET);
+        assert_eq!(round(&mut scheduler, LARGE, now), now + QUIET);
     }
 
     #[test]
-    fn large_rounds_leave_no_debt() {
-        let mut pace = UploadScheduler::new(INTERVAL);
-        let now = (0..10_000).fold(Duration::ZERO, |now, _| round(&mut pace, LARGE, now));
-        assert!(round(&mut pace, 1, now) <= now + INTERVAL);
+    fn large_rounds_do_not_accumulate_rate_limit_debt() {
+        let mut scheduler = UploadScheduler::new(INTERVAL);
+        let now = (0..10_000).fold(Duration::ZERO, |now, _| round(&mut scheduler, LARGE, now));
+        assert!(round(&mut scheduler, 1, now) <= now + INTERVAL);
     }
 
     #[test]
-    fn a_change_without_a_request_is_stored_within_a_minute_and_nothing_else_is_due() {
-        let pace = UploadScheduler::new(INTERVAL);
+    fn unawaited_changes_are_due_after_a_fixed_delay() {
+        let scheduler = UploadScheduler::new(INTERVAL);
         let mut pending = PendingUploadChanges::default();
-        assert_eq!(pace.due(&pending), None);
+        assert_eq!(scheduler.due(&pending), None);
         for second in 0..20 {
             pending.change(1, Duration::from_secs(second));
         }
-        assert_eq!(pace.due(&pending), Some(UNAWAITED));
+        assert_eq!(scheduler.due(&pending), Some(UNAWAITED));
     }
 
     #[test]
-    fn a_round_waits_briefly_for_the_requests_that_replace_those_of_a_full_round() {
-        let (pace, end) = (UploadScheduler::new(INTERVAL), Duration::from_secs(1));
+    fn round_after_a_full_round_waits_briefly_for_new_requests() {
+        let (scheduler, end) = (UploadScheduler::new(INTERVAL), Duration::from_secs(1));
         let waiting = |confirmed_bytes| {
             let mut pending = PendingUploadChanges::default();
             pending.change(1_000_000, Duration::ZERO);
@@ -175,18 +178,18 @@ mod tests {
             pending.follow(confirmed_bytes, end);
             pending
         };
-        assert_eq!(pace.due(&waiting(FULL - 1)), Some(QUIET));
+        assert_eq!(scheduler.due(&waiting(FULL - 1)), Some(QUIET));
         let mut pending = waiting(4_000_000);
         for _ in 0..3 {
             pending.change(1_000_000, end);
-            assert_eq!(pace.due(&pending), Some(end + REFILLING));
+            assert_eq!(scheduler.due(&pending), Some(end + REFILLING));
         }
         assert!(pending.change(1_000_000, end));
-        assert!(pace.due(&pending) <= Some(end));
+        assert!(scheduler.due(&pending) <= Some(end));
     }
 
     #[test]
-    fn changes_without_a_pause_delay_a_round_only_briefly() {
+    fn continuous_changes_delay_a_round_only_briefly() {
         let mut pending = PendingUploadChanges::default();
         pending.need(Duration::ZERO);
         for millis in 0..100 {

@@ -1,7 +1,8 @@
-//! The rounds of one epoch: a state machine whose only effects are the requests of [`ObjectStoreOperations`].
+//! Writes the upload rounds of one epoch. The only side effects are [`ObjectStoreOperations`] requests.
 //!
-//! A round uploads its chunks, then writes its journal object, and then reads the claim of the next epoch. One round runs at a
-//! time. After an error the writer must not be used again, because the names of that round may exist.
+//! A round uploads its chunks, writes its journal object, and then checks that the next epoch is unclaimed. Rounds run
+//! one at a time. The writer must not be reused after an error, because objects with the failed round's names may
+//! already exist.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -17,27 +18,28 @@ use crate::plan::{self, DataDirChangeSet, FileRangeToUpload, UploadRoundLimits};
 use crate::protocol::{ObjectStoreOperations, WriterEpochClaim};
 use crate::table::{DataDirManifest, DataDirManifestEdit, FileId, UploadedFileChunk};
 
-/// How many bytes of chunks are in memory at most, and how many chunks.
-const UPLOADED_AT_ONCE: (u64, u64) = (64 << 20, 64);
+/// The maximum total size and number of chunks that are buffered for concurrent upload.
+const CONCURRENT_UPLOAD_LIMITS: (u64, u64) = (64 << 20, 64);
 
-/// Returns bytes of a file that has grown.
+/// A callback that reads a byte range from a file that has grown.
 pub(crate) type FileRangeReader<'a> = &'a (dyn Fn(FileId, Range<u64>) -> Result<Bytes, BucketErrorKind> + Sync);
 
 /// Writes the journal of one epoch.
 #[derive(Debug)]
 pub(crate) struct JournalWriter {
     claim: WriterEpochClaim,
-    /// The state of the last confirmed round. Absent files are loaded by it.
+    /// The manifest as of the last confirmed round. It is also used to download files that are not cached.
     table: Arc<Mutex<DataDirManifest>>,
     limits: UploadRoundLimits,
-    /// The last checkpoint and the changes after it, with the bytes of files in those changes.
+    /// The last checkpoint and the journal objects after it. `journal_bytes` counts the file data in those later
+    /// objects.
     journal: Vec<JournalObjectName>,
     journal_bytes: u64,
     chunk_count: u64,
 }
 
 impl JournalWriter {
-    /// Creates the writer of an epoch, with the table that was loaded after its claim.
+    /// Creates the writer for a claimed epoch. `table` must have been loaded after the claim.
     pub(crate) fn new(
         claim: WriterEpochClaim,
         table: Arc<Mutex<DataDirManifest>>,
@@ -46,21 +48,21 @@ impl JournalWriter {
         JournalWriter { claim, table, limits, journal: Vec::new(), journal_bytes: 0, chunk_count: 0 }
     }
 
-    /// Stores what has changed. Returns when the round is confirmed, with the objects that it has made unnecessary.
+    /// Uploads a change set, and waits until the round is confirmed. Returns the objects that the round made obsolete.
     pub(crate) async fn round(
         &mut self,
         objects: &dyn ObjectStoreOperations,
-        noted: DataDirChangeSet,
+        change_set: DataDirChangeSet,
         read: FileRangeReader<'_>,
     ) -> Result<Vec<ObjectName>, BucketErrorKind> {
-        let (is_checkpoint, pieces) = self.plan(&noted);
+        let (is_checkpoint, pieces) = self.plan(&change_set);
         let in_journal = bytes_in_journal(&pieces);
         let mut changes = self.upload(objects, pieces, read).await?;
-        changes.extend(noted.names.into_iter().map(|(name, entry)| DataDirManifestEdit::Name(name, entry)));
+        changes.extend(change_set.names.into_iter().map(|(name, entry)| DataDirManifestEdit::Name(name, entry)));
 
         let number = self.journal.last().map_or(0, |last| last.number + 1);
         let name = JournalObjectName { epoch: self.claim.epoch, number, is_checkpoint };
-        objects.put(ObjectName::Journal(name), self.encode(name, noted.is_last, &changes)).await?;
+        objects.put(ObjectName::Journal(name), self.encode(name, change_set.is_last, &changes)).await?;
         self.claim.check_next(objects).await?;
 
         let chunks = self.table.lock().apply(&changes, is_checkpoint);
@@ -74,17 +76,17 @@ impl JournalWriter {
         Ok(garbage)
     }
 
-    /// Returns whether the next round is a checkpoint, and its pieces.
-    fn plan(&self, noted: &DataDirChangeSet) -> (bool, Vec<FileRangeToUpload>) {
+    /// Returns whether the next round is a checkpoint, and the ranges that it uploads.
+    fn plan(&self, change_set: &DataDirChangeSet) -> (bool, Vec<FileRangeToUpload>) {
         let table = self.table.lock();
-        let pieces = plan::pieces(&table, noted, false, &self.limits);
+        let pieces = plan::pieces(&table, change_set, false, &self.limits);
         let is_checkpoint = self.journal.is_empty()
             || self.journal.len() >= self.limits.journal_objects
             || self.journal_bytes + bytes_in_journal(&pieces) >= self.limits.journal_bytes;
-        if is_checkpoint { (true, plan::pieces(&table, noted, true, &self.limits)) } else { (false, pieces) }
+        if is_checkpoint { (true, plan::pieces(&table, change_set, true, &self.limits)) } else { (false, pieces) }
     }
 
-    /// Uploads the pieces that are chunks, and returns the changes for all pieces.
+    /// Uploads the ranges that become chunks, and returns the manifest edits for all ranges.
     async fn upload(
         &mut self,
         objects: &dyn ObjectStoreOperations,
@@ -92,7 +94,7 @@ impl JournalWriter {
         read: FileRangeReader<'_>,
     ) -> Result<Vec<DataDirManifestEdit>, BucketErrorKind> {
         let largest = pieces.iter().map(FileRangeToUpload::len).max().unwrap_or(0);
-        let at_once = (UPLOADED_AT_ONCE.0 / largest.max(1)).clamp(1, UPLOADED_AT_ONCE.1);
+        let concurrency = (CONCURRENT_UPLOAD_LIMITS.0 / largest.max(1)).clamp(1, CONCURRENT_UPLOAD_LIMITS.1);
         let mut named = Vec::with_capacity(pieces.len());
         for piece in pieces {
             let chunk = piece.is_chunk.then_some(ChunkObjectName { epoch: self.claim.epoch, number: self.chunk_count });
@@ -107,10 +109,11 @@ impl JournalWriter {
             objects.put(ObjectName::Chunk(name), bytes).await?;
             Ok(DataDirManifestEdit::Chunk(piece.file, piece.modified, chunk))
         };
-        stream::iter(named).map(store).buffered(at_once as usize).try_collect().await
+        stream::iter(named).map(store).buffered(concurrency as usize).try_collect().await
     }
 
-    /// Returns the bytes of a piece. Those that the table has are taken from there, because their file may be absent.
+    /// Returns the bytes of a range. Reads them from the manifest's tail if possible, because the file may not be
+    /// cached.
     fn bytes_of(&self, piece: &FileRangeToUpload, read: FileRangeReader<'_>) -> Result<Bytes, BucketErrorKind> {
         if let Some(file) = self.table.lock().files.get(&piece.file).filter(|file| piece.bytes.end <= file.len) {
             let start = (piece.bytes.start - file.chunked) as usize;

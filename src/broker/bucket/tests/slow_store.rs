@@ -1,6 +1,7 @@
-//! A store whose requests take effect, and are answered, only when a simulation says so.
+//! A simulated object store whose requests execute and complete only when the simulation advances them.
 //!
-//! A request may take effect again much later, as a repeated one does whose first attempt was only slow. A list takes many steps.
+//! A write may execute a second time much later, like a slow first attempt that arrives after its retry. A listing
+//! takes one step per object.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
@@ -14,7 +15,7 @@ use tokio::sync::oneshot;
 use crate::names::ObjectName;
 use crate::protocol::{ObjectStoreFuture, ObjectStoreOperations};
 
-/// Random numbers by a seed.
+/// A seeded random number generator.
 #[derive(Debug)]
 pub(super) struct Dice(pub(super) u64);
 
@@ -35,36 +36,36 @@ pub(super) enum Request {
     Put(ObjectName, Bytes),
     Create(ObjectName, Bytes),
     Delete(ObjectName),
-    /// The folder, the objects that it has looked for, and those that it has found.
+    /// An ordered listing: the prefix, the objects visited so far, and the results.
     List(&'static str, BTreeSet<ObjectName>, Vec<(ObjectName, u64)>),
-    /// A list in no order may miss all objects but those that existed at its start.
+    /// An unordered listing: the objects left to visit, and the results. It misses objects created after it started.
     ListOf(Vec<ObjectName>, Vec<(ObjectName, u64)>),
 }
 
 #[derive(Debug)]
-enum Answer {
+enum Response {
     Done(bool),
     Bytes(Option<Bytes>),
     Listed(Vec<(ObjectName, u64)>),
 }
 
-/// A request on its way.
+/// A request in flight.
 #[derive(Debug)]
-pub(super) struct Flight {
-    /// The actor that waits for it; `None` for the late copy of a request.
+pub(super) struct InFlightRequest {
+    /// The actor waiting for the response, or `None` for a delayed duplicate.
     pub(super) actor: Option<usize>,
-    /// For how many steps it is held up.
+    /// The number of steps before the request may advance.
     pub(super) delay: usize,
     request: Request,
-    sender: Option<oneshot::Sender<Answer>>,
+    sender: Option<oneshot::Sender<Response>>,
 }
 
 #[derive(Debug)]
 pub(super) struct SlowStore {
     pub(super) objects: BTreeMap<ObjectName, Bytes>,
-    pub(super) flights: Vec<Flight>,
+    pub(super) flights: Vec<InFlightRequest>,
     pub(super) dice: Dice,
-    /// With lists in no order, a checkpoint is not written again late: see `protocol`.
+    /// If listings are unordered, checkpoint writes are never duplicated, as `protocol` requires.
     has_ordered_lists: bool,
 }
 
@@ -74,19 +75,19 @@ impl SlowStore {
         SlowStore { objects: BTreeMap::new(), flights: Vec::new(), dice: Dice(seed), has_ordered_lists }
     }
 
-    /// Lets a request go on by one step. Returns whether it may have changed the store.
+    /// Advances a request by one step. Returns whether it may have changed the store.
     pub(super) fn advance(&mut self, index: usize) -> bool {
-        let Flight { actor, request, sender, .. } = self.flights.swap_remove(index);
+        let InFlightRequest { actor, request, sender, .. } = self.flights.swap_remove(index);
         let is_write = matches!(request, Request::Put(..) | Request::Create(..) | Request::Delete(_));
         let may_repeat =
             self.has_ordered_lists || !matches!(request, Request::Put(object, _) if object.is_checkpoint());
         if is_write && may_repeat && self.dice.one_in(6) {
-            self.flights.push(Flight { actor: None, delay: 0, request: request.clone(), sender: None });
+            self.flights.push(InFlightRequest { actor: None, delay: 0, request: request.clone(), sender: None });
         }
         let delay = self.delay();
         match self.apply(request) {
-            Ok(answer) => drop(sender.map(|sender| sender.send(answer))),
-            Err(request) => self.flights.push(Flight { actor, delay, request, sender }),
+            Ok(response) => drop(sender.map(|sender| sender.send(response))),
+            Err(request) => self.flights.push(InFlightRequest { actor, delay, request, sender }),
         }
         is_write
     }
@@ -95,33 +96,33 @@ impl SlowStore {
         if self.dice.one_in(6) { self.dice.below(60) } else { 0 }
     }
 
-    /// Returns the answer, or what is left of the request.
-    fn apply(&mut self, request: Request) -> Result<Answer, Request> {
+    /// Executes one step of a request. Returns the response, or the unfinished request as `Err`.
+    fn apply(&mut self, request: Request) -> Result<Response, Request> {
         match request {
-            Request::Get(object) => Ok(Answer::Bytes(self.objects.get(&object).cloned())),
-            Request::Put(object, bytes) => Ok(Answer::Done(self.objects.insert(object, bytes).is_none())),
-            // A conflict with another request creates nothing.
+            Request::Get(object) => Ok(Response::Bytes(self.objects.get(&object).cloned())),
+            Request::Put(object, bytes) => Ok(Response::Done(self.objects.insert(object, bytes).is_none())),
+            // A conflict with a concurrent request can fail the write without creating the object.
             Request::Create(object, _) if self.objects.contains_key(&object) || self.dice.one_in(8) => {
-                Ok(Answer::Done(false))
+                Ok(Response::Done(false))
             }
             Request::Create(object, bytes) => {
                 self.objects.insert(object, bytes);
-                // If the answer is lost, the next attempt is refused.
-                Ok(Answer::Done(!self.dice.one_in(4)))
+                // Simulate a lost response: the retry finds the object and reports a conflict.
+                Ok(Response::Done(!self.dice.one_in(4)))
             }
-            Request::Delete(object) => Ok(Answer::Done(self.objects.remove(&object).is_some())),
-            Request::List(folder, seen, found) if !self.has_ordered_lists && seen.is_empty() => {
-                Err(Request::ListOf(self.after(folder, None).collect(), found))
+            Request::Delete(object) => Ok(Response::Done(self.objects.remove(&object).is_some())),
+            Request::List(prefix, seen, found) if !self.has_ordered_lists && seen.is_empty() => {
+                Err(Request::ListOf(self.after(prefix, None).collect(), found))
             }
-            Request::List(folder, mut seen, mut found) => {
-                let Some(next) = self.after(folder, seen.last().copied()).next() else {
-                    return Ok(Answer::Listed(found));
+            Request::List(prefix, mut seen, mut found) => {
+                let Some(next) = self.after(prefix, seen.last().copied()).next() else {
+                    return Ok(Response::Listed(found));
                 };
                 seen.insert(next);
                 found.push((next, 0));
-                Err(Request::List(folder, seen, found))
+                Err(Request::List(prefix, seen, found))
             }
-            Request::ListOf(left, found) if left.is_empty() => Ok(Answer::Listed(found)),
+            Request::ListOf(left, found) if left.is_empty() => Ok(Response::Listed(found)),
             Request::ListOf(mut left, mut found) => {
                 let next = left.swap_remove(self.dice.below(left.len()));
                 found.extend(self.objects.contains_key(&next).then_some((next, 0)));
@@ -130,55 +131,55 @@ impl SlowStore {
         }
     }
 
-    /// Returns the objects in a folder after one.
-    fn after(&self, folder: &'static str, last: Option<ObjectName>) -> impl Iterator<Item = ObjectName> {
+    /// Returns the objects under `prefix` that sort after `last`.
+    fn after(&self, prefix: &'static str, last: Option<ObjectName>) -> impl Iterator<Item = ObjectName> {
         let later = self.objects.range((last.map_or(Bound::Unbounded, Bound::Excluded), Bound::Unbounded));
-        later.map(|(object, _)| *object).filter(move |object| is_in(*object, folder))
+        later.map(|(object, _)| *object).filter(move |object| is_in(*object, prefix))
     }
 }
 
-fn is_in(object: ObjectName, folder: &str) -> bool {
-    matches!((object, folder), (ObjectName::Journal(_), "journal") | (ObjectName::Chunk(_), "chunks"))
+fn is_in(object: ObjectName, prefix: &str) -> bool {
+    matches!((object, prefix), (ObjectName::Journal(_), "journal") | (ObjectName::Chunk(_), "chunks"))
 }
 
-/// The requests of one actor.
+/// One actor's connection to the store.
 #[derive(Clone)]
 pub(super) struct Line {
     pub(super) store: Arc<Mutex<SlowStore>>,
-    /// `None` if each request is answered at once, from the objects as they are.
+    /// `None` to answer reads immediately from the store's current state.
     pub(super) actor: Option<usize>,
 }
 
 impl Line {
-    /// Sends a request, which has its effect even if nothing waits for the answer.
+    /// Sends a request without waiting for the response. The request still takes effect.
     pub(super) fn post(&self, request: Request) {
         drop(self.send(request));
     }
 
-    fn send(&self, request: Request) -> oneshot::Receiver<Answer> {
+    fn send(&self, request: Request) -> oneshot::Receiver<Response> {
         let (sender, receiver) = oneshot::channel();
         let mut store = self.store.lock();
         match (self.actor, request) {
-            (None, Request::Get(object)) => drop(sender.send(Answer::Bytes(store.objects.get(&object).cloned()))),
+            (None, Request::Get(object)) => drop(sender.send(Response::Bytes(store.objects.get(&object).cloned()))),
             (None, Request::List(folder, ..)) => {
-                drop(sender.send(Answer::Listed(store.after(folder, None).map(|object| (object, 0)).collect())));
+                drop(sender.send(Response::Listed(store.after(folder, None).map(|object| (object, 0)).collect())));
             }
             (actor, request) => {
                 let delay = store.delay();
-                store.flights.push(Flight { actor, delay, request, sender: Some(sender) });
+                store.flights.push(InFlightRequest { actor, delay, request, sender: Some(sender) });
             }
         }
         receiver
     }
 
-    fn ask<T: 'static>(&self, request: Request, read: fn(Answer) -> Option<T>) -> ObjectStoreFuture<'_, T> {
+    fn ask<T: 'static>(&self, request: Request, read: fn(Response) -> Option<T>) -> ObjectStoreFuture<'_, T> {
         self.send(request).map(move |answer| Ok(read(answer.unwrap()).unwrap())).boxed()
     }
 }
 
 impl ObjectStoreOperations for Line {
     fn get(&self, object: ObjectName, _len: u64) -> ObjectStoreFuture<'_, Option<Bytes>> {
-        self.ask(Request::Get(object), |answer| if let Answer::Bytes(bytes) = answer { Some(bytes) } else { None })
+        self.ask(Request::Get(object), |answer| if let Response::Bytes(bytes) = answer { Some(bytes) } else { None })
     }
 
     fn put(&self, object: ObjectName, bytes: Bytes) -> ObjectStoreFuture<'_, ()> {
@@ -186,12 +187,12 @@ impl ObjectStoreOperations for Line {
     }
 
     fn create(&self, object: ObjectName, bytes: Bytes) -> ObjectStoreFuture<'_, bool> {
-        self.ask(Request::Create(object, bytes), |answer| Some(matches!(answer, Answer::Done(true))))
+        self.ask(Request::Create(object, bytes), |answer| Some(matches!(answer, Response::Done(true))))
     }
 
     fn list(&self, folder: &'static str) -> ObjectStoreFuture<'_, Vec<(ObjectName, u64)>> {
         let request = Request::List(folder, BTreeSet::new(), Vec::new());
-        self.ask(request, |answer| if let Answer::Listed(found) = answer { Some(found) } else { None })
+        self.ask(request, |answer| if let Response::Listed(found) = answer { Some(found) } else { None })
     }
 
     fn any_object(&self) -> ObjectStoreFuture<'_, Option<String>> {

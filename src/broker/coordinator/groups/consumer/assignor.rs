@@ -13,10 +13,11 @@ use strandline_common::ids::Uuid;
 
 use super::PartitionsByTopic;
 
-/// The rounds in which `uniform` moves partitions, if members subscribe to different topics.
+/// The maximum number of balancing passes in `uniform`. Several passes may be needed if members subscribe to different
+/// topics.
 const ROUNDS: usize = 16;
 
-/// An assignor of the broker.
+/// A server-side partition assignor.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ServerSideAssignor {
     /// `uniform`
@@ -25,14 +26,14 @@ pub enum ServerSideAssignor {
     Range,
 }
 
-/// A member for an assignor.
+/// An assignor's input for one member.
 #[derive(Debug, Clone, Default)]
 pub struct ConsumerAssignorMember {
-    /// Its `group.instance.id`, if it is a static member.
+    /// The `group.instance.id` of a static member.
     pub instance_id: Option<String>,
-    /// The topics that it subscribes to.
+    /// The IDs of the subscribed topics.
     pub topics: BTreeSet<Uuid>,
-    /// Its target assignment so far.
+    /// The member's previous target assignment.
     pub owned: PartitionsByTopic,
 }
 
@@ -46,7 +47,7 @@ impl ServerSideAssignor {
         }
     }
 
-    /// Returns its name.
+    /// Returns the assignor's name.
     pub fn name(self) -> &'static str {
         match self {
             ServerSideAssignor::Uniform => "uniform",
@@ -54,7 +55,7 @@ impl ServerSideAssignor {
         }
     }
 
-    /// Assigns the partitions of all topics, which are given with their number of partitions.
+    /// Assigns all partitions to members. `topics` maps each topic ID to its partition count.
     pub fn assign(
         self,
         members: &BTreeMap<String, ConsumerAssignorMember>,
@@ -74,7 +75,7 @@ fn range(
     let mut assigned: BTreeMap<String, PartitionsByTopic> =
         members.keys().map(|id| (id.clone(), PartitionsByTopic::new())).collect();
     let mut order: Vec<(&String, &ConsumerAssignorMember)> = members.iter().collect();
-    // Static members come first, so that their partitions do not depend on member ids, which change with each restart.
+    // Static members sort first, so that their partitions do not depend on member IDs, which change on every restart.
     order.sort_by_key(|(id, member)| (member.instance_id.is_none(), member.instance_id.clone(), (*id).clone()));
     for (topic, count) in topics {
         let subscribers: Vec<&String> =
@@ -83,9 +84,9 @@ fn range(
         if members == 0 {
             continue;
         }
-        let (each, more, mut next) = (count / members, count % members, 0);
+        let (per_member, remainder, mut next) = (count / members, count % members, 0);
         for (index, id) in (0..).zip(subscribers) {
-            let end = next + each + i32::from(index < more);
+            let end = next + per_member + i32::from(index < remainder);
             if let Some(partitions) = assigned.get_mut(id).filter(|_| end > next) {
                 partitions.insert(*topic, (next..end).collect());
             }
@@ -95,7 +96,7 @@ fn range(
     assigned
 }
 
-/// The members in the order of their number of partitions.
+/// An assignment under construction, with each member's partition count.
 struct MembersByPartitionCount<'a> {
     assigned: BTreeMap<&'a str, PartitionsByTopic>,
     loads: BTreeMap<&'a str, usize>,
@@ -111,7 +112,7 @@ impl<'a> MembersByPartitionCount<'a> {
         *self.loads.entry(member).or_default() += 1;
     }
 
-    /// Takes one partition of a topic from a member.
+    /// Removes one partition of `topic` from a member's assignment.
     fn take(&mut self, member: &'a str, topic: Uuid) -> Option<i32> {
         let topics = self.assigned.get_mut(member)?;
         let partition = topics.get_mut(&topic)?.pop_last()?;
@@ -150,7 +151,7 @@ fn uniform(
     };
     let mut order: Vec<(Uuid, Vec<&str>)> = topics.keys().map(|topic| (*topic, subscribers(topic))).collect();
     order.retain(|(_, subscribers)| !subscribers.is_empty());
-    // Topics with many partitions for each subscriber come first, so that the others can even out the differences.
+    // Assign topics with many partitions per subscriber first, so that the smaller topics can even out the imbalance.
     order.sort_by_key(|(topic, subscribers)| {
         let count = usize::try_from(topics[topic]).unwrap_or(0);
         std::cmp::Reverse(count * members.len() / subscribers.len())
@@ -166,15 +167,15 @@ fn uniform(
         let mut has_moved = false;
         for (topic, subscribers) in &order {
             loop {
-                let fewest = subscribers.iter().copied().min_by_key(|id| loads.load(id));
+                let least_loaded = subscribers.iter().copied().min_by_key(|id| loads.load(id));
                 let owners = subscribers.iter().copied().filter(|id| loads.owns(id, *topic));
-                let most = owners.max_by_key(|id| loads.load(id));
-                let (Some(fewest), Some(most)) = (fewest, most) else { break };
-                if loads.load(most) <= loads.load(fewest) + 1 {
+                let most_loaded = owners.max_by_key(|id| loads.load(id));
+                let (Some(least_loaded), Some(most_loaded)) = (least_loaded, most_loaded) else { break };
+                if loads.load(most_loaded) <= loads.load(least_loaded) + 1 {
                     break;
                 }
-                let Some(partition) = loads.take(most, *topic) else { break };
-                loads.give(fewest, *topic, partition);
+                let Some(partition) = loads.take(most_loaded, *topic) else { break };
+                loads.give(least_loaded, *topic, partition);
                 has_moved = true;
             }
         }
@@ -207,9 +208,9 @@ mod tests {
     }
 
     #[test]
-    fn range_assigns_runs_of_neighbours_and_static_members_come_first() {
-        let fixed = ConsumerAssignorMember { instance_id: Some("i".to_owned()), ..member(&[A, B]) };
-        let members = named(&[("a", member(&[A, B])), ("z", fixed)]);
+    fn range_assigns_contiguous_partitions_with_static_members_first() {
+        let static_member = ConsumerAssignorMember { instance_id: Some("i".to_owned()), ..member(&[A, B]) };
+        let members = named(&[("a", member(&[A, B])), ("z", static_member)]);
         let assigned = ServerSideAssignor::Range.assign(&members, &BTreeMap::from([(A, 3), (B, 3)]));
         let expected = |run: &[i32]| BTreeMap::from([A, B].map(|topic| (topic, run.iter().copied().collect())));
         assert_eq!(assigned["z"], expected(&[0, 1]));
@@ -217,7 +218,7 @@ mod tests {
     }
 
     #[test]
-    fn uniform_moves_only_what_a_new_member_needs() {
+    fn uniform_moves_only_the_partitions_a_new_member_needs() {
         let mut members = named(&[("a", member(&[A])), ("b", member(&[A]))]);
         let topics = BTreeMap::from([(A, 6)]);
         let before = ServerSideAssignor::Uniform.assign(&members, &topics);
@@ -234,7 +235,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn every_partition_has_one_subscriber_and_equal_members_get_equal_numbers(
+        fn assignors_assign_each_partition_once_and_uniform_is_balanced(
             sizes in prop::collection::vec(0..20i32, 1..4),
             subscriptions in prop::collection::vec(any::<u8>(), 1..7),
             uniform in any::<bool>(),

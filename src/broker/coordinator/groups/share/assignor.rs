@@ -1,8 +1,9 @@
-//! The assignor of share groups, `simple`. Every member reads all partitions, so that none waits for a member that is busy with
-//! a slow record.
+//! The `simple` assignor for share groups. Normally every member is assigned every partition, so that no partition
+//! waits for a member that is busy with a slow record.
 //!
-//! If there are very many partitions, each member reads only some: every partition has the same number of members, and every
-//! member about as many partitions. What fits stays. If members subscribe to different topics, each topic is assigned by itself.
+//! With very many partitions, each member is assigned a subset: every partition gets the same number of members, and
+//! every member gets about the same number of partitions. Existing assignments are kept where possible. If members
+//! subscribe to different topics, each topic is assigned separately.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,18 +11,18 @@ use strandline_common::ids::Uuid;
 
 use crate::groups::consumer::PartitionsByTopic;
 
-/// Kafka's name for it.
+/// Kafka's name for this assignor.
 pub const NAME: &str = "simple";
 
-/// The most partitions of a member, unless a partition would have no member then.
-const MOST: usize = 100;
+/// The maximum number of partitions per member, unless more are needed to cover every partition.
+const MAX_PARTITIONS_PER_MEMBER: usize = 100;
 
-/// A member for the assignor.
+/// The assignor's input for one member.
 #[derive(Debug, Clone, Default)]
 pub struct ShareAssignorMember {
-    /// The topics that it subscribes to.
+    /// The IDs of the subscribed topics.
     pub topics: BTreeSet<Uuid>,
-    /// Its target assignment so far.
+    /// The member's previous target assignment.
     pub owned: PartitionsByTopic,
 }
 
@@ -30,11 +31,11 @@ pub fn assign(
     members: &BTreeMap<String, ShareAssignorMember>,
     partitions: &PartitionsByTopic,
 ) -> BTreeMap<String, PartitionsByTopic> {
-    assign_up_to(MOST, members, partitions)
+    assign_up_to(MAX_PARTITIONS_PER_MEMBER, members, partitions)
 }
 
 fn assign_up_to(
-    most: usize,
+    max_per_member: usize,
     members: &BTreeMap<String, ShareAssignorMember>,
     partitions: &PartitionsByTopic,
 ) -> BTreeMap<String, PartitionsByTopic> {
@@ -52,7 +53,7 @@ fn assign_up_to(
         // All topics of a pool have the same subscribers.
         let readers: Vec<(&String, &ShareAssignorMember)> =
             members.iter().filter(|(_, member)| member.topics.contains(topic)).collect();
-        for (id, (topic, partition)) in share_out(most, &readers, &pool) {
+        for (id, (topic, partition)) in assign_pool(max_per_member, &readers, &pool) {
             assigned.entry(id.clone()).or_default().entry(topic).or_default().insert(partition);
         }
     }
@@ -63,29 +64,31 @@ fn flat<'a>(topics: impl Iterator<Item = (&'a Uuid, &'a BTreeSet<i32>)>) -> Vec<
     topics.flat_map(|(topic, partitions)| partitions.iter().map(|partition| (*topic, *partition))).collect()
 }
 
-fn share_out<'a>(
-    most: usize,
+fn assign_pool<'a>(
+    max_per_member: usize,
     readers: &[(&'a String, &ShareAssignorMember)],
     pool: &[(Uuid, i32)],
 ) -> Vec<(&'a String, (Uuid, i32))> {
     if readers.is_empty() || pool.is_empty() {
         return Vec::new();
     }
-    let members_each = (readers.len() * most / pool.len()).min(readers.len()).max(readers.len().div_ceil(pool.len()));
-    let places = pool.len() * members_each;
-    let (fewest, with_one_more) = (places / readers.len(), places % readers.len());
+    let members_each =
+        (readers.len() * max_per_member / pool.len()).min(readers.len()).max(readers.len().div_ceil(pool.len()));
+    let slots = pool.len() * members_each;
+    let (base_quota, with_one_more) = (slots / readers.len(), slots % readers.len());
     let mut users: BTreeMap<(Uuid, i32), usize> = pool.iter().map(|partition| (*partition, 0)).collect();
     let mut held: Vec<BTreeSet<(Uuid, i32)>> = vec![BTreeSet::new(); readers.len()];
-    // Members keep what they have, up to their part. Some of them may have one more.
-    let mut left = with_one_more;
+    // Members keep their partitions up to their quota. The first `with_one_more` members to exceed it may keep one
+    // extra.
+    let mut extra_slots = with_one_more;
     for (held, (_, reader)) in held.iter_mut().zip(readers) {
         for partition in flat(reader.owned.iter()) {
             let Some(users) = users.get_mut(&partition).filter(|users| **users < members_each) else { continue };
-            if held.len() >= fewest && (held.len() > fewest || left == 0) {
+            if held.len() >= base_quota && (held.len() > base_quota || extra_slots == 0) {
                 continue;
             }
-            if held.len() == fewest {
-                left -= 1;
+            if held.len() == base_quota {
+                extra_slots -= 1;
             }
             held.insert(partition);
             *users += 1;
@@ -93,14 +96,15 @@ fn share_out<'a>(
     }
     for (partition, users) in &users {
         for _ in *users..members_each {
-            // The member with the fewest partitions that does not have this one.
+            // Pick the least loaded member that does not already have this partition.
             let next = held.iter_mut().filter(|held| !held.contains(partition)).min_by_key(|held| held.len());
             if let Some(held) = next {
                 held.insert(*partition);
             }
         }
     }
-    // A partition with several open places went to several members, so that the parts may be uneven.
+    // The result may still be uneven, because a member cannot take the same partition twice. Move partitions to balance
+    // it.
     let largest = |held: &[BTreeSet<(Uuid, i32)>]| (0..held.len()).max_by_key(|index| held[*index].len());
     let smallest = |held: &[BTreeSet<(Uuid, i32)>]| (0..held.len()).min_by_key(|index| held[*index].len());
     while let (Some(from), Some(to)) = (largest(&held), smallest(&held))
@@ -110,11 +114,11 @@ fn share_out<'a>(
         held[from].remove(&partition);
         held[to].insert(partition);
     }
-    let of_member = |((id, _), held): (&(&'a String, &ShareAssignorMember), BTreeSet<(Uuid, i32)>)| {
+    let member_pairs = |((id, _), held): (&(&'a String, &ShareAssignorMember), BTreeSet<(Uuid, i32)>)| {
         let id = *id;
         held.into_iter().map(move |partition| (id, partition)).collect::<Vec<_>>()
     };
-    readers.iter().zip(held).flat_map(of_member).collect()
+    readers.iter().zip(held).flat_map(member_pairs).collect()
 }
 
 #[cfg(test)]
@@ -140,13 +144,13 @@ mod tests {
             steps in proptest::collection::vec((1..30_usize, 1..20_i32, 0..20_usize), 1..6),
         ) {
             let mut owned = BTreeMap::new();
-            for (members, partitions, most) in steps {
+            for (members, partitions, max_per_member) in steps {
                 let pool = BTreeMap::from([(TOPIC, (0..partitions).collect::<BTreeSet<i32>>())]);
-                let assigned = assign_up_to(most, &readers(members, &owned), &pool);
+                let assigned = assign_up_to(max_per_member, &readers(members, &owned), &pool);
                 let sizes: Vec<usize> =
                     assigned.values().map(|topics| topics.get(&TOPIC).map_or(0, BTreeSet::len)).collect();
                 let count = pool[&TOPIC].len();
-                let each = members.div_ceil(count).max(members.min(members * most / count));
+                let each = members.div_ceil(count).max(members.min(members * max_per_member / count));
                 prop_assert!(sizes.iter().max().unwrap() - sizes.iter().min().unwrap() <= 1, "{:?}", sizes);
                 for partition in 0..partitions {
                     let users = assigned.values().filter(|topics| topics[&TOPIC].contains(&partition)).count();

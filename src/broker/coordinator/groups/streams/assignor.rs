@@ -1,4 +1,4 @@
-//! Which member runs which task: Kafka's sticky assignor.
+//! Kafka's sticky task assignor for streams groups.
 //!
 //! ```text
 //! 1  an active task stays with its member, if that has room
@@ -6,7 +6,8 @@
 //! 3  else to the process with the fewest tasks for each of its threads, and there to the thread with the fewest
 //! 4  standby tasks follow the same order, but never to a process that has the task already
 //! ```
-//! Room is an equal share of the tasks. A share that does not come out even is computed again for the rest when a member is full.
+//! A member's quota is an equal share of the tasks, rounded up. Whenever a member reaches it, the quota is recomputed
+//! for the remaining members.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -14,57 +15,59 @@ use std::sync::Arc;
 
 use super::tasks::{StreamsTaskAssignment, StreamsTaskId};
 
-/// A member, as the assignor sees it.
+/// The assignor's input for one member.
 #[derive(Debug, Clone, Default)]
 pub struct StreamsAssignorMember {
-    /// Its process.
+    /// The ID of the member's process.
     pub process: String,
-    /// The tasks that it should have had before.
+    /// The member's previous target assignment.
     pub owned: StreamsTaskAssignment,
-    /// The state that it has, also of tasks that it does not run: a sum of offsets.
+    /// The sum of the restored changelog offsets for each task with local state, including tasks that the member does
+    /// not run.
     pub restored: BTreeMap<StreamsTaskId, i64>,
 }
 
-/// Distributes the tasks of each subtopology. Only `stateful` ones get standby tasks.
+/// Assigns the tasks of each subtopology to members. Only `stateful` subtopologies get standby tasks.
 pub fn assign(
     members: &BTreeMap<String, StreamsAssignorMember>,
     subtopologies: &BTreeMap<Arc<str>, i32>,
     stateful: &BTreeSet<Arc<str>>,
     standbys: usize,
 ) -> BTreeMap<String, StreamsTaskAssignment> {
-    let of_one = |(subtopology, count): (&Arc<str>, &i32)| {
+    let subtopology_tasks = |(subtopology, count): (&Arc<str>, &i32)| {
         let subtopology = subtopology.clone();
         (0..*count).map(move |partition| StreamsTaskId { subtopology: subtopology.clone(), partition })
     };
-    let mut tasks: Vec<StreamsTaskId> = subtopologies.iter().flat_map(of_one).collect();
+    let mut tasks: Vec<StreamsTaskId> = subtopologies.iter().flat_map(subtopology_tasks).collect();
     tasks.sort_by(|one, other| (one.partition, &one.subtopology).cmp(&(other.partition, &other.subtopology)));
     if members.is_empty() {
         return BTreeMap::new();
     }
-    let mut work = TaskAssignmentBuilder::new(members);
+    let mut builder = TaskAssignmentBuilder::new(members);
 
-    work.share = StreamsTaskQuota::new(tasks.len(), members.len());
-    let left = tasks.iter().filter(|task| !work.keep(task)).collect::<Vec<_>>();
-    let mut left: Vec<&StreamsTaskId> = left.into_iter().filter(|task| !work.give_by_state(task, true)).collect();
-    left.sort();
-    left.into_iter().for_each(|task| work.give_idlest(task, true));
+    builder.share = StreamsTaskQuota::new(tasks.len(), members.len());
+    let unassigned = tasks.iter().filter(|task| !builder.keep(task)).collect::<Vec<_>>();
+    let mut unassigned: Vec<&StreamsTaskId> =
+        unassigned.into_iter().filter(|task| !builder.assign_by_local_state(task, true)).collect();
+    unassigned.sort();
+    unassigned.into_iter().for_each(|task| builder.assign_to_least_loaded(task, true));
 
-    let copied = tasks.iter().rev().filter(|task| stateful.contains(&task.subtopology));
-    let copied: Vec<&StreamsTaskId> = copied.collect();
-    // Active tasks count too.
-    work.share = StreamsTaskQuota::new(tasks.len() + copied.len() * standbys, members.len());
-    work.share.fill(work.members.values().map(|member| member.count()));
-    for task in copied {
+    let stateful_tasks = tasks.iter().rev().filter(|task| stateful.contains(&task.subtopology));
+    let stateful_tasks: Vec<&StreamsTaskId> = stateful_tasks.collect();
+    // The standby quota includes the active tasks.
+    builder.share = StreamsTaskQuota::new(tasks.len() + stateful_tasks.len() * standbys, members.len());
+    builder.share.fill(builder.members.values().map(|member| member.count()));
+    for task in stateful_tasks {
         for _ in 0..standbys {
-            if !work.back_to_owner(task) && !work.give_by_state(task, false) {
-                work.give_idlest(task, false);
+            if !builder.assign_standby_to_owner(task) && !builder.assign_by_local_state(task, false) {
+                builder.assign_to_least_loaded(task, false);
             }
         }
     }
-    work.members.into_iter().map(|(id, member)| (id.to_owned(), member.tasks)).collect()
+    builder.members.into_iter().map(|(id, member)| (id.to_owned(), member.tasks)).collect()
 }
 
-/// How many tasks each member gets.
+/// The per-member task quota, computed from the remaining tasks and the members that are not yet full.
 #[derive(Debug, Default)]
 struct StreamsTaskQuota {
     tasks: usize,
@@ -77,7 +80,7 @@ impl StreamsTaskQuota {
         StreamsTaskQuota { tasks, members, each: tasks.div_ceil(members.max(1)) }
     }
 
-    /// Notes that a member has `count` tasks.
+    /// Recomputes the quota for the other members if a member with `count` tasks has just reached it.
     fn reached(&mut self, count: usize) {
         if count == self.each && self.members > 0 {
             (self.tasks, self.members) = (self.tasks.saturating_sub(count), self.members - 1);
@@ -111,9 +114,9 @@ impl StreamsMemberTasks<'_> {
 #[derive(Debug)]
 struct TaskAssignmentBuilder<'a> {
     members: BTreeMap<&'a str, StreamsMemberTasks<'a>>,
-    /// The former owner of each active task.
+    /// The previous owner of each active task.
     owners: BTreeMap<&'a StreamsTaskId, &'a str>,
-    /// The members with the state of a task, those with a standby task first, then by the amount of it.
+    /// The members that have local state for each task: previous standbys first, then by descending restored offset.
     states: BTreeMap<&'a StreamsTaskId, Vec<(bool, i64, &'a str)>>,
     share: StreamsTaskQuota,
 }
@@ -148,7 +151,7 @@ impl<'a> TaskAssignmentBuilder<'a> {
         }
     }
 
-    /// Returns how many tasks a process has for each of its threads, as a fraction.
+    /// Returns a process's load as a fraction: its number of tasks and its number of threads.
     fn load(&self, process: &str) -> (usize, usize) {
         let threads = self.members.values().filter(|member| member.process == process);
         threads.fold((0, 0), |(tasks, count), member| (tasks + member.count(), count + 1))
@@ -170,14 +173,15 @@ impl<'a> TaskAssignmentBuilder<'a> {
         self.members.get(id).is_some_and(|member| member.count() < self.share.each)
     }
 
-    /// Leaves an active task where it was.
+    /// Assigns an active task to its previous owner, if that member is below its quota. Returns whether it was
+    /// assigned.
     fn keep(&mut self, task: &StreamsTaskId) -> bool {
         let owner = self.owners.get(task).copied().filter(|owner| self.has_room(owner));
         owner.map(|owner| self.give(owner, task, true)).is_some()
     }
 
-    /// Gives the standby task to the member that ran the active one.
-    fn back_to_owner(&mut self, task: &StreamsTaskId) -> bool {
+    /// Assigns a standby task to the previous owner of the active task, if possible. Returns whether it was assigned.
+    fn assign_standby_to_owner(&mut self, task: &StreamsTaskId) -> bool {
         let owner = self.owners.get(task).copied().filter(|owner| self.has_room(owner));
         let owner = owner.filter(|owner| {
             let process = self.members.get(owner).map_or("", |member| member.process);
@@ -186,8 +190,8 @@ impl<'a> TaskAssignmentBuilder<'a> {
         owner.map(|owner| self.give(owner, task, false)).is_some()
     }
 
-    /// Gives a task to the least loaded member that has its state.
-    fn give_by_state(&mut self, task: &StreamsTaskId, is_active: bool) -> bool {
+    /// Assigns a task to the least loaded member that has local state for it. Returns whether it was assigned.
+    fn assign_by_local_state(&mut self, task: &StreamsTaskId, is_active: bool) -> bool {
         let mut best: Option<((usize, usize), usize, &str)> = None;
         for (_, _, id) in self.states.get(task).into_iter().flatten() {
             let Some(member) = self.members.get(id) else { continue };
@@ -195,7 +199,8 @@ impl<'a> TaskAssignmentBuilder<'a> {
                 continue;
             }
             let (load, count) = (self.load(member.process), member.count());
-            let is_better = best.is_none_or(|(known, least, _)| is_less(load, known) && count < least);
+            let is_better =
+                best.is_none_or(|(best_load, best_count, _)| is_less(load, best_load) && count < best_count);
             if is_better {
                 best = Some((load, count, id));
             }
@@ -204,17 +209,17 @@ impl<'a> TaskAssignmentBuilder<'a> {
         best.map(|id| self.give(id, task, is_active)).is_some()
     }
 
-    /// Gives a task to the least loaded member. A standby task may find no place.
-    fn give_idlest(&mut self, task: &StreamsTaskId, is_active: bool) {
+    /// Assigns a task to the least loaded member. A standby task is skipped if every process already has that task.
+    fn assign_to_least_loaded(&mut self, task: &StreamsTaskId, is_active: bool) {
         let processes: BTreeSet<&str> = self.members.values().map(|member| member.process).collect();
-        let mut least: Option<((usize, usize), &str)> = None;
+        let mut least_loaded: Option<((usize, usize), &str)> = None;
         for process in processes.into_iter().filter(|process| is_active || !self.process_has(process, task)) {
             let load = self.load(process);
-            if least.is_none_or(|(known, _)| is_less(load, known)) {
-                least = Some((load, process));
+            if least_loaded.is_none_or(|(known, _)| is_less(load, known)) {
+                least_loaded = Some((load, process));
             }
         }
-        let Some((_, process)) = least else {
+        let Some((_, process)) = least_loaded else {
             return tracing::warn!(
                 subtopology = &*task.subtopology,
                 partition = task.partition,
@@ -228,7 +233,7 @@ impl<'a> TaskAssignmentBuilder<'a> {
     }
 }
 
-/// Compares two fractions.
+/// Returns whether the first load, in tasks per thread, is lower than the second.
 fn is_less((tasks, threads): (usize, usize), (others, other_threads): (usize, usize)) -> bool {
     tasks * other_threads < others * threads
 }
@@ -267,7 +272,7 @@ mod tests {
     }
 
     #[test]
-    fn tasks_stay_and_a_new_member_gets_its_share() {
+    fn assignment_is_sticky_and_new_member_gets_its_quota() {
         let all = members(&[("a", member("p", &[0, 1, 2, 3])), ("b", member("q", &[]))]);
         let assigned = run(&all, 4, 0);
         assert_eq!((&*assigned["a"].0, &*assigned["b"].0), (&[0, 1][..], &[2, 3][..]));
@@ -277,7 +282,7 @@ mod tests {
     }
 
     #[test]
-    fn a_task_goes_where_its_state_is() {
+    fn task_is_assigned_to_the_member_with_its_local_state() {
         let mut restarted = member("q", &[]);
         restarted.restored = BTreeMap::from([(task(0), 500), (task(1), 500)]);
         let all = members(&[("a", member("p", &[])), ("b", restarted)]);
@@ -286,15 +291,15 @@ mod tests {
     }
 
     #[test]
-    fn a_process_never_has_a_task_twice() {
+    fn process_never_gets_the_same_task_twice() {
         let all = members(&[("a", member("p", &[])), ("b", member("p", &[])), ("c", member("q", &[]))]);
         let assigned = run(&all, 6, 2);
-        let of = |ids: &[&str]| -> Vec<i32> {
+        let tasks_of = |ids: &[&str]| -> Vec<i32> {
             let mut tasks: Vec<i32> =
                 ids.iter().flat_map(|id| assigned[*id].0.iter().chain(&assigned[*id].1)).copied().collect();
             tasks.sort_unstable();
             tasks
         };
-        assert_eq!((of(&["a", "b"]), of(&["c"])), ((0..6).collect(), (0..6).collect()));
+        assert_eq!((tasks_of(&["a", "b"]), tasks_of(&["c"])), ((0..6).collect(), (0..6).collect()));
     }
 }

@@ -1,4 +1,4 @@
-//! The step of one member towards its target assignment: first it gives tasks up, then it gets new ones.
+//! Reconciles a member with its target assignment: first revoke old tasks, then assign new ones.
 //!
 //! ```text
 //! 1  tasks that are not in the target must go. The member stays at its epoch, and gets nothing new
@@ -6,15 +6,16 @@
 //! 3  the member reaches the epoch of the target, and gets the new tasks that are free. If others still have some, each later
 //!    heartbeat tries again
 //! ```
-//! Two members never run the same active task. Two threads of one process never have the same task in any role, because they
-//! share the directory with its state. A thread may turn its own standby task into the active one, or the reverse, and keeps
-//! the state.
+//! Two members never run the same active task. Two threads of one process never hold the same task in any role, because
+//! they share its state directory. A thread may promote its own standby task to active, or demote an active task, and
+//! keeps the state.
 
 use super::group::{StreamsGroup, StreamsMember};
 use super::records::{StreamsMemberAssignment, StreamsMemberState};
 use super::tasks::{OwnedStreamsTasks, StreamsTaskAssignment, StreamsTaskId};
 
-/// Returns the next assignment of a member. `owned` are the tasks that it reports; `None` proves nothing.
+/// Computes a member's next assignment. `owned` lists the tasks that the member reports owning. `None` means that it
+/// sent no report, so no revocation is acknowledged.
 pub fn next(
     group: &StreamsGroup,
     member_id: &str,
@@ -40,7 +41,7 @@ fn towards_target(
     let is_kept = |task: &&StreamsTaskId| target.standby.contains(*task) || target.active.contains(*task);
     let mut assigned = OwnedStreamsTasks {
         active: held.active.iter().filter(|(task, _)| target.active.contains(*task)).map(copied).collect(),
-        // A standby task that becomes the active one stays until then.
+        // Keep a standby task that is due for promotion until the active task is released.
         standby: held.standby.iter().filter(is_kept).cloned().collect(),
         warmup: held.warmup.iter().filter(|task| target.warmup.contains(*task)).cloned().collect(),
     };
@@ -49,7 +50,7 @@ fn towards_target(
         standby: held.standby.iter().filter(|task| !is_kept(task)).cloned().collect(),
         warmup: held.warmup.iter().filter(|task| !target.warmup.contains(*task)).cloned().collect(),
     };
-    // The state of a former active task is there already.
+    // A demoted active task becomes a standby immediately, because its state is already local.
     assigned.standby.extend(revoked.active.keys().filter(|task| target.standby.contains(*task)).cloned());
     if !revoked.is_empty() && owned.is_none_or(|owned| revoked.overlaps(owned)) {
         let (epoch, previous_epoch) = (current.epoch, current.epoch);
@@ -123,7 +124,7 @@ mod tests {
         tasks.map(|task| task.partition).collect()
     }
 
-    /// Two members, `a` and `b`, in these processes.
+    /// Creates a group with the members `a` and `b`, in the given processes.
     fn group(processes: [&str; 2]) -> StreamsGroup {
         let mut group = StreamsGroup::new("g");
         for (id, process) in ["a", "b"].iter().zip(processes) {
@@ -134,14 +135,14 @@ mod tests {
         group
     }
 
-    fn aim(group: &mut StreamsGroup, targets: [StreamsTaskAssignment; 2]) {
+    fn set_targets(group: &mut StreamsGroup, targets: [StreamsTaskAssignment; 2]) {
         group.assignment_epoch += 1;
         for (id, target) in ["a", "b"].iter().zip(targets) {
             group.target.insert((*id).to_owned(), Arc::new(target));
         }
     }
 
-    fn beat(
+    fn heartbeat(
         group: &mut StreamsGroup,
         id: &str,
         owned: Option<StreamsTaskAssignment>,
@@ -153,45 +154,45 @@ mod tests {
     }
 
     #[test]
-    fn an_active_task_moves_when_its_member_has_given_it_up() {
+    fn active_task_moves_only_after_its_owner_revokes_it() {
         let mut group = group(["p", "q"]);
-        aim(&mut group, [sets(&[0, 1], &[]), sets(&[], &[])]);
-        assert_eq!(beat(&mut group, "a", None), (vec![0, 1], vec![], StreamsMemberState::Stable));
-        aim(&mut group, [sets(&[0], &[]), sets(&[1], &[])]);
-        assert_eq!(beat(&mut group, "b", None), (vec![], vec![], StreamsMemberState::Unreleased));
-        assert_eq!(beat(&mut group, "a", None), (vec![0], vec![], StreamsMemberState::Unrevoked));
-        assert_eq!(beat(&mut group, "a", Some(sets(&[0, 1], &[]))).2, StreamsMemberState::Unrevoked);
-        assert_eq!(beat(&mut group, "b", None).2, StreamsMemberState::Unreleased);
-        assert_eq!(beat(&mut group, "a", Some(sets(&[0], &[]))), (vec![0], vec![], StreamsMemberState::Stable));
-        assert_eq!(beat(&mut group, "b", None), (vec![1], vec![], StreamsMemberState::Stable));
+        set_targets(&mut group, [sets(&[0, 1], &[]), sets(&[], &[])]);
+        assert_eq!(heartbeat(&mut group, "a", None), (vec![0, 1], vec![], StreamsMemberState::Stable));
+        set_targets(&mut group, [sets(&[0], &[]), sets(&[1], &[])]);
+        assert_eq!(heartbeat(&mut group, "b", None), (vec![], vec![], StreamsMemberState::Unreleased));
+        assert_eq!(heartbeat(&mut group, "a", None), (vec![0], vec![], StreamsMemberState::Unrevoked));
+        assert_eq!(heartbeat(&mut group, "a", Some(sets(&[0, 1], &[]))).2, StreamsMemberState::Unrevoked);
+        assert_eq!(heartbeat(&mut group, "b", None).2, StreamsMemberState::Unreleased);
+        assert_eq!(heartbeat(&mut group, "a", Some(sets(&[0], &[]))), (vec![0], vec![], StreamsMemberState::Stable));
+        assert_eq!(heartbeat(&mut group, "b", None), (vec![1], vec![], StreamsMemberState::Stable));
     }
 
     #[test]
     fn threads_of_one_process_do_not_share_a_task() {
         let mut group = group(["p", "p"]);
-        aim(&mut group, [sets(&[0], &[]), sets(&[], &[])]);
-        beat(&mut group, "a", None);
-        aim(&mut group, [sets(&[], &[]), sets(&[], &[0])]);
+        set_targets(&mut group, [sets(&[0], &[]), sets(&[], &[])]);
+        heartbeat(&mut group, "a", None);
+        set_targets(&mut group, [sets(&[], &[]), sets(&[], &[0])]);
         assert_eq!(
-            beat(&mut group, "b", None).2,
+            heartbeat(&mut group, "b", None).2,
             StreamsMemberState::Unreleased,
             "the other thread has its directory open"
         );
-        beat(&mut group, "a", None);
-        beat(&mut group, "a", Some(sets(&[], &[])));
-        assert_eq!(beat(&mut group, "b", None), (vec![], vec![0], StreamsMemberState::Stable));
+        heartbeat(&mut group, "a", None);
+        heartbeat(&mut group, "a", Some(sets(&[], &[])));
+        assert_eq!(heartbeat(&mut group, "b", None), (vec![], vec![0], StreamsMemberState::Stable));
     }
 
     #[test]
-    fn members_change_roles_and_keep_the_state() {
+    fn members_swap_active_and_standby_roles_without_losing_state() {
         let mut group = group(["p", "q"]);
-        aim(&mut group, [sets(&[0], &[]), sets(&[], &[0])]);
-        beat(&mut group, "a", None);
-        beat(&mut group, "b", None);
-        aim(&mut group, [sets(&[], &[0]), sets(&[0], &[])]);
-        assert_eq!(beat(&mut group, "b", None), (vec![], vec![0], StreamsMemberState::Unreleased));
-        assert_eq!(beat(&mut group, "a", None), (vec![], vec![0], StreamsMemberState::Unrevoked));
-        assert_eq!(beat(&mut group, "a", Some(sets(&[], &[0]))), (vec![], vec![0], StreamsMemberState::Stable));
-        assert_eq!(beat(&mut group, "b", None), (vec![0], vec![], StreamsMemberState::Stable));
+        set_targets(&mut group, [sets(&[0], &[]), sets(&[], &[0])]);
+        heartbeat(&mut group, "a", None);
+        heartbeat(&mut group, "b", None);
+        set_targets(&mut group, [sets(&[], &[0]), sets(&[0], &[])]);
+        assert_eq!(heartbeat(&mut group, "b", None), (vec![], vec![0], StreamsMemberState::Unreleased));
+        assert_eq!(heartbeat(&mut group, "a", None), (vec![], vec![0], StreamsMemberState::Unrevoked));
+        assert_eq!(heartbeat(&mut group, "a", Some(sets(&[], &[0]))), (vec![], vec![0], StreamsMemberState::Stable));
+        assert_eq!(heartbeat(&mut group, "b", None), (vec![0], vec![], StreamsMemberState::Stable));
     }
 }

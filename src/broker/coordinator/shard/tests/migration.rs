@@ -1,4 +1,4 @@
-//! Groups with members of both protocols, and changes from one protocol to the other.
+//! Tests of groups with members of both protocols, and of migration between the protocols.
 
 use std::collections::BTreeSet;
 
@@ -10,7 +10,7 @@ use super::*;
 use crate::groups::classic::join::JoinGroupReplyMember;
 use crate::groups::consumer::heartbeat::ConsumerHeartbeat;
 
-/// A consumer of the classic protocol that gives all partitions up before it joins again.
+/// A simulated classic protocol consumer that rebalances eagerly: it revokes all partitions before rejoining.
 #[derive(Debug, Clone, Default)]
 struct Classic {
     id: String,
@@ -35,7 +35,7 @@ impl Classic {
         self.joining = Some(world.send_join(request));
     }
 
-    /// Sends a heartbeat, or joins.
+    /// Sends a heartbeat, and joins or rejoins if necessary.
     fn act(&mut self, world: &mut World) {
         if self.joining.is_none() && self.syncing.is_none() {
             let is_member = !self.id.is_empty();
@@ -51,7 +51,7 @@ impl Classic {
         self.receive(world);
     }
 
-    /// Handles the responses that have arrived, and returns whether there was one.
+    /// Handles any responses that have arrived. Returns whether there were any.
     fn receive(&mut self, world: &mut World) -> bool {
         let mut has_received = false;
         loop {
@@ -71,7 +71,7 @@ impl Classic {
         match reply.error {
             ErrorCode::NONE => {
                 (self.id, self.generation, self.joining) = (reply.member_id, reply.generation_id, None);
-                let shares = share_out(&world.image, &reply.members);
+                let shares = assign_round_robin(&world.image, &reply.members);
                 let shares: Vec<(&str, &str)> = shares.iter().map(|(id, to)| (id.as_str(), to.as_str())).collect();
                 self.syncing = Some(world.send_sync("g", &self.id, self.generation, &shares));
             }
@@ -79,7 +79,7 @@ impl Classic {
                 self.id = reply.member_id;
                 self.join(world);
             }
-            // It joins at the next event, like a client that waits before it tries again.
+            // Retry at the next event, like a client that backs off.
             _ => *self = Classic { instance: self.instance.clone(), ..Classic::default() },
         }
     }
@@ -94,8 +94,8 @@ impl Classic {
     }
 }
 
-/// Returns what the leader assigns to each member, as text of the bytes.
-fn share_out(image: &MetadataImage, members: &[JoinGroupReplyMember]) -> Vec<(String, String)> {
+/// Computes the leader's round-robin assignment. Each member's encoded assignment is returned as a string.
+fn assign_round_robin(image: &MetadataImage, members: &[JoinGroupReplyMember]) -> Vec<(String, String)> {
     let partitions = image.topic("t").map_or(0, |topic| topic.partitions.len() as i32);
     let share = |(at, member): (usize, &JoinGroupReplyMember)| {
         let partitions = (0..partitions).filter(|index| *index as usize % members.len() == at).collect();
@@ -112,7 +112,7 @@ fn world(partitions: i32) -> World {
     world
 }
 
-/// Checks that no partition has two owners, and returns how many have one.
+/// Asserts that no partition has two owners, and returns the number of owned partitions.
 #[track_caller]
 fn owned(classic: &[Classic], readers: &[Reader]) -> usize {
     let all: Vec<i32> = classic
@@ -125,7 +125,7 @@ fn owned(classic: &[Classic], readers: &[Reader]) -> usize {
     distinct.len()
 }
 
-/// Lets all members act until nothing changes any more.
+/// Runs all members long enough for the group to stabilize.
 fn settle(world: &mut World, classic: &mut [Classic], readers: &mut [Reader]) {
     let image = world.image.clone();
     for _ in 0..60 {
@@ -142,7 +142,7 @@ fn settle(world: &mut World, classic: &mut [Classic], readers: &mut [Reader]) {
 }
 
 #[test]
-fn a_group_changes_its_protocol_member_by_member_and_back() {
+fn group_migrates_to_consumer_protocol_and_back_member_by_member() {
     let mut world = world(6);
     let mut classic = vec![Classic::default(); 3];
     settle(&mut world, &mut classic, &mut []);
@@ -177,7 +177,7 @@ fn a_group_changes_its_protocol_member_by_member_and_back() {
 }
 
 #[test]
-fn a_static_member_changes_its_protocol_without_leaving() {
+fn static_member_changes_protocol_without_leaving() {
     let mut world = world(2);
     let mut classic = vec![Classic { instance: Some("a".to_owned()), ..Classic::default() }, Classic::default()];
     settle(&mut world, &mut classic, &mut []);
@@ -191,7 +191,7 @@ fn a_static_member_changes_its_protocol_without_leaving() {
 }
 
 #[test]
-fn a_static_member_that_returns_with_the_classic_protocol_starts_no_rebalance() {
+fn static_member_returning_as_classic_triggers_no_rebalance() {
     let mut world = world(2);
     let image = world.image.clone();
     let mut reader = Reader::new("new", &["t"]);
@@ -210,7 +210,7 @@ fn a_static_member_that_returns_with_the_classic_protocol_starts_no_rebalance() 
 }
 
 #[test]
-fn the_migration_policy_can_forbid_a_change() {
+fn migration_policy_can_disable_upgrade_and_downgrade() {
     let mut config = config();
     (config.consumer.may_upgrade, config.consumer.may_downgrade) = (false, false);
     let mut world = World::with(config);
@@ -260,7 +260,8 @@ proptest! {
         let image = world.image.clone();
         let mut classic = vec![Classic::default(); 3];
         let mut readers = vec![Reader::new("x", &["t"]), Reader::new("y", &["t"])];
-        // A member whose session ends keeps its partitions until it asks again, as with every protocol.
+        // With either protocol, a member whose session has expired still believes that it owns its partitions until its
+        // next request.
         let mut last_seen = [0i64; 5];
         for event in events {
             match event {
@@ -295,7 +296,7 @@ proptest! {
             owned(&classic, &readers);
         }
         world.write_error = None;
-        // Members whose session has ended learn of it.
+        // Let members whose sessions have expired find out.
         classic.iter_mut().for_each(|member| member.act(&mut world));
         readers.iter_mut().for_each(|reader| drop(reader.beat(&mut world, &image)));
         settle(&mut world, &mut classic, &mut readers);

@@ -1,4 +1,4 @@
-//! The methods that the runtime calls: the log, the time, and the answers of other brokers.
+//! The [`Coordinator`] callbacks through which the runtime reports log events, timers and responses from other brokers.
 
 use bytes::Bytes;
 use strandline_common::ids::{LeaderEpoch, Timestamp};
@@ -16,10 +16,10 @@ use crate::result::write_error;
 use crate::transactions::partitions::AddTxnPartitionsReply;
 use crate::transactions::records::TransactionRecord;
 
-/// The feature that sets the protocol of transactions.
+/// The feature that selects the transaction protocol.
 const FEATURE: &str = "transaction.version";
-/// How many ids one write forgets at most.
-const MAX_RECORDS_A_WRITE: usize = 1_000;
+/// The maximum number of expired IDs that one write deletes.
+const MAX_RECORDS_PER_WRITE: usize = 1_000;
 
 impl Coordinator for TxnCoordinatorShard {
     type Record = TransactionRecord;
@@ -54,7 +54,7 @@ impl Coordinator for TxnCoordinatorShard {
         self.epoch = epoch;
         self.next_expiry = Some(now.saturating_add(self.config.expiration_check_interval_ms));
         let mut step = TxnCoordinatorResult::default();
-        // Each partition gets its marker again, because it is not known which have one.
+        // Resend all markers of prepared transactions, because the log does not record which were written.
         let ids: Vec<String> = self.entries.keys().cloned().collect();
         ids.iter().for_each(|id| self.send_markers(&mut step, id, now));
         step
@@ -67,7 +67,7 @@ impl Coordinator for TxnCoordinatorShard {
 
     fn on_late(&mut self, id: CoordinatorWriteId, error: ErrorCode, _now: Timestamp) -> TxnCoordinatorResult {
         let mut step = TxnCoordinatorResult::default();
-        // Until the change is replicated, the repeated request gets CONCURRENT_TRANSACTIONS.
+        // Until the change is replicated, the client's retries get CONCURRENT_TRANSACTIONS.
         let reply = self.writes.get_mut(&id).and_then(|after| after.reply.take());
         step.replies.extend(reply.map(|(token, reply)| (token, reply.failed(error))));
         step
@@ -86,7 +86,7 @@ impl Coordinator for TxnCoordinatorShard {
                 self.apply(&id, value);
                 self.send_markers(&mut step, &id, now);
             } else {
-                self.take_back(&mut step, &id, now);
+                self.on_write_failed(&mut step, &id, now);
             }
             self.report_settled(&mut step, &id);
         }
@@ -128,11 +128,11 @@ impl Coordinator for TxnCoordinatorShard {
     fn on_time(&mut self, now: Timestamp) -> TxnCoordinatorResult {
         let mut step = TxnCoordinatorResult::default();
         while let Some((_, id)) = self.deadlines.first().filter(|(deadline, _)| *deadline <= now).cloned() {
-            // If the transaction is still open by then, it is aborted once more.
+            // Rearm the deadline, so that the abort is retried if the transaction is still open by then.
             self.set_deadline(&id, Some(now.saturating_add(self.config.abort_retry_ms.max(1))));
             step.extend(self.handle(ProducerIdRequest::TimeOut(id), now));
         }
-        if self.next_expiry.is_some_and(|moment| moment <= now) {
+        if self.next_expiry.is_some_and(|expiry| expiry <= now) {
             self.next_expiry = Some(now.saturating_add(self.config.expiration_check_interval_ms));
             self.expire(&mut step, now);
         }
@@ -159,9 +159,9 @@ impl Coordinator for TxnCoordinatorShard {
 }
 
 impl TxnCoordinatorShard {
-    /// Allows other changes of an id after a write failed. The end of a transaction is written again, because the client
-    /// has its answer already.
-    fn take_back(&mut self, step: &mut TxnCoordinatorResult, id: &str, _now: Timestamp) {
+    /// Unblocks a transactional ID after a failed write. If the write was completing a transaction, it is retried
+    /// instead, because the client has already received its response.
+    fn on_write_failed(&mut self, step: &mut TxnCoordinatorResult, id: &str, _now: Timestamp) {
         let Some(entry) = self.entries.get_mut(id) else { return };
         match &entry.stored {
             None => drop(self.entries.remove(id)),
@@ -172,7 +172,7 @@ impl TxnCoordinatorShard {
         }
     }
 
-    /// Answers a request for which there is no producer id.
+    /// Fails a request for which no producer ID could be allocated.
     fn refuse(&mut self, step: &mut TxnCoordinatorResult, request: ProducerIdRequest, code: ErrorCode, now: Timestamp) {
         tracing::warn!(%code, "could not allocate a producer id for a transaction");
         if let ProducerIdRequest::TimeOut(id) = &request {
@@ -181,7 +181,7 @@ impl TxnCoordinatorShard {
         request.fail(step, ErrorCode::COORDINATOR_LOAD_IN_PROGRESS);
     }
 
-    /// Forgets the ids that were not used for `transactional.id.expiration.ms`.
+    /// Deletes the transactional IDs that have been idle for `transactional.id.expiration.ms`.
     fn expire(&mut self, step: &mut TxnCoordinatorResult, now: Timestamp) {
         let limit = now.saturating_sub(self.config.expiration_ms);
         let expired = self.entries.iter().filter(|(_, entry)| {
@@ -190,14 +190,14 @@ impl TxnCoordinatorShard {
             !entry.is_changing && entry.stored.as_ref().is_some_and(is_unused)
         });
         let expired: Vec<(String, Option<_>)> = expired.map(|(id, _)| (id.clone(), None)).collect();
-        for piece in expired.chunks(MAX_RECORDS_A_WRITE) {
-            self.write(step, piece.to_vec(), None);
+        for batch in expired.chunks(MAX_RECORDS_PER_WRITE) {
+            self.write(step, batch.to_vec(), None);
         }
     }
 }
 
 impl ProducerIdRequest {
-    /// Answers the client, if there is one, with an error.
+    /// Sends an error reply, if the request came from a client.
     fn fail(self, step: &mut TxnCoordinatorResult, code: ErrorCode) {
         match self {
             ProducerIdRequest::Init(token, _) => step.reply(token, Err(code)),
@@ -208,7 +208,7 @@ impl ProducerIdRequest {
 }
 
 impl Reply {
-    /// Returns the reply with the error of its failed write, as Kafka maps it.
+    /// Converts the reply to an error reply after a failed write, mapping the error as Kafka does.
     fn failed(self, error: ErrorCode) -> Reply {
         let code = write_error(error);
         match self {
