@@ -122,7 +122,8 @@ impl ClusterSource {
         let failure = FailureCheck::default();
         let transport = SourceTransport::new(lease.clone(), failure.clone());
         let admin = Admin::new(connector(&transport, &clock, &tokens)?, &values).map_err(errors::client)?;
-        let settings = Settings::from_config([], &config).map_err(|error| errors::coded(ErrorCode::INVALID_CONFIG, error.0))?;
+        let settings =
+            Settings::from_config([], &config).map_err(|error| errors::coded(ErrorCode::INVALID_CONFIG, error.0))?;
         warn(py, settings.as_ref().map_or(&[][..], |settings| &settings.notices))?;
         let registry = settings.map(|settings| registries::open(settings, transport.clone()));
         let (clients, consoles, store) = (CloseRegistry::default(), Mutex::default(), store_keys::of_client(&config)?);

@@ -27,8 +27,12 @@ pub(super) fn claim(
     cancel: Shutdown,
 ) -> Result<Arc<ObjectStoreFs>, BrokerStartError> {
     check_properties(options).map_err(BrokerStartError::Unsupported)?;
-    let opening =
-        BucketOptions::of(url, &options.properties, options.file_system.clone(), options.socket_clock.clone());
+    let opening = BucketOptions::from_properties(
+        url,
+        &options.properties,
+        options.file_system.clone(),
+        options.socket_clock.clone(),
+    );
     let opening =
         BucketOptions { cancel, ..opening.map_err(|error| BrokerStartError::Unsupported(error.to_string()))? };
     if let Some(preview) = ObjectStoreFs::preview_takeover(opening.clone())? {

@@ -155,7 +155,7 @@ impl ObjectStoreFs {
 
     /// Switches to the short retry policy, so that reads fail within seconds instead of stalling clients.
     pub fn finish_startup(&self) {
-        self.shared.brief.set_patience(RetryPolicy::Brief);
+        self.shared.brief.set_retry_policy(RetryPolicy::Brief);
     }
 
     /// Adds credentials to try when the store rejects the current ones.
@@ -187,7 +187,7 @@ impl ObjectStoreFs {
             live_chunks: tokio::sync::Mutex::default(),
             clients,
             cancel,
-            files: Mutex::new(DataDirInodeTable::of(&DataDirManifest::default(), wake.clone())),
+            files: Mutex::new(DataDirInodeTable::from_manifest(&DataDirManifest::default(), wake.clone())),
             runtime: runtime.handle().clone(),
             tasks: Shutdown::new(),
             table: Arc::default(),
@@ -390,7 +390,7 @@ impl ObjectStoreFsState {
 
     /// Installs a loaded manifest as the data directory's state.
     fn adopt(&self, table: DataDirManifest) {
-        *self.files.lock() = DataDirInodeTable::of(&table, self.wake.clone());
+        *self.files.lock() = DataDirInodeTable::from_manifest(&table, self.wake.clone());
         *self.table.lock() = table;
     }
 
@@ -457,7 +457,8 @@ pub fn read_dir(url: &str, store_options: ObjectStoreOptions) -> Result<Option<R
         return Err(invalid("its directory does not exist".to_owned()));
     }
     let (defaults, _) = ConfigValues::broker([("log.dirs", ".")]).map_err(|error| invalid(error.to_string()))?;
-    let options = BucketOptions::with_keys(url, store_options, &defaults, RealFs::shared(), SystemClock::shared());
+    let options =
+        BucketOptions::with_store_options(url, store_options, &defaults, RealFs::shared(), SystemClock::shared());
     // The caller next tries the URL as a remote segment store, and reports the same error there.
     let Ok(mut options) = options else { return Ok(None) };
     // A reader should report an outage within seconds instead of retrying for the full timeout.

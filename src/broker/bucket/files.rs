@@ -57,7 +57,7 @@ pub(crate) struct DataDirInodeTable {
 
 impl DataDirInodeTable {
     /// Builds the inode table from a manifest. No file is cached yet.
-    pub(crate) fn of(table: &DataDirManifest, wake: Arc<Notify>) -> DataDirInodeTable {
+    pub(crate) fn from_manifest(table: &DataDirManifest, wake: Arc<Notify>) -> DataDirInodeTable {
         let node = |entry: &DataDirManifestEntry| match entry {
             DataDirManifestEntry::Folder => Some(DataDirEntry::Folder),
             DataDirManifestEntry::File(id) => {
@@ -194,7 +194,7 @@ impl DataDirInodeTable {
     }
 
     /// Starts a round. Returns the changes since the last round, and the inodes of the changed files.
-    pub(crate) fn note(&mut self) -> (DataDirChangeSet, BTreeMap<FileId, Arc<CachedInode>>) {
+    pub(crate) fn begin_round(&mut self) -> (DataDirChangeSet, BTreeMap<FileId, Arc<CachedInode>>) {
         let mut inodes = std::mem::take(&mut self.grown);
         inodes.retain(|_, inode| inode.has_stored_name.load(Relaxed));
         let mut names = Vec::with_capacity(self.changed_names.len());

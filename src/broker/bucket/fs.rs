@@ -48,7 +48,7 @@ impl ObjectStoreFs {
             }
         };
         drop(files);
-        Ok(Arc::new(BucketFile { user: OpenFileHandle::of(shared, inode, name), mode }))
+        Ok(Arc::new(BucketFile { user: OpenFileHandle::new(shared, inode, name), mode }))
     }
 
     fn rename_inside(&self, from: &str, to: &str) -> io::Result<()> {
@@ -276,7 +276,7 @@ struct OpenFileHandle {
 }
 
 impl OpenFileHandle {
-    fn of(shared: &Arc<ObjectStoreFsState>, inode: Arc<CachedInode>, name: String) -> OpenFileHandle {
+    fn new(shared: &Arc<ObjectStoreFsState>, inode: Arc<CachedInode>, name: String) -> OpenFileHandle {
         inode.users.fetch_add(1, Relaxed);
         OpenFileHandle { shared: shared.clone(), inode, name }
     }
@@ -368,7 +368,7 @@ impl File for BucketFile {
 
     fn map(&self, len: u64) -> io::Result<Arc<dyn MappedFile>> {
         let OpenFileHandle { shared, inode, name } = &self.user;
-        Ok(Arc::new(BucketMappedFile { user: OpenFileHandle::of(shared, inode.clone(), name.clone()), len }))
+        Ok(Arc::new(BucketMappedFile { user: OpenFileHandle::new(shared, inode.clone(), name.clone()), len }))
     }
 }
 

@@ -38,17 +38,17 @@ impl BucketOptions {
     ///
     /// # Errors
     /// The URL or a store option is invalid, or there are no credentials.
-    pub fn of(
+    pub fn from_properties(
         url: &str,
         properties: &ConfigValues,
         local: SharedFs,
         clock: SharedClock,
     ) -> Result<BucketOptions, OpenStoreError> {
         let store_options = strandline_store::parse(&properties.get(key::OBJECT_STORE_OPTIONS).unwrap_or_default())?;
-        BucketOptions::with_keys(url, store_options, properties, local, clock)
+        BucketOptions::with_store_options(url, store_options, properties, local, clock)
     }
 
-    pub(crate) fn with_keys(
+    pub(crate) fn with_store_options(
         url: &str,
         store_options: ObjectStoreOptions,
         properties: &ConfigValues,

@@ -105,7 +105,7 @@ impl RetryingStoreClient {
         }
     }
 
-    pub(crate) fn set_patience(&self, policy: RetryPolicy) {
+    pub(crate) fn set_retry_policy(&self, policy: RetryPolicy) {
         *self.retry_policy.lock() = policy;
     }
 
@@ -126,7 +126,7 @@ impl RetryingStoreClient {
 
     /// Retries `request` until it succeeds or the retry policy is exhausted. `len` is the transfer size, which
     /// determines the timeout and the share of `limiter` that each attempt uses.
-    async fn repeat<T, F>(
+    async fn with_retries<T, F>(
         &self,
         limiter: Option<&TransferLimiter>,
         len: u64,
@@ -235,13 +235,13 @@ impl ObjectStoreOperations for RetryingStoreClient {
                 Err(error) => Err(error),
             }
         };
-        Box::pin(self.repeat(Some(&self.downloads).filter(|_| len > 0), len, get))
+        Box::pin(self.with_retries(Some(&self.downloads).filter(|_| len > 0), len, get))
     }
 
     fn put(&self, object: ObjectName, bytes: Bytes) -> ObjectStoreFuture<'_, ()> {
         Box::pin(async move {
             let path = self.path(&object.to_string());
-            self.repeat(Some(&self.uploads), bytes.len() as u64, || self.write(&path, &bytes)).await
+            self.with_retries(Some(&self.uploads), bytes.len() as u64, || self.write(&path, &bytes)).await
         })
     }
 
@@ -255,7 +255,7 @@ impl ObjectStoreOperations for RetryingStoreClient {
                     Err(error) => Err(error),
                 }
             };
-            self.repeat(None, 0, create).await
+            self.with_retries(None, 0, create).await
         })
     }
 
@@ -265,7 +265,7 @@ impl ObjectStoreOperations for RetryingStoreClient {
             let list = || self.store().objects().list(Some(&path)).try_collect::<Vec<_>>();
             // The journal fits in one page, and listing it is the first request at startup, so use the short timeout.
             let len = if prefix == crate::names::JOURNAL { 0 } else { PAGES };
-            let listed = self.repeat(None, len, list).await?;
+            let listed = self.with_retries(None, len, list).await?;
             Ok(listed
                 .iter()
                 .filter_map(|object| Some((ObjectName::parse(&self.name(&object.location))?, object.size)))
@@ -285,7 +285,7 @@ impl ObjectStoreOperations for RetryingStoreClient {
             }
             Ok(None)
         };
-        Box::pin(self.repeat(None, 0, list))
+        Box::pin(self.with_retries(None, 0, list))
     }
 
     fn delete(&self, objects: Vec<ObjectName>) -> ObjectStoreFuture<'_, ()> {
@@ -302,7 +302,7 @@ impl ObjectStoreOperations for RetryingStoreClient {
                     }
                     Ok(())
                 };
-                self.repeat(None, PAGES, delete).await?;
+                self.with_retries(None, PAGES, delete).await?;
             }
             Ok(())
         })

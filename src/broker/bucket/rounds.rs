@@ -67,7 +67,7 @@ impl ObjectStoreFsState {
             let confirm = self.before_round.get().map(|before| before());
             let (has_changes, (change_set, inodes), number) = {
                 let mut files = self.files.lock();
-                (files.pending.has_changes(), files.note(), files.rounds)
+                (files.pending.has_changes(), files.begin_round(), files.rounds)
             };
             let (is_last, files) = (change_set.is_last, change_set.files.clone());
             if has_changes || is_last {

@@ -86,7 +86,9 @@ impl Net {
         travel().await;
         let is_closed_by_peer = |from, to| self.cut.lock().contains(&(from, to));
         let node = self.nodes.lock().get(&to).and_then(Weak::upgrade);
-        let Some(node) = node.filter(|_| !is_closed_by_peer(from, to)) else { return Err(format!("{to} is not there")) };
+        let Some(node) = node.filter(|_| !is_closed_by_peer(from, to)) else {
+            return Err(format!("{to} is not there"));
+        };
         let request = R::from_bytes(request.to_bytes(0).unwrap(), 0).unwrap();
         let response = ask(node, request).await;
         travel().await;

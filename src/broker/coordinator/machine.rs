@@ -200,7 +200,7 @@ pub struct CoordinatorWrite<R> {
 
 impl<R> CoordinatorWrite<R> {
     /// Creates a non-transactional write.
-    pub fn of(id: CoordinatorWriteId, records: Vec<R>) -> CoordinatorWrite<R> {
+    pub fn new(id: CoordinatorWriteId, records: Vec<R>) -> CoordinatorWrite<R> {
         CoordinatorWrite { id, records, transactional: None }
     }
 

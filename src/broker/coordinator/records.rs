@@ -193,7 +193,7 @@ impl GroupRecord {
         GroupRecord::Group { group_id: group_id.to_owned(), value: Some(value) }
     }
 
-    pub(super) fn group_gone(group_id: &str) -> GroupRecord {
+    pub(super) fn group_tombstone(group_id: &str) -> GroupRecord {
         GroupRecord::Group { group_id: group_id.to_owned(), value: None }
     }
 

@@ -479,7 +479,7 @@ impl GroupCoordinatorShard {
                 records.extend(group.tombstones());
             }
         }
-        self.apply_in_pieces(step, records);
+        self.apply_in_batches(step, records);
     }
 
     fn apply_when_written<T: Into<Reply>>(
@@ -497,7 +497,7 @@ impl GroupCoordinatorShard {
         }
     }
 
-    fn apply_in_pieces(&mut self, step: &mut GroupCoordinatorResult, records: Vec<GroupRecord>) {
+    fn apply_in_batches(&mut self, step: &mut GroupCoordinatorResult, records: Vec<GroupRecord>) {
         for batch in records.chunks(MAX_RECORDS_PER_WRITE) {
             self.writes.begin(
                 step,

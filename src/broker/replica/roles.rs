@@ -59,16 +59,16 @@ impl ReplicaManager {
     /// If this broker is the leader, the partition is opened on first use. If it is a follower, the partition is opened
     /// and fetched. If it no longer has a replica, the partition is removed.
     pub fn apply(&self, specs: Vec<PartitionSpec>) {
-        let mut gone = Vec::new();
+        let mut closed_error = Vec::new();
         for spec in specs {
             let id = spec.id.clone();
             if !spec.replicas.contains(&spec.local) {
-                gone.push(spec);
+                closed_error.push(spec);
             } else if let Err(error) = self.apply_one(spec) {
                 self.log_open_failure(&id, &error.to_string());
             }
         }
-        for topic in gone.chunk_by(|a, b| a.id.topic == b.id.topic) {
+        for topic in closed_error.chunk_by(|a, b| a.id.topic == b.id.topic) {
             if let Err(error) = self.remove(topic.to_vec()) {
                 tracing::error!(topic = topic[0].id.topic, %error, "could not delete partitions that were reassigned to other brokers");
             }

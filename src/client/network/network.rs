@@ -354,7 +354,12 @@ impl NetworkClient {
         }
     }
 
-    async fn call_or_doubt<R: Request>(&self, connection: &Connection, request: &R, version: i16) -> Result<R::Response> {
+    async fn call_or_doubt<R: Request>(
+        &self,
+        connection: &Connection,
+        request: &R,
+        version: i16,
+    ) -> Result<R::Response> {
         connection.call_at(request, version, self.config.request_timeout).await.inspect_err(|error| {
             if error.wants_metadata() {
                 self.doubt_at(connection.address());

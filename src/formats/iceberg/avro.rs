@@ -218,8 +218,8 @@ mod tests {
         });
         assert_eq!(read.unwrap(), [(numbers.to_vec(), "délai".to_owned(), None, Some(true))]);
         for length in 0..bytes.len() {
-            let cut =
-                ContainerFile::new(&bytes[..length]).and_then(|opened| opened.records(|input| input.list(Decoder::long)));
+            let cut = ContainerFile::new(&bytes[..length])
+                .and_then(|opened| opened.records(|input| input.list(Decoder::long)));
             assert!(cut.is_err() || cut.unwrap().is_empty(), "{length}");
         }
     }

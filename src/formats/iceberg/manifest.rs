@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use serde_json::{Value, json};
 
 use super::IcebergError;
-use super::avro::{Decoder, Encoder, ContainerFile, file};
+use super::avro::{ContainerFile, Decoder, Encoder, file};
 use super::metadata::PartitionSpec;
 use super::schema::Schema;
 

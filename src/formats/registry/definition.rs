@@ -196,7 +196,11 @@ impl ParsedSchema {
     ///
     /// # Errors
     /// Fails if the schema is invalid.
-    pub fn parse(kind: SchemaType, text: &str, references: &[(String, Arc<Definition>)]) -> Result<ParsedSchema, String> {
+    pub fn parse(
+        kind: SchemaType,
+        text: &str,
+        references: &[(String, Arc<Definition>)],
+    ) -> Result<ParsedSchema, String> {
         let parsed = ParsedSchema::read(kind, text, references)?;
         parsed.check()?;
         Ok(parsed)

@@ -61,9 +61,10 @@ impl Document {
     /// Returns a node's exact number, or `None` if the node is not a number.
     pub(crate) fn number(&self, value: &Value) -> Option<NumberParts> {
         let number = value.as_number()?;
-        self.digits
-            .get(&address(value))
-            .map_or_else(|| NumberParts::parse(number.to_string().as_bytes()), |text| NumberParts::parse(text.as_bytes()))
+        self.digits.get(&address(value)).map_or_else(
+            || NumberParts::parse(number.to_string().as_bytes()),
+            |text| NumberParts::parse(text.as_bytes()),
+        )
     }
 
     /// Returns whether the node `own` in this document equals the node `other` in `document`. 1.0 equals 1.
@@ -178,8 +179,8 @@ impl Parser {
                 let text = str::from_utf8(json.skip()?).ok()?;
                 let value: Value = text.parse().ok()?;
                 let may_be_rounded = value.is_f64() && (text.len() > 15 || text.contains(['e', 'E']));
-                let is_rounded =
-                    may_be_rounded && NumberParts::parse(text.as_bytes()) != NumberParts::parse(value.to_string().as_bytes());
+                let is_rounded = may_be_rounded
+                    && NumberParts::parse(text.as_bytes()) != NumberParts::parse(value.to_string().as_bytes());
                 self.has_rounded |= is_rounded;
                 if is_rounded && self.quotes { text.into() } else { value }
             }

@@ -130,12 +130,17 @@ impl<'a> ArrowTableProducer<'a> {
                  \"value.{name}\": omit or rename one of them"
             )
         });
-        let of_time = self.plan.only_timestamp.iter().filter(|(_, is_closed_by_peer)| is_closed_by_peer.get().is_some()).map(|(name, _)| {
-            format!(
-                "timestamp: column {name:?} has fractions of a millisecond, which a record's timestamp truncates: \
+        let of_time = self
+            .plan
+            .only_timestamp
+            .iter()
+            .filter(|(_, is_closed_by_peer)| is_closed_by_peer.get().is_some())
+            .map(|(name, _)| {
+                format!(
+                    "timestamp: column {name:?} has fractions of a millisecond, which a record's timestamp truncates: \
                  keep=True keeps them in the value; or round the column"
-            )
-        });
+                )
+            });
         of_cells.into_iter().chain(of_name).chain(of_time).collect()
     }
 

@@ -94,7 +94,8 @@ impl Connect {
             let (key, value) = pair("-X", config.reveal())?;
             pairs.push((key.to_owned(), value));
         }
-        let settings = Settings::from_config(url.map(|url| ("url", url)), &pairs).map_err(|error| Failure::Sentence(error.0))?;
+        let settings =
+            Settings::from_config(url.map(|url| ("url", url)), &pairs).map_err(|error| Failure::Sentence(error.0))?;
         settings.iter().flat_map(|settings| &settings.notices).for_each(|notice| eprintln!("strandline: {notice}"));
         Ok(settings)
     }

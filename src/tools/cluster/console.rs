@@ -78,7 +78,9 @@ impl ClusterControl for LocalControl {
                     id: *id,
                     state: state.to_string(),
                     reason: if let BrokerState::Died { reason } = state { Some(reason) } else { None },
-                    is_cut_off: ids.iter().any(|other| links.is_closed_by_peer(*id, *other) || links.is_closed_by_peer(*other, *id)),
+                    is_cut_off: ids
+                        .iter()
+                        .any(|other| links.is_closed_by_peer(*id, *other) || links.is_closed_by_peer(*other, *id)),
                 })
             });
             ClusterState { brokers: brokers.collect(), clock: self.clock.as_ref().map(|clock| clock.now()) }

@@ -122,7 +122,8 @@ impl ServiceServer {
     ) -> Result<Option<ServiceServer>, StartError> {
         let spec = service.listener(properties).map_err(StartError::Listeners)?;
         let Some(spec) = spec.filter(|_| listener::has_role(properties, "broker")) else { return Ok(None) };
-        let security = ListenerSecurity::from_config(properties, &spec).map_err(|error| StartError::Listeners(error.0))?;
+        let security =
+            ListenerSecurity::from_config(properties, &spec).map_err(|error| StartError::Listeners(error.0))?;
 
         let key = match service {
             Service::SchemaRegistry => key::SCHEMA_REGISTRY_LISTENER,

@@ -117,7 +117,7 @@ impl BrokerSettings {
         values: &ConfigValues,
     ) -> Result<RestoreResult, CopyError> {
         let to = Path::new(url);
-        let opening = BucketOptions::of(url, values, self.file_system.clone(), self.socket_clock.clone());
+        let opening = BucketOptions::from_properties(url, values, self.file_system.clone(), self.socket_clock.clone());
         let opening = opening.map_err(|error| failed(to, error))?;
         // A claim would end a broker that runs there. The changes of a reader stay on this machine.
         if let Some((existing, _)) = ObjectStoreFs::read(opening.clone()).map_err(|error| failed(to, error))? {

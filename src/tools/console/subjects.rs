@@ -93,7 +93,16 @@ pub(super) async fn get(
     let is_closed_by_peer = lines.len() > MAX_LINES;
     lines.truncate(MAX_LINES);
     let references = schema.references.iter().map(|reference| reference.to_json()).collect();
-    Ok(Json(Version { versions, version, before, id, format: schema.kind.to_string(), references, lines, is_closed_by_peer }))
+    Ok(Json(Version {
+        versions,
+        version,
+        before,
+        id,
+        format: schema.kind.to_string(),
+        references,
+        lines,
+        is_closed_by_peer,
+    }))
 }
 
 /// Returns a schema with one attribute a line.

@@ -16,8 +16,8 @@ impl Connection {
     /// Returns whether the broker may require authentication: SASL is not configured, and the broker closed the
     /// connection without responding to any request other than ApiVersions.
     pub fn may_lack_login(&self) -> bool {
-        let was_closed_early =
-            self.shared.is_closed_by_peer.load(Ordering::Relaxed) && !self.shared.has_served_request.load(Ordering::Relaxed);
+        let was_closed_early = self.shared.is_closed_by_peer.load(Ordering::Relaxed)
+            && !self.shared.has_served_request.load(Ordering::Relaxed);
         self.connector.security.login.is_none() && was_closed_early
     }
 

@@ -82,8 +82,9 @@ impl OAuthIssuer {
                         let must = "it must be https://..., http://... or file:///...";
                         SecurityConfigError(format!("sasl.oauthbearer.jwks.endpoint.url is {url}: {must}"))
                     })?;
-                    let tls =
-                        parsed.is_secure.then(|| TlsClient::new(&TlsSettings::from_config(keys)?.without_identity(), true));
+                    let tls = parsed
+                        .is_secure
+                        .then(|| TlsClient::new(&TlsSettings::from_config(keys)?.without_identity(), true));
                     JwksSource::Web(parsed, tls.transpose()?)
                 }
             },

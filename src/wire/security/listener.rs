@@ -284,7 +284,8 @@ impl SaslSettings {
             }
         }
         if logins.mechanisms.contains(&SaslMechanism::OauthBearer) {
-            logins.issuer = Some(Arc::new(OAuthIssuer::from_config(&keys.of_mechanism(SaslMechanism::OauthBearer.name()))?));
+            logins.issuer =
+                Some(Arc::new(OAuthIssuer::from_config(&keys.of_mechanism(SaslMechanism::OauthBearer.name()))?));
         }
         if logins.mechanisms.contains(&SaslMechanism::Gssapi) {
             logins.kerberos = Some(KerberosAcceptor::from_config(&keys.of_mechanism(SaslMechanism::Gssapi.name()))?);

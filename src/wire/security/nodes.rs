@@ -51,7 +51,11 @@ fn to(values: &ConfigValues, name: &str, mechanism: &str) -> Result<ClientSecuri
         ))));
     }
     let tls = protocol.has_tls().then(|| TlsSettings::from_config(&keys)).transpose().map_err(named)?;
-    let login = protocol.has_login().then(|| SaslClientLogin::from_config(mechanism, &keys, None)).transpose().map_err(named)?;
+    let login = protocol
+        .has_login()
+        .then(|| SaslClientLogin::from_config(mechanism, &keys, None))
+        .transpose()
+        .map_err(named)?;
     Ok(ClientSecurity { tls: tls.map(|settings| TlsClient::unchecked(settings, true)), login: login.map(Arc::new) })
 }
 

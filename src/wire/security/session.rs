@@ -115,7 +115,7 @@ impl SaslSession {
 
     /// Classifies a frame by the API key in its first two bytes. `is_login_api` returns whether an API is allowed
     /// before authentication.
-    pub fn judge(&self, frame: &[u8], is_login_api: impl Fn(i16) -> bool, now: Duration) -> SaslFrameKind {
+    pub fn classify_frame(&self, frame: &[u8], is_login_api: impl Fn(i16) -> bool, now: Duration) -> SaslFrameKind {
         let state = self.state.lock();
         if state.is_bare && state.exchange.is_some() {
             return SaslFrameKind::Message;

@@ -72,7 +72,7 @@ impl GroupCoordinator {
     ///
     /// # Errors
     /// This broker is not the coordinator, or the coordinator cannot be loaded.
-    pub(crate) async fn look<R>(
+    pub(crate) async fn read<R>(
         &self,
         group_id: &str,
         read: impl FnOnce(&GroupCoordinatorShard) -> R,

@@ -137,7 +137,7 @@ impl<C: Coordinator> CoordinatorShard<C> {
     ///
     /// # Errors
     /// NOT_COORDINATOR if the shard has been unloaded.
-    pub fn look<R>(&self, read: impl FnOnce(&C) -> R) -> Result<R, ErrorCode> {
+    pub fn read<R>(&self, read: impl FnOnce(&C) -> R) -> Result<R, ErrorCode> {
         let state = self.state.lock();
         if self.ended.has_begun() { Err(ErrorCode::NOT_COORDINATOR) } else { Ok(read(&state.machine)) }
     }

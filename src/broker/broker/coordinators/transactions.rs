@@ -122,7 +122,7 @@ impl TransactionCoordinator {
     ///
     /// # Errors
     /// This broker is not the coordinator, or the coordinator cannot be loaded.
-    pub(crate) async fn look<R>(
+    pub(crate) async fn read<R>(
         &self,
         transactional_id: &str,
         read: impl FnOnce(&TxnCoordinatorShard) -> R,

@@ -142,7 +142,7 @@ impl RequestContext {
     }
 
     /// Marks this as a follower's request, which has separate metrics and is exempt from the request quota.
-    pub(super) fn is_of_follower(&self) {
+    pub(super) fn mark_as_follower(&self) {
         if let Some(meter) = &self.meter {
             meter.is_of_follower();
         }

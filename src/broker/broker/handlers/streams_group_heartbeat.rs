@@ -122,9 +122,9 @@ fn read(request: StreamsGroupHeartbeatRequest, context: &RequestContext) -> Resu
     let owned = match (&request.active_tasks, &request.standby_tasks, &request.warmup_tasks) {
         (None, None, None) => None,
         (Some(active), Some(standby), Some(warmup)) => Some(StreamsTaskAssignment {
-            active: StreamsTaskSet::of(active),
-            standby: StreamsTaskSet::of(standby),
-            warmup: StreamsTaskSet::of(warmup),
+            active: StreamsTaskSet::from_ids(active),
+            standby: StreamsTaskSet::from_ids(standby),
+            warmup: StreamsTaskSet::from_ids(warmup),
         }),
         _ => {
             let reason = "If one task-type is non-null, all must be non-null.";
@@ -190,7 +190,7 @@ fn create_missing(groups: &GroupCoordinator, context: &RequestContext, reply: &m
         let failures: Vec<String> = failures.iter().map(|(name, reason)| format!("{name} ({reason})")).collect();
         match failures.is_empty() {
             true => return,
-            false => format!("; Creation failed: {}.", topology::few(failures.iter().map(String::as_str))),
+            false => format!("; Creation failed: {}.", topology::summarize_names(failures.iter().map(String::as_str))),
         }
     } else {
         format!("; Unauthorized to CREATE on topics {}.", denied.into_iter().collect::<Vec<_>>().join(", "))

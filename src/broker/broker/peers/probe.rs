@@ -45,7 +45,7 @@ pub(crate) async fn is_gone(dialer: &NodeDialer, id: NodeId, host: &str, port: u
         }
     };
     tokio::select! {
-        gone = asking => gone,
+        closed_error = asking => closed_error,
         () = connector.clock.sleep(PATIENCE) => false,
     }
 }
@@ -124,7 +124,7 @@ mod tests {
         loop {
             tokio::select! {
                 biased;
-                gone = &mut looking => return gone,
+                closed_error = &mut looking => return closed_error,
                 () = async { for _ in 0..50 { tokio::task::yield_now().await } } => clock.advance(REST),
             }
         }

@@ -32,14 +32,14 @@ use crate::{BucketError, BucketOptions, ObjectStoreFs};
 const URL: &str = "s3://shop/events";
 
 /// An in-memory object store with fault injection, and the options for opening a data directory in it.
-struct Site {
+struct Fixture {
     objects: Arc<InMemory>,
     faulty: FaultyStore,
     options: BucketOptions,
 }
 
-impl Site {
-    fn new() -> Site {
+impl Fixture {
+    fn new() -> Fixture {
         let objects = Arc::new(InMemory::new());
         let faulty = FaultyStore::over(objects.clone());
         let options = BucketOptions {
@@ -53,7 +53,7 @@ impl Site {
             timeout: Duration::from_secs(100),
             cancel: Default::default(),
         };
-        Site { objects, faulty, options }
+        Fixture { objects, faulty, options }
     }
 
     fn try_open(&self) -> Result<Arc<ObjectStoreFs>, BucketError> {

@@ -19,7 +19,7 @@ use futures_util::future::{BoxFuture, join};
 use parking_lot::Mutex;
 use tokio::sync::mpsc;
 
-use super::slow_store::{Line, Request, SlowStore};
+use super::slow_store::{Request, SlowStore, SlowStoreClient};
 use crate::error::BucketErrorKind;
 use crate::names::{CHUNKS, ObjectName};
 use crate::plan::{DataDirChangeSet, FilePendingUpload, UploadRoundLimits};
@@ -89,7 +89,7 @@ fn round_of(table: &DataDirManifest) -> usize {
 /// One writer or reader.
 #[derive(Clone)]
 struct Actor {
-    line: Line,
+    line: SlowStoreClient,
     history: Arc<Mutex<History>>,
     flaw: Option<Flaw>,
     /// Whether the actor has claimed an epoch.
@@ -316,7 +316,7 @@ fn run(seed: u64, flaw: Option<Flaw>) -> Result<usize, String> {
     let store = Arc::new(Mutex::new(SlowStore::new(seed)));
     let history = Arc::new(Mutex::new(History { rounds: vec![(0, Files::new())], certain: 0, violation: None }));
     let actor = |actor, flaw| Actor {
-        line: Line { store: store.clone(), actor },
+        line: SlowStoreClient { store: store.clone(), actor },
         history: history.clone(),
         flaw,
         has_claim: false,

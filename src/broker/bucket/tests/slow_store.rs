@@ -17,9 +17,9 @@ use crate::protocol::{ObjectStoreFuture, ObjectStoreOperations};
 
 /// A seeded random number generator.
 #[derive(Debug)]
-pub(super) struct Dice(pub(super) u64);
+pub(super) struct SeededRng(pub(super) u64);
 
-impl Dice {
+impl SeededRng {
     pub(super) fn below(&mut self, end: usize) -> usize {
         self.0 = self.0.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
         (self.0 >> 33) as usize % end
@@ -64,7 +64,7 @@ pub(super) struct InFlightRequest {
 pub(super) struct SlowStore {
     pub(super) objects: BTreeMap<ObjectName, Bytes>,
     pub(super) flights: Vec<InFlightRequest>,
-    pub(super) dice: Dice,
+    pub(super) dice: SeededRng,
     /// If listings are unordered, checkpoint writes are never duplicated, as `protocol` requires.
     has_ordered_lists: bool,
 }
@@ -72,7 +72,7 @@ pub(super) struct SlowStore {
 impl SlowStore {
     pub(super) fn new(seed: u64) -> SlowStore {
         let has_ordered_lists = seed.is_multiple_of(2);
-        SlowStore { objects: BTreeMap::new(), flights: Vec::new(), dice: Dice(seed), has_ordered_lists }
+        SlowStore { objects: BTreeMap::new(), flights: Vec::new(), dice: SeededRng(seed), has_ordered_lists }
     }
 
     /// Advances a request by one step. Returns whether it may have changed the store.
@@ -144,13 +144,13 @@ fn is_in(object: ObjectName, prefix: &str) -> bool {
 
 /// One actor's connection to the store.
 #[derive(Clone)]
-pub(super) struct Line {
+pub(super) struct SlowStoreClient {
     pub(super) store: Arc<Mutex<SlowStore>>,
     /// `None` to answer reads immediately from the store's current state.
     pub(super) actor: Option<usize>,
 }
 
-impl Line {
+impl SlowStoreClient {
     /// Sends a request without waiting for the response. The request still takes effect.
     pub(super) fn post(&self, request: Request) {
         drop(self.send(request));
@@ -177,7 +177,7 @@ impl Line {
     }
 }
 
-impl ObjectStoreOperations for Line {
+impl ObjectStoreOperations for SlowStoreClient {
     fn get(&self, object: ObjectName, _len: u64) -> ObjectStoreFuture<'_, Option<Bytes>> {
         self.ask(Request::Get(object), |answer| if let Response::Bytes(bytes) = answer { Some(bytes) } else { None })
     }

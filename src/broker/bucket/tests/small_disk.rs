@@ -4,9 +4,9 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use strandline_log::fs::{FileSystem, OpenMode, RemoteFs};
 
-use super::slow_store::Dice;
+use super::slow_store::SeededRng;
 use super::traps::count;
-use super::{Site, append, content, path, store, wait};
+use super::{Fixture, append, content, path, store, wait};
 use crate::ObjectStoreFs;
 use crate::files::DataDirEntry;
 
@@ -21,7 +21,7 @@ fn evict(bucket: &ObjectStoreFs, name: &str) {
 
 #[test]
 fn eviction_keeps_tail_of_growing_file_so_appends_need_no_download() {
-    let site = Site::new();
+    let site = Fixture::new();
     let bucket = site.open();
     store(&bucket, "log", &vec![1; 2 * MIB]).unwrap();
     append(bucket.as_ref(), "log", b"new");
@@ -39,8 +39,8 @@ fn eviction_keeps_tail_of_growing_file_so_appends_need_no_download() {
 #[allow(unsafe_code)]
 fn random_evictions_never_change_file_content() {
     for seed in 0..12 {
-        let mut rng = Dice(seed);
-        let site = Site::new();
+        let mut rng = SeededRng(seed);
+        let site = Fixture::new();
         let bucket = site.open();
         let file = bucket.open(&path("log"), OpenMode::Create).unwrap();
         let mut expected = vec![0];

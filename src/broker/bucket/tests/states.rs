@@ -9,7 +9,7 @@ use proptest::prelude::*;
 use strandline_log::fs::memory::MemoryFs;
 use strandline_log::fs::{FileSystem, FsyncMode, OpenMode, RemoteFs, read_file, replace_file};
 
-use super::{Site, URL, wait};
+use super::{Fixture, URL, wait};
 
 const FILES: [&str; 5] = ["a", "b", "d/a", "d/b", "e/a"];
 const FOLDERS: [&str; 2] = ["d", "e"];
@@ -111,7 +111,7 @@ proptest! {
     fn recovery_yields_a_state_at_or_after_the_last_confirmed_round(
         steps in prop::collection::vec(step(), 1..60), has_cache: bool,
     ) {
-        let mut site = Site::new();
+        let mut site = Fixture::new();
         site.options.cache_bytes = if has_cache { u64::MAX } else { 0 };
         let (url, root) = (Path::new(URL), Path::new("/data"));
         let (mut bucket, mut disk) = (site.open(), disk_after(&[]));

@@ -13,14 +13,14 @@ use strandline_common::clock::{Clock, ManualClock};
 use strandline_log::fs::{FileSystem, FsyncMode, OpenMode, RemoteFs, replace_file};
 use strandline_store::faulty::InjectedStoreFault;
 
-use super::{Site, append, content, path, store, wait};
+use super::{Fixture, append, content, path, store, wait};
 use crate::{BucketErrorKind, ObjectStoreFs};
 
 const MIB: usize = 1 << 20;
 const FIRST_CHECKPOINT: &str = "journal/0000000001-0000000000.checkpoint";
 
 /// Runs `work` while fast-forwarding the fixture's clock. Returns the result and the simulated time that elapsed.
-fn with_fast_clock<T: Send>(site: &mut Site, work: impl FnOnce(&Site) -> T + Send) -> (T, Duration) {
+fn with_fast_clock<T: Send>(site: &mut Fixture, work: impl FnOnce(&Fixture) -> T + Send) -> (T, Duration) {
     let clock = ManualClock::new(0);
     site.options.clock = clock.clone();
     std::thread::scope(|scope| {
@@ -34,7 +34,7 @@ fn with_fast_clock<T: Send>(site: &mut Site, work: impl FnOnce(&Site) -> T + Sen
 }
 
 /// Starts counting store requests of the given type, such as `get` or `put`.
-pub(super) fn count(site: &Site, name: &'static str) -> Arc<AtomicUsize> {
+pub(super) fn count(site: &Fixture, name: &'static str) -> Arc<AtomicUsize> {
     let count = Arc::new(AtomicUsize::new(0));
     let counted = count.clone();
     site.faulty.set(move |request, _| {
@@ -46,7 +46,7 @@ pub(super) fn count(site: &Site, name: &'static str) -> Arc<AtomicUsize> {
 
 #[test]
 fn paused_writer_is_fenced_even_after_successors_collect_garbage() {
-    let site = Site::new();
+    let site = Fixture::new();
     let paused = site.open();
     store(&paused, "log", b"first").unwrap();
     for _ in 0..2 {
@@ -60,7 +60,7 @@ fn paused_writer_is_fenced_even_after_successors_collect_garbage() {
 
 #[test]
 fn claim_with_lost_response_uses_only_one_epoch() {
-    let site = Site::new();
+    let site = Fixture::new();
     let mut is_first = true;
     site.faulty.set(move |request, _| match request == "put" && std::mem::take(&mut is_first) {
         true => InjectedStoreFault::AnswerLost,
@@ -72,7 +72,7 @@ fn claim_with_lost_response_uses_only_one_epoch() {
 
 #[test]
 fn takeover_succeeds_while_the_old_broker_keeps_writing() {
-    let site = Site::new();
+    let site = Fixture::new();
     let (running, writes) = (site.open(), AtomicUsize::new(0));
     std::thread::scope(|scope| {
         scope.spawn(|| {
@@ -91,7 +91,7 @@ fn takeover_succeeds_while_the_old_broker_keeps_writing() {
 
 #[test]
 fn store_errors_never_look_like_a_missing_or_short_file() {
-    let mut site = Site::new();
+    let mut site = Fixture::new();
     let first = site.open();
     append(first.as_ref(), "other", b"small");
     store(&first, "log", &vec![7; 2 * MIB]).unwrap();
@@ -114,7 +114,7 @@ fn store_errors_never_look_like_a_missing_or_short_file() {
 
 #[test]
 fn open_rejects_damaged_journal_and_writes_only_its_claim() {
-    type Damage = fn(&Site);
+    type Damage = fn(&Fixture);
     let damages: [(Damage, &str); 4] = [
         (
             |site| site.delete("journal/0000000001-0000000001.changes"),
@@ -125,7 +125,7 @@ fn open_rejects_damaged_journal_and_writes_only_its_claim() {
         (|site| site.names("journal").iter().for_each(|name| site.delete(name)), "but no checkpoint"),
     ];
     for (damage, expected) in damages {
-        let site = Site::new();
+        let site = Fixture::new();
         let first = site.open();
         store(&first, "log", &vec![7; MIB]).unwrap();
         store(&first, "log", b"more").unwrap();
@@ -140,7 +140,7 @@ fn open_rejects_damaged_journal_and_writes_only_its_claim() {
 
 #[test]
 fn open_rejects_foreign_prefix_and_never_deletes_foreign_objects() {
-    let site = Site::new();
+    let site = Fixture::new();
     site.put("notes.txt", b"mine");
     assert_eq!(site.try_open().unwrap_err().cause, BucketErrorKind::Foreign("notes.txt".to_owned()));
     assert_eq!(site.names(""), ["notes.txt"]);
@@ -153,7 +153,7 @@ fn open_rejects_foreign_prefix_and_never_deletes_foreign_objects() {
 
 #[test]
 fn idle_broker_detects_takeover_or_deleted_claim() {
-    let (causes, _) = with_fast_clock(&mut Site::new(), |site| {
+    let (causes, _) = with_fast_clock(&mut Fixture::new(), |site| {
         let (first, second) = (site.open(), site.open());
         let fenced = wait(first.failed()).unwrap().cause;
         site.delete("writers/0000000002");
@@ -165,7 +165,7 @@ fn idle_broker_detects_takeover_or_deleted_claim() {
 #[test]
 fn store_outage_fails_startup_and_stops_broker_after_timeout() {
     for fault in [InjectedStoreFault::Refused, InjectedStoreFault::Hangs] {
-        let mut site = Site::new();
+        let mut site = Fixture::new();
         let ((), elapsed) = with_fast_clock(&mut site, |site| {
             let bucket = site.open();
             store(&bucket, "log", b"kept").unwrap();
@@ -185,7 +185,7 @@ fn store_outage_fails_startup_and_stops_broker_after_timeout() {
 
 #[test]
 fn reader_warns_that_unfinished_takeover_may_drop_last_round() {
-    let mut site = Site::new();
+    let mut site = Fixture::new();
     store(&site.open(), "log", b"first").unwrap();
     site.put("writers/0000000002", br#"{"host": "web-2", "time": 0}"#);
     let writes = count(&site, "put");
@@ -198,7 +198,7 @@ fn reader_warns_that_unfinished_takeover_may_drop_last_round() {
 
 #[test]
 fn identical_rewrites_and_local_only_files_are_not_uploaded() {
-    let site = Site::new();
+    let site = Fixture::new();
     let bucket = site.open();
     let replace = |name| {
         replace_file(bucket.as_ref(), &path(name), b"0\n", FsyncMode::Synced).unwrap();
@@ -213,7 +213,7 @@ fn identical_rewrites_and_local_only_files_are_not_uploaded() {
 
 #[test]
 fn garbage_collection_removes_duplicate_and_deleted_data() {
-    let site = Site::new();
+    let site = Fixture::new();
     let bucket = site.open();
     store(&bucket, "removed", &vec![1; 3 * MIB]).unwrap();
     for _ in 0..2 * 256 {
@@ -228,7 +228,7 @@ fn garbage_collection_removes_duplicate_and_deleted_data() {
 
 #[test]
 fn scan_larger_than_cache_downloads_each_chunk_once() {
-    let mut site = Site::new();
+    let mut site = Fixture::new();
     let names: Vec<String> = (0..40).map(|number| format!("{number:02}.log")).collect();
     let first = site.open();
     for (name, number) in names.iter().zip(0..) {
@@ -246,7 +246,7 @@ fn scan_larger_than_cache_downloads_each_chunk_once() {
 
 #[test]
 fn upload_backlog_blocks_compaction_before_rejecting_producers() {
-    let site = Site::new();
+    let site = Fixture::new();
     let (bucket, is_released) = (site.open(), AtomicBool::new(false));
     site.faulty.set(|request, _| if request == "put" { InjectedStoreFault::Waits } else { InjectedStoreFault::Works });
     append(bucket.as_ref(), "0.log", &vec![0; 33 * MIB]);
@@ -271,7 +271,7 @@ fn upload_backlog_blocks_compaction_before_rejecting_producers() {
 
 #[test]
 fn a_reader_distinguishes_a_removed_file_from_damage() {
-    let site = Site::new();
+    let site = Fixture::new();
     let writer = site.open();
     store(&writer, "log", &vec![7; MIB]).unwrap();
     let reader = site.reader();
@@ -283,7 +283,7 @@ fn a_reader_distinguishes_a_removed_file_from_damage() {
 
 #[test]
 fn a_cancelled_startup_claims_nothing() {
-    let site = Site::new();
+    let site = Fixture::new();
     let cancel = site.options.cancel.clone();
     site.faulty.set(move |_, _| {
         cancel.begin();
@@ -295,7 +295,7 @@ fn a_cancelled_startup_claims_nothing() {
 
 #[test]
 fn round_requested_during_pre_upload_hook_gets_another_round() {
-    let bucket = Site::new().open();
+    let bucket = Fixture::new().open();
     let (sender, confirmations) = std::sync::mpsc::channel();
     let late_writer = Mutex::new(Some(bucket.clone()));
     bucket.before_each_round(Box::new(move || {

@@ -197,6 +197,6 @@ impl GroupOperations for ClassicGroup {
     }
 
     fn tombstones(&self) -> Vec<GroupRecord> {
-        vec![GroupRecord::group_gone(&self.group_id)]
+        vec![GroupRecord::group_tombstone(&self.group_id)]
     }
 }

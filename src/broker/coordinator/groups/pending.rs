@@ -24,7 +24,7 @@ pub(crate) struct PendingTxnOffsets {
     producers: BTreeMap<ProducerId, BTreeMap<GroupTopicPartition, Option<CommittedOffset>>>,
 }
 
-pub(super) fn place(group_id: &str, topic: &str, partition: i32) -> GroupTopicPartition {
+pub(super) fn offset_key(group_id: &str, topic: &str, partition: i32) -> GroupTopicPartition {
     (group_id.to_owned(), topic.to_owned(), partition)
 }
 
@@ -37,7 +37,7 @@ impl PendingTxnOffsets {
         offset: CommittedOffset,
     ) {
         let offsets = self.producers.entry(producer_id).or_default();
-        offsets.insert(place(group_id, topic, partition), Some(offset));
+        offsets.insert(offset_key(group_id, topic, partition), Some(offset));
     }
 
     /// Supersedes a partition's pending offsets after a non-transactional commit (`replaced`), or removes them after a
@@ -46,7 +46,7 @@ impl PendingTxnOffsets {
         if self.producers.is_empty() {
             return;
         }
-        let place = place(group_id, topic, partition);
+        let place = offset_key(group_id, topic, partition);
         self.producers.retain(|_, offsets| {
             if !replaced {
                 offsets.remove(&place);
@@ -80,7 +80,7 @@ impl PendingTxnOffsets {
         if self.producers.is_empty() {
             return false;
         }
-        let place = place(group_id, topic, partition);
+        let place = offset_key(group_id, topic, partition);
         self.producers.values().any(|offsets| offsets.contains_key(&place))
     }
 

@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 
 use super::offsets::CommittedOffset;
-use super::pending::{GroupTopicPartition, place};
+use super::pending::{GroupTopicPartition, offset_key};
 use crate::CoordinatorWriteId;
 
 /// The last replicated value of each offset that has an unreplicated change.
@@ -33,7 +33,7 @@ impl LastReplicatedOffsetCommits {
         offset: Option<&CommittedOffset>,
         changed_by: CoordinatorWriteId,
     ) {
-        let value = self.offsets.entry(place(group_id, topic, partition));
+        let value = self.offsets.entry(offset_key(group_id, topic, partition));
         value.or_insert_with(|| LastReplicatedOffsetCommit { offset: offset.cloned(), changed_by }).changed_by =
             changed_by;
     }
@@ -48,7 +48,7 @@ impl LastReplicatedOffsetCommits {
         if self.offsets.is_empty() {
             return;
         }
-        let place = place(group_id, topic, partition);
+        let place = offset_key(group_id, topic, partition);
         if let Some(value) = self.offsets.get_mut(&place) {
             value.offset = offset.cloned();
             if value.changed_by == changed_by {
@@ -62,12 +62,12 @@ impl LastReplicatedOffsetCommits {
         if self.offsets.is_empty() {
             return None;
         }
-        self.offsets.get(&place(group_id, topic, partition)).map(|value| value.offset.as_ref())
+        self.offsets.get(&offset_key(group_id, topic, partition)).map(|value| value.offset.as_ref())
     }
 
     /// Returns the last replicated values of a group's offsets that have unreplicated changes.
     pub(crate) fn of_group(&self, group_id: &str) -> impl Iterator<Item = (&str, i32, Option<&CommittedOffset>)> {
-        let entries = self.offsets.range(place(group_id, "", i32::MIN)..);
+        let entries = self.offsets.range(offset_key(group_id, "", i32::MIN)..);
         let entries = entries.take_while(move |((group, ..), _)| group == group_id);
         entries.map(|((_, topic, partition), value)| (topic.as_str(), *partition, value.offset.as_ref()))
     }

@@ -12,7 +12,7 @@ use crate::groups::classic::join::{ClassicJoinRequest, JoinGroupReply};
 use crate::groups::classic::leave::{ClassicLeaveRequest, LeaveGroupReply};
 use crate::groups::classic::rebalance;
 use crate::groups::classic::sync::{ClassicSyncRequest, SyncGroupReply};
-use crate::groups::consumer::group::{ConsumerGroupMember, LEFT_FOR_A_WHILE};
+use crate::groups::consumer::group::{ConsumerGroupMember, STATIC_MEMBER_LEAVE_EPOCH};
 use crate::groups::consumer::heartbeat::{
     self, ConsumerGroupConfig, ConsumerHeartbeat, ConsumerHeartbeatReply, ConsumerHeartbeatResult, HeartbeatError,
     TopicMetadataSnapshot, TopicResolver,
@@ -60,7 +60,7 @@ impl GroupCoordinatorShard {
     }
 
     /// Computes a heartbeat's change to the group, tombstones for any group that it replaces, and the reply.
-    fn beat(
+    fn process_consumer_heartbeat(
         &self,
         request: &ConsumerHeartbeat,
         topics: TopicResolver<'_>,
@@ -68,14 +68,14 @@ impl GroupCoordinatorShard {
     ) -> Result<(ConsumerGroupChange, Vec<GroupRecord>, ConsumerHeartbeatReply), HeartbeatError> {
         heartbeat::check(request, &self.config.consumer)?;
         let (mut change, tombstones) = self.joined(request, topics.image, now)?;
-        let view = TopicMetadataSnapshot::of(topics, &change.group, request, now)?;
+        let view = TopicMetadataSnapshot::resolve(topics, &change.group, request, now)?;
         let reply = heartbeat::heartbeat(&mut change, request, &view, self.config_of(&request.group_id), now)?;
         Ok((change, tombstones, reply))
     }
 
     /// Finds or creates the consumer group for a heartbeat. If it replaces a group of another type, also returns that
     /// group's tombstones. The offsets are kept, and so are the members of an upgraded classic group.
-    fn joined(
+    fn find_or_create_consumer_group(
         &self,
         request: &ConsumerHeartbeat,
         image: &MetadataImage,
@@ -85,7 +85,7 @@ impl GroupCoordinatorShard {
         let missing = |reason: String| HeartbeatError::new(ErrorCode::GROUP_ID_NOT_FOUND, reason);
         let joins = request.epoch == 0;
         match self.groups.get(group_id) {
-            Some(Group::Consumer(group)) => Ok((ConsumerGroupChange::of(group), Vec::new())),
+            Some(Group::Consumer(group)) => Ok((ConsumerGroupChange::new(group), Vec::new())),
             Some(Group::Classic(group)) if !group.is_empty() && joins => {
                 let change = migration::upgrade(group, image, &self.config.consumer, now).map_err(missing)?;
                 Ok((change, group.tombstones()))
@@ -99,7 +99,7 @@ impl GroupCoordinatorShard {
             _ if !joins => Err(missing(format!("Group {group_id} not found."))),
             empty => {
                 let tombstones = empty.map(|group| group.kind().tombstones()).unwrap_or_default();
-                Ok((ConsumerGroupChange::of(&ConsumerGroup::new(group_id)), tombstones))
+                Ok((ConsumerGroupChange::new(&ConsumerGroup::new(group_id)), tombstones))
             }
         }
     }
@@ -130,8 +130,8 @@ impl GroupCoordinatorShard {
             // Skip the authorization check. Any regular expressions belong to other members, so this client does not
             // read the topics that they match.
             let topics = TopicResolver { image, may_describe: &|_| true };
-            let view = TopicMetadataSnapshot::of(topics, group, &heartbeat, now).map_err(|_| inconsistent())?;
-            let mut change = ConsumerGroupChange::of(group);
+            let view = TopicMetadataSnapshot::resolve(topics, group, &heartbeat, now).map_err(|_| inconsistent())?;
+            let mut change = ConsumerGroupChange::new(group);
             let config = self.config_of(&request.group_id);
             let reply = classic::join(&mut change, request, &heartbeat, &view, config, now)?;
             Ok((change, reply, heartbeat.member_id))
@@ -211,7 +211,7 @@ impl GroupCoordinatorShard {
             step.reply(token, LeaveGroupReply::all(request.members, ErrorCode::UNKNOWN_MEMBER_ID));
             return step;
         };
-        let mut change = ConsumerGroupChange::of(group);
+        let mut change = ConsumerGroupChange::new(group);
         let members = classic::leave(&mut change, request.members, now);
         let reply = Some((token.id(), LeaveGroupReply { error: ErrorCode::NONE, members }.into()));
         self.write_change(change, Vec::new(), None, reply, &mut step, now);
@@ -219,7 +219,7 @@ impl GroupCoordinatorShard {
     }
 
     /// Handles an expired timer of a consumer group.
-    pub(super) fn consumer_time(
+    pub(super) fn on_consumer_timer(
         &mut self,
         group_id: &str,
         key: &CoordinatorTimerKey,
@@ -227,7 +227,7 @@ impl GroupCoordinatorShard {
         now: Timestamp,
     ) {
         let Some(group) = self.consumer_group(group_id) else { return };
-        let mut change = ConsumerGroupChange::of(group);
+        let mut change = ConsumerGroupChange::new(group);
         match key {
             CoordinatorTimerKey::Session { member_id, .. } if group.members.contains_key(member_id) => {
                 tracing::info!(group = group_id, member = member_id, "removing a member whose session has expired");
@@ -361,7 +361,7 @@ impl GroupCoordinatorShard {
             match new.map(|current| current.epoch) {
                 None => self.timers.cancel(&session),
                 // The session timer keeps running from the last regular heartbeat.
-                Some(LEFT_FOR_A_WHILE) => {}
+                Some(STATIC_MEMBER_LEAVE_EPOCH) => {}
                 Some(_) => {
                     let session_ms = group.members.get(id).map_or(0, |member| self.session_of(&group_id, member));
                     self.timers.set(session, now.saturating_add(session_ms));

@@ -106,7 +106,7 @@ impl Coordinator for GroupCoordinatorShard {
         };
         let mut records = self.offsets.delete_topics(is_deleted);
         records.extend(self.pending.delete_topics(is_deleted));
-        self.apply_in_pieces(&mut step, records);
+        self.apply_in_batches(&mut step, records);
         let own = |id: &str| Some((id.to_owned(), self.config.share.with(image.configs(ResourceType::Group, id)?)));
         self.configured_shares = image.configured(ResourceType::Group).filter_map(own).collect();
         let own = |id: &str| Some((id.to_owned(), self.config.streams.with(image.configs(ResourceType::Group, id)?)));
@@ -126,7 +126,7 @@ impl Coordinator for GroupCoordinatorShard {
                 step.replies.push((token, reply.failed(ErrorCode::NOT_COORDINATOR)));
             }
         }
-        self.refuse_share_waits(&mut step);
+        self.fail_deferred_share_replies(&mut step);
         *self = GroupCoordinatorShard::new(self.config.clone());
         step
     }
@@ -149,7 +149,7 @@ impl Coordinator for GroupCoordinatorShard {
                 | CoordinatorTimerKey::Assignment { ref group_id }
                     if self.consumer_group(group_id).is_some() =>
                 {
-                    self.consumer_time(group_id, &key, &mut step, now);
+                    self.on_consumer_timer(group_id, &key, &mut step, now);
                     if !step.writes.is_empty() {
                         // Stop here, because the next timer may belong to the same group, which does not reflect this
                         // change yet.
@@ -161,7 +161,7 @@ impl Coordinator for GroupCoordinatorShard {
                 | CoordinatorTimerKey::Assignment { ref group_id }
                     if self.streams_group(group_id).is_some() =>
                 {
-                    self.streams_time(group_id, &key, &mut step, now);
+                    self.on_streams_timer(group_id, &key, &mut step, now);
                     if !step.writes.is_empty() {
                         return step;
                     }
@@ -179,14 +179,14 @@ impl Coordinator for GroupCoordinatorShard {
                 CoordinatorTimerKey::Revocation { .. } | CoordinatorTimerKey::Assignment { .. } => {}
                 CoordinatorTimerKey::Session { group_id, member_id } => {
                     self.with_group(&group_id, now, &mut step, |group, cx| {
-                        rebalance::session_is_over(group, cx, &member_id);
+                        rebalance::on_session_timeout(group, cx, &member_id);
                     });
                 }
                 CoordinatorTimerKey::Join { group_id } => {
-                    self.with_group(&group_id, now, &mut step, rebalance::join_time_is_up)
+                    self.with_group(&group_id, now, &mut step, rebalance::on_join_timeout)
                 }
                 CoordinatorTimerKey::Sync { group_id } => {
-                    self.with_group(&group_id, now, &mut step, rebalance::sync_time_is_up)
+                    self.with_group(&group_id, now, &mut step, rebalance::on_sync_timeout)
                 }
             }
         }

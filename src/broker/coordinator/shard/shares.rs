@@ -96,7 +96,7 @@ pub(crate) struct ShareGroupPostWriteActions {
 impl ShareGroupPostWriteActions {
     /// Removes and returns the replies that wait for the write.
     pub(crate) fn take(&mut self) -> Vec<(PendingRequestId, Reply)> {
-        let wait = self.wait.take().map(|wait| wait.refused(&self.group_id, ErrorCode::COORDINATOR_NOT_AVAILABLE));
+        let wait = self.wait.take().map(|wait| wait.into_error(&self.group_id, ErrorCode::COORDINATOR_NOT_AVAILABLE));
         self.reply.take().into_iter().chain(wait).collect()
     }
 }
@@ -187,7 +187,7 @@ impl GroupCoordinatorShard {
             // The group has another type, or no longer exists.
             _ => return no_such_group(group_id, event, step),
         };
-        let mut change = ShareGroupChange::of(&group);
+        let mut change = ShareGroupChange::new(&group);
         let is_empty = group.members.is_empty();
         match event {
             ShareGroupEvent::Heartbeat(token, request, sizes) => {
@@ -335,7 +335,7 @@ impl GroupCoordinatorShard {
     ) {
         let ShareGroupPostWriteActions { group_id, reply, wait } = then;
         if let Err(error) = result {
-            let wait = wait.map(|wait| wait.refused(&group_id, error));
+            let wait = wait.map(|wait| wait.into_error(&group_id, error));
             return step
                 .replies
                 .extend(reply.map(|(token, reply)| (token, reply.failed(error))).into_iter().chain(wait));
@@ -475,9 +475,9 @@ impl GroupCoordinatorShard {
     }
 
     /// Fails all deferred replies with NOT_COORDINATOR, because the coordinator is moving.
-    pub(super) fn refuse_share_waits(&mut self, step: &mut GroupCoordinatorResult) {
+    pub(super) fn fail_deferred_share_replies(&mut self, step: &mut GroupCoordinatorResult) {
         for (group_id, waits) in std::mem::take(&mut self.shares.waits) {
-            step.replies.extend(waits.into_iter().map(|wait| wait.refused(&group_id, ErrorCode::NOT_COORDINATOR)));
+            step.replies.extend(waits.into_iter().map(|wait| wait.into_error(&group_id, ErrorCode::NOT_COORDINATOR)));
         }
     }
 
@@ -504,7 +504,7 @@ impl GroupCoordinatorShard {
 
 impl DeferredShareGroupReply {
     /// Returns the error reply for a change that could not be written.
-    fn refused(self, group_id: &str, error: ErrorCode) -> (PendingRequestId, Reply) {
+    fn into_error(self, group_id: &str, error: ErrorCode) -> (PendingRequestId, Reply) {
         match self {
             DeferredShareGroupReply::Assignment(token, _) => {
                 (token.id(), ShareHeartbeatResult(Err(not_written(error))).into())

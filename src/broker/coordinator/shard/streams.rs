@@ -9,7 +9,7 @@ use strandline_protocol::ErrorCode;
 
 use super::GroupCoordinatorShard;
 use crate::CoordinatorWriteId;
-use crate::groups::consumer::group::LEFT_FOR_A_WHILE;
+use crate::groups::consumer::group::STATIC_MEMBER_LEAVE_EPOCH;
 use crate::groups::consumer::heartbeat::HeartbeatError;
 use crate::groups::kind::Group;
 use crate::groups::share::heartbeat::sizes;
@@ -60,7 +60,7 @@ impl GroupCoordinatorShard {
         };
         let topologies = group.topology.as_deref().into_iter().chain(&request.topology);
         let sizes = sizes(image, topologies.flat_map(topology::topics));
-        let mut change = StreamsGroupChange::of(&group);
+        let mut change = StreamsGroupChange::new(&group);
         let result = heartbeat::heartbeat(&mut change, request, &sizes, self.streams_config(group_id), now);
         if result.is_err() {
             step.reply(token, StreamsHeartbeatResult(result));
@@ -96,7 +96,7 @@ impl GroupCoordinatorShard {
     }
 
     /// Handles an expired timer of a streams group.
-    pub(super) fn streams_time(
+    pub(super) fn on_streams_timer(
         &mut self,
         group_id: &str,
         key: &CoordinatorTimerKey,
@@ -104,7 +104,7 @@ impl GroupCoordinatorShard {
         now: Timestamp,
     ) {
         let Some(group) = self.streams_group(group_id) else { return };
-        let mut change = StreamsGroupChange::of(group);
+        let mut change = StreamsGroupChange::new(group);
         match key {
             CoordinatorTimerKey::Session { member_id, .. } if group.members.contains_key(member_id) => {
                 tracing::info!(group = group_id, member = member_id, "removing a member whose session has expired");
@@ -199,7 +199,7 @@ impl GroupCoordinatorShard {
             match new.map(|new| new.current.epoch) {
                 None => self.timers.cancel(&key),
                 // The session timer keeps running from the last regular heartbeat.
-                Some(LEFT_FOR_A_WHILE) => {}
+                Some(STATIC_MEMBER_LEAVE_EPOCH) => {}
                 Some(_) => self.timers.set(key, now.saturating_add(session_ms)),
             }
             if let Some((epoch, timeout)) = revokes {

@@ -111,7 +111,7 @@ impl World {
     }
 
     /// Reports a replication timeout for all unreplicated writes.
-    fn be_late(&mut self) {
+    fn time_out_writes(&mut self) {
         for id in self.unreplicated.clone().unwrap_or_default() {
             let step = self.shard.on_late(id, ErrorCode::REQUEST_TIMED_OUT, self.now);
             self.take(step);

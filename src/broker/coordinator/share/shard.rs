@@ -251,7 +251,7 @@ impl ShareCoordinatorShard {
         }
         self.records += records.len();
         self.writes.insert(id, after);
-        step.writes.push(CoordinatorWrite::of(id, records));
+        step.writes.push(CoordinatorWrite::new(id, records));
     }
 
     fn apply(&mut self, record: &ShareStateRecord) {
@@ -262,7 +262,7 @@ impl ShareCoordinatorShard {
                 self.fences.remove(key);
             }
             ShareStateRecordValue::Snapshot(snapshot) => {
-                self.states.insert(key.clone(), StoredShareState::of(snapshot));
+                self.states.insert(key.clone(), StoredShareState::from_snapshot(snapshot));
             }
             ShareStateRecordValue::Update(_, update) => self.states.entry(key.clone()).or_default().apply(update),
         }

@@ -248,7 +248,7 @@ impl TxnCoordinatorShard {
         now: Timestamp,
     ) -> TxnCoordinatorResult {
         let mut step = TxnCoordinatorResult::default();
-        let decision = partitions::decide(&self.situation(&request.transactional_id, now), request);
+        let decision = partitions::decide(&self.request_context(&request.transactional_id, now), request);
         self.execute(&mut step, &request.transactional_id, Some(token), decision);
         step
     }
@@ -293,7 +293,7 @@ impl TxnCoordinatorShard {
         self.entries.get(transactional_id)?.stored.as_ref()
     }
 
-    fn situation(&self, transactional_id: &str, now: Timestamp) -> TxnRequestContext<'_> {
+    fn request_context(&self, transactional_id: &str, now: Timestamp) -> TxnRequestContext<'_> {
         let known = match self.entries.get(transactional_id) {
             None => TxnMetadataLookupResult::Never,
             Some(TransactionalIdState { stored: Some(transaction), is_changing: false, .. }) => {
@@ -308,21 +308,21 @@ impl TxnCoordinatorShard {
         let mut step = TxnCoordinatorResult::default();
         let is_done = match &request {
             ProducerIdRequest::Init(token, init) => {
-                let situation = self.situation(&init.transactional_id, now);
+                let situation = self.request_context(&init.transactional_id, now);
                 let decision = init::decide(&situation, init, self.config.max_timeout_ms);
                 self.execute(&mut step, &init.transactional_id, Some(*token), decision)
             }
             ProducerIdRequest::End(token, end) => {
-                let decision = end::decide(&self.situation(&end.transactional_id, now), end);
+                let decision = end::decide(&self.request_context(&end.transactional_id, now), end);
                 self.execute(&mut step, &end.transactional_id, Some(*token), decision)
             }
-            ProducerIdRequest::TimeOut(id) => match self.situation(id, now) {
+            ProducerIdRequest::TimeOut(id) => match self.request_context(id, now) {
                 TxnRequestContext { known: TxnMetadataLookupResult::Settled(transaction), .. }
                     if transaction.state == TransactionState::Ongoing =>
                 {
                     tracing::info!(transactional_id = id, "aborting a transaction that was open for too long");
                     let decision =
-                        end::abort(transaction, &self.situation(id, now), AddTxnPartitionsReply(ErrorCode::NONE));
+                        end::abort(transaction, &self.request_context(id, now), AddTxnPartitionsReply(ErrorCode::NONE));
                     self.execute(&mut step, id, None, decision)
                 }
                 _ => true,
@@ -382,7 +382,7 @@ impl TxnCoordinatorShard {
         let id = CoordinatorWriteId(self.next_write);
         self.next_write += 1;
         self.writes.insert(id, TxnPostWriteActions { changes, reply });
-        step.writes.push(machine::CoordinatorWrite::of(id, records));
+        step.writes.push(machine::CoordinatorWrite::new(id, records));
     }
 
     /// Applies a state that is in the log.

@@ -134,7 +134,8 @@ impl FileSystem for SimulatedWindowsFs {
     fn open(&self, path: &Path, mode: OpenMode) -> io::Result<Arc<dyn File>> {
         let (mut state, path) = (self.state.lock(), self.resolve(path)?);
         state.check_name(&path)?;
-        let is_closed_by_peer = mode == OpenMode::Fresh && self.id(&path).is_ok_and(|id| state.has(id, FileAccessKind::Mapped));
+        let is_closed_by_peer =
+            mode == OpenMode::Fresh && self.id(&path).is_ok_and(|id| state.has(id, FileAccessKind::Mapped));
         refuse_if(is_closed_by_peer, &path, "is mapped, and so cannot shrink")?;
         let under = self.under.open(&path, mode)?;
         let used = self.begin(&mut state, self.id(&path)?, FileAccessKind::Open);

@@ -271,6 +271,9 @@ mod tests {
         assert!(!minutes.into_iter().any(|now| silence.on_empty_poll(now)), "each poll was short");
         silence.on_record();
         let seconds = (1000..).map(Duration::from_secs);
-        assert_eq!(seconds.into_iter().position(|now| silence.on_empty_poll(now)), Some(IDLE_THRESHOLD.as_secs() as usize));
+        assert_eq!(
+            seconds.into_iter().position(|now| silence.on_empty_poll(now)),
+            Some(IDLE_THRESHOLD.as_secs() as usize)
+        );
     }
 }

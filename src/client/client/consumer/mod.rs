@@ -421,7 +421,7 @@ impl Consumer {
         })
     }
 
-    fn end(&mut self) {
+    fn shut_down(&mut self) {
         self.closed = true;
         self.last_commit = None;
         if let Some(group) = &mut self.group {

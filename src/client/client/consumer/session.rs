@@ -87,7 +87,7 @@ impl FetchSession {
     }
 
     /// Caches a partition's watermarks from a response.
-    pub(super) fn note(&mut self, name: &TopicPartition, marks: Watermarks) {
+    pub(super) fn record_watermarks(&mut self, name: &TopicPartition, marks: Watermarks) {
         self.marks.insert(name.clone(), marks);
     }
 

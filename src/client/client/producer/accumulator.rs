@@ -228,7 +228,7 @@ impl RecordAccumulator {
     }
 
     #[cold]
-    fn begin(
+    fn open_batch(
         &self,
         topic: &TopicBatchQueues,
         queue: &UnsentBatchQueue,

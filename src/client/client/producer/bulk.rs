@@ -352,7 +352,7 @@ impl std::fmt::Debug for BulkProducer<'_> {
 impl BulkDeliveryTracker {
     /// Tracks record `number` as being at `index` in `batch`.
     #[inline]
-    fn note(&mut self, batch: &Arc<BatchDeliveryHandle>, index: u32, number: u64) {
+    fn track_record(&mut self, batch: &Arc<BatchDeliveryHandle>, index: u32, number: u64) {
         // An accepted record always has a valid partition, so the cast is safe.
         let at = batch.partition() as usize;
         if let Some(Some(run)) = self.open.get_mut(at)

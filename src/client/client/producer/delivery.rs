@@ -296,7 +296,11 @@ impl RecordDeliveryFuture {
 
     /// Returns the result, or calls `on_pending` with the list of wakers if there is none yet. `mark_observed` marks an
     /// error as observed by the application.
-    fn resolve(&self, mark_observed: bool, on_pending: impl FnOnce(&mut Vec<Waker>)) -> Option<Result<DeliveredRecord>> {
+    fn resolve(
+        &self,
+        mark_observed: bool,
+        on_pending: impl FnOnce(&mut Vec<Waker>),
+    ) -> Option<Result<DeliveredRecord>> {
         let (mut batch, mut index) = (self.batch.clone(), self.index);
         loop {
             let part = {
@@ -328,7 +332,7 @@ impl RecordDeliveryFuture {
         }
     }
 
-    fn judge(&self, outcome: &BatchDeliveryOutcome, index: u32) -> Result<DeliveredRecord> {
+    fn record_result(&self, outcome: &BatchDeliveryOutcome, index: u32) -> Result<DeliveredRecord> {
         match outcome {
             BatchDeliveryOutcome::Written { base_offset, append_time } => Ok(DeliveredRecord {
                 topic: self.batch.topic.clone(),

@@ -163,7 +163,9 @@ impl<'a, 's> Input<'a, 's> {
             (Read::Bytes, Store::Binary(run)) => run.push(self.run()?),
             (Read::Boolean, Store::Bool(values)) => values.append(self.bytes.take::<1>().ok_or(TRUNCATED)? != [0]),
             (Read::Float, Store::F32(values)) => values.push(f32::from_le_bytes(self.bytes.take().ok_or(TRUNCATED)?)),
-            (Read::Float, Store::F64(values)) => values.push(f32::from_le_bytes(self.bytes.take().ok_or(TRUNCATED)?).into()),
+            (Read::Float, Store::F64(values)) => {
+                values.push(f32::from_le_bytes(self.bytes.take().ok_or(TRUNCATED)?).into())
+            }
             (Read::Double, Store::F64(values)) => values.push(f64::from_le_bytes(self.bytes.take().ok_or(TRUNCATED)?)),
             (Read::Enum(keys), Store::Symbols(values, _)) => values.push(keys[self.index(keys.len())?]),
             (Read::Decimal { size, factor, limit }, store) => {

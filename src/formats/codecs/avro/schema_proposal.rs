@@ -81,7 +81,8 @@ async fn find(
     };
     let invalid = |problem: String| Error::Invalid(format!("the columns do not match subject {subject}: {problem}"));
     let (all, merged_fields) = (merged(&kind), fields.iter().map(|field| merged_field(field)).collect::<Vec<_>>());
-    let new = |name: &Name| generate_schema(&merged_fields.iter().collect::<Vec<_>>(), name, alone).map_err(Error::Invalid);
+    let new =
+        |name: &Name| generate_schema(&merged_fields.iter().collect::<Vec<_>>(), name, alone).map_err(Error::Invalid);
     let mut replaces = None;
     let (definition, parsed) = match latest.as_ref().map(|latest| (latest, &*latest.parsed)) {
         Some((latest, ParsedSchema::Avro(schema))) => {

@@ -8,7 +8,7 @@ use strandline_registry::avro::{Kind, Type, TypeId};
 use strandline_registry::definition::guid;
 
 use crate::avro::types::branch_names;
-use crate::avro::{TRUNCATED, DEEP, Input, MAX_DEPTH};
+use crate::avro::{DEEP, Input, MAX_DEPTH, TRUNCATED};
 use crate::budget::STEP;
 use crate::decoded::Decoded;
 use crate::logical::Logical;

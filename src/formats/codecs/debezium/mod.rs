@@ -75,8 +75,9 @@ pub(crate) struct MetadataColumns {
 
 impl MetadataColumns {
     pub(crate) fn find(columns: &Fields) -> MetadataColumns {
-        let find =
-            |role: &str| columns.iter().position(|column| column.metadata().get(METADATA_ROLE).is_some_and(|own| own == role));
+        let find = |role: &str| {
+            columns.iter().position(|column| column.metadata().get(METADATA_ROLE).is_some_and(|own| own == role))
+        };
         MetadataColumns { operation: find(OPERATION), time: find(TIME) }
     }
 

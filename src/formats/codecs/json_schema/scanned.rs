@@ -49,7 +49,8 @@ impl RowLayout {
     /// and no `value` property.
     pub(crate) fn for_columns(schema: &JsonSchema, columns: &[&Field]) -> RowLayout {
         let Some(column) = columns.iter().find(|column| column.name() == VALUE) else { return RowLayout::Object };
-        let (parts, mark, is_declared) = (parts(schema, schema.root()), Mark::from_column(column), declares_value(schema));
+        let (parts, mark, is_declared) =
+            (parts(schema, schema.root()), Mark::from_column(column), declares_value(schema));
         if is_single(schema) {
             return if columns.len() == 1 && (mark.is_some() || !is_declared) {
                 RowLayout::Single
@@ -162,7 +163,8 @@ impl<'a> Restorer<'a> {
             _ => Field::new("", DataType::Struct(columns.iter().map(|column| (*column).clone()).collect()), true),
         };
         let root = schema.root();
-        let texts = Texts::for_column(schema, &|| vec![root], &described(schema), &row, &Value::Bool(top == RowLayout::Single));
+        let texts =
+            Texts::for_column(schema, &|| vec![root], &described(schema), &row, &Value::Bool(top == RowLayout::Single));
         let has_json_value =
             columns.iter().any(|field| field.name() == VALUE && field.extension_type_name() == Some(JSON));
         let is_needed = texts.is_some() || matches!(top, RowLayout::Either | RowLayout::Mixed | RowLayout::Unknown);

@@ -83,8 +83,11 @@ pub async fn framing(
     let known = latest
         .as_ref()
         .and_then(|version| if let ParsedSchema::Json(known) = &*version.parsed { Some(known) } else { None });
-    let top =
-        if alone { RowLayout::Alone } else { known.map_or(RowLayout::Object, |known| RowLayout::for_columns(known, columns)) };
+    let top = if alone {
+        RowLayout::Alone
+    } else {
+        known.map_or(RowLayout::Object, |known| RowLayout::for_columns(known, columns))
+    };
     let (mut is_loose, mut changes) = (false, Vec::new());
     let wider = |column: &&Field| {
         let root = known.filter(|_| settings.registers && !is_empty(column))?.root().value;

@@ -68,7 +68,12 @@ const TABLE: &[(OptionTarget, &str, u32, Kind)] = &[
     (OptionTarget::Enum, "deprecated", 3, Bool),
     (OptionTarget::EnumValue, "deprecated", 1, Bool),
     (OptionTarget::Service, "deprecated", 33, Bool),
-    (OptionTarget::Service, "idempotency_level", 34, Names(0, &["IDEMPOTENCY_UNKNOWN", "NO_SIDE_EFFECTS", "IDEMPOTENT"])),
+    (
+        OptionTarget::Service,
+        "idempotency_level",
+        34,
+        Names(0, &["IDEMPOTENCY_UNKNOWN", "NO_SIDE_EFFECTS", "IDEMPOTENT"]),
+    ),
 ];
 
 /// The editions features in field number order, each with its value names, numbered from 1.

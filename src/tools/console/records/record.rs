@@ -79,7 +79,9 @@ impl Data {
         let text = match str::from_utf8(shown) {
             Ok(text) => Some(text),
             // Only the last character is incomplete, because it was cut.
-            Err(error) if is_closed_by_peer && error.error_len().is_none() => str::from_utf8(&shown[..error.valid_up_to()]).ok(),
+            Err(error) if is_closed_by_peer && error.error_len().is_none() => {
+                str::from_utf8(&shown[..error.valid_up_to()]).ok()
+            }
             Err(_) => None,
         };
         let base64 = if text.is_none() { Some(STANDARD.encode(shown)) } else { None };
@@ -170,7 +172,8 @@ mod tests {
 
     #[test]
     fn text_is_cut_between_characters_and_bytes_are_base64() {
-        let text = |text: &str, is_closed_by_peer| Data { text: Some(text.into()), base64: None, size: 4, is_closed_by_peer };
+        let text =
+            |text: &str, is_closed_by_peer| Data { text: Some(text.into()), base64: None, size: 4, is_closed_by_peer };
         assert_eq!(Data::new("a\u{e9}b".as_bytes(), 4), text("a\u{e9}b", false));
         assert_eq!(Data::new("a\u{e9}b".as_bytes(), 2), text("a", true));
         let bytes = Data { text: None, base64: Some("/wA=".into()), size: 2, is_closed_by_peer: false };

@@ -9,8 +9,8 @@ use strandline_common::clock::SharedClock;
 use strandline_common::transport::SharedTransport;
 
 use super::{
-    HttpClientResponse, HttpConnection, HttpProxy, HttpRequestSpec, HttpUrl, drive_while, build_request, connect,
-    describe_failure,
+    HttpClientResponse, HttpConnection, HttpProxy, HttpRequestSpec, HttpUrl, build_request, connect, describe_failure,
+    drive_while,
 };
 use crate::tls::TlsClient;
 

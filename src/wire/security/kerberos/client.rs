@@ -14,7 +14,7 @@ use strandline_config::security::{self as key, SecurityConfigReader};
 
 use super::error::{KerberosError, KerberosErrorKind};
 use super::library::{Context, Credential, GssApiLibrary, GssCredentialUsage, Name};
-use super::{NO_LAYER, NO_RULE, to_c_string, has_no_layer, keytab, keytab_of, option};
+use super::{NO_LAYER, NO_RULE, has_no_layer, keytab, keytab_of, option, to_c_string};
 use crate::SecurityConfigError;
 use crate::jaas::JaasLoginModule;
 use crate::sasl::SaslError;

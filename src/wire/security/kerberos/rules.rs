@@ -54,16 +54,16 @@ impl KerberosPrincipalRules {
         let (form, numbers) = (compiled(RULE)?, compiled(r"\$(\d+)")?);
         let rule = |text: &String| match text.trim() {
             "DEFAULT" => Ok(None),
-            text => {
-                form.captures(text).and_then(|parts| KerberosPrincipalRule::from_captures(&parts, &numbers)).map(Some).ok_or_else(
-                    || {
-                        SecurityConfigError(format!(
-                            "sasl.kerberos.principal.to.local.rules has {text}: a rule must be DEFAULT, or like \
+            text => form
+                .captures(text)
+                .and_then(|parts| KerberosPrincipalRule::from_captures(&parts, &numbers))
+                .map(Some)
+                .ok_or_else(|| {
+                    SecurityConfigError(format!(
+                        "sasl.kerberos.principal.to.local.rules has {text}: a rule must be DEFAULT, or like \
                      RULE:[2:$1@$0](.*@REALM)s/@.*//, with valid patterns and no $N beyond its number of components"
-                        ))
-                    },
-                )
-            }
+                    ))
+                }),
         };
         let rules = texts.iter().map(rule).collect::<Result<_, _>>()?;
         Ok(KerberosPrincipalRules { rules, numbers })

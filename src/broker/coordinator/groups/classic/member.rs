@@ -60,7 +60,7 @@ impl ClassicGroupMember {
 
     /// Returns whether the member is exempt from the session timeout because it is waiting for the coordinator. New
     /// members are never exempt, because their clients may be gone.
-    pub(super) fn is_excused(&self) -> bool {
+    pub(super) fn is_exempt_from_session_timeout(&self) -> bool {
         !self.is_new && (self.awaiting_join.is_some() || self.awaiting_sync.is_some())
     }
 }

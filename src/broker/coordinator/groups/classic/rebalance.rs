@@ -49,7 +49,7 @@ pub(super) fn complete_if_all_joined(group: &mut ClassicGroup, cx: &mut ClassicG
 }
 
 /// Handles the timeout of the join phase.
-pub(crate) fn join_time_is_up(group: &mut ClassicGroup, cx: &mut ClassicGroupContext<'_>) {
+pub(crate) fn on_join_timeout(group: &mut ClassicGroup, cx: &mut ClassicGroupContext<'_>) {
     if group.state != ClassicGroupState::PreparingRebalance {
         return;
     }
@@ -114,7 +114,7 @@ fn complete(group: &mut ClassicGroup, cx: &mut ClassicGroupContext<'_>) {
 }
 
 /// Removes members that did not send SyncGroup in time.
-pub(crate) fn sync_time_is_up(group: &mut ClassicGroup, cx: &mut ClassicGroupContext<'_>) {
+pub(crate) fn on_sync_timeout(group: &mut ClassicGroup, cx: &mut ClassicGroupContext<'_>) {
     let waits = matches!(group.state, ClassicGroupState::CompletingRebalance | ClassicGroupState::Stable);
     if !waits || group.pending_sync.is_empty() {
         return;
@@ -127,12 +127,12 @@ pub(crate) fn sync_time_is_up(group: &mut ClassicGroup, cx: &mut ClassicGroupCon
 }
 
 /// Handles the expiry of a member's session, or of a pending member ID that was never used.
-pub(crate) fn session_is_over(group: &mut ClassicGroup, cx: &mut ClassicGroupContext<'_>, member_id: &str) {
+pub(crate) fn on_session_timeout(group: &mut ClassicGroup, cx: &mut ClassicGroupContext<'_>, member_id: &str) {
     if group.pending_join.contains(member_id) {
         group.remove(member_id);
         return complete_if_all_joined(group, cx);
     }
-    if group.members.get(member_id).is_none_or(ClassicGroupMember::is_excused) {
+    if group.members.get(member_id).is_none_or(ClassicGroupMember::is_exempt_from_session_timeout) {
         return;
     }
     remove_member(group, cx, member_id);

@@ -13,7 +13,7 @@ use super::records::{
 use crate::CoordinatorWriteId;
 
 /// The epoch with which a static member leaves temporarily.
-pub const LEFT_FOR_A_WHILE: i32 = -2;
+pub const STATIC_MEMBER_LEAVE_EPOCH: i32 = -2;
 
 /// A member of a consumer group.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
@@ -144,7 +144,8 @@ impl ConsumerGroup {
     /// Returns whether a member has reached its target assignment, or is a static member that has left temporarily.
     pub fn is_settled(&self, member: &ConsumerGroupMember) -> bool {
         let ConsumerMemberAssignment { epoch, state, .. } = &member.current;
-        *epoch == LEFT_FOR_A_WHILE || (*epoch == self.assignment_epoch && *state == MemberReconciliationState::Stable)
+        *epoch == STATIC_MEMBER_LEAVE_EPOCH
+            || (*epoch == self.assignment_epoch && *state == MemberReconciliationState::Stable)
     }
 
     /// Returns the topics that a member subscribes to, by name or by a regular expression.
@@ -185,7 +186,7 @@ pub struct ConsumerGroupChange {
 
 impl ConsumerGroupChange {
     /// Starts a change from the group's current state.
-    pub fn of(group: &ConsumerGroup) -> ConsumerGroupChange {
+    pub fn new(group: &ConsumerGroup) -> ConsumerGroupChange {
         ConsumerGroupChange { group: group.clone(), records: Vec::new() }
     }
 

@@ -23,7 +23,9 @@ use strandline_metadata::image::ResourceConfigMap;
 use strandline_protocol::ErrorCode;
 
 use super::assignor::ServerSideAssignor;
-use super::group::{ConsumerGroup, ConsumerGroupChange, ConsumerGroupMember, LEFT_FOR_A_WHILE, SubscribedTopic};
+use super::group::{
+    ConsumerGroup, ConsumerGroupChange, ConsumerGroupMember, STATIC_MEMBER_LEAVE_EPOCH, SubscribedTopic,
+};
 use super::reconcile::{self, OwnedPartitions};
 use super::records::{
     ClassicProtocolMetadata, ConsumerGroupRecord, ConsumerMemberAssignment, ConsumerMemberMetadata, ResolvedTopicRegex,
@@ -195,7 +197,7 @@ impl TopicMetadataSnapshot {
     ///
     /// # Errors
     /// INVALID_REGULAR_EXPRESSION.
-    pub fn of(
+    pub fn resolve(
         TopicResolver { image, may_describe }: TopicResolver<'_>,
         group: &ConsumerGroup,
         request: &ConsumerHeartbeat,
@@ -337,10 +339,10 @@ pub(crate) fn check(request: &ConsumerHeartbeat, config: &ConsumerGroupConfig) -
             return invalid("Either SubscribedTopicNames or SubscribedTopicRegex must be non-null when (re-)joining.");
         }
     }
-    if request.epoch < LEFT_FOR_A_WHILE {
+    if request.epoch < STATIC_MEMBER_LEAVE_EPOCH {
         return invalid("MemberEpoch is invalid: it must be at least -2.");
     }
-    if request.epoch == LEFT_FOR_A_WHILE && request.instance_id.is_none() {
+    if request.epoch == STATIC_MEMBER_LEAVE_EPOCH && request.instance_id.is_none() {
         return invalid("InstanceId can't be null.");
     }
     if let Some(name) = &request.assignor
@@ -385,7 +387,7 @@ fn find(
                 return Err(HeartbeatError::new(ErrorCode::FENCED_INSTANCE_ID, reason));
             }
             // A static member that is migrating from the classic protocol may replace a predecessor that has not left.
-            if member.current.epoch != LEFT_FOR_A_WHILE && member.subscription.classic.is_none() {
+            if member.current.epoch != STATIC_MEMBER_LEAVE_EPOCH && member.subscription.classic.is_none() {
                 let reason = format!(
                     "Static member {id} with instance id {instance} cannot join the group because the instance id is \
                      owned by member {holder}."
@@ -516,7 +518,7 @@ fn leave(
         change.remove(&request.member_id, now);
     } else {
         let current = ConsumerMemberAssignment {
-            epoch: LEFT_FOR_A_WHILE,
+            epoch: STATIC_MEMBER_LEAVE_EPOCH,
             previous_epoch: member.current.epoch,
             ..member.current.clone()
         };

@@ -56,7 +56,7 @@ pub fn upgrade(
             }
         };
     }
-    let mut change = ConsumerGroupChange::of(&ConsumerGroup::new(id));
+    let mut change = ConsumerGroupChange::new(&ConsumerGroup::new(id));
     let epoch = classic.generation_id().max(1);
     let names: BTreeSet<&String> = members.values().flat_map(|member| &member.subscription.topics).collect();
     let topics = names.into_iter().filter_map(|name| {

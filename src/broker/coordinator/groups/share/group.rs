@@ -185,7 +185,7 @@ pub struct ShareGroupChange {
 
 impl ShareGroupChange {
     /// Starts a change from the group's current state.
-    pub fn of(group: &ShareGroup) -> ShareGroupChange {
+    pub fn new(group: &ShareGroup) -> ShareGroupChange {
         ShareGroupChange { group: group.clone(), records: Vec::new() }
     }
 

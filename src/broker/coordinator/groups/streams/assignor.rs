@@ -175,7 +175,7 @@ impl<'a> TaskAssignmentBuilder<'a> {
 
     /// Assigns an active task to its previous owner, if that member is below its quota. Returns whether it was
     /// assigned.
-    fn keep(&mut self, task: &StreamsTaskId) -> bool {
+    fn assign_active_to_owner(&mut self, task: &StreamsTaskId) -> bool {
         let owner = self.owners.get(task).copied().filter(|owner| self.has_room(owner));
         owner.map(|owner| self.give(owner, task, true)).is_some()
     }

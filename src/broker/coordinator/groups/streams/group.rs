@@ -13,7 +13,7 @@ use super::records::{
 use super::tasks::{StreamsTaskAssignment, StreamsTaskId};
 use super::topology::{self, ConfiguredTopology, TopologyStatus};
 use crate::CoordinatorWriteId;
-use crate::groups::consumer::group::LEFT_FOR_A_WHILE;
+use crate::groups::consumer::group::STATIC_MEMBER_LEAVE_EPOCH;
 use crate::groups::kind::{GroupOperations, OffsetExpirationCondition};
 use crate::groups::offsets::CommitOffsetsRequest;
 use crate::records::GroupRecord;
@@ -120,7 +120,7 @@ impl StreamsGroup {
     /// Returns whether a member has reached its target assignment, or is a static member that has left temporarily.
     pub fn is_settled(&self, member: &StreamsMember) -> bool {
         let StreamsMemberAssignment { epoch, state, .. } = &member.current;
-        *epoch == LEFT_FOR_A_WHILE || (*epoch == self.assignment_epoch && *state == StreamsMemberState::Stable)
+        *epoch == STATIC_MEMBER_LEAVE_EPOCH || (*epoch == self.assignment_epoch && *state == StreamsMemberState::Stable)
     }
 
     /// Returns Kafka's name for the group's state.
@@ -260,7 +260,7 @@ pub struct StreamsGroupChange {
 
 impl StreamsGroupChange {
     /// Starts a change from the group's current state.
-    pub fn of(group: &StreamsGroup) -> StreamsGroupChange {
+    pub fn new(group: &StreamsGroup) -> StreamsGroupChange {
         StreamsGroupChange { group: group.clone(), records: Vec::new() }
     }
 

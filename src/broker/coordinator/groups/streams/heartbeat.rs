@@ -29,7 +29,7 @@ use super::reconcile;
 use super::records::{StreamsGroupRecord, StreamsMemberAssignment, StreamsMemberMetadata};
 use super::tasks::{StreamsTaskAssignment, StreamsTaskId, StreamsTaskSet};
 use super::topology::{self, TopologyStatus};
-use crate::groups::consumer::group::{LEFT_FOR_A_WHILE, SubscribedTopic};
+use crate::groups::consumer::group::{STATIC_MEMBER_LEAVE_EPOCH, SubscribedTopic};
 use crate::groups::consumer::heartbeat::HeartbeatError;
 use crate::groups::consumer::target::metadata_hash;
 use crate::groups::share::heartbeat::TopicPartitionCounts;
@@ -303,10 +303,10 @@ fn check(request: &StreamsHeartbeat) -> Result<(), HeartbeatError> {
     } else if request.topology.is_some() {
         return invalid("Topology can only be provided when (re-)joining.");
     }
-    if request.epoch < LEFT_FOR_A_WHILE {
+    if request.epoch < STATIC_MEMBER_LEAVE_EPOCH {
         return invalid("MemberEpoch is invalid: it must be at least -2.");
     }
-    if request.epoch == LEFT_FOR_A_WHILE && request.instance_id.is_none() {
+    if request.epoch == STATIC_MEMBER_LEAVE_EPOCH && request.instance_id.is_none() {
         return invalid("InstanceId can't be null.");
     }
     Ok(())
@@ -329,7 +329,7 @@ fn find(
             let reason = format!("Static member {id} with instance id {instance} was fenced by member {holder}.");
             return Err(HeartbeatError::new(ErrorCode::FENCED_INSTANCE_ID, reason));
         }
-        if member.current.epoch != LEFT_FOR_A_WHILE {
+        if member.current.epoch != STATIC_MEMBER_LEAVE_EPOCH {
             let reason = format!(
                 "Static member {id} with instance id {instance} cannot join the group because the instance id is owned by \
                  member {holder}."
@@ -527,7 +527,7 @@ fn statuses(
     let mut conditions = Vec::new();
     match group.soft.layout.as_deref() {
         Some(Ok(layout)) if !layout.missing.is_empty() => {
-            let names = topology::few(layout.missing.iter().map(|topic| &*topic.name));
+            let names = topology::summarize_names(layout.missing.iter().map(|topic| &*topic.name));
             let text = format!("Internal topics are missing: {names}");
             conditions.push(TopologyStatus { code: topology::MISSING_INTERNAL_TOPICS, text });
         }
@@ -572,7 +572,7 @@ fn leave(
     if request.epoch == LEAVE_GROUP_EPOCH {
         change.remove(id, now);
     } else if let Some(member) = change.group.members.get(id) {
-        let (epoch, previous_epoch) = (LEFT_FOR_A_WHILE, member.current.epoch);
+        let (epoch, previous_epoch) = (STATIC_MEMBER_LEAVE_EPOCH, member.current.epoch);
         let current = StreamsMemberAssignment { epoch, previous_epoch, ..member.current.clone() };
         change.write(StreamsGroupRecord::Current(id.clone(), Some(current)));
     }

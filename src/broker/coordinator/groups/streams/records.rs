@@ -162,7 +162,7 @@ pub enum StreamsMemberState {
 }
 
 impl StreamsMemberState {
-    fn of(code: i8) -> StreamsMemberState {
+    fn from_code(code: i8) -> StreamsMemberState {
         match code {
             0 => StreamsMemberState::Stable,
             1 => StreamsMemberState::Unrevoked,
@@ -298,9 +298,9 @@ pub(crate) fn decode(
         }
         TARGET_MEMBER => {
             let target = value_of::<TargetMemberValue>(value)?.map(|value| StreamsTaskAssignment {
-                active: StreamsTaskSet::of(&value.active_tasks),
-                standby: StreamsTaskSet::of(&value.standby_tasks),
-                warmup: StreamsTaskSet::of(&value.warmup_tasks),
+                active: StreamsTaskSet::from_ids(&value.active_tasks),
+                standby: StreamsTaskSet::from_ids(&value.standby_tasks),
+                warmup: StreamsTaskSet::from_ids(&value.warmup_tasks),
             });
             StreamsGroupRecord::TargetMember(id, target)
         }
@@ -308,7 +308,7 @@ pub(crate) fn decode(
             let current = value_of::<CurrentValue>(value)?.map(|value| StreamsMemberAssignment {
                 epoch: value.member_epoch,
                 previous_epoch: value.previous_member_epoch,
-                state: StreamsMemberState::of(value.state),
+                state: StreamsMemberState::from_code(value.state),
                 assigned: held(value.active_tasks, value.standby_tasks, value.warmup_tasks),
                 revoked: held(
                     value.active_tasks_pending_revocation,

@@ -46,7 +46,7 @@ pub struct OwnedStreamsTasks {
 
 impl StreamsTaskSet {
     /// Converts task IDs from their wire format.
-    pub fn of(ids: &[TaskIds]) -> StreamsTaskSet {
+    pub fn from_ids(ids: &[TaskIds]) -> StreamsTaskSet {
         ids.iter()
             .flat_map(|ids| {
                 let subtopology: Arc<str> = (*ids.subtopology_id).into();

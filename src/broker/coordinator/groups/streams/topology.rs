@@ -113,7 +113,7 @@ pub fn lay_out(
         .filter(|name| existing(name).is_none())
         .collect();
     if !missing.is_empty() {
-        let text = format!("Source topics {} are missing.", few(missing.into_iter()));
+        let text = format!("Source topics {} are missing.", summarize_names(missing.into_iter()));
         return Ok(Err(TopologyStatus { code: MISSING_SOURCE_TOPICS, text }));
     }
     let mut decided = repartition_counts(subtopologies, &existing)?;
@@ -259,7 +259,7 @@ fn same(mut counts: impl Iterator<Item = i32>) -> Option<i32> {
 }
 
 /// Formats up to three names, followed by the number of names omitted.
-pub fn few<'a>(names: impl Iterator<Item = &'a str>) -> String {
+pub fn summarize_names<'a>(names: impl Iterator<Item = &'a str>) -> String {
     let names: Vec<&str> = names.collect();
     let (shown, left) = names.split_at(names.len().min(3));
     match left.len() {

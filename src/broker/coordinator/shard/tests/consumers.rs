@@ -386,7 +386,7 @@ proptest! {
                 Event::FailNextWrite => world.write_error = Some(ErrorCode::NOT_ENOUGH_REPLICAS),
                 Event::Lag if world.unreplicated.is_none() => world.lag(),
                 Event::Lag => {}
-                Event::BeLate => world.be_late(),
+                Event::BeLate => world.time_out_writes(),
                 Event::Replicate => world.replicate(),
             }
             let mut owners = BTreeMap::new();

@@ -117,7 +117,7 @@ fn deletions_also_remove_unreplicated_offsets() {
 fn timed_out_commit_fails_but_takes_effect_once_replicated() {
     let mut world = lagging();
     let token = world.begin_commit("g", "t", 6);
-    world.be_late();
+    world.time_out_writes();
     assert_eq!(world.commit_error(token), ErrorCode::COORDINATOR_NOT_AVAILABLE);
     assert_eq!(world.offset("g", "t"), Some(5));
     world.replicate();
@@ -132,7 +132,7 @@ fn assignment_replication_timeout_triggers_a_rebalance() {
     let generation = world.joined(join).generation_id;
     world.lag();
     let sync = world.send_sync("g", &id, generation, &[(&id, "all")]);
-    world.be_late();
+    world.time_out_writes();
     assert_eq!(world.synced(sync).error, ErrorCode::COORDINATOR_NOT_AVAILABLE);
     assert_eq!(world.state("g"), ClassicGroupState::PreparingRebalance);
     world.replicate();
@@ -146,7 +146,7 @@ fn consumer_stays_a_member_while_replicas_lag() {
     world.lag();
     let reader = Reader::new("a", &["t"]);
     let joined = world.send_beat(&reader.request());
-    world.be_late();
+    world.time_out_writes();
     let refused = |world: &World, token| match &world.replies[&token] {
         Reply::ConsumerHeartbeat(Err(refused)) => refused.code,
         other => panic!("{other:?} is no error of ConsumerGroupHeartbeat"),

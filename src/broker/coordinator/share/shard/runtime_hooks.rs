@@ -125,7 +125,7 @@ impl Coordinator for ShareCoordinatorShard {
                 step.reply(token, ShareStateReadResult(result.map_err(retriable).and(state)));
             }
         }
-        self.clean(&mut step, now);
+        self.advance_pruning(&mut step, now);
         step
     }
 
@@ -139,7 +139,7 @@ impl Coordinator for ShareCoordinatorShard {
             }
             _ => ShareStatePruningPhase::Idle,
         };
-        self.clean(&mut step, now);
+        self.advance_pruning(&mut step, now);
         step
     }
 
@@ -171,7 +171,7 @@ impl Coordinator for ShareCoordinatorShard {
 
 impl ShareCoordinatorShard {
     /// Advances log pruning to its next phase, if possible.
-    fn clean(&mut self, step: &mut ShareCoordinatorResult, now: Timestamp) {
+    fn advance_pruning(&mut self, step: &mut ShareCoordinatorResult, now: Timestamp) {
         let Some(any_key) = self.states.keys().next().cloned() else { return };
         match &self.cleaning {
             ShareStatePruningPhase::Idle

@@ -44,7 +44,7 @@ impl Default for StoredShareState {
 
 impl StoredShareState {
     /// Builds the state from a snapshot.
-    pub(super) fn of(snapshot: &ShareSnapshot) -> StoredShareState {
+    pub(super) fn from_snapshot(snapshot: &ShareSnapshot) -> StoredShareState {
         let mut state = StoredShareState {
             state_epoch: snapshot.state_epoch,
             snapshot_epoch: snapshot.epoch,

@@ -105,7 +105,7 @@ impl Coordinator for TxnCoordinatorShard {
                 let Some(request) = self.waiting.pop_front() else { return step };
                 match allocated {
                     Ok(_) => return self.handle(request, now),
-                    Err(code) => self.refuse(&mut step, request, code, now),
+                    Err(code) => self.on_allocation_failed(&mut step, request, code, now),
                 }
             }
             TxnCoordinatorRpcResult::Marked(marker) => {
@@ -173,7 +173,13 @@ impl TxnCoordinatorShard {
     }
 
     /// Fails a request for which no producer ID could be allocated.
-    fn refuse(&mut self, step: &mut TxnCoordinatorResult, request: ProducerIdRequest, code: ErrorCode, now: Timestamp) {
+    fn on_allocation_failed(
+        &mut self,
+        step: &mut TxnCoordinatorResult,
+        request: ProducerIdRequest,
+        code: ErrorCode,
+        now: Timestamp,
+    ) {
         tracing::warn!(%code, "could not allocate a producer id for a transaction");
         if let ProducerIdRequest::TimeOut(id) = &request {
             self.set_deadline(id, Some(now.saturating_add(self.config.abort_retry_ms.max(1))));

@@ -170,7 +170,7 @@ impl ClassicMember {
     }
 
     /// Starts a rebalance by revoking partitions, or by sending JoinGroup if there is nothing to revoke.
-    fn begin(&mut self, topics: &BTreeSet<String>) {
+    fn start_rebalance(&mut self, topics: &BTreeSet<String>) {
         let is_eager = self.is_eager();
         let revoked: Vec<_> =
             self.owned.keys().filter(|name| is_eager || !topics.contains(&name.topic)).cloned().collect();
@@ -401,7 +401,7 @@ impl ClassicMember {
     }
 
     /// Applies a new assignment and reports it to the caller.
-    fn take(&mut self, assignment: Vec<TopicPartition>, topics: &BTreeSet<String>) {
+    fn apply_assignment(&mut self, assignment: Vec<TopicPartition>, topics: &BTreeSet<String>) {
         if assignment.iter().any(|name| !topics.contains(&name.topic)) {
             // The subscription has changed since the member joined.
             self.rebalance = RebalanceProgress::Due;

@@ -305,7 +305,7 @@ impl CommonGroupMemberState {
     }
 
     /// Queues a request and returns its ticket.
-    fn ask(&mut self, request: GroupMemberRequest) -> u64 {
+    fn enqueue_request(&mut self, request: GroupMemberRequest) -> u64 {
         self.tickets += 1;
         self.requests.push(OutgoingMemberRequest { ticket: self.tickets, request });
         self.tickets
@@ -322,7 +322,7 @@ impl CommonGroupMemberState {
     }
 
     /// Returns whether `max.poll.interval.ms` has passed since the last poll, and logs a warning if so.
-    fn is_forgotten(&self, now: Duration) -> bool {
+    fn has_poll_timed_out(&self, now: Duration) -> bool {
         let is_forgotten = self.poll_deadline(now).is_some_and(|deadline| deadline <= now);
         if is_forgotten {
             tracing::warn!(

@@ -88,7 +88,13 @@ impl ProduceBatchScheduler {
         }
     }
 
-    fn judge(&mut self, now: Duration, slot: usize, sealed: SealedBatch, result: &PartitionProduceResponse) {
+    fn handle_partition_response(
+        &mut self,
+        now: Duration,
+        slot: usize,
+        sealed: SealedBatch,
+        result: &PartitionProduceResponse,
+    ) {
         let code = result.error_code;
         if code == ErrorCode::NONE || code == ErrorCode::DUPLICATE_SEQUENCE_NUMBER {
             // The offset of an old duplicate is not known.

@@ -47,7 +47,7 @@ impl Bench {
         self.clock.monotonic()
     }
 
-    fn pass(&mut self, millis: u64) {
+    fn advance_ms(&mut self, millis: u64) {
         self.clock.advance(Duration::from_millis(millis));
         self.partitions.expire(self.clock.monotonic(), |_, _| None);
         self.deliver();

@@ -18,7 +18,10 @@ use strandline_network::offsets;
 use strandline_protocol::{ApiKey, ErrorCode};
 
 use super::requests::raises_epoch;
-use super::{InFlightTxnRequest, ProducerIdAndEpoch, CONCURRENT_TXN_BACKOFF, CONCURRENT_OFFSETS_BACKOFF, TransactionPhase, TxnResponse, TxnStateMachine};
+use super::{
+    CONCURRENT_OFFSETS_BACKOFF, CONCURRENT_TXN_BACKOFF, InFlightTxnRequest, ProducerIdAndEpoch, TransactionPhase,
+    TxnResponse, TxnStateMachine,
+};
 use crate::{ClientError, Result};
 
 /// The errors returned for a stale epoch, or after the coordinator has ended the transaction.

@@ -335,7 +335,7 @@ impl<M: GroupMembership, C: Coordinator> World<M, C> {
     }
 
     /// Advances the clock to the next response or timer.
-    fn pass(&mut self) {
+    fn advance_time(&mut self) {
         let next = self.answers.iter().map(|(at, ..)| *at).chain(self.wake_at).min();
         self.now = next.unwrap_or(self.now).max(self.now + Duration::from_millis(1));
         let due: Vec<_> = self.answers.extract_if(.., |(at, ..)| *at <= self.now).collect();
