@@ -305,7 +305,7 @@ mod tests {
     }
 
     fn classify(session: &SaslSession, frame: &[u8], now: u64) -> SaslFrameKind {
-        session.judge(frame, |key| matches!(key, 17 | 18 | 36), Duration::from_secs(now))
+        session.classify_frame(frame, |key| matches!(key, 17 | 18 | 36), Duration::from_secs(now))
     }
 
     fn log_in(session: &SaslSession, user: &str, now: u64) -> SaslLoginProgress {

@@ -49,7 +49,7 @@ impl GroupCoordinatorShard {
         now: Timestamp,
     ) -> GroupCoordinatorResult {
         let mut step = GroupCoordinatorResult::default();
-        match self.beat(request, topics, now) {
+        match self.process_consumer_heartbeat(request, topics, now) {
             Ok((change, tombstones, reply)) => {
                 let reply = Some((token.id(), Ok(reply).into()));
                 self.write_change(change, tombstones, Some(&request.member_id), reply, &mut step, now);
@@ -67,7 +67,7 @@ impl GroupCoordinatorShard {
         now: Timestamp,
     ) -> Result<(ConsumerGroupChange, Vec<GroupRecord>, ConsumerHeartbeatReply), HeartbeatError> {
         heartbeat::check(request, &self.config.consumer)?;
-        let (mut change, tombstones) = self.joined(request, topics.image, now)?;
+        let (mut change, tombstones) = self.find_or_create_consumer_group(request, topics.image, now)?;
         let view = TopicMetadataSnapshot::resolve(topics, &change.group, request, now)?;
         let reply = heartbeat::heartbeat(&mut change, request, &view, self.config_of(&request.group_id), now)?;
         Ok((change, tombstones, reply))

@@ -46,7 +46,7 @@ pub fn assign(
     let mut builder = TaskAssignmentBuilder::new(members);
 
     builder.share = StreamsTaskQuota::new(tasks.len(), members.len());
-    let unassigned = tasks.iter().filter(|task| !builder.keep(task)).collect::<Vec<_>>();
+    let unassigned = tasks.iter().filter(|task| !builder.assign_active_to_owner(task)).collect::<Vec<_>>();
     let mut unassigned: Vec<&StreamsTaskId> =
         unassigned.into_iter().filter(|task| !builder.assign_by_local_state(task, true)).collect();
     unassigned.sort();
