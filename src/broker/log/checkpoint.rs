@@ -109,7 +109,7 @@ mod tests {
     use crate::fs::RealFs;
 
     #[test]
-    fn a_checkpoint_is_kafkas_text() {
+    fn checkpoint_round_trips_in_kafka_format() {
         let dir = tempfile::tempdir().unwrap();
         let offsets = CheckpointOffsets::from([
             (TopicPartition::new("flights", 1), 99),
@@ -134,7 +134,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn random_texts_never_panic(text in "[0-9a \n-]{0,60}") {
+        fn decode_never_panics_on_random_input(text in "[0-9a \n-]{0,60}") {
             let _ = decode(text.as_bytes());
         }
     }

@@ -129,13 +129,13 @@ impl Log {
         if !self.config.compact || self.failed || self.closed || self.damage().is_some() {
             return Ok(None);
         }
-        let begin = self.cleaned_to.max(self.local_log_start);
-        let undecided = self.shared.view.read().last_stable_below(high_watermark);
-        let cleanable = self.segments.windows(2).take_while(|pair| pair[1].base_offset() <= undecided);
+        let dirty_start = self.cleaned_to.max(self.local_log_start);
+        let last_stable_offset = self.shared.view.read().last_stable_below(high_watermark);
+        let cleanable = self.segments.windows(2).take_while(|pair| pair[1].base_offset() <= last_stable_offset);
         let (mut end, mut clean, mut dirty, mut overdue) = (0, 0u64, 0u64, false);
         for pair in cleanable {
             let (segment, next) = (&pair[0], pair[1].base_offset());
-            if next <= begin {
+            if next <= dirty_start {
                 clean += segment.size();
             } else if self.is_too_young(segment, now)? {
                 break;
@@ -151,7 +151,7 @@ impl Log {
         }
         let aborted = self.shared.aborted.read().clone();
         Ok(Some(CompactionJob {
-            dirty: (begin, self.segments[end].base_offset()),
+            dirty: (dirty_start, self.segments[end].base_offset()),
             ratio,
             segments: self.segments[..end].to_vec(),
             config: self.config.clone(),
@@ -250,7 +250,7 @@ impl Log {
         if is_indexed {
             transaction_index::replace(&self.file_cache, &self.dir, base, &aborted)?;
         }
-        self.forget_producers_before(cleaned.effects.last_removed)?;
+        self.remove_snapshots_through(cleaned.effects.last_removed)?;
         let steps = || -> io::Result<Segment> {
             fs.rename(&cleaned.path, &swap)?;
             fs.sync_dir(&self.dir)?;
@@ -277,7 +277,7 @@ impl Log {
 
     /// Removes the producer snapshots up to a marker that is about to be removed. A transaction that is open in such a
     /// snapshot would stay open if the state were restored from it.
-    fn forget_producers_before(&self, marker: Option<Offset>) -> Result<(), StorageError> {
+    fn remove_snapshots_through(&self, marker: Option<Offset>) -> Result<(), StorageError> {
         let (Some(marker), fs) = (marker, self.file_cache.fs().as_ref()) else { return Ok(()) };
         let files = fs.list(&self.dir).map_err(StorageError::io("listing", &self.dir))?;
         let snapshots = files.iter().filter_map(|file| producer_snapshot::offset_of(&file.name));
@@ -293,17 +293,17 @@ impl Log {
         self.cleaned_to = self.cleaned_to.max(to.min(self.log_end));
     }
 
-    /// Compacts the log if it is due, with all steps at once. The key map takes up to `room` bytes.
+    /// Compacts the log if it is due, with all steps at once. The key map takes up to `max_map_bytes` bytes.
     ///
     /// # Errors
     /// As [`SegmentRewriter::next`] and [`Log::install`].
     pub fn compact(
         &mut self,
         now: Timestamp,
-        room: usize,
+        max_map_bytes: usize,
     ) -> Result<Option<(Vec<RemovedSegments>, CompactionReport)>, StorageError> {
         let Some(compaction) = self.compaction(now, self.log_end)? else { return Ok(None) };
-        let mut rewrite = compaction.read(room, &|| false)?;
+        let mut rewrite = compaction.read(max_map_bytes, &|| false)?;
         let mut report = CompactionReport { bytes_before: 0, bytes_after: 0, cleaned_to: 0 };
         let mut removed = Vec::new();
         while let Some(cleaned) = rewrite.next(&|| false)? {

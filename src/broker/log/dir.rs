@@ -551,7 +551,7 @@ mod tests {
     }
 
     #[test]
-    fn a_second_broker_is_refused_with_the_holder_of_the_dir() {
+    fn open_rejects_locked_directory_and_names_the_holder() {
         let root = tempfile::tempdir().unwrap();
         let first = open(root.path()).unwrap();
         assert!(open(root.path()).unwrap_err().to_string().contains("in use by process 4711"));
@@ -560,7 +560,7 @@ mod tests {
     }
 
     #[test]
-    fn a_new_data_dir_survives_a_crash_with_its_name() {
+    fn new_data_directory_survives_a_crash() {
         let fs = MemoryFs::new();
         fs.create_dir_all(Path::new("/var")).unwrap();
         let dir = LogDir::open(FileCache::new(Arc::new(fs.clone()), 64), Path::new("/var/lib/data"), "1").unwrap();
@@ -575,7 +575,7 @@ mod tests {
     }
 
     #[test]
-    fn a_dir_of_another_node_or_cluster_is_refused() {
+    fn claim_rejects_directory_of_another_node_or_cluster() {
         let root = tempfile::tempdir().unwrap();
         let dir = open(root.path()).unwrap();
         let meta = dir.claim(None, 1).unwrap();
@@ -585,7 +585,7 @@ mod tests {
     }
 
     #[test]
-    fn the_mark_of_a_clean_shutdown_is_valid_once() {
+    fn open_consumes_the_clean_shutdown_marker() {
         let root = tempfile::tempdir().unwrap();
         let dir = open(root.path()).unwrap();
         assert!(!dir.was_clean());
@@ -598,7 +598,7 @@ mod tests {
     }
 
     #[test]
-    fn partitions_are_found_by_folder_and_deleted_ones_are_removed() {
+    fn reopen_lists_partitions_and_finishes_pending_deletions() {
         let root = tempfile::tempdir().unwrap();
         let dir = open(root.path()).unwrap();
         let id = Uuid::random();

@@ -24,13 +24,13 @@ use super::fs::{OpenMode, SharedFs};
 /// The name of the file that holds a part of the reserve.
 pub const RESERVE_FILE: &str = ".disk-reserve";
 /// The largest size of that file.
-const MAX_FILE: u64 = 4 << 20;
+const MAX_RESERVE_FILE_BYTES: u64 = 4 << 20;
 /// The free space is measured again after this many bytes of records at the latest.
 const MAX_UNMEASURED: u64 = 8 << 20;
 /// A default reserve is at most this part of the volume.
-const MAX_OF_VOLUME: u64 = 16;
+const DEFAULT_RESERVE_DIVISOR: u64 = 16;
 /// The folders of the internal topics begin with these names.
-const INTERNAL: [&str; 3] = ["__consumer_offsets-", "__transaction_state-", "__share_group_state-"];
+const INTERNAL_TOPIC_PREFIXES: [&str; 3] = ["__consumer_offsets-", "__transaction_state-", "__share_group_state-"];
 
 /// The configured size of the reserve (`log.dir.reserve.bytes`).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -75,10 +75,11 @@ pub fn is_out_of_space(error: &io::Error) -> bool {
 /// Returns whether a file has the records of users or is a copy of a segment, and so may not use the whole reserve.
 pub(crate) fn is_bulk(path: &Path) -> bool {
     let name = path.file_name().and_then(|name| name.to_str()).unwrap_or_default();
-    let is_metadata = path.parent().is_some_and(|dir| dir.iter().rev().take(2).any(|it| it == "__cluster_metadata-0"));
-    let folder = path.parent().and_then(Path::file_name).and_then(|name| name.to_str()).unwrap_or_default();
-    let is_internal = |prefix: &&str| folder.strip_prefix(*prefix).is_some_and(|index| index.parse::<u32>().is_ok());
-    let has_records = name.ends_with(".log") && !INTERNAL.iter().any(is_internal);
+    let is_metadata =
+        path.parent().is_some_and(|dir| dir.iter().rev().take(2).any(|component| component == "__cluster_metadata-0"));
+    let dir_name = path.parent().and_then(Path::file_name).and_then(|name| name.to_str()).unwrap_or_default();
+    let is_internal = |prefix: &&str| dir_name.strip_prefix(*prefix).is_some_and(|index| index.parse::<u32>().is_ok());
+    let has_records = name.ends_with(".log") && !INTERNAL_TOPIC_PREFIXES.iter().any(is_internal);
     !is_metadata && (has_records || name.ends_with(".log.cleaned") || name.starts_with("object-store-cache."))
 }
 
@@ -127,16 +128,19 @@ impl DiskSpace {
     /// Measures the free space, and decides whether the disk is full. Returns `None` if the file system does not report it.
     pub fn measure(&self) -> Option<DiskSpaceMeasurement> {
         let configured = self.reserve.lock();
-        let held = self.held();
+        let held = self.reserve_file_len();
         let space = self.fs.volume(&self.root).ok().filter(|volume| volume.total > 0).map(|volume| {
-            let most = if configured.is_default { volume.total / MAX_OF_VOLUME } else { u64::MAX };
-            DiskSpaceMeasurement { free: volume.usable.saturating_add(held), reserve: configured.bytes.min(most) }
+            let max_reserve = if configured.is_default { volume.total / DEFAULT_RESERVE_DIVISOR } else { u64::MAX };
+            DiskSpaceMeasurement {
+                free: volume.usable.saturating_add(held),
+                reserve: configured.bytes.min(max_reserve),
+            }
         });
         let DiskSpaceMeasurement { free, reserve } =
             space.unwrap_or(DiskSpaceMeasurement { free: u64::MAX, reserve: configured.bytes });
         let was_full = self.was_full();
         let limit = reserve.saturating_add(if was_full { reserve / 4 } else { 0 });
-        let len = if self.has_file { MAX_FILE.min(reserve / 4) } else { 0 };
+        let len = if self.has_file { MAX_RESERVE_FILE_BYTES.min(reserve / 4) } else { 0 };
         // A quota does not show in the free space. So a full disk must prove that it takes more than the file.
         let is_full = free <= limit || self.grow_file(held, if was_full { 2 * len } else { len }, len).is_err();
         self.is_full.store(is_full, Ordering::Relaxed);
@@ -180,18 +184,18 @@ impl DiskSpace {
     }
 
     /// Returns the length of the file.
-    fn held(&self) -> u64 {
+    fn reserve_file_len(&self) -> u64 {
         self.fs.stat(&self.root.join(RESERVE_FILE)).ok().flatten().map_or(0, |stat| stat.len)
     }
 
     /// Frees half of the file. Returns whether it had any bytes.
     fn halve_file(&self) -> bool {
         let _locked = self.reserve.lock();
-        let (held, path) = (self.held(), self.root.join(RESERVE_FILE));
+        let (held, path) = (self.reserve_file_len(), self.root.join(RESERVE_FILE));
         held > 0 && self.fs.open(&path, OpenMode::Create).and_then(|file| file.set_len(held / 2)).is_ok()
     }
 
-    /// Writes the file from its length `held` up to `end`, and leaves `len` bytes of it.
+    /// Writes the file from its length `reserve_file_len` up to `end`, and leaves `len` bytes of it.
     ///
     /// # Errors
     /// Only a lack of space. Other failures of the disk are noticed by the writes that matter.
@@ -221,7 +225,7 @@ mod tests {
     use crate::fs::memory::MemoryFs;
 
     #[test]
-    fn only_records_of_users_and_copies_of_segments_are_bulk() {
+    fn only_user_records_and_segment_copies_are_bulk() {
         for (path, expected) in [
             ("/d/flights-0/00000000000000000000.log", true),
             ("/d/__consumer_offsets-7-0/00000000000000000000.log", true),
@@ -235,16 +239,16 @@ mod tests {
     }
 
     #[test]
-    fn a_full_disk_has_room_again_only_well_above_its_reserve() {
+    fn full_disk_recovers_only_well_above_the_reserve() {
         let fs = Arc::new(MemoryFs::new());
         fs.create_dir_all(Path::new("/d")).unwrap();
         let free = fs.volume(Path::new("/d")).unwrap().usable;
-        let room = DiskSpace::new(fs, "/d".into(), DiskSpaceReserve { bytes: u64::MAX, is_default: true }, false);
-        assert_eq!(room.measure(), Some(DiskSpaceMeasurement { free, reserve: free / MAX_OF_VOLUME }));
+        let disk_space = DiskSpace::new(fs, "/d".into(), DiskSpaceReserve { bytes: u64::MAX, is_default: true }, false);
+        assert_eq!(disk_space.measure(), Some(DiskSpaceMeasurement { free, reserve: free / DEFAULT_RESERVE_DIVISOR }));
         for (bytes, is_full) in [(free - 1, false), (free, true), (free - 1, true), (free / 2, false)] {
-            room.set_reserve(DiskSpaceReserve { bytes, is_default: false });
-            assert_eq!(room.was_full(), is_full, "with a reserve of {bytes} bytes");
+            disk_space.set_reserve(DiskSpaceReserve { bytes, is_default: false });
+            assert_eq!(disk_space.was_full(), is_full, "with a reserve of {bytes} bytes");
         }
-        assert!(room.admit(free / 2).is_ok() && room.admit(free - free / 8).is_err());
+        assert!(disk_space.admit(free / 2).is_ok() && disk_space.admit(free - free / 8).is_err());
     }
 }

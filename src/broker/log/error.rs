@@ -14,10 +14,10 @@ use super::producer_state::SequenceError;
 pub struct FileCorruption(pub String);
 
 /// How many characters of the text are shown.
-const SHOWN: usize = 300;
+const MAX_DISPLAY_CHARS: usize = 300;
 
 fn shortened(text: &str) -> String {
-    match text.char_indices().nth(SHOWN) {
+    match text.char_indices().nth(MAX_DISPLAY_CHARS) {
         Some((end, _)) => format!("{}...", &text[..end]),
         None => text.to_owned(),
     }

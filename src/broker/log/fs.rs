@@ -407,7 +407,7 @@ mod tests {
     }
 
     #[test]
-    fn a_closed_file_is_shared_by_blocks_or_else_by_name_or_else_copied() {
+    fn share_or_copy_prefers_reflink_then_hard_link_then_copy() {
         for (sharing, bytes, is_linked) in [
             (FileLinkSupport::Blocks, 0, false),
             (FileLinkSupport::Names, 0, true),
@@ -422,7 +422,7 @@ mod tests {
     }
 
     #[test]
-    fn the_disk_shares_files_too() {
+    fn real_fs_shares_and_unshares_files() {
         let dir = tempfile::tempdir().unwrap();
         let [one, two] = ["a", "b"].map(|name| dir.path().join(name));
         write(&RealFs, one.to_str().unwrap(), b"records");

@@ -315,7 +315,7 @@ mod tests {
     }
 
     #[test]
-    fn concurrent_lookups_find_evicted_entries_while_the_tail_stays_bounded() {
+    fn concurrent_lookups_find_evicted_entries_with_a_bounded_tail() {
         let dir = tempfile::tempdir().unwrap();
         let cache = FileCache::new(RealFs::shared(), 1);
         let index = IndexFile::<4>::new(&cache, cache.handle(dir.path().join("index")), true);
@@ -341,7 +341,7 @@ mod tests {
     }
 
     #[test]
-    fn an_index_is_rebuilt_if_its_file_disappears() {
+    fn index_is_rebuilt_if_its_file_disappears() {
         let dir = tempfile::tempdir().unwrap();
         let cache = FileCache::new(RealFs::shared(), 1);
         let index = IndexFile::<4>::new(&cache, cache.handle(dir.path().join("index")), true);

@@ -185,11 +185,11 @@ impl LeaderEpochs {
 
     /// Writes the file if the entries differ from it, or if it must be synced and is not known to be.
     pub(crate) fn flush(&mut self, fs: &dyn FileSystem, dir: &Path, sync: FsyncMode) -> Result<(), StorageError> {
-        let is_to_be_safe = sync == FsyncMode::Synced;
-        if self.dirty || is_to_be_safe && self.unsynced {
+        let must_sync = sync == FsyncMode::Synced;
+        if self.dirty || must_sync && self.unsynced {
             let path = path(dir);
             replace_file(fs, &path, self.encode().as_bytes(), sync).map_err(StorageError::io("writing", &path))?;
-            (self.dirty, self.unsynced) = (false, !is_to_be_safe);
+            (self.dirty, self.unsynced) = (false, !must_sync);
         }
         Ok(())
     }
@@ -235,7 +235,7 @@ mod tests {
     }
 
     #[test]
-    fn an_epoch_ends_where_the_next_begins() {
+    fn epoch_ends_where_the_next_epoch_starts() {
         let epochs = epochs(&[(1, 0), (3, 10), (4, 20)]);
         let ends = [-1, 0, 1, 2, 3, 4, 5].map(|epoch| epochs.end_offset_for(epoch, 25));
         assert_eq!(ends, [(-1, -1), (0, 0), (1, 10), (1, 10), (3, 20), (4, 25), (-1, -1)]);
@@ -243,7 +243,7 @@ mod tests {
     }
 
     #[test]
-    fn a_batch_header_is_read_correctly() {
+    fn recovered_batch_epochs_override_stale_entries() {
         let mut epochs = epochs(&[(1, 0), (2, 8), (3, 20)]);
         epochs.found(1, 4);
         epochs.found(2, 12);
@@ -262,20 +262,20 @@ mod tests {
 
     #[test]
     fn entries_can_be_truncated_at_both_ends() {
-        let mut cut = epochs(&[(1, 0), (3, 10), (4, 20)]);
-        cut.truncate_from_end(20);
-        assert_eq!(pairs(&cut), [(1, 0), (3, 10)]);
-        cut.truncate_from_start(12);
-        assert_eq!(pairs(&cut), [(3, 12)]);
-        cut.truncate_from_start(5);
-        assert_eq!(pairs(&cut), [(3, 12)]);
+        let mut truncated = epochs(&[(1, 0), (3, 10), (4, 20)]);
+        truncated.truncate_from_end(20);
+        assert_eq!(pairs(&truncated), [(1, 0), (3, 10)]);
+        truncated.truncate_from_start(12);
+        assert_eq!(pairs(&truncated), [(3, 12)]);
+        truncated.truncate_from_start(5);
+        assert_eq!(pairs(&truncated), [(3, 12)]);
     }
 
     #[test]
-    fn text_survives_a_round_trip_and_damage_is_an_error() {
-        let whole = epochs(&[(0, 0), (3, 1234)]);
-        assert_eq!(whole.encode(), "0\n2\n0 0\n3 1234\n");
-        assert_eq!(pairs(&LeaderEpochs::decode(whole.encode().as_bytes()).unwrap()), pairs(&whole));
+    fn checkpoint_round_trips_and_rejects_corrupt_text() {
+        let original = epochs(&[(0, 0), (3, 1234)]);
+        assert_eq!(original.encode(), "0\n2\n0 0\n3 1234\n");
+        assert_eq!(pairs(&LeaderEpochs::decode(original.encode().as_bytes()).unwrap()), pairs(&original));
         for text in ["0", "0\n1\n", "0\n2\n3 0\n1 5\n", "0\n1\nx 5\n", "0\n1\n-1 5\n"] {
             assert!(LeaderEpochs::decode(text.as_bytes()).is_err(), "{text:?}");
         }

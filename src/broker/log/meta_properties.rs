@@ -106,7 +106,7 @@ mod tests {
     }
 
     #[test]
-    fn kafkas_file_with_its_comments_is_read() {
+    fn decode_accepts_kafka_file_with_comments() {
         let text = b"#\n#Mon Nov 23 20:00:00 UTC 2026\ncluster.id=x\nversion=1\nnode.id=1\n";
         let meta = MetaProperties::decode(text).unwrap();
         assert_eq!((meta.cluster_id.as_str(), meta.node_id, meta.directory_id), ("x", 1, Uuid::ZERO));

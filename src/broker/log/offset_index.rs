@@ -107,14 +107,14 @@ mod tests {
     }
 
     #[test]
-    fn the_floor_of_an_offset_is_the_last_entry_at_or_before_it() {
+    fn floor_returns_last_entry_at_or_before_the_offset() {
         let bytes = index(&[(104, 0), (110, 5000), (190, 9000)]);
         let index = OffsetIndex::new(100, &bytes);
         assert_eq!([100, 104, 109, 110, 500].map(|offset| index.floor(offset)), [0, 0, 0, 5000, 9000]);
     }
 
     #[test]
-    fn an_index_with_falling_or_invalid_positions_is_damaged() {
+    fn index_with_unordered_or_out_of_bounds_entries_is_unsound() {
         let sound = |entries: &[(Offset, u32)]| OffsetIndex::new(100, &index(entries)).is_sound(6000);
         assert!(sound(&[]) && sound(&[(104, 10), (105, 5999)]));
         // An entry that is appended after half an entry would be read at the wrong position.

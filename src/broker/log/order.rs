@@ -67,7 +67,7 @@ mod tests {
     }
 
     #[test]
-    fn batches_follow_each_other_with_or_without_a_gap() {
+    fn validator_accepts_ascending_batches_with_gaps() {
         let mut order = OffsetOrderValidator::new(5);
         take(&mut order, 5, 1).unwrap();
         take(&mut order, 7, 0).unwrap();
@@ -76,7 +76,7 @@ mod tests {
     }
 
     #[test]
-    fn a_batch_with_impossible_offsets_is_refused() {
+    fn validator_rejects_invalid_offsets() {
         let mut order = OffsetOrderValidator::new(5);
         for (base, delta) in [(4, 0), (i64::MIN, 1), (5, -1), (5, i32::MIN), (6, i32::MAX), (i64::MAX, 1)] {
             let text = take(&mut order, base, delta).unwrap_err();

@@ -26,13 +26,13 @@ use super::log::Log;
 use super::segment::Segment;
 
 /// How many bytes of a segment are counted and dropped at a time. It is a multiple of the largest page.
-const STEP: u64 = 4 << 20;
+const CHUNK_BYTES: u64 = 4 << 20;
 /// The least number of bytes in a period, so that readers count also with a small budget.
-const MIN_PERIOD: u64 = 16 * STEP;
+const MIN_PERIOD: u64 = 16 * CHUNK_BYTES;
 /// How many bytes of a follower's log stay cached while it has no reader.
-const FOLLOWER_WINDOW: u64 = 8 * STEP;
+const FOLLOWER_WINDOW: u64 = 8 * CHUNK_BYTES;
 /// How many parts that wait for a reader are checked again at each step.
-const CHECKED_AGAIN: usize = 16;
+const RECHECK_COUNT: usize = 16;
 
 /// Where the readers of one log are.
 #[derive(Debug)]
@@ -102,7 +102,7 @@ impl PageCacheBudget {
         let size = part.size();
         (self.written, self.fresh_bytes) = (self.written + size, self.fresh_bytes + size);
         self.fresh.push_back(part);
-        let mut due: Vec<PageCacheSegmentRange> = self.waiting.drain(..self.waiting.len().min(CHECKED_AGAIN)).collect();
+        let mut due: Vec<PageCacheSegmentRange> = self.waiting.drain(..self.waiting.len().min(RECHECK_COUNT)).collect();
         while self.fresh_bytes > limit
             && let Some(oldest) = self.fresh.pop_front()
         {
@@ -115,17 +115,18 @@ impl PageCacheBudget {
     }
 
     /// Returns the oldest parts before the window of a follower's log, unless the log has a reader.
-    fn narrow(&mut self, log: &Arc<LogReaderPositions>) -> Vec<PageCacheSegmentRange> {
+    fn trim_follower(&mut self, log: &Arc<LogReaderPositions>) -> Vec<PageCacheSegmentRange> {
         if self.limit.is_none_or(|limit| log.slowest(self.period(limit)) < Offset::MAX) {
             return Vec::new();
         }
-        let is_of_log = |part: &PageCacheSegmentRange| Arc::ptr_eq(&part.readers, log);
-        let mut kept: u64 = self.fresh.iter().filter(|part| is_of_log(part)).map(PageCacheSegmentRange::size).sum();
+        let belongs_to_log = |part: &PageCacheSegmentRange| Arc::ptr_eq(&part.readers, log);
+        let mut kept: u64 =
+            self.fresh.iter().filter(|part| belongs_to_log(part)).map(PageCacheSegmentRange::size).sum();
         let mut due = Vec::new();
         // Only a few at a time, because the queue of the thread that drops them is short.
         while kept > FOLLOWER_WINDOW
-            && due.len() < CHECKED_AGAIN
-            && let Some(oldest) = self.fresh.iter().position(is_of_log).and_then(|at| self.fresh.remove(at))
+            && due.len() < RECHECK_COUNT
+            && let Some(oldest) = self.fresh.iter().position(belongs_to_log).and_then(|at| self.fresh.remove(at))
         {
             (kept, self.fresh_bytes) = (kept - oldest.size(), self.fresh_bytes - oldest.size());
             due.push(oldest);
@@ -141,18 +142,18 @@ impl PageCacheBudget {
 impl Log {
     /// Counts the steps that an append to `segment` has completed. The append began at the position `start`.
     pub(super) fn count_appended(&self, segment: &Segment, start: u64) {
-        self.count(segment, start / STEP * STEP..segment.size() / STEP * STEP);
+        self.count(segment, start / CHUNK_BYTES * CHUNK_BYTES..segment.size() / CHUNK_BYTES * CHUNK_BYTES);
     }
 
     /// Counts the last, incomplete step of a segment that is closed.
     pub(super) fn count_rest(&self, segment: &Segment) {
-        self.count(segment, segment.size() / STEP * STEP..segment.size());
+        self.count(segment, segment.size() / CHUNK_BYTES * CHUNK_BYTES..segment.size());
     }
 
     /// Drops the pages before the window of a follower, if its last append of `size` bytes has completed a step.
     pub(super) fn keep_to_follower_window(&self, size: usize) {
-        if self.active_segment().size() % STEP < size as u64 {
-            let due = self.file_cache.budget().lock().narrow(&self.shared.readers);
+        if self.active_segment().size() % CHUNK_BYTES < size as u64 {
+            let due = self.file_cache.budget().lock().trim_follower(&self.shared.readers);
             self.drop_pages(due);
         }
     }
@@ -180,7 +181,7 @@ impl Log {
 mod tests {
     use super::*;
 
-    const LIMIT: u64 = 64 * STEP;
+    const LIMIT: u64 = 64 * CHUNK_BYTES;
 
     /// A log whose step `n` has the one offset `n`.
     #[derive(Default)]
@@ -195,7 +196,7 @@ mod tests {
             self.end += 1;
             let part = PageCacheSegmentRange {
                 path: PathBuf::new(),
-                bytes: 0..STEP,
+                bytes: 0..CHUNK_BYTES,
                 end: self.end,
                 readers: self.readers.clone(),
             };
@@ -205,7 +206,7 @@ mod tests {
         /// Does the same as a follower.
         fn follow(&mut self, budget: &mut PageCacheBudget) -> Vec<Offset> {
             let mut dropped = self.write(budget);
-            dropped.extend(budget.narrow(&self.readers).iter().map(|part| part.end - 1));
+            dropped.extend(budget.trim_follower(&self.readers).iter().map(|part| part.end - 1));
             dropped
         }
     }
@@ -215,7 +216,7 @@ mod tests {
     }
 
     #[test]
-    fn all_but_the_last_bytes_are_dropped_also_with_a_reader_at_the_end() {
+    fn caught_up_reader_does_not_prevent_eviction() {
         let (mut budget, mut log, mut dropped) = (limited(), Writer::default(), Vec::new());
         for _ in 0..1000 {
             log.readers.read_at(log.end);
@@ -226,7 +227,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_is_dropped_before_a_slow_reader_has_passed_it_or_has_left() {
+    fn eviction_waits_until_a_slow_reader_passes_or_goes_idle() {
         let (mut budget, mut log, mut dropped) = (limited(), Writer::default(), Vec::new());
         for step in 0..1000 {
             log.readers.read_at(step / 2);
@@ -239,7 +240,7 @@ mod tests {
     }
 
     #[test]
-    fn a_slow_reader_takes_nothing_of_the_budget_of_other_logs() {
+    fn slow_reader_does_not_use_the_budget_of_other_logs() {
         let (mut budget, mut read, mut other) = (limited(), Writer::default(), Writer::default());
         for _ in 0..500 {
             read.readers.read_at(0);
@@ -250,28 +251,28 @@ mod tests {
     }
 
     #[test]
-    fn a_follower_keeps_only_its_window_and_leaves_the_budget_to_leaders() {
+    fn follower_caches_only_its_window() {
         let (mut budget, mut follower, mut leader) = (limited(), Writer::default(), Writer::default());
         assert!((0..50).all(|_| leader.write(&mut budget).is_empty()));
         let dropped: Vec<_> = (0..1000).flat_map(|_| follower.follow(&mut budget)).collect();
         assert_eq!(dropped, (0..1000 - 8).collect::<Vec<_>>());
-        assert_eq!(budget.fresh_bytes, (50 + 8) * STEP);
+        assert_eq!(budget.fresh_bytes, (50 + 8) * CHUNK_BYTES);
     }
 
     #[test]
-    fn a_follower_has_the_whole_budget_until_its_consumer_has_left() {
+    fn follower_uses_the_full_budget_until_its_consumer_goes_idle() {
         let (mut budget, mut log) = (limited(), Writer::default());
         for _ in 0..200 {
             log.readers.read_at(log.end);
             log.follow(&mut budget);
         }
         assert_eq!(budget.fresh.len(), 64);
-        assert!((0..40).all(|_| log.follow(&mut budget).len() <= 1 + CHECKED_AGAIN));
+        assert!((0..40).all(|_| log.follow(&mut budget).len() <= 1 + RECHECK_COUNT));
         assert_eq!((budget.fresh.len(), budget.waiting.len()), (8, 0));
     }
 
     #[test]
-    fn only_the_appends_of_a_follower_keep_to_the_window() {
+    fn window_applies_only_to_follower_appends() {
         let fs: crate::fs::SharedFs = Arc::new(crate::fs::memory::MemoryFs::new());
         let open = |dir| {
             let mut options = crate::tests::options(&fs, dir, crate::LogConfig::default());
@@ -287,12 +288,12 @@ mod tests {
         }
         assert_eq!(
             [leader, follower].map(|log| log.file_cache.budget().lock().fresh_bytes),
-            [10 * STEP, FOLLOWER_WINDOW]
+            [10 * CHUNK_BYTES, FOLLOWER_WINDOW]
         );
     }
 
     #[test]
-    fn without_a_limit_nothing_is_dropped_or_remembered() {
+    fn unlimited_budget_evicts_and_tracks_nothing() {
         let (mut budget, mut log) = (PageCacheBudget::default(), Writer::default());
         assert!((0..1000).all(|_| log.follow(&mut budget).is_empty()));
         assert!(budget.fresh.is_empty());

@@ -21,12 +21,12 @@ use super::segment::Segment;
 /// The name of a reserved file.
 const NAME: &str = "next-segment.tmp";
 /// Smaller segments are not worth it.
-const LEAST_SEGMENT: u64 = 64 << 20;
+const MIN_SEGMENT_BYTES: u64 = 64 << 20;
 /// A log is fast if it fills half of a segment within this time.
 const FAST_MS: i64 = 60_000;
 
 /// The active segment gets its space when this part of it is filled.
-const FIRST_PART: u64 = 16;
+const THRESHOLD_DIVISOR: u64 = 16;
 
 impl Log {
     /// Reserves the rest of the active segment, if the append at the position `start` has quickly filled its first part.
@@ -34,8 +34,9 @@ impl Log {
     /// Appends to the file wait during that call, so another thread would gain nothing, and might outlast the segment.
     pub(super) fn reserve_active_segment(&self, start: u64, now: Timestamp) {
         let (segment, limit) = (self.active_segment(), self.config.segment_bytes);
-        let is_filled = limit >= LEAST_SEGMENT && (start + 1..=segment.size()).contains(&(limit / FIRST_PART));
-        if is_filled && now.saturating_sub(self.active.created) < 2 * FAST_MS / FIRST_PART as i64 {
+        let is_filled =
+            limit >= MIN_SEGMENT_BYTES && (start + 1..=segment.size()).contains(&(limit / THRESHOLD_DIVISOR));
+        if is_filled && now.saturating_sub(self.active.created) < 2 * FAST_MS / THRESHOLD_DIVISOR as i64 {
             segment.reserve(limit);
         }
     }
@@ -43,7 +44,7 @@ impl Log {
     /// Reserves the space of the next segment, if this one fills quickly.
     pub(super) fn reserve_next_segment(&mut self, now: Timestamp) {
         let (size, limit) = (self.active_segment().size(), self.config.segment_bytes);
-        let is_half_full = limit >= LEAST_SEGMENT && size >= limit / 2;
+        let is_half_full = limit >= MIN_SEGMENT_BYTES && size >= limit / 2;
         if is_half_full && !self.active.reserved && now.saturating_sub(self.active.created) < FAST_MS {
             self.active.reserved = true;
             self.file_cache.fs().reserve(&self.reserved_file(), limit);
@@ -106,10 +107,10 @@ mod tests {
     }
 
     #[test]
-    fn only_a_fast_first_segment_gets_its_space_until_it_is_closed() {
+    fn only_a_fast_first_segment_is_preallocated_until_close() {
         for (ms_for_a_batch, is_fast) in [(1, true), (2_000, false)] {
             let dir = tempfile::tempdir().unwrap();
-            let config = LogConfig { segment_bytes: LEAST_SEGMENT, ..LogConfig::default() };
+            let config = LogConfig { segment_bytes: MIN_SEGMENT_BYTES, ..LogConfig::default() };
             let fs = ErrorReportingFs::of(DiskFaults::default().of(RealFs::shared()), |_, error| panic!("{error}"));
             let (mut log, _) = Log::open(options(&fs, dir.path().join("flights-0").to_str().unwrap(), config)).unwrap();
             let (value, active) = ("x".repeat(1_000_000), log.active_segment().path());
@@ -118,7 +119,7 @@ mod tests {
                 log.append_as_leader(batch(&[&value]), 0, NOW + n * ms_for_a_batch).unwrap();
             }
             let is_ext4 = rustix::fs::statfs(dir.path()).unwrap().f_type == 0xEF53;
-            assert_eq!(space(&active) >= LEAST_SEGMENT, is_fast && is_ext4);
+            assert_eq!(space(&active) >= MIN_SEGMENT_BYTES, is_fast && is_ext4);
             assert_eq!((std::fs::metadata(&active).unwrap().len(), all(&log).len()), (log.size(), 6));
             log.close(NOW).unwrap();
             assert!(space(&active) < 8 << 20, "{}", space(&active));
@@ -126,10 +127,10 @@ mod tests {
     }
 
     #[test]
-    fn a_fast_log_continues_in_a_file_that_has_its_space() {
+    fn fast_log_rolls_into_a_preallocated_file() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("flights-0");
-        let config = LogConfig { segment_bytes: LEAST_SEGMENT, ..LogConfig::default() };
+        let config = LogConfig { segment_bytes: MIN_SEGMENT_BYTES, ..LogConfig::default() };
         // The brokers of a Python cluster have this wrapper.
         let fs = DiskFaults::default().of(RealFs::shared());
         let (options, progress) = (options(&fs, path.to_str().unwrap(), config), fs.progress());
@@ -148,10 +149,10 @@ mod tests {
         }
         let active = log.active_segment().path();
         assert_eq!((log.segment_count(), reserved.exists()), (2, false));
-        assert!(space(&active) >= LEAST_SEGMENT, "{}", space(&active));
+        assert!(space(&active) >= MIN_SEGMENT_BYTES, "{}", space(&active));
         // The roll has not waited for the disk to free the last bytes of the first segment.
         let is_ext4 = rustix::fs::statfs(dir.path()).unwrap().f_type == 0xEF53;
-        assert!(!is_ext4 || space(&log.segments[0].path()) >= LEAST_SEGMENT);
+        assert!(!is_ext4 || space(&log.segments[0].path()) >= MIN_SEGMENT_BYTES);
 
         // A killed broker leaves the space behind; the next one frees it when it closes the log.
         drop(log);

@@ -99,7 +99,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn snapshot_and_history_together_have_the_whole_state(
+        fn snapshot_and_history_restore_the_full_state(
             appends in proptest::collection::vec((0i64..4, 1i32..9, any::<bool>()), 0..40),
         ) {
             let (mut states, mut end) = (ProducerStates::new(), 0);

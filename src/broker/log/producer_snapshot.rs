@@ -182,13 +182,13 @@ mod tests {
     }
 
     #[test]
-    fn a_snapshot_holds_the_last_batch_of_each_producer() {
+    fn snapshot_round_trips() {
         assert_eq!(decode(&encode(&states())).unwrap(), states());
         assert_eq!(decode(&encode(&ProducerStates::new())).unwrap(), ProducerStates::new());
     }
 
     #[test]
-    fn a_file_name_has_the_base_offset() {
+    fn snapshot_file_name_encodes_the_offset() {
         let path = path(Path::new("d"), 42);
         assert_eq!(path, Path::new("d/00000000000000000042.snapshot"));
         assert_eq!(offset_of("00000000000000000042.snapshot"), Some(42));
@@ -196,7 +196,7 @@ mod tests {
     }
 
     #[test]
-    fn a_batch_that_begins_before_the_log_is_refused() {
+    fn decode_rejects_invalid_offset_delta() {
         let with = |last_offset, offset_delta| {
             let batch = BatchMetadata { last_sequence: 0, last_offset, offset_delta, timestamp: 0 };
             let mut states = ProducerStates::new();
@@ -210,7 +210,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_damaged_snapshot_is_refused(at in 0usize..148, bits in 1u8.., cut in 0usize..148) {
+        fn decode_rejects_corrupt_or_truncated_snapshot(at in 0usize..148, bits in 1u8.., cut in 0usize..148) {
             let whole = encode(&states());
             let mut flipped = whole.clone();
             flipped[at] ^= bits;

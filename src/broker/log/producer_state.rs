@@ -309,10 +309,11 @@ impl ProducerStates {
         entry.check_transaction(batch, verified)?;
         // An unknown producer may begin at any sequence, because retention may have removed its records. But a transaction
         // begins at 0 if its epoch is its own.
-        let (begins_at_0, most) = verified.map_or((false, i32::MAX), |it| (it.raises_epoch, it.lowest_sequence));
+        let (must_start_at_zero, max_sequence) =
+            verified.map_or((false, i32::MAX), |status| (status.raises_epoch, status.lowest_sequence));
         let expected = match entry.last_sequence() {
-            _ if batch.first_sequence > most => most,
-            -1 if begins_at_0 => 0,
+            _ if batch.first_sequence > max_sequence => max_sequence,
+            -1 if must_start_at_zero => 0,
             _ if entry.epoch == -1 => batch.first_sequence,
             _ if entry.epoch != batch.epoch => 0,
             i32::MAX => 0,

@@ -138,7 +138,7 @@ impl LogReader {
         let first = view.segments.partition_point(|segment| segment.base_offset() <= offset).saturating_sub(1);
         let params = SegmentReadParams { offset, upper_bound: upper, max_bytes, min_one, check_crcs: self.check_crcs };
         for (index, segment) in view.segments.iter().enumerate().skip(first) {
-            let records = segment.read(params).map_err(|error| failed(segment, offset, error))?;
+            let records = segment.read(params).map_err(|error| read_error(segment, offset, error))?;
             // Compaction may have removed all batches from `offset` to the segment's end.
             if let Some((records, has_more)) = records {
                 let continues = view.segments.get(index + 1).is_some_and(|next| next.base_offset() < upper);
@@ -156,7 +156,7 @@ impl LogReader {
         let view = self.view();
         for segment in view.segments.iter() {
             let found = find_timestamp(segment, timestamp, view.local_log_start);
-            if let Some(found) = found.map_err(|error| failed(segment, segment.base_offset(), error))? {
+            if let Some(found) = found.map_err(|error| read_error(segment, segment.base_offset(), error))? {
                 return Ok((found.offset < view.log_end).then_some(found));
             }
         }
@@ -171,7 +171,7 @@ impl LogReader {
         let view = self.view();
         let mut greatest: Option<(Timestamp, &Segment)> = None;
         for segment in view.segments.iter() {
-            let max = segment.max_timestamp().map_err(|error| failed(segment, segment.base_offset(), error))?;
+            let max = segment.max_timestamp().map_err(|error| read_error(segment, segment.base_offset(), error))?;
             // As in Apache Kafka, this includes deleted records whose segment still exists.
             if let Some(max) = max
                 && greatest.is_none_or(|greatest| max.timestamp > greatest.0)
@@ -184,7 +184,7 @@ impl LogReader {
         }
 
         let Some((timestamp, segment)) = greatest else { return Ok(None) };
-        find_timestamp(segment, timestamp, 0).map_err(|error| failed(segment, segment.base_offset(), error))
+        find_timestamp(segment, timestamp, 0).map_err(|error| read_error(segment, segment.base_offset(), error))
     }
 
     /// Returns the aborted transactions with records in `from..to`. Consumers with read_committed must drop these
@@ -264,7 +264,7 @@ fn is_gone(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::UnexpectedEof)
 }
 
-fn failed(segment: &Segment, offset: Offset, error: io::Error) -> ReadError {
+fn read_error(segment: &Segment, offset: Offset, error: io::Error) -> ReadError {
     match error.kind() {
         io::ErrorKind::InvalidData => corrupt(offset, error.to_string()),
         _ => ReadError::Storage(StorageError::io("reading", &segment.path())(error)),

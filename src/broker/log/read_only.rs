@@ -76,7 +76,7 @@ impl ReadOnlyDataDir {
         let file_cache = FileCache::of_process(ReadOnlyFs::over(fs), DEFAULT_LIMIT);
         let mut dir = ReadOnlyDataDir { root: root.to_owned(), file_cache, meta: None, note: None, is_strict: false };
         let names = dir.fs().list(root).map_err(StorageError::io("listing", root))?;
-        dir.check_free()?;
+        dir.check_unlocked()?;
         dir.meta = MetaProperties::read(dir.fs(), root)?;
         if dir.meta.is_none() && dir.partitions()?.is_empty() {
             let text = match names.iter().any(|entry| entry.name.ends_with(LOG) && base_of(&entry.name).is_some()) {
@@ -128,7 +128,7 @@ impl ReadOnlyDataDir {
         self.file_cache.fs().as_ref()
     }
 
-    fn check_free(&self) -> Result<(), StorageError> {
+    fn check_unlocked(&self) -> Result<(), StorageError> {
         let lock = self.root.join(LOCK);
         match self.fs().lock_holder(&lock).map_err(StorageError::io("reading", &lock))? {
             None => Ok(()),
@@ -169,7 +169,7 @@ impl ReadOnlyDataDir {
     /// # Errors
     /// [`StorageError::InUse`] if a broker has locked the data dir in the meantime, and file system errors.
     pub fn open_topic(&self, topic: &str) -> Result<BTreeMap<i32, ReadOnlyLog>, StorageError> {
-        self.check_free()?;
+        self.check_unlocked()?;
         let clean = self.is_clean()?;
         let mut damaged = Vec::from_iter(self.note.clone());
         let recovery_points = self.checkpoint(checkpoint::RECOVERY_POINT, &mut damaged)?;
@@ -179,21 +179,21 @@ impl ReadOnlyDataDir {
         let mut entries = self.fs().list(&self.root).map_err(StorageError::io("listing", &self.root))?;
         entries.retain(|entry| entry.name.rsplit_once('-').is_some_and(|(name, _)| name == topic));
         for partition in find_partitions(self.fs(), &self.root, &entries)? {
-            let at = |offsets: &CheckpointOffsets| offsets.get(&partition).copied().unwrap_or(0);
+            let offset_in = |offsets: &CheckpointOffsets| offsets.get(&partition).copied().unwrap_or(0);
             let dir = self.root.join(partition.to_string());
-            let looking = ReadOnlyLogLoader {
+            let loader = ReadOnlyLogLoader {
                 manifest: LogManifest::read(self.fs(), &dir)?,
                 is_strict: self.is_strict,
                 file_cache: &self.file_cache,
                 dir,
                 clean,
-                recovery_point: if self.fs().remote().is_some() { Offset::MAX } else { at(&recovery_points) },
-                log_start: at(&log_starts),
-                cleaned_to: at(&cleaned),
+                recovery_point: if self.fs().remote().is_some() { Offset::MAX } else { offset_in(&recovery_points) },
+                log_start: offset_in(&log_starts),
+                cleaned_to: offset_in(&cleaned),
                 unserved_from: None,
                 report: RecoveryReport { notes: damaged.clone(), ..RecoveryReport::default() },
             };
-            found.insert(partition.partition, looking.look()?);
+            found.insert(partition.partition, loader.load()?);
         }
         Ok(found)
     }
@@ -224,7 +224,7 @@ struct ReadOnlyLogLoader<'a> {
 }
 
 impl ReadOnlyLogLoader<'_> {
-    fn look(mut self) -> Result<ReadOnlyLog, StorageError> {
+    fn load(mut self) -> Result<ReadOnlyLog, StorageError> {
         let clean_end = self.clean.then_some(self.recovery_point);
         self.recovery_point = self.recovery_point.max(self.manifest.offsets.end);
         let mut segments = self.segments(clean_end)?;
@@ -323,7 +323,7 @@ impl ReadOnlyLogLoader<'_> {
 
             let is_synced = self.manifest.entry(*base).is_some_and(|entry| size <= entry.summary.size);
             let trusted = !swapped && (self.clean || is_synced || next.is_some_and(|next| next <= self.recovery_point));
-            if trusted && let Some(segment) = self.trusted(*base, size, next)? {
+            if trusted && let Some(segment) = self.open_trusted(*base, size, next)? {
                 segments.push(Arc::new(segment));
                 continue;
             }
@@ -356,7 +356,7 @@ impl ReadOnlyLogLoader<'_> {
 
     /// Opens a segment whose batches and indexes are trusted. Returns `None` if the last segment does not end with a
     /// complete batch, because a copy of it may have been cut short.
-    fn trusted(&self, base: Offset, size: u64, next: Option<Offset>) -> Result<Option<Segment>, StorageError> {
+    fn open_trusted(&self, base: Offset, size: u64, next: Option<Offset>) -> Result<Option<Segment>, StorageError> {
         let segment = Segment::open(self.file_cache, &self.dir, base, size, segment_config(size));
         match self.manifest.apply(&segment, next, false) {
             Ok(()) => Ok(Some(segment)),

@@ -75,7 +75,7 @@ impl LogLoader {
 
     fn open(mut self) -> Result<(Log, RecoveryReport), StorageError> {
         let dir = self.options.dir.clone();
-        let files = self.tidy(&dir)?;
+        let files = self.clean_up_files(&dir)?;
         let clean_end = self.options.clean.then_some(self.options.recovery_point);
         if files.iter().any(|name| name == manifest::FILE) {
             self.manifest = LogManifest::read(self.fs(), &dir)?;
@@ -215,7 +215,7 @@ impl LogLoader {
     }
 
     /// Removes leftover files and puts complete swap files in place. Returns the remaining names.
-    fn tidy(&mut self, dir: &Path) -> Result<Vec<String>, StorageError> {
+    fn clean_up_files(&mut self, dir: &Path) -> Result<Vec<String>, StorageError> {
         let entries = self.fs().list(dir);
         // After the listing, because another topic's folder may have been created just before it.
         check_folder(self.fs(), dir).map_err(StorageError::io("opening", dir))?;
@@ -312,19 +312,19 @@ impl LogLoader {
         }
         let bases: Vec<(Offset, u64)> = sizes.into_iter().collect();
         let mut segments = Vec::with_capacity(bases.len());
-        let mut cut = false;
+        let mut is_truncated = false;
         let has_checkpoint = !self.options.clean && names.iter().any(|name| name == segment_checkpoint::FILE);
         // Without their file, the leader epochs must be read from all batches.
         let mut checkpoint =
             if has_checkpoint && !is_missing { SegmentCheckpoint::read(self.fs(), &dir)? } else { None };
         for (index, (base, size)) in bases.iter().copied().enumerate() {
             let segment_config = segment_config(&self.options.config);
-            let safe = bases.get(index + 1).is_some_and(|(next, _)| *next <= self.options.recovery_point);
-            if cut {
+            let is_synced = bases.get(index + 1).is_some_and(|(next, _)| *next <= self.options.recovery_point);
+            if is_truncated {
                 self.report.dropped_bytes += size;
                 self.note(format!("segment {base} with {size} bytes was removed, because it is after a truncated one"));
                 self.remove_segment(&Segment::open(&self.options.file_cache, &dir, base, size, segment_config))?;
-            } else if self.options.clean || safe || size < self.manifest.synced_size(base) {
+            } else if self.options.clean || is_synced || size < self.manifest.synced_size(base) {
                 let segment = Segment::open(&self.options.file_cache, &dir, base, size, segment_config);
                 let next_base = bases.get(index + 1).map(|(next, _)| *next);
                 self.manifest
@@ -334,19 +334,19 @@ impl LogLoader {
             } else {
                 let is_partly_synced = base < self.options.recovery_point;
                 let checkpoint = checkpoint.take_if(|checkpoint| is_partly_synced && checkpoint.base_offset == base);
-                let (segment, end, whole) = self.scan(base, size, checkpoint, epochs)?;
-                cut = !whole;
+                let (segment, end, is_intact) = self.scan(base, size, checkpoint, epochs)?;
+                is_truncated = !is_intact;
                 segments.push(Arc::new(segment));
                 // A segment begins where the previous one ends, so a gap is data lost in a power loss. Compaction
                 // creates gaps too. A compacted log syncs a segment before it begins the next, so it has no gaps from a
                 // power loss. The same holds for the compacted part of a log that is no longer compacted.
-                if let Some((next, _)) = bases.get(index + 1).filter(|(next, _)| *next > end && !cut)
+                if let Some((next, _)) = bases.get(index + 1).filter(|(next, _)| *next > end && !is_truncated)
                     && !self.options.config.compact
                     && *next > self.options.cleaned_to
                 {
                     self.note(format!("segment {base} ends at offset {end}, and the next begins at {next}"));
                     self.report.truncated_at = Some(end);
-                    cut = true;
+                    is_truncated = true;
                 }
             }
         }
@@ -356,7 +356,7 @@ impl LogLoader {
         if let Some(last) = segments.last() {
             self.unshare_file(last)?;
         }
-        if cut {
+        if is_truncated {
             // Otherwise the next power loss could bring back what was dropped.
             self.fs().sync_dir(&dir).map_err(StorageError::io("syncing", &dir))?;
         }
@@ -502,9 +502,10 @@ pub(super) fn sort_out(entries: Vec<DirEntry>) -> DirectoryListing {
     let mut sorted = DirectoryListing::default();
     for name in names {
         let swap = name.ends_with(".swap");
-        let half = swap && cleaned.zip(base_of(&name)).is_some_and(|(least, base)| base >= least);
+        let is_partial_split =
+            swap && cleaned.zip(base_of(&name)).is_some_and(|(first_cleaned, base)| base >= first_cleaned);
         let list = match () {
-            () if dead(&name) || half => &mut sorted.dead,
+            () if dead(&name) || is_partial_split => &mut sorted.dead,
             () if swap => &mut sorted.swaps,
             () => &mut sorted.kept,
         };

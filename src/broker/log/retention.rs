@@ -153,7 +153,7 @@ impl Log {
             if empty || end > high_watermark {
                 return Ok(removed);
             }
-            let has_expired = !self.may_go(&segment, end, excess);
+            let has_expired = !self.is_removable_at_any_age(&segment, end, excess);
             if has_expired && !self.is_expired(&segment, now)? {
                 return Ok(removed);
             }
@@ -197,7 +197,7 @@ impl Log {
 
     /// Returns whether the first segment can be removed whatever its age, because its records were deleted or the log
     /// is too large. The last segment is only removed by age.
-    fn may_go(&self, segment: &Segment, end: Offset, excess: u64) -> bool {
+    fn is_removable_at_any_age(&self, segment: &Segment, end: Offset, excess: u64) -> bool {
         self.segments.len() > 1 && (end <= self.log_start || excess >= segment.summary().size)
     }
 

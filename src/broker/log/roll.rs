@@ -25,7 +25,7 @@ use super::{producer_history, producer_snapshot};
 
 const MIB: u64 = 1 << 20;
 /// A volume is nearly full if less than this part of it is free.
-const NEARLY_FULL: u64 = 5;
+const NEARLY_FULL_DIVISOR: u64 = 5;
 /// Within this many checkpoints, even a slowly growing log is synced. Until then, recovery cannot tell damage from a torn write.
 const MAX_UNSYNCED_CHECKPOINTS: u32 = 3;
 
@@ -138,11 +138,11 @@ impl Log {
     /// The error of the job. If it fails, the log continues with the old segment.
     pub fn roll_prepared(
         &mut self,
-        ran: Result<Option<FlushResult>, StorageError>,
+        job_result: Result<Option<FlushResult>, StorageError>,
         now: Timestamp,
     ) -> Result<bool, StorageError> {
-        if let Some(ran) = ran.transpose() {
-            self.flushed(ran, now)?;
+        if let Some(job_result) = job_result.transpose() {
+            self.flushed(job_result, now)?;
         }
         if self.config.compact && self.recovery_point < self.log_end {
             return Ok(false);
@@ -187,7 +187,7 @@ impl Log {
     fn outgrows_retention(&self, segment: &Segment, size: u64) -> bool {
         let Some(limit) = self.config.retention_bytes.filter(|_| self.config.delete) else { return false };
         let begins_next_mib = segment.size() / MIB != (segment.size() + size) / MIB;
-        let is_nearly_full = |volume: VolumeSpace| volume.usable < volume.total / NEARLY_FULL;
+        let is_nearly_full = |volume: VolumeSpace| volume.usable < volume.total / NEARLY_FULL_DIVISOR;
         segment.size() >= limit && begins_next_mib && self.file_cache.fs().volume(&self.dir).is_ok_and(is_nearly_full)
     }
 
@@ -317,11 +317,11 @@ impl Log {
     }
 
     fn new_flush_job(&self, up_to: Offset) -> FlushJob {
-        let concerned = |segment: &&Arc<Segment>| segment.size() > 0 && segment.base_offset() < up_to;
+        let needs_sync = |segment: &&Arc<Segment>| segment.size() > 0 && segment.base_offset() < up_to;
         // Includes the segment that ends at the recovery point. It may have been closed, and its indexes completed,
         // after its batches were synced.
         let first = self.segments.partition_point(|segment| segment.base_offset() < self.recovery_point);
-        let segments = self.segments[first.saturating_sub(1)..].iter().filter(concerned).cloned().collect();
+        let segments = self.segments[first.saturating_sub(1)..].iter().filter(needs_sync).cloned().collect();
         FlushJob {
             segments,
             file_cache: self.file_cache.clone(),
@@ -347,9 +347,13 @@ impl Log {
     /// # Errors
     /// The error of the job, a failure to write the epochs, or another sync that failed in the meantime. The recovery
     /// point stays.
-    pub fn flushed(&mut self, ran: Result<FlushResult, StorageError>, now: Timestamp) -> Result<(), StorageError> {
-        self.failed |= matches!(ran, Err(StorageError::SyncFailed { .. }));
-        let FlushResult { up_to, cuts, epochs, checkpoint, tail } = ran?;
+    pub fn flushed(
+        &mut self,
+        job_result: Result<FlushResult, StorageError>,
+        now: Timestamp,
+    ) -> Result<(), StorageError> {
+        self.failed |= matches!(job_result, Err(StorageError::SyncFailed { .. }));
+        let FlushResult { up_to, cuts, epochs, checkpoint, tail } = job_result?;
         self.check_synced()?;
         if cuts != self.cuts {
             return Ok(());

@@ -34,11 +34,11 @@ pub fn shared_offsets(fs: &SharedFs, here: &Path, there: &Path) -> Result<Vec<Ra
     }
     if !shared.is_empty() {
         let (ours, theirs) = (aborted(fs, here)?, aborted(fs, there)?);
-        let begun = |aborted: &[AbortedTxn], range: &Range<Offset>| -> BTreeSet<_> {
+        let overlapping = |aborted: &[AbortedTxn], range: &Range<Offset>| -> BTreeSet<_> {
             let inside = aborted.iter().filter(|txn| txn.first_offset < range.end && txn.last_offset >= range.start);
             inside.map(|txn| (txn.producer_id, txn.first_offset)).collect()
         };
-        shared.retain(|range| begun(&ours, range) == begun(&theirs, range));
+        shared.retain(|range| overlapping(&ours, range) == overlapping(&theirs, range));
     }
     Ok(shared)
 }

@@ -189,16 +189,17 @@ fn write_closed(fs: &dyn FileSystem, segment: &Arc<Segment>, dir: &Path, earlier
         let sources = segment.paths();
         let (mut copied, mut is_missing) = (0, false);
         for (source, target) in sources.iter().zip(&targets) {
-            let twin = earlier.zip(target.file_name()).map(|(earlier, name)| earlier.join(name));
-            match share_or_copy(fs, source, target, twin.as_deref()) {
+            let existing_copy = earlier.zip(target.file_name()).map(|(earlier, name)| earlier.join(name));
+            match share_or_copy(fs, source, target, existing_copy.as_deref()) {
                 // A missing index is built when it is needed.
                 Err(error) if error.kind() == io::ErrorKind::NotFound => is_missing |= target == &targets[0],
                 done => copied += done?,
             }
         }
         // If the segment was renamed meanwhile, another one may have had its name.
-        let is_whole = || Ok::<_, io::Error>(fs.stat(&targets[0])?.is_some_and(|stat| stat.len == segment.size()));
-        if !is_missing && segment.paths() == sources && is_whole()? {
+        let has_expected_size =
+            || Ok::<_, io::Error>(fs.stat(&targets[0])?.is_some_and(|stat| stat.len == segment.size()));
+        if !is_missing && segment.paths() == sources && has_expected_size()? {
             return Ok(copied);
         }
         targets.iter().try_for_each(|target| remove_if_exists(fs, target))?;

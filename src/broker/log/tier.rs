@@ -184,8 +184,8 @@ impl Log {
         let end = self.segments.get(index + 1)?.base_offset();
         let aborted = self.shared.aborted.read();
         // The marker of a transaction may be in a later segment, which the object store does not have yet.
-        let concerned = |txn: &&AbortedTxn| txn.first_offset < end && txn.last_offset >= from;
-        let aborted = aborted.iter().filter(concerned).copied().collect();
+        let overlaps = |txn: &&AbortedTxn| txn.first_offset < end && txn.last_offset >= from;
+        let aborted = aborted.iter().filter(overlaps).copied().collect();
         let mut epochs = self.epochs.clone();
         epochs.truncate_from_end(end);
         (from < end).then(|| SegmentUploadJob {

@@ -100,7 +100,7 @@ mod tests {
     }
 
     #[test]
-    fn the_floor_of_a_timestamp_is_the_last_entry_before_it() {
+    fn floor_returns_last_entry_before_the_timestamp() {
         let bytes = index(&[(10, 104), (20, 110)]);
         let index = TimeIndex::new(100, &bytes);
         assert_eq!([5, 10, 11, 20, 21].map(|timestamp| index.floor(timestamp)), [100, 100, 104, 104, 110]);
@@ -110,7 +110,7 @@ mod tests {
     }
 
     #[test]
-    fn an_index_with_falling_timestamps_is_damaged() {
+    fn index_with_unordered_entries_is_unsound() {
         assert!(!TimeIndex::new(100, &index(&[(20, 104), (10, 105)])).is_sound(1000));
         assert!(!TimeIndex::new(100, &index(&[(20, 104), (30, 104)])).is_sound(1000));
     }

@@ -127,7 +127,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn entries_survive_a_round_trip_and_damage_is_an_error() {
+    fn entries_round_trip_and_corrupt_entries_are_rejected() {
         let entry = |last_offset| AbortedTxn { producer_id: 7, first_offset: 1, last_offset, last_stable_offset: 9 };
         let bytes = [entry(5).encode(), entry(8).encode()].concat();
         assert_eq!(decode(&bytes).unwrap(), [entry(5), entry(8)]);

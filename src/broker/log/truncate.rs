@@ -66,7 +66,7 @@ impl Log {
     /// Copies the batches before `offset` of the segment that will be the last one. Returns the new file and its length.
     fn copy_before(&self, offset: Offset) -> Result<(PathBuf, u64), StorageError> {
         let old = &self.segments[self.segments.partition_point(|segment| segment.base_offset() < offset).max(1) - 1];
-        let (fs, beside) =
+        let (fs, copy_path) =
             (self.file_cache.fs(), with_suffix(&segment::path(&self.dir, old.base_offset(), LOG), ".cleaned"));
         let copy = || {
             // The copy gets a new digest, which must not vouch for damage.
@@ -76,15 +76,15 @@ impl Log {
             }
 
             let keep = old.find(offset)?.map_or(old.size(), |info| info.position.into());
-            let (bytes, file) = (old.slice(0, keep)?, fs.open(&beside, OpenMode::Fresh)?);
+            let (bytes, file) = (old.slice(0, keep)?, fs.open(&copy_path, OpenMode::Fresh)?);
             file.write_at(0, &mut [IoSlice::new(&bytes)])?;
             file.sync().map(|()| keep)
         };
         match copy() {
-            Ok(keep) => Ok((beside, keep)),
+            Ok(keep) => Ok((copy_path, keep)),
             Err(source) => {
                 // Opening the log removes a file that stays.
-                let _ = remove_if_exists(fs.as_ref(), &beside);
+                let _ = remove_if_exists(fs.as_ref(), &copy_path);
                 Err(StorageError::Io { what: "cutting", path: old.path(), source })
             }
         }
@@ -113,7 +113,7 @@ impl Log {
         }
         self.free_reserved_file();
         self.active = ActiveSegment::reopened(now);
-        self.forget_from(end, now)
+        self.roll_back_state(end, now)
     }
 
     /// Gives the name of a segment to the copy of its first `keep` bytes.
@@ -172,12 +172,12 @@ impl Log {
         if log_start == offset {
             self.epochs.clear();
         }
-        self.forget_from(offset, now).inspect_err(|_| self.failed = true)
+        self.roll_back_state(offset, now).inspect_err(|_| self.failed = true)
     }
 
     /// Resets the producers, epochs, recovery point and compaction point to their state at `offset`, the log's end, and
     /// publishes the result to readers.
-    fn forget_from(&mut self, offset: Offset, now: Timestamp) -> Result<(), StorageError> {
+    fn roll_back_state(&mut self, offset: Offset, now: Timestamp) -> Result<(), StorageError> {
         self.epochs.truncate_from_end(offset);
         self.cuts += 1;
         self.recovery_point = self.recovery_point.min(offset);

@@ -129,7 +129,7 @@ mod tests {
     }
 
     #[test]
-    fn a_marker_removes_the_guard_of_an_old_client() {
+    fn marker_removes_the_guard_when_epochs_are_not_bumped() {
         let mut all = TxnVerifications::default();
         let guard = all.note(first(3, 0, false), 0);
         assert!(all.verified(7, guard).is_some() && all.verified(8, guard).is_none());
@@ -139,7 +139,7 @@ mod tests {
     }
 
     #[test]
-    fn a_marker_of_the_transaction_before_leaves_the_guard_of_the_next() {
+    fn previous_transaction_marker_keeps_the_next_guard() {
         let mut all = TxnVerifications::default();
         let guard = all.note(first(4, 0, true), 0);
         all.appended(7, 4, true);
@@ -149,7 +149,7 @@ mod tests {
     }
 
     #[test]
-    fn a_batch_waits_for_the_one_before_it() {
+    fn guard_tracks_the_lowest_sequence_per_epoch_until_it_expires() {
         let mut all = TxnVerifications::default();
         let guard = all.note(first(3, 10, false), 0);
         all.note(first(3, 20, false), 0);

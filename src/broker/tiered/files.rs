@@ -24,11 +24,11 @@ use super::object::{CorruptSegment, SegmentFooter, SegmentUploadPayload};
 use super::state::{RemoteLogState, RemoteSegment};
 
 /// How many bytes of a segment are uploaded at once. Stores allow 10,000 parts of at least 5 MiB.
-const PART: usize = 16 << 20;
+const PART_BYTES: usize = 16 << 20;
 /// How many bytes of unused buffers are kept: enough for the requests that one reader has in flight.
-const KEPT_BUFFERS: usize = 32 << 20;
+const BUFFER_POOL_BYTES: usize = 32 << 20;
 /// The longest name of a folder on a disk. A topic's folder with a longer name is two, of which the first ends in [`MORE`].
-const LONGEST_NAME: usize = 255;
+const MAX_NAME_LEN: usize = 255;
 /// Neither a topic's name nor its id has this letter.
 pub(super) const MORE: char = '+';
 /// How many old state files are kept. A late leader then finds its number taken.
@@ -89,7 +89,7 @@ pub struct RemoteSegmentStore {
 impl RemoteSegmentStore {
     /// Creates the access to a store.
     pub fn new(store: Store) -> RemoteSegmentStore {
-        RemoteSegmentStore { store, part: PART, buffers: BufferPool::new(KEPT_BUFFERS) }
+        RemoteSegmentStore { store, part: PART_BYTES, buffers: BufferPool::new(BUFFER_POOL_BYTES) }
     }
 
     /// Returns the same access with buffers of its own, of which it keeps this many unused bytes.
@@ -128,7 +128,7 @@ impl RemoteSegmentStore {
 
     fn path(&self, name: &str) -> Path {
         name.split('/').fold(self.root(), |path, part| {
-            match part.split_at_checked(LONGEST_NAME - 1).filter(|_| part.len() > LONGEST_NAME && self.is_folder()) {
+            match part.split_at_checked(MAX_NAME_LEN - 1).filter(|_| part.len() > MAX_NAME_LEN && self.is_folder()) {
                 Some((first, rest)) => path.join(format!("{first}{MORE}")).join(rest),
                 None => path.join(part),
             }
@@ -148,22 +148,22 @@ impl RemoteSegmentStore {
     }
 
     /// Returns whether a folder has only the first half of a long name.
-    fn is_first_half(&self, folder: &str) -> bool {
-        self.is_folder() && folder.len() == LONGEST_NAME && folder.ends_with(MORE)
+    fn is_first_half(&self, dir_name: &str) -> bool {
+        self.is_folder() && dir_name.len() == MAX_NAME_LEN && dir_name.ends_with(MORE)
     }
 
     /// Removes what is left of a folder without objects, if the store is on a disk.
-    pub(super) async fn remove_empty_folders(&self, folder: &str) {
-        self.store.remove_empty_folders(&self.path(folder)).await;
+    pub(super) async fn remove_empty_folders(&self, prefix: &str) {
+        self.store.remove_empty_folders(&self.path(prefix)).await;
     }
 
     /// Returns the names of all objects in a folder, in order.
     ///
     /// # Errors
     /// [`RemoteStorageError`].
-    pub fn list<'a>(&'a self, folder: &'a str) -> BoxFuture<'a, Result<Vec<String>, RemoteStorageError>> {
+    pub fn list<'a>(&'a self, prefix: &'a str) -> BoxFuture<'a, Result<Vec<String>, RemoteStorageError>> {
         Box::pin(async move {
-            let path = self.path(folder);
+            let path = self.path(prefix);
             let found = self.objects().list(Some(&path)).map_ok(|meta| self.name(&meta.location));
             let mut names: Vec<String> = match found.try_collect().await {
                 // A folder on a disk may lose a file while it is listed.
@@ -178,8 +178,8 @@ impl RemoteSegmentStore {
     }
 
     /// Returns the folders in a folder.
-    async fn folders(&self, folder: Option<&str>) -> Result<Vec<String>, RemoteStorageError> {
-        let path = folder.map_or_else(|| self.root(), |folder| self.path(folder));
+    async fn list_dirs(&self, prefix: Option<&str>) -> Result<Vec<String>, RemoteStorageError> {
+        let path = prefix.map_or_else(|| self.root(), |prefix| self.path(prefix));
         let found = self.objects().list_with_delimiter(Some(&path)).await?;
         let mut names = Vec::new();
         for path in found.common_prefixes {
@@ -348,9 +348,9 @@ impl RemoteSegmentStore {
     /// # Errors
     /// [`RemoteStorageError`].
     pub async fn clusters(&self) -> Result<Vec<String>, RemoteStorageError> {
-        let mut folders = self.folders(None).await?;
-        folders.retain(|folder| folder != TABLES && !is_system_entry(folder));
-        Ok(folders)
+        let mut dirs = self.list_dirs(None).await?;
+        dirs.retain(|dir| dir != TABLES && !is_system_entry(dir));
+        Ok(dirs)
     }
 
     /// Returns the topics of a cluster with their ids.
@@ -358,41 +358,43 @@ impl RemoteSegmentStore {
     /// # Errors
     /// [`RemoteStorageError`].
     pub async fn topics(&self, cluster_id: &str) -> Result<Vec<(String, Uuid)>, RemoteStorageError> {
-        let folders = self.folders(Some(cluster_id)).await?;
-        let known =
-            folders.iter().filter_map(|folder| names::topic_of(folder.strip_prefix(cluster_id)?.strip_prefix('/')?));
+        let dirs = self.list_dirs(Some(cluster_id)).await?;
+        let known = dirs.iter().filter_map(|dir| names::topic_of(dir.strip_prefix(cluster_id)?.strip_prefix('/')?));
         Ok(known.map(|(topic, id)| (topic.to_owned(), id)).collect())
     }
 
-    /// Returns the partitions that have a folder in the topic of `any`.
-    pub(super) async fn partition_indexes(&self, any: &RemotePartitionDir) -> Result<Vec<i32>, RemoteStorageError> {
-        let folders = self.folders(Some(&any.topic_folder())).await?;
-        Ok(folders.iter().filter_map(|folder| folder.rsplit('/').next()?.parse().ok()).collect())
+    /// Returns the partitions that have a folder in the topic of `topic_dir`.
+    pub(super) async fn partition_indexes(
+        &self,
+        topic_dir: &RemotePartitionDir,
+    ) -> Result<Vec<i32>, RemoteStorageError> {
+        let dirs = self.list_dirs(Some(&topic_dir.topic_folder())).await?;
+        Ok(dirs.iter().filter_map(|dir| dir.rsplit('/').next()?.parse().ok()).collect())
     }
 
-    /// Returns the newest state of one partition in the topic of `any`; `None` if none has a state.
+    /// Returns the newest state of one partition in the topic of `topic_dir`; `None` if none has a state.
     pub(super) async fn any_state(
         &self,
-        any: &RemotePartitionDir,
+        topic_dir: &RemotePartitionDir,
     ) -> Result<Option<RemoteLogState>, RemoteStorageError> {
-        for partition in self.partition_indexes(any).await? {
-            if let Some((_, state)) = self.newest_state(&RemotePartitionDir { partition, ..any.clone() }).await? {
+        for partition in self.partition_indexes(topic_dir).await? {
+            if let Some((_, state)) = self.newest_state(&RemotePartitionDir { partition, ..topic_dir.clone() }).await? {
                 return Ok(Some(state));
             }
         }
         Ok(None)
     }
 
-    /// Returns the newest state of each partition in the topic of `any`.
+    /// Returns the newest state of each partition in the topic of `topic_dir`.
     ///
     /// # Errors
     /// [`RemoteStorageError`].
     pub async fn partitions(
         &self,
-        any: &RemotePartitionDir,
+        topic_dir: &RemotePartitionDir,
     ) -> Result<BTreeMap<i32, VersionedRemoteLogState>, RemoteStorageError> {
-        let indexes = self.partition_indexes(any).await?.into_iter();
-        let names: Vec<_> = indexes.map(|partition| RemotePartitionDir { partition, ..any.clone() }).collect();
+        let indexes = self.partition_indexes(topic_dir).await?.into_iter();
+        let names: Vec<_> = indexes.map(|partition| RemotePartitionDir { partition, ..topic_dir.clone() }).collect();
         // A closure that borrows its argument would make the future useless for other threads.
         let mut reading = FuturesUnordered::new();
         for name in names {
@@ -430,7 +432,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn no_part_is_larger_than_the_first() {
+    fn parts_have_equal_size_except_the_last() {
         for (batches, tail) in [(0, 3), (7, 3), (9, 3), (20, 3), (19, 25)] {
             let whole: Bytes = (0..batches + tail).collect::<Vec<u8>>().into();
             let parts = parts([whole.slice(..batches as usize), whole.slice(batches as usize..)], 10);

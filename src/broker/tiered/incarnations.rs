@@ -33,30 +33,30 @@ pub type VersionedRemoteLogState = (u64, RemoteLogState);
 /// How many origins are followed for a partition without a state. Only a damaged store has a cycle.
 const MAX_ANCESTORS: usize = 64;
 
-/// Returns whether `later` continues the life in `folder`, whose newest state has `number`, and that life has not gone on.
-pub(super) fn is_continued_by(folder: &str, number: Option<u64>, later: &RemoteLogState) -> bool {
+/// Returns whether `later` continues the life in `topic_dir`, whose newest state has `number`, and that life has not gone on.
+pub(super) fn is_continued_by(topic_dir: &str, number: Option<u64>, later: &RemoteLogState) -> bool {
     later.ancestor().is_some_and(|ancestor| {
         // A state of an earlier release does not have the number.
-        ancestor.folder == folder && !ancestor.is_fork && (later.origin.is_none() || ancestor.state == number)
+        ancestor.folder == topic_dir && !ancestor.is_fork && (later.origin.is_none() || ancestor.state == number)
     })
 }
 
-/// Returns the lives that were replaced by another one of `lives`, each with that successor.
+/// Returns the lives that were replaced by another one of `incarnations`, each with that successor.
 fn replaced(
-    lives: &BTreeMap<RemotePartitionDir, VersionedRemoteLogState>,
+    incarnations: &BTreeMap<RemotePartitionDir, VersionedRemoteLogState>,
 ) -> BTreeMap<&RemotePartitionDir, &RemotePartitionDir> {
     let successor = |name: &RemotePartitionDir, number: u64| {
         let replaces = |(later, (_, state)): &(&RemotePartitionDir, &VersionedRemoteLogState)| {
             later.cluster_id == name.cluster_id && is_continued_by(&name.topic_folder(), Some(number), state)
         };
-        lives.iter().find(replaces).map(|(later, _)| later)
+        incarnations.iter().find(replaces).map(|(later, _)| later)
     };
-    lives.iter().filter_map(|(name, (number, _))| Some((name, successor(name, *number)?))).collect()
+    incarnations.iter().filter_map(|(name, (number, _))| Some((name, successor(name, *number)?))).collect()
 }
 
 impl RemoteSegmentStore {
     /// Returns the folders of all lives of a partition's topic in these clusters, each with the same partition index.
-    async fn namesakes(
+    async fn incarnation_dirs(
         &self,
         name: &RemotePartitionDir,
         clusters: Vec<String>,
@@ -74,14 +74,14 @@ impl RemoteSegmentStore {
     }
 
     /// Returns the newest state of a partition in each life of its topic.
-    async fn lives(
+    async fn incarnation_states(
         &self,
         name: &RemotePartitionDir,
     ) -> Result<BTreeMap<RemotePartitionDir, VersionedRemoteLogState>, RemoteStorageError> {
-        let mut lives = BTreeMap::new();
-        for life in self.namesakes(name, self.clusters().await?).await? {
-            if let Some(found) = self.newest_state(&life).await? {
-                lives.insert(life, found);
+        let mut states = BTreeMap::new();
+        for incarnation in self.incarnation_dirs(name, self.clusters().await?).await? {
+            if let Some(found) = self.newest_state(&incarnation).await? {
+                states.insert(incarnation, found);
             }
         }
         Ok(lives)
@@ -97,9 +97,9 @@ impl RemoteSegmentStore {
     ) -> BoxFuture<'a, Result<u32, RemoteStorageError>> {
         Box::pin(async move {
             let mut latest = 0;
-            for life in self.namesakes(name, vec![name.cluster_id.clone()]).await? {
-                if life.topic_id != name.topic_id {
-                    let states = self.partitions(&life).await?;
+            for incarnation in self.incarnation_dirs(name, vec![name.cluster_id.clone()]).await? {
+                if incarnation.topic_id != name.topic_id {
+                    let states = self.partitions(&incarnation).await?;
                     latest = states.values().map(|(_, state)| state.generation).fold(latest, u32::max);
                 }
             }
@@ -119,8 +119,8 @@ impl RemoteSegmentStore {
         Box::pin(async move {
             let mut states: BTreeMap<_, _> = own.iter().map(|(index, (_, state))| (*index, state.clone())).collect();
             let count = states.values().map(|state| state.topic.partitions).max().unwrap_or(0);
-            let next = |life: &BTreeMap<i32, VersionedRemoteLogState>| {
-                let ancestor = life.values().find_map(|(_, state)| state.ancestor())?;
+            let next = |incarnation_states: &BTreeMap<i32, VersionedRemoteLogState>| {
+                let ancestor = incarnation_states.values().find_map(|(_, state)| state.ancestor())?;
                 RemotePartitionDir::in_folder(&ancestor.folder, 0)
                     .filter(|_| !ancestor.is_complete && !ancestor.is_fork)
             };
@@ -228,12 +228,12 @@ impl RemoteSegmentStore {
         objects: &'a [String],
     ) -> BoxFuture<'a, Result<usize, RemoteStorageError>> {
         Box::pin(async move {
-            let lives = self.lives(name).await?;
+            let lives = self.incarnation_states(name).await?;
             let replaced = replaced(&lives);
-            let users = lives.iter().filter(|(life, _)| !replaced.contains_key(life));
+            let users = lives.iter().filter(|(incarnation, _)| !replaced.contains_key(incarnation));
             let used: BTreeSet<&String> =
                 users.flat_map(|(_, (_, state))| &state.segments).map(|segment| &segment.object).collect();
-            // Only topics with the same name share ownership, because `lives` finds no other users.
+            // Only topics with the same name share ownership, because `incarnation_states` finds no other users.
             let owned = objects.iter().filter(|object| names::owner_of(object) == Some(&name.topic));
             let unused: Vec<String> = owned.filter(|object| !used.contains(object)).cloned().collect();
             let count = unused.len();
@@ -246,14 +246,14 @@ impl RemoteSegmentStore {
     ///
     /// # Errors
     /// [`RemoteStorageError`].
-    pub fn delete_life<'a>(&'a self, folder: &'a str) -> BoxFuture<'a, Result<usize, RemoteStorageError>> {
+    pub fn delete_life<'a>(&'a self, topic_dir: &'a str) -> BoxFuture<'a, Result<usize, RemoteStorageError>> {
         Box::pin(async move {
-            let Some(any) = RemotePartitionDir::in_folder(folder, 0) else { return Ok(0) };
+            let Some(any) = RemotePartitionDir::in_folder(topic_dir, 0) else { return Ok(0) };
             let mut changed = 0;
             for partition in self.partition_indexes(&any).await? {
                 changed += self.delete_partition(&RemotePartitionDir { partition, ..any.clone() }).await?;
             }
-            self.remove_empty_folders(folder).await;
+            self.remove_empty_folders(topic_dir).await;
             Ok(changed)
         })
     }
@@ -265,7 +265,7 @@ impl RemoteSegmentStore {
                 return Ok(1);
             }
         }
-        let lives = self.lives(name).await?;
+        let lives = self.incarnation_states(name).await?;
         let replaced = replaced(&lives);
         // The oldest life comes last.
         let mut ended = vec![name];
@@ -275,11 +275,11 @@ impl RemoteSegmentStore {
             ended.push(earlier);
         }
         let mut changed = 0;
-        for life in ended.into_iter().rev() {
+        for incarnation in ended.into_iter().rev() {
             let (states, mut objects): (Vec<_>, Vec<_>) =
-                self.list(&life.to_string()).await?.into_iter().partition(|object| names::is_state(object));
+                self.list(&incarnation.to_string()).await?.into_iter().partition(|object| names::is_state(object));
             objects.retain(|object| names::is_segment(object));
-            if let Some((_, state)) = lives.get(life) {
+            if let Some((_, state)) = lives.get(incarnation) {
                 objects.extend(state.segments.iter().map(|segment| &segment.object).chain(&state.garbage).cloned());
             }
             changed += self.release(name, &objects).await? + states.len();
@@ -288,9 +288,9 @@ impl RemoteSegmentStore {
                 self.delete(vec![state]).await?;
             }
             let owners = objects.iter().filter_map(|object| object.rsplitn(3, '/').nth(2));
-            for folder in owners.map(str::to_owned).chain([life.topic_folder()]).collect::<BTreeSet<_>>() {
-                if self.list(&folder).await?.is_empty() {
-                    self.remove_empty_folders(&folder).await;
+            for topic_dir in owners.map(str::to_owned).chain([incarnation.topic_folder()]).collect::<BTreeSet<_>>() {
+                if self.list(&topic_dir).await?.is_empty() {
+                    self.remove_empty_folders(&topic_dir).await;
                 }
             }
         }

@@ -178,17 +178,17 @@ impl RemoteLogManager {
             // This log never had a record, and will continue after the store.
             return None;
         }
-        let wanted = self.wanted(state, local, now);
+        let wanted = self.desired_state(state, local, now);
         let has_moved = wanted.log_start != state.log_start && !wanted.segments.is_empty();
         let is_new = wanted.segments != state.segments || has_moved;
         let copy = self.next_copy(&wanted, local, now);
-        let has_left = wanted.garbage.len() > state.garbage.len();
+        let has_new_garbage = wanted.garbage.len() > state.garbage.len();
         // The first write of a leader epoch ends the writes of earlier leaders.
         let claims = state.leader_epoch != self.epoch && (copy.is_some() || !state.segments.is_empty());
         // A restore takes the configs from the store.
         let is_stored = *number > 0 || state.origin.is_some() || !state.segments.is_empty();
         let is_reconfigured = is_stored && wanted.topic != state.topic;
-        if is_new || has_left || claims || is_reconfigured {
+        if is_new || has_new_garbage || claims || is_reconfigured {
             return Some(TieringTask::Write { number: number + 1, state: wanted });
         }
         if !self.has_swept && state.leader_epoch == self.epoch {
@@ -243,29 +243,29 @@ impl RemoteLogManager {
     }
 
     /// Returns the state as it should be.
-    fn wanted(&self, state: &RemoteLogState, local: &LocalLogState, now: Timestamp) -> RemoteLogState {
-        let mut wanted = RemoteLogState { leader_epoch: self.epoch, topic: local.topic.clone(), ..state.clone() };
-        if wanted.topic != state.topic {
-            wanted.configured_at = now.max(state.configured_at.saturating_add(1));
+    fn desired_state(&self, state: &RemoteLogState, local: &LocalLogState, now: Timestamp) -> RemoteLogState {
+        let mut desired = RemoteLogState { leader_epoch: self.epoch, topic: local.topic.clone(), ..state.clone() };
+        if desired.topic != state.topic {
+            desired.configured_at = now.max(state.configured_at.saturating_add(1));
         }
-        let mut gone = self.left.clone();
+        let mut garbage = self.left.clone();
         if state.leader_epoch != self.epoch {
-            gone.extend(wanted.end_at(agreed_end(state, local)));
+            garbage.extend(desired.end_at(agreed_end(state, local)));
         }
         if let Some(uploaded) = &self.uploaded {
-            match wanted.end().is_none_or(|end| end <= uploaded.start) {
-                true => wanted.segments.push(uploaded.clone()),
-                false => gone.push(uploaded.object.clone()),
+            match desired.end().is_none_or(|end| end <= uploaded.start) {
+                true => desired.segments.push(uploaded.clone()),
+                false => garbage.push(uploaded.object.clone()),
             }
         }
         if local.tiering.is_some() {
-            gone.extend(wanted.begin_at(log_start(&wanted, local, now)));
+            garbage.extend(desired.begin_at(log_start(&desired, local, now)));
         } else {
-            gone.extend(wanted.segments.drain(..).map(|segment| segment.object));
-            wanted.log_start = local.log_start;
+            garbage.extend(desired.segments.drain(..).map(|segment| segment.object));
+            desired.log_start = local.log_start;
         }
-        wanted.garbage.extend(gone);
-        wanted
+        desired.garbage.extend(garbage);
+        desired
     }
 
     /// Returns the offset from which the next segment is copied, if it may be copied now.
@@ -317,19 +317,19 @@ fn log_start(state: &RemoteLogState, local: &LocalLogState, now: Timestamp) -> O
 /// Returns the offset up to which the records in the store are those of this log. They differ after an unclean election,
 /// and the log may be shorter.
 fn agreed_end(state: &RemoteLogState, local: &LocalLogState) -> Offset {
-    let here = |offset: Offset| {
+    let local_epoch_at = |offset: Offset| {
         let after = local.epochs.partition_point(|entry| entry.start_offset <= offset);
         local.epochs.get(after.wrapping_sub(1)).map(|entry| entry.epoch)
     };
     // The epochs can only change where one begins, here or there.
-    let there = state.segments.iter().flat_map(|segment| segment.epochs.iter().map(|(_, start)| *start));
-    let mut starts: Vec<Offset> = there.chain(local.epochs.iter().map(|entry| entry.start_offset)).collect();
+    let remote_starts = state.segments.iter().flat_map(|segment| segment.epochs.iter().map(|(_, start)| *start));
+    let mut starts: Vec<Offset> = remote_starts.chain(local.epochs.iter().map(|entry| entry.start_offset)).collect();
     starts.sort_unstable();
     let end = state.end().unwrap_or(0).min(local.log_end);
     let differs = |offset: &Offset| {
         let stored = state.epoch_of(*offset);
         // Offsets without records have no epoch.
-        stored >= 0 && here(*offset).is_some_and(|epoch| epoch != stored)
+        stored >= 0 && local_epoch_at(*offset).is_some_and(|epoch| epoch != stored)
     };
     starts.into_iter().filter(|offset| *offset < end).find(differs).unwrap_or(end)
 }

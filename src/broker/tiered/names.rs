@@ -28,10 +28,10 @@ impl fmt::Display for RemotePartitionDir {
 }
 
 impl RemotePartitionDir {
-    /// Returns the name of a partition in a topic's folder; `None` if `folder` is not such a name.
-    pub fn in_folder(folder: &str, partition: i32) -> Option<RemotePartitionDir> {
-        let (cluster_id, folder) = folder.rsplit_once('/')?;
-        let (topic, topic_id) = topic_of(folder)?;
+    /// Returns the name of a partition in a topic's folder; `None` if `topic_dir` is not such a name.
+    pub fn in_folder(topic_dir: &str, partition: i32) -> Option<RemotePartitionDir> {
+        let (cluster_id, topic_dir) = topic_dir.rsplit_once('/')?;
+        let (topic, topic_id) = topic_of(topic_dir)?;
         Some(RemotePartitionDir { cluster_id: cluster_id.to_owned(), topic: topic.to_owned(), topic_id, partition })
     }
 
@@ -57,8 +57,8 @@ impl RemotePartitionDir {
 }
 
 /// Parses the name of a topic's folder: the topic and its id.
-pub fn topic_of(folder: &str) -> Option<(&str, Uuid)> {
-    let (topic, id) = folder.split_at_checked(folder.len().checked_sub(23)?)?;
+pub fn topic_of(dir_name: &str) -> Option<(&str, Uuid)> {
+    let (topic, id) = dir_name.split_at_checked(dir_name.len().checked_sub(23)?)?;
     Some((topic, id.strip_prefix('-')?.parse().ok()?)).filter(|(topic, _)| !topic.is_empty())
 }
 
@@ -119,11 +119,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_describe_their_objects() {
+    fn topic_and_epoch_are_parsed_from_object_names() {
         let topic_id = Uuid::random();
         let name = RemotePartitionDir { cluster_id: "c".into(), topic: "a-b.c".into(), topic_id, partition: 3 };
-        let folder = name.topic_folder();
-        assert_eq!(topic_of(folder.strip_prefix("c/").unwrap()), Some(("a-b.c", topic_id)));
+        let topic_dir = name.topic_folder();
+        assert_eq!(topic_of(topic_dir.strip_prefix("c/").unwrap()), Some(("a-b.c", topic_id)));
         assert_eq!([topic_of("flights"), topic_of(&format!("-{topic_id}"))], [None, None]);
         let segment = name.segment(5, 9, 7);
         assert!(segment.starts_with(&format!("c/a-b.c-{topic_id}/3/00000000000000000005-8-7-")), "{segment}");

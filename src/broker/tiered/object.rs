@@ -56,9 +56,9 @@ impl SegmentUploadPayload {
         let mut max = time_index::TimeIndexEntry { timestamp: -1, offset: closed.start };
         let (mut last_time, mut crc) = (-1, 0);
         for batch in batches(&closed.batches) {
-            let at = |what: String| CorruptSegment(format!("the segment is damaged at byte {position}: {what}"));
-            let batch = batch.map_err(|error| at(error.to_string()))?;
-            batch.verify_crc().map_err(|error| at(error.to_string()))?;
+            let corrupt = |what: String| CorruptSegment(format!("the segment is damaged at byte {position}: {what}"));
+            let batch = batch.map_err(|error| corrupt(error.to_string()))?;
+            batch.verify_crc().map_err(|error| corrupt(error.to_string()))?;
             // The batch is still in the processor's cache.
             crc = crc32c::crc32c_append(crc, batch.as_bytes());
             if batch.max_timestamp() > max.timestamp {
@@ -66,7 +66,7 @@ impl SegmentUploadPayload {
             }
             if position >= indexed + INDEX_INTERVAL {
                 indexed = position;
-                let position = u32::try_from(position).map_err(|_| at("it is longer than 4 GiB".to_owned()))?;
+                let position = u32::try_from(position).map_err(|_| corrupt("it is longer than 4 GiB".to_owned()))?;
                 let entry = offset_index::OffsetIndexEntry { offset: batch.last_offset(), position };
                 offsets.extend_from_slice(&offset_index::encode(closed.start, entry));
                 if max.timestamp > last_time {
@@ -88,7 +88,7 @@ impl SegmentUploadPayload {
         parts.iter().for_each(|part| tail.put_u32(part.len() as u32));
         tail.put_u32(crc);
         tail.put_u32(crc32c::crc32c(&tail));
-        let of_segment = |entry: &&LeaderEpochEntry| entry.start_offset < closed.end;
+        let starts_in_segment = |entry: &&LeaderEpochEntry| entry.start_offset < closed.end;
         let mut in_segment = epochs;
         in_segment.truncate_from_start(closed.start);
         let segment = RemoteSegment {
@@ -99,7 +99,7 @@ impl SegmentUploadPayload {
             tail: tail.len() as u64,
             max_timestamp: max.timestamp,
             aborted_from: closed.aborted.iter().map(|txn| txn.first_offset).min(),
-            epochs: in_segment.entries().iter().filter(of_segment).map(|e| (e.epoch, e.start_offset)).collect(),
+            epochs: in_segment.entries().iter().filter(starts_in_segment).map(|e| (e.epoch, e.start_offset)).collect(),
         };
         Ok(SegmentUploadPayload { segment, batches: closed.batches.clone(), tail: tail.freeze() })
     }

@@ -19,9 +19,9 @@ use super::object::{CorruptSegment, SegmentFooter};
 use super::state::{RemoteLogState, RemoteSegment};
 
 /// How many bytes a search by time reads at once.
-const SEARCHED: usize = 1 << 20;
+const TIME_SEARCH_READ_BYTES: usize = 1 << 20;
 /// How many bytes are read before the wanted batch at most, because the index has only some batches.
-const BEFORE: usize = 128 << 10;
+const INDEX_SLACK_BYTES: usize = 128 << 10;
 
 /// Reads the objects of segments, with or without a cache.
 pub trait SegmentReader: Send + Sync {
@@ -96,7 +96,9 @@ impl RemoteLog<'_> {
     ) -> Result<Option<Bytes>, RemoteStorageError> {
         let (mut at, before) = match self.reader.position(segment, offset) {
             Some(position) => (position, 0),
-            None if offset > segment.start => (self.reader.tail(segment).await?.position_before(offset), BEFORE),
+            None if offset > segment.start => {
+                (self.reader.tail(segment).await?.position_before(offset), INDEX_SLACK_BYTES)
+            }
             None => (0, 0),
         };
         let corrupt = |reason| RemoteStorageError::CorruptBatch { object: segment.object.clone(), offset, reason };
@@ -108,12 +110,12 @@ impl RemoteLog<'_> {
             max_bytes,
             min_one,
         };
-        let mut whole = false;
+        let mut needs_whole_batch = false;
         while at < segment.bytes {
-            let most = segment.bytes.min(at + (max_bytes + before).max(BEFORE) as u64);
-            let bytes = match whole {
+            let read_end = segment.bytes.min(at + (max_bytes + before).max(INDEX_SLACK_BYTES) as u64);
+            let bytes = match needs_whole_batch {
                 true => self.whole_batch(segment, at).await?,
-                false => self.reader.bytes(segment, at..most).await?,
+                false => self.reader.bytes(segment, at..read_end).await?,
             };
             match selector.select(&bytes) {
                 RemoteBatchScanResult::Batches { range, next } => {
@@ -124,12 +126,12 @@ impl RemoteLog<'_> {
                 }
                 RemoteBatchScanResult::Corrupt(reason) => return Err(corrupt(reason)),
                 RemoteBatchScanResult::End => return Ok(None),
-                RemoteBatchScanResult::Skipped(0) if whole => {
+                RemoteBatchScanResult::Skipped(0) if needs_whole_batch => {
                     return Err(corrupt(format!("it has no valid batch at byte {at}")));
                 }
                 // The first batch is not complete in these bytes.
-                RemoteBatchScanResult::Skipped(0) => whole = true,
-                RemoteBatchScanResult::Skipped(bytes) => (at, whole) = (at + bytes as u64, false),
+                RemoteBatchScanResult::Skipped(0) => needs_whole_batch = true,
+                RemoteBatchScanResult::Skipped(bytes) => (at, needs_whole_batch) = (at + bytes as u64, false),
             }
         }
         Ok(None)
@@ -167,8 +169,8 @@ impl RemoteLog<'_> {
         for segment in self.state.find(from).map_or(&[][..], |first| &self.state.segments[first..]) {
             if segment.aborted_from.is_some_and(|first| first < to) {
                 let tail = self.reader.tail(segment).await?;
-                let concerned = |txn: &&AbortedTxn| txn.first_offset < to && txn.last_offset >= from;
-                found.extend(tail.aborted.iter().filter(concerned).map(|txn| (txn.last_offset, *txn)));
+                let overlaps = |txn: &&AbortedTxn| txn.first_offset < to && txn.last_offset >= from;
+                found.extend(tail.aborted.iter().filter(overlaps).map(|txn| (txn.last_offset, *txn)));
             }
         }
         Ok(found.into_values().collect())
@@ -184,7 +186,7 @@ impl RemoteLog<'_> {
             let tail = self.reader.tail(segment).await?;
             let mut offset = tail.offset_before(timestamp).max(segment.start).max(self.state.log_start);
             while offset < segment.end
-                && let Some(bytes) = self.read_segment(segment, offset, SEARCHED, true).await?
+                && let Some(bytes) = self.read_segment(segment, offset, TIME_SEARCH_READ_BYTES, true).await?
             {
                 let from = offset;
                 for batch in batches(&bytes).map_while(Result::ok) {

@@ -47,7 +47,7 @@ struct Broker {
     ends: Vec<Offset>,
 }
 
-struct World {
+struct Simulation {
     name: RemotePartitionDir,
     store: Store,
     brokers: Vec<Broker>,
@@ -57,15 +57,15 @@ struct World {
     retention: Option<u64>,
 }
 
-impl World {
-    fn new(retention: Option<u64>) -> World {
+impl Simulation {
+    fn new(retention: Option<u64>) -> Simulation {
         let topic_id = Uuid([7; 16]);
         let name = RemotePartitionDir { cluster_id: "c".into(), topic: "flights".into(), topic_id, partition: 0 };
         // The second broker was the leader before any record was written, and still considers itself leader.
         let broker = |epoch| Broker { manager: RemoteLogManager::new(epoch), log_start: 0, start: 0, ends: Vec::new() };
         let epochs = vec![LeaderEpochEntry { epoch: 1, start_offset: 0 }];
         let brokers = [1, 0].map(broker).into();
-        World { name, store: Store::default(), brokers, leader: 0, epochs, end: 0, retention }
+        Simulation { name, store: Store::default(), brokers, leader: 0, epochs, end: 0, retention }
     }
 
     fn epoch(&self) -> LeaderEpoch {
@@ -99,11 +99,11 @@ impl World {
     }
 
     /// Carries out the next task of a broker: 0 does it, 1 fails before the effect, 2 loses the answer.
-    fn step(&mut self, index: usize, fate: u8) -> bool {
+    fn step(&mut self, index: usize, fault: u8) -> bool {
         let local = self.local(index);
         let Some(task) = self.brokers[index].manager.next(&local, NOW) else { return false };
         let outcome = match &task {
-            _ if fate == 1 => TieringTaskOutcome::Failed(None),
+            _ if fault == 1 => TieringTaskOutcome::Failed(None),
             TieringTask::Load => TieringTaskOutcome::Loaded(self.store.newest()),
             TieringTask::Write { number, state } => match self.store.create(*number, state) {
                 true => TieringTaskOutcome::Written,
@@ -136,8 +136,8 @@ impl World {
             }
         };
         let outcome = match outcome {
-            TieringTaskOutcome::Copied(segment) if fate == 2 => TieringTaskOutcome::Failed(Some(segment.object)),
-            _ if fate == 2 => TieringTaskOutcome::Failed(None),
+            TieringTaskOutcome::Copied(segment) if fault == 2 => TieringTaskOutcome::Failed(Some(segment.object)),
+            _ if fault == 2 => TieringTaskOutcome::Failed(None),
             outcome => outcome,
         };
         let has_failed = matches!(outcome, TieringTaskOutcome::Failed(_) | TieringTaskOutcome::Rejected);
@@ -180,27 +180,27 @@ impl World {
 
 proptest! {
     #[test]
-    fn no_record_is_lost_and_no_object_is_left(
+    fn faults_lose_no_records_and_leak_no_objects(
         steps in proptest::collection::vec((0u8..12, 0u8..3, 0usize..2), 0..250),
         retention in proptest::option::of(5u64..60),
     ) {
-        let mut world = World::new(retention);
-        for (what, fate, broker) in steps {
-            match what {
-                0 | 1 => world.end += 1 + i64::from(fate) * 4,
+        let mut world = Simulation::new(retention);
+        for (action, fault, broker) in steps {
+            match action {
+                0 | 1 => world.end += 1 + i64::from(fault) * 4,
                 // Each replica closes its segments at other offsets.
                 2 | 3 => {
                     let end = world.end;
                     world.brokers[broker].ends.push(end);
                 }
-                4 if fate == 0 => world.elect(broker),
+                4 if fault == 0 => world.elect(broker),
                 // A restart within the same epoch.
-                5 if fate == 0 => {
+                5 if fault == 0 => {
                     let epoch = world.brokers[broker].manager.epoch();
                     world.brokers[broker].manager = RemoteLogManager::new(epoch);
                 }
                 // The other broker may still consider itself leader.
-                _ => _ = world.step(broker, fate),
+                _ => _ = world.step(broker, fault),
             }
             world.check();
         }
@@ -222,8 +222,8 @@ proptest! {
 }
 
 #[test]
-fn records_that_an_unclean_election_lost_leave_the_store() {
-    let mut world = World::new(None);
+fn unclean_election_truncates_the_remote_log() {
+    let mut world = Simulation::new(None);
     world.end = 10;
     world.brokers[0].ends = vec![4, 8];
     while world.step(0, 0) {}
@@ -245,8 +245,8 @@ fn records_that_an_unclean_election_lost_leave_the_store() {
 }
 
 #[test]
-fn a_topic_that_is_no_longer_tiered_loses_its_objects() {
-    let mut world = World::new(None);
+fn disabling_tiering_deletes_the_remote_objects() {
+    let mut world = Simulation::new(None);
     world.end = 10;
     world.brokers[0].ends = vec![4, 8];
     while world.step(0, 0) {}
@@ -263,8 +263,8 @@ fn a_topic_that_is_no_longer_tiered_loses_its_objects() {
 }
 
 #[test]
-fn a_store_that_ends_before_the_disk_begins_gets_no_task() {
-    let mut world = World::new(None);
+fn gap_between_remote_and_local_logs_stops_all_tasks() {
+    let mut world = Simulation::new(None);
     world.end = 14;
     world.brokers[0].ends = vec![4];
     while world.step(0, 0) {}
@@ -281,8 +281,8 @@ fn a_store_that_ends_before_the_disk_begins_gets_no_task() {
 }
 
 #[test]
-fn only_retention_by_size_passes_the_limit_of_a_table() {
-    let mut world = World::new(None);
+fn expirable_to_limits_time_retention_but_not_size_retention() {
+    let mut world = Simulation::new(None);
     world.end = 10;
     world.brokers[0].ends = vec![4, 8];
     while world.step(0, 0) {}
@@ -297,7 +297,7 @@ fn only_retention_by_size_passes_the_limit_of_a_table() {
 
 #[test]
 fn a_changed_config_is_written_without_a_new_segment() {
-    let mut world = World::new(None);
+    let mut world = Simulation::new(None);
     world.end = 10;
     world.brokers[0].ends = vec![4, 8];
     while world.step(0, 0) {}

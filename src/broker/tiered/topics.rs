@@ -61,10 +61,10 @@ pub enum RemoteTopicLookupError {
 
 /// Returns whether a folder is a store with remote segments, and not a data dir.
 pub fn is_store(fs: &dyn FileSystem, root: &Path) -> bool {
-    let folders = |dir: &Path| fs.list(dir).unwrap_or_default().into_iter().filter(|entry| entry.is_dir);
+    let subdirs = |dir: &Path| fs.list(dir).unwrap_or_default().into_iter().filter(|entry| entry.is_dir);
     let is_topic = |name: &str| topic_of(name).is_some() || name.ends_with(MORE);
-    let has_topics = |cluster: DirEntry| folders(&root.join(cluster.name)).any(|entry| is_topic(&entry.name));
-    !MetaProperties::is_in(fs, root) && folders(root).any(has_topics)
+    let has_topics = |cluster: DirEntry| subdirs(&root.join(cluster.name)).any(|entry| is_topic(&entry.name));
+    !MetaProperties::is_in(fs, root) && subdirs(root).any(has_topics)
 }
 
 impl RemoteTopicLookupError {
@@ -100,22 +100,22 @@ struct TopicIncarnation {
 }
 
 impl TopicIncarnation {
-    fn each(&self) -> impl Iterator<Item = &RemoteLogState> {
+    fn partition_states(&self) -> impl Iterator<Item = &RemoteLogState> {
         self.states.values().map(|(_, state)| state)
     }
 
     /// Returns whether `later` continues this life, which has written nothing since.
     fn is_continued_by(&self, later: &TopicIncarnation) -> bool {
-        let folder = self.name.topic_folder();
+        let topic_dir = self.name.topic_folder();
         later.states.iter().all(|(index, (_, state))| {
-            is_continued_by(&folder, self.states.get(index).map(|(number, _)| *number), state)
+            is_continued_by(&topic_dir, self.states.get(index).map(|(number, _)| *number), state)
         })
     }
 }
 
 /// Compares a restored life with an origin. `shared` has the offsets before which both had the same records. Returns what
 /// only the origin has in the store, and whether the restored life can be taken all the same.
-fn passed_over(
+fn find_missing_records(
     own: &BTreeMap<i32, RemoteLogState>,
     origin: &TopicIncarnation,
     shared: &BTreeMap<i32, Offset>,
@@ -123,18 +123,19 @@ fn passed_over(
     let (topic, mut later) = (&origin.name.topic, None);
     for (index, (_, state)) in &origin.states {
         let Some(end) = state.end() else { continue };
-        let parted = shared.get(index).copied().unwrap_or(Offset::MAX);
-        let (from, to) = (own.get(index).map_or(0, RemoteLogState::reach).max(state.log_start), end.min(parted));
+        let diverged_at = shared.get(index).copied().unwrap_or(Offset::MAX);
+        let (from, to) = (own.get(index).map_or(0, RemoteLogState::reach).max(state.log_start), end.min(diverged_at));
         if from < to {
             let last = to - 1;
             return Some((format!("has not uploaded the offsets {from} to {last} of {topic}-{index}"), false));
         }
-        if end > parted && later.is_none() {
-            later = Some(format!("lacks the origin's offsets {parted} to {} of {topic}-{index}", end - 1));
+        if end > diverged_at && later.is_none() {
+            later = Some(format!("lacks the origin's offsets {diverged_at} to {} of {topic}-{index}", end - 1));
         }
     }
-    let has_gone_on = own.iter().any(|(index, state)| shared.get(index).is_some_and(|parted| state.reach() > *parted));
-    later.map(|later| (later, has_gone_on))
+    let has_own_records =
+        own.iter().any(|(index, state)| shared.get(index).is_some_and(|diverged_at| state.reach() > *diverged_at));
+    later.map(|later| (later, has_own_records))
 }
 
 /// Returns the largest timestamp of a partition.
@@ -167,7 +168,7 @@ impl RemoteStorageCluster {
             }
             // A fork of an earlier release has no record of its origin, but the same topic id.
             let owners = state.segments.iter().filter_map(|segment| segment.object.rsplitn(3, '/').nth(2));
-            let mut owners = owners.filter_map(|folder| RemotePartitionDir::in_folder(folder, 0));
+            let mut owners = owners.filter_map(|topic_dir| RemotePartitionDir::in_folder(topic_dir, 0));
             if state.ancestor().is_none()
                 && let Some(origin) = owners.find(|owner| owner.topic_id == topic_id && owner.cluster_id != cluster_id)
             {
@@ -260,28 +261,33 @@ impl RemoteTopicCatalog {
     /// [`RemoteTopicLookupError::Read`]; [`RemoteTopicLookupError::Cluster`] if the topic has gone on in several clusters, or only in forks.
     pub async fn topic(&self, name: &str) -> Result<Option<RemoteStorageTopic>, RemoteTopicLookupError> {
         let failed = |source| RemoteTopicLookupError::Read { url: self.files.url(), source };
-        let mut lives = Vec::new();
+        let mut incarnations = Vec::new();
         for (cluster_id, cluster) in &self.clusters {
             for (topic, topic_id) in cluster.topics.iter().filter(|(topic, _)| topic == name).cloned() {
                 let name = RemotePartitionDir { cluster_id: cluster_id.clone(), topic, topic_id, partition: 0 };
-                let life = TopicIncarnation { states: self.files.partitions(&name).await.map_err(failed)?, name };
-                if !life.states.is_empty() && !life.each().any(RemoteLogState::is_deleted) {
-                    lives.push(life);
+                let incarnation =
+                    TopicIncarnation { states: self.files.partitions(&name).await.map_err(failed)?, name };
+                if !incarnation.states.is_empty() && !incarnation.partition_states().any(RemoteLogState::is_deleted) {
+                    incarnations.push(incarnation);
                 }
             }
         }
-        let is_continued = |life: &TopicIncarnation| lives.iter().any(|later| life.is_continued_by(later));
+        let is_continued =
+            |incarnation: &TopicIncarnation| incarnations.iter().any(|later| incarnation.is_continued_by(later));
         // States of earlier releases have no generation.
-        let rank = |life: &TopicIncarnation| {
-            let generation = life.each().map(|state| state.generation).max();
-            (generation, !is_continued(life), life.each().filter_map(newest_record).max())
+        let rank = |incarnation: &TopicIncarnation| {
+            let generation = incarnation.partition_states().map(|state| state.generation).max();
+            (generation, !is_continued(incarnation), incarnation.partition_states().filter_map(newest_record).max())
         };
         let newest_in = |cluster_id: &String| {
-            lives.iter().filter(|life| life.name.cluster_id == *cluster_id).max_by_key(|life| rank(life))
+            incarnations
+                .iter()
+                .filter(|incarnation| incarnation.name.cluster_id == *cluster_id)
+                .max_by_key(|incarnation| rank(incarnation))
         };
         let newest: Vec<&TopicIncarnation> =
-            self.clusters.keys().filter_map(newest_in).filter(|life| !is_continued(life)).collect();
-        let life = match newest[..] {
+            self.clusters.keys().filter_map(newest_in).filter(|incarnation| !is_continued(incarnation)).collect();
+        let incarnation = match newest[..] {
             [] => {
                 let forks = self.forks.iter().filter(|(_, fork)| fork.topics.iter().any(|(topic, _)| topic == name));
                 let known: Vec<String> = forks.map(|(id, fork)| fork.describe(id)).collect();
@@ -293,17 +299,19 @@ impl RemoteTopicCatalog {
             }
             [only] => only,
             _ => {
-                let has = |id: &String| newest.iter().any(|life| life.name.cluster_id == *id);
+                let has = |id: &String| newest.iter().any(|incarnation| incarnation.name.cluster_id == *id);
                 let known = self.clusters.iter().filter(|(id, _)| has(id)).map(|(id, cluster)| cluster.describe(id));
                 return Err(RemoteTopicLookupError::Cluster { url: self.files.url(), known: known.collect() });
             }
         };
-        let partitions = self.files.with_inherited(&life.states).await.map_err(failed)?;
-        let notes = self.check_origins(life, &partitions, &lives)?;
-        let latest = life.each().max_by_key(|state| (state.configured_at, state.leader_epoch, newest_record(state)));
+        let partitions = self.files.with_inherited(&incarnation.states).await.map_err(failed)?;
+        let notes = self.check_origins(incarnation, &partitions, &incarnations)?;
+        let latest = incarnation
+            .partition_states()
+            .max_by_key(|state| (state.configured_at, state.leader_epoch, newest_record(state)));
         Ok(Some(RemoteStorageTopic {
-            cluster_id: life.name.cluster_id.clone(),
-            topic_id: life.name.topic_id,
+            cluster_id: incarnation.name.cluster_id.clone(),
+            topic_id: incarnation.name.topic_id,
             info: latest.map(|state| state.topic.clone()).unwrap_or_default(),
             partitions,
             notes,
@@ -313,15 +321,15 @@ impl RemoteTopicCatalog {
     /// Checks that a life does not hide records of its origins in other clusters. Returns the warnings.
     fn check_origins(
         &self,
-        life: &TopicIncarnation,
+        incarnation: &TopicIncarnation,
         partitions: &BTreeMap<i32, RemoteLogState>,
-        lives: &[TopicIncarnation],
+        incarnations: &[TopicIncarnation],
     ) -> Result<Vec<String>, RemoteTopicLookupError> {
-        let (own, mut later) = (&life.name.cluster_id, life);
+        let (own, mut later) = (&incarnation.name.cluster_id, incarnation);
         let (mut shared, mut notes) = (BTreeMap::new(), Vec::new());
         // Only a damaged store has a cycle.
-        for _ in 0..lives.len() {
-            let Some(origin) = lives.iter().find(|origin| origin.is_continued_by(later)) else { break };
+        for _ in 0..incarnations.len() {
+            let Some(origin) = incarnations.iter().find(|origin| origin.is_continued_by(later)) else { break };
             for (index, (_, state)) in &later.states {
                 if let Some(end) = state.ancestor().and_then(|ancestor| ancestor.end) {
                     shared.entry(*index).and_modify(|known: &mut Offset| *known = end.min(*known)).or_insert(end);
@@ -329,16 +337,18 @@ impl RemoteTopicCatalog {
             }
             later = origin;
             let other = &origin.name.cluster_id;
-            let Some((lack, is_taken)) = passed_over(partitions, origin, &shared).filter(|_| other != own) else {
+            let Some((missing, can_select)) =
+                find_missing_records(partitions, origin, &shared).filter(|_| other != own)
+            else {
                 continue;
             };
             let restored = format!("{own} (restored from {other})");
-            if !is_taken {
-                let known = vec![other.clone(), format!("{restored}, which {lack}")];
+            if !can_select {
+                let known = vec![other.clone(), format!("{restored}, which {missing}")];
                 return Err(RemoteTopicLookupError::Cluster { url: self.files.url(), known });
             }
             let note = format!(
-                "using cluster {restored}, which {lack} and has its own records: for those of the origin, name \
+                "using cluster {restored}, which {missing} and has its own records: for those of the origin, name \
                  {other} with --cluster-id or cluster_id="
             );
             tracing::warn!("{note}");

@@ -52,12 +52,12 @@ impl TxnMarkerTracker {
         self.with_records.insert(producer);
     }
 
-    /// Decides on a marker. `last` contains the batches that hold the state of the producers, and `aborted` is the
+    /// Decides on a marker. `last_batches` contains the batches that hold the state of the producers, and `aborted` is the
     /// transaction index.
     pub(super) fn decide(
         &mut self,
         marker: &Batch<'_>,
-        last: &HashMap<ProducerId, LastProducerBatch>,
+        last_batches: &HashMap<ProducerId, LastProducerBatch>,
         aborted: &[AbortedTxn],
         now: Timestamp,
     ) -> TxnMarkerRetention {
@@ -72,7 +72,7 @@ impl TxnMarkerTracker {
         let Some(horizon) = marker.delete_horizon() else { return TxnMarkerRetention::Expires };
         if horizon > now
             || is_indexed
-            || last.get(&producer) == Some(&LastProducerBatch::Marker(marker.producer_epoch()))
+            || last_batches.get(&producer) == Some(&LastProducerBatch::Marker(marker.producer_epoch()))
         {
             return TxnMarkerRetention::Stays;
         }

@@ -53,25 +53,29 @@ pub struct SegmentRewriter {
 }
 
 impl CompactionJob {
-    /// Reads the keys of the dirty part, as many as fit into `room` bytes. All keys of the first batch are read in any
+    /// Reads the keys of the dirty part, as many as fit into `max_map_bytes` bytes. All keys of the first batch are read in any
     /// case.
     ///
     /// # Errors
     /// File system errors, damage in a segment, and [`io::ErrorKind::Interrupted`] if `stop` returned `true`.
-    pub fn read(self, room: usize, stop: CompactionCancelCheck<'_>) -> Result<SegmentRewriter, StorageError> {
+    pub fn read(self, max_map_bytes: usize, stop: CompactionCancelCheck<'_>) -> Result<SegmentRewriter, StorageError> {
         // A key at a damaged offset could supersede a newer value.
         for segment in self.segments.iter().take_while(|_| !stop()) {
             segment.verify(0).map_err(StorageError::io("reading", &segment.path()))?;
         }
 
-        let (map, end) = self.map_keys(room, stop)?;
+        let (map, end) = self.map_keys(max_map_bytes, stop)?;
         let last = self.segments.partition_point(|segment| segment.base_offset() < end);
         let groups = self.groups(&self.segments[..last]);
         Ok(SegmentRewriter { compaction: self, map, end, groups, markers: TxnMarkerTracker::default() })
     }
 
     /// Returns the last offset of each key in the dirty part, and the offset up to which keys were read.
-    fn map_keys(&self, room: usize, stop: CompactionCancelCheck<'_>) -> Result<(OffsetMap, Offset), StorageError> {
+    fn map_keys(
+        &self,
+        max_map_bytes: usize,
+        stop: CompactionCancelCheck<'_>,
+    ) -> Result<(OffsetMap, Offset), StorageError> {
         let mut map = OffsetMap::new();
         let (mut size, mut end, mut full) = (0, self.dirty.0, false);
         let first = self.segments.partition_point(|segment| segment.base_offset() <= self.dirty.0);
@@ -81,7 +85,7 @@ impl CompactionJob {
                     return Ok(());
                 }
                 // The run ends before a batch that does not fit as a whole. The first batch is always read.
-                full = size > room;
+                full = size > max_map_bytes;
                 if full {
                     return Ok(());
                 }
@@ -208,12 +212,12 @@ impl SegmentRewriter {
             dropped |= !kept;
             tombstones |= kept && record.value.is_none();
         }
-        let first_met = tombstones && horizon.is_none();
-        if !dropped && !first_met {
+        let needs_horizon = tombstones && horizon.is_none();
+        if !dropped && !needs_horizon {
             return out.put(batch.as_bytes());
         }
-        let horizon_now = first_met.then(|| now.saturating_add(self.compaction.config.delete_retention_ms));
-        let kept = batch.retaining(DECOMPRESSED_LIMIT, horizon_now, keep).map_err(invalid)?;
+        let new_horizon = needs_horizon.then(|| now.saturating_add(self.compaction.config.delete_retention_ms));
+        let kept = batch.retaining(DECOMPRESSED_LIMIT, new_horizon, keep).map_err(invalid)?;
         match kept {
             Some(kept) => out.put(&kept),
             None => self.put_empty(batch, out),

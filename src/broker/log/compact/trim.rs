@@ -21,18 +21,18 @@ use crate::retention::RemovedSegments;
 use crate::segment::{BatchInfo, Segment};
 
 /// How many bytes are copied at once.
-const STEP: u64 = 1 << 20;
+const COPY_CHUNK_BYTES: u64 = 1 << 20;
 
 impl Log {
     /// Removes the batches of the first segment that exceed `retention.bytes`, if that frees at least as much as it copies, and
-    /// the copy takes at most `room` bytes. No batch that reaches `high_watermark` is removed.
+    /// the copy takes at most `max_copy_bytes` bytes. No batch that reaches `high_watermark` is removed.
     ///
     /// # Errors
     /// File system errors, and those of [`Log::install`].
     pub fn trim_to_retention(
         &mut self,
         high_watermark: Offset,
-        room: u64,
+        max_copy_bytes: u64,
         now: Timestamp,
     ) -> Result<Option<RemovedSegments>, StorageError> {
         // The cleaner writes the same files, and the segments of a tiered log must stay as they were uploaded.
@@ -41,13 +41,13 @@ impl Log {
             return Ok(None);
         };
         let (segment, excess) = (Arc::clone(&self.segments[0]), self.size().saturating_sub(limit));
-        let is_worth_it = |removed: u64| segment.size().saturating_sub(removed) <= removed.min(room);
-        if excess == 0 || !is_worth_it(excess) {
+        let is_worthwhile = |removed: u64| segment.size().saturating_sub(removed) <= removed.min(max_copy_bytes);
+        if excess == 0 || !is_worthwhile(excess) {
             return Ok(None);
         }
         segment.verify(0).map_err(StorageError::io("reading", &segment.path()))?;
         let kept = first_kept(&segment, excess).map_err(StorageError::io("reading", &segment.path()))?;
-        let Some(kept) = kept.filter(|kept| kept.base_offset <= high_watermark && is_worth_it(kept.position.into()))
+        let Some(kept) = kept.filter(|kept| kept.base_offset <= high_watermark && is_worthwhile(kept.position.into()))
         else {
             return Ok(None);
         };
@@ -70,11 +70,11 @@ impl Log {
     /// Writes the bytes of a segment from `start` on to `path`.
     fn copy_from(&self, segment: Arc<Segment>, start: u64, path: &Path) -> io::Result<CleanedSegments> {
         let file = self.file_cache.fs().open(path, OpenMode::Fresh)?;
-        let mut at = start;
-        while at < segment.size() {
-            let end = segment.size().min(at + STEP);
-            file.write_at(at - start, &mut [IoSlice::new(&segment.slice(at, end)?)])?;
-            at = end;
+        let mut position = start;
+        while position < segment.size() {
+            let end = segment.size().min(position + COPY_CHUNK_BYTES);
+            file.write_at(position - start, &mut [IoSlice::new(&segment.slice(position, end)?)])?;
+            position = end;
         }
         file.sync()?;
         let size = segment.size() - start;

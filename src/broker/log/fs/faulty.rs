@@ -45,13 +45,13 @@ pub enum DiskFaultKind {
 }
 
 impl DiskFaultKind {
-    fn concerns(self, act: DiskOperation) -> bool {
+    fn affects(self, operation: DiskOperation) -> bool {
         match self {
-            DiskFaultKind::Writes => act != DiskOperation::Reads,
-            DiskFaultKind::Reads => act == DiskOperation::Reads,
+            DiskFaultKind::Writes => operation != DiskOperation::Reads,
+            DiskFaultKind::Reads => operation == DiskOperation::Reads,
             DiskFaultKind::All => true,
-            DiskFaultKind::Full => matches!(act, DiskOperation::Grows | DiskOperation::Appends),
-            DiskFaultKind::Filled => act == DiskOperation::Appends,
+            DiskFaultKind::Full => matches!(operation, DiskOperation::Grows | DiskOperation::Appends),
+            DiskFaultKind::Filled => operation == DiskOperation::Appends,
         }
     }
 }
@@ -69,7 +69,7 @@ pub struct DiskFault {
 }
 
 impl DiskFault {
-    fn is_for(&self, path: &Path) -> bool {
+    fn matches_path(&self, path: &Path) -> bool {
         let Some(names) = &self.names else { return true };
         let path = os::with_slashes(path);
         let starts = path.match_indices('/').map(|(at, _)| at + 1);
@@ -139,33 +139,33 @@ impl DiskFaults {
 
     /// Replaces all faults.
     pub fn set(&self, faults: Vec<DiskFault>) {
-        let mut now = self.0.faults.lock();
+        let mut current = self.0.faults.lock();
         self.0.any.store(!faults.is_empty(), Ordering::Relaxed);
-        *now = faults;
+        *current = faults;
     }
 
     /// Adds a fault.
     pub fn add(&self, fault: DiskFault) {
-        let mut now = self.0.faults.lock();
+        let mut current = self.0.faults.lock();
         self.0.any.store(true, Ordering::Relaxed);
-        now.push(fault);
+        current.push(fault);
     }
 
     #[inline]
-    fn check(&self, path: &Path, act: DiskOperation) -> io::Result<()> {
-        if self.0.any.load(Ordering::Relaxed) { self.fail(path, act) } else { Ok(()) }
+    fn check(&self, path: &Path, operation: DiskOperation) -> io::Result<()> {
+        if self.0.any.load(Ordering::Relaxed) { self.fail(path, operation) } else { Ok(()) }
     }
 
     #[cold]
-    fn fail(&self, path: &Path, act: DiskOperation) -> io::Result<()> {
+    fn fail(&self, path: &Path, operation: DiskOperation) -> io::Result<()> {
         let mut faults = self.0.faults.lock();
-        let found = faults.iter().position(|fault| fault.breakage.concerns(act) && fault.is_for(path));
-        let Some(place) = found else { return Ok(()) };
-        let error = faults[place].error();
-        if let Some(times) = &mut faults[place].times {
+        let found = faults.iter().position(|fault| fault.breakage.affects(operation) && fault.matches_path(path));
+        let Some(index) = found else { return Ok(()) };
+        let error = faults[index].error();
+        if let Some(times) = &mut faults[index].times {
             *times = times.saturating_sub(1);
             if *times == 0 {
-                faults.remove(place);
+                faults.remove(index);
                 self.0.any.store(!faults.is_empty(), Ordering::Relaxed);
             }
         }
@@ -296,8 +296,8 @@ impl FaultyFile {
 
 impl File for FaultyFile {
     fn write_at(&self, position: u64, parts: &mut [IoSlice<'_>]) -> io::Result<()> {
-        let act = if self.is_bulk { DiskOperation::Appends } else { DiskOperation::Grows };
-        if let Err(error) = self.faults.check(&self.path, act) {
+        let operation = if self.is_bulk { DiskOperation::Appends } else { DiskOperation::Grows };
+        if let Err(error) = self.faults.check(&self.path, operation) {
             self.tear(position, parts);
             return Err(error);
         }
@@ -315,8 +315,8 @@ impl File for FaultyFile {
 
     fn set_len(&self, len: u64) -> io::Result<()> {
         if self.faults.0.any.load(Ordering::Relaxed) {
-            let act = if len > self.under.len()? { DiskOperation::Grows } else { DiskOperation::Keeps };
-            self.faults.check(&self.path, act)?;
+            let operation = if len > self.under.len()? { DiskOperation::Grows } else { DiskOperation::Keeps };
+            self.faults.check(&self.path, operation)?;
         }
         self.under.set_len(len)
     }
@@ -406,7 +406,7 @@ mod tests {
     }
 
     #[test]
-    fn a_disk_with_failing_writes_leaves_half_a_write_and_allows_reads() {
+    fn write_fault_tears_writes_and_allows_reads() {
         let (faults, disk, file) = disk();
         faults.set(vec![fault(DiskFaultKind::Writes, None, None)]);
         let error = file.write_at(4, &mut [IoSlice::new(b"ab"), IoSlice::new(b"cdef")]).unwrap_err();
@@ -423,7 +423,7 @@ mod tests {
     }
 
     #[test]
-    fn a_full_disk_refuses_writes_and_allows_truncation() {
+    fn full_disk_rejects_writes_and_allows_truncation() {
         let (faults, disk, file) = disk();
         faults.set(vec![fault(DiskFaultKind::Full, None, None)]);
         assert_eq!(file.write_at(4, &mut [IoSlice::new(b"ab")]).unwrap_err().kind(), io::ErrorKind::StorageFull);
@@ -437,7 +437,7 @@ mod tests {
 
     #[test]
     #[allow(unsafe_code)]
-    fn a_disk_with_failing_reads_allows_writes_and_keeps_slices_valid() {
+    fn read_fault_allows_writes_and_keeps_slices_valid() {
         let (faults, disk, file) = disk();
         let map = file.map(8).unwrap();
         // SAFETY: these bytes are written, and do not change while the slice is in use.
@@ -458,7 +458,7 @@ mod tests {
     }
 
     #[test]
-    fn a_fault_affects_only_matching_files_and_a_number_of_calls() {
+    fn fault_is_limited_by_path_pattern_and_call_count() {
         let (faults, disk, file) = disk();
         faults.set(vec![
             fault(DiskFaultKind::Writes, Some("*.index"), None),
@@ -472,7 +472,7 @@ mod tests {
 
     #[test]
     fn a_pattern_matches_whole_path_components() {
-        for (pattern, path, is_for) in [
+        for (pattern, path, matches_path) in [
             ("*.log", "/data/a-0/0.log", true),
             ("a-0/*", "/data/a-0/0.log", true),
             ("0.log", "/data/a-0/0.log", true),
@@ -482,8 +482,8 @@ mod tests {
             ("*", "/data", true),
         ] {
             assert_eq!(
-                fault(DiskFaultKind::Writes, Some(pattern), None).is_for(Path::new(path)),
-                is_for,
+                fault(DiskFaultKind::Writes, Some(pattern), None).matches_path(Path::new(path)),
+                matches_path,
                 "{pattern} {path}"
             );
         }

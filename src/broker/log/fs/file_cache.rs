@@ -26,11 +26,11 @@ pub const DEFAULT_LIMIT: usize = 512;
 pub const PROCESS_LIMIT: usize = 32_000;
 /// How many closed files may be listed before a nearly empty cache prunes its list.
 const MAX_STALE_ENTRIES: usize = 64;
-/// How long a pool waits for the lock of [`OF_PROCESS`]. In a forked child, a thread that no longer exists may hold it.
+/// How long a pool waits for the lock of [`PROCESS_CACHES`]. In a forked child, a thread that no longer exists may hold it.
 const LOCK_TIMEOUT: Duration = Duration::from_millis(20);
 
 /// The pools that share the process's limit of open files.
-static OF_PROCESS: Mutex<Vec<Weak<FileCacheInner>>> = Mutex::new(Vec::new());
+static PROCESS_CACHES: Mutex<Vec<Weak<FileCacheInner>>> = Mutex::new(Vec::new());
 
 /// The pool of open files. It closes the least recently used files first. Clones share the limit.
 #[derive(Debug, Clone)]
@@ -42,8 +42,8 @@ pub struct FileCache {
 struct FileCacheInner {
     fs: SharedFs,
     limit: usize,
-    /// Whether it is one of [`OF_PROCESS`].
-    is_of_process: bool,
+    /// Whether it is one of [`PROCESS_CACHES`].
+    shares_process_limit: bool,
     open: AtomicUsize,
     tick: AtomicU64,
     /// Every open file, once. Closed and dropped files stay listed until the next eviction.
@@ -76,14 +76,14 @@ impl FileCache {
     /// have. The other half is left for sockets and for the program.
     pub fn of_process(fs: SharedFs, limit: usize) -> FileCache {
         let file_cache = FileCache::create(fs, limit, true);
-        if let Some(mut pools) = OF_PROCESS.try_lock_for(LOCK_TIMEOUT) {
+        if let Some(mut pools) = PROCESS_CACHES.try_lock_for(LOCK_TIMEOUT) {
             pools.retain(|pool| pool.strong_count() > 0);
             pools.push(Arc::downgrade(&file_cache.pool));
         }
         file_cache
     }
 
-    fn create(fs: SharedFs, limit: usize, is_of_process: bool) -> FileCache {
+    fn create(fs: SharedFs, limit: usize, shares_process_limit: bool) -> FileCache {
         let known = Mutex::new(Vec::new());
         let removed = Mutex::new(Vec::new());
         let (open, tick) = (AtomicUsize::new(0), AtomicU64::new(0));
@@ -91,7 +91,7 @@ impl FileCache {
             pool: Arc::new(FileCacheInner {
                 fs,
                 limit,
-                is_of_process,
+                shares_process_limit,
                 open,
                 tick,
                 known,
@@ -159,14 +159,14 @@ impl FileCacheInner {
         }
         drop(known);
 
-        if self.is_of_process {
+        if self.shares_process_limit {
             FileCacheInner::enforce_process_limit();
         }
     }
 
     /// Evicts from the fullest cache if all caches together exceed half of the process's file limit.
     fn enforce_process_limit() {
-        let Some(registered) = OF_PROCESS.try_lock_for(LOCK_TIMEOUT) else { return };
+        let Some(registered) = PROCESS_CACHES.try_lock_for(LOCK_TIMEOUT) else { return };
         let caches: Vec<Arc<FileCacheInner>> = registered.iter().filter_map(Weak::upgrade).collect();
         drop(registered);
 
@@ -239,9 +239,9 @@ impl CachedFile {
         self.with_open(false, |open, _| Ok(Arc::clone(&open.file)))
     }
 
-    /// Returns a map of at least the first `len` bytes, which the file must have. `whole` is the maximum size of the
+    /// Returns a map of at least the first `len` bytes, which the file must have. `max_len` is the maximum size of the
     /// file, and so the length of the map.
-    pub fn map(self: &Arc<Self>, len: u64, whole: u64) -> io::Result<Arc<dyn MappedFile>> {
+    pub fn map(self: &Arc<Self>, len: u64, max_len: u64) -> io::Result<Arc<dyn MappedFile>> {
         self.with_open(false, |open, maps| match &open.map {
             Some(map) if map.len() >= len => Ok(Arc::clone(map)),
             _ => {
@@ -249,7 +249,7 @@ impl CachedFile {
                 if open.file.len()? < len {
                     return Err(io::ErrorKind::UnexpectedEof.into());
                 }
-                let map = open.file.map(whole.max(len))?;
+                let map = open.file.map(max_len.max(len))?;
                 open.map = Some(Arc::clone(&map));
                 maps.retain(|map| map.strong_count() > 0);
                 maps.extend(map.weak_ref());
@@ -351,7 +351,7 @@ mod tests {
 
     #[test]
     #[allow(unsafe_code)]
-    fn no_more_files_than_the_limit_stay_open_and_closed_ones_open_again() {
+    fn cache_enforces_its_limit_and_reopens_evicted_files() {
         let dir = tempfile::tempdir().unwrap();
         let pool = FileCache::new(RealFs::shared(), 8);
         let all: Vec<_> = (0..40).map(|n| pool.handle(dir.path().join(n.to_string()))).collect();
@@ -373,7 +373,7 @@ mod tests {
 
     #[test]
     #[allow(unsafe_code)]
-    fn bytes_of_an_unlinked_file_are_counted_for_as_long_as_a_slice_is_held() {
+    fn unlinked_file_counts_as_held_while_a_slice_exists() {
         let dir = tempfile::tempdir().unwrap();
         let pool = FileCache::new(RealFs::shared(), 8);
         let remove = |handle: &CachedFile| {
@@ -425,7 +425,7 @@ mod tests {
     }
 
     #[test]
-    fn reopening_a_file_evicts_no_other() {
+    fn reopening_a_file_does_not_evict_others() {
         let dir = tempfile::tempdir().unwrap();
         let cache = FileCache::new(RealFs::shared(), 8);
         let [kept, reopened] = ["kept", "reopened"].map(|name| cache.handle(dir.path().join(name)));

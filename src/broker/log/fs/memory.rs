@@ -161,29 +161,29 @@ impl MemoryFs {
         let journal = &state.journal[..at.min(state.journal.len())];
         // Operations that are lost in order: those on the bytes of one file, or on the names in one folder.
         let mut groups: BTreeMap<FsyncTarget, (Vec<usize>, usize)> = BTreeMap::new();
-        let mut folders = MemoryFsDirectoryIds::default();
+        let mut directories = MemoryFsDirectoryIds::default();
         for (index, op) in journal.iter().enumerate() {
             let group = match op {
                 MemoryFsJournalOp::Failed => continue,
                 MemoryFsJournalOp::SyncAll => {
-                    groups.values_mut().for_each(|(ops, safe)| *safe = ops.len());
+                    groups.values_mut().for_each(|(ops, synced)| *synced = ops.len());
                     continue;
                 }
-                op => folders.group_of(op),
+                op => directories.group_of(op),
             };
-            let (ops, safe) = groups.entry(group).or_default();
-            folders.follow(index, op);
+            let (ops, synced) = groups.entry(group).or_default();
+            directories.track(index, op);
             match op {
-                MemoryFsJournalOp::Sync { .. } | MemoryFsJournalOp::SyncDir { .. } => *safe = ops.len(),
+                MemoryFsJournalOp::Sync { .. } | MemoryFsJournalOp::SyncDir { .. } => *synced = ops.len(),
                 _ => ops.push(index),
             }
         }
         let (mut kept, mut inside) = (BTreeMap::new(), Vec::new());
-        for (group, (ops, safe)) in &groups {
-            let end = safe + choose(ops.len() - safe + 1);
+        for (group, (ops, synced)) in &groups {
+            let end = synced + choose(ops.len() - synced + 1);
             kept.extend(ops[..end].iter().map(|index| (*index, journal[*index].clone())));
-            if let FsyncTarget::Folder(Some(made)) = group {
-                inside.push((*made, &ops[..end]));
+            if let FsyncTarget::Folder(Some(created_at)) = group {
+                inside.push((*created_at, &ops[..end]));
             }
             if let Some(index) = ops.get(end)
                 && let Some(torn) = journal[*index].torn(choose)
@@ -192,8 +192,8 @@ impl MemoryFs {
             }
         }
         // If a folder was not created, nothing was created in it. Another folder may have its name.
-        for (made, ops) in inside {
-            if !kept.contains_key(&made) {
+        for (created_at, ops) in inside {
+            if !kept.contains_key(&created_at) {
                 ops.iter().for_each(|index| drop(kept.remove(index)));
             }
         }
@@ -203,9 +203,9 @@ impl MemoryFs {
         }
         // If a folder's name was lost, its content is lost too.
         let dirs: BTreeSet<PathBuf> = image.names.keys().cloned().collect();
-        let there = |dir: &Path| dir == Path::new("/") || dir == Path::new("") || dirs.contains(dir);
-        image.names.retain(|name, _| name.ancestors().skip(1).all(there));
-        image.begin();
+        let exists = |dir: &Path| dir == Path::new("/") || dir == Path::new("") || dirs.contains(dir);
+        image.names.retain(|name, _| name.ancestors().skip(1).all(exists));
+        image.reset_journal();
         MemoryFs { state: Arc::new(Mutex::new(image)) }
     }
 
@@ -233,7 +233,7 @@ struct MemoryFsDirectoryIds(BTreeMap<PathBuf, usize>);
 
 impl MemoryFsDirectoryIds {
     fn group_of(&self, op: &MemoryFsJournalOp) -> FsyncTarget {
-        let folder = |path: Option<&Path>| FsyncTarget::Folder(path.and_then(|path| self.0.get(path)).copied());
+        let directory = |path: Option<&Path>| FsyncTarget::Folder(path.and_then(|path| self.0.get(path)).copied());
         match op {
             MemoryFsJournalOp::Write { inode, .. }
             | MemoryFsJournalOp::SetLen { inode, .. }
@@ -241,15 +241,15 @@ impl MemoryFsDirectoryIds {
             MemoryFsJournalOp::Create { path, .. }
             | MemoryFsJournalOp::Link { path, .. }
             | MemoryFsJournalOp::CreateDir { path }
-            | MemoryFsJournalOp::Remove { path } => folder(path.parent()),
-            MemoryFsJournalOp::Rename { to, .. } => folder(to.parent()),
-            MemoryFsJournalOp::SyncDir { dir } => folder(Some(dir)),
+            | MemoryFsJournalOp::Remove { path } => directory(path.parent()),
+            MemoryFsJournalOp::Rename { to, .. } => directory(to.parent()),
+            MemoryFsJournalOp::SyncDir { dir } => directory(Some(dir)),
             // `SyncAll` belongs to all groups and `Failed` to none. Callers must handle both first.
             MemoryFsJournalOp::SyncAll | MemoryFsJournalOp::Failed => FsyncTarget::Folder(None),
         }
     }
 
-    fn follow(&mut self, index: usize, op: &MemoryFsJournalOp) {
+    fn track(&mut self, index: usize, op: &MemoryFsJournalOp) {
         match op {
             // The root always exists.
             MemoryFsJournalOp::CreateDir { path } if path.parent().is_some() => _ = self.0.insert(path.clone(), index),
@@ -258,8 +258,8 @@ impl MemoryFsDirectoryIds {
             }
             MemoryFsJournalOp::Rename { from, to } => {
                 for name in at_or_below(&self.0, from) {
-                    if let (Some(made), Ok(rest)) = (self.0.remove(&name), name.strip_prefix(from)) {
-                        self.0.insert(if rest.as_os_str().is_empty() { to.clone() } else { to.join(rest) }, made);
+                    if let (Some(created_at), Ok(rest)) = (self.0.remove(&name), name.strip_prefix(from)) {
+                        self.0.insert(if rest.as_os_str().is_empty() { to.clone() } else { to.join(rest) }, created_at);
                     }
                 }
             }
@@ -277,11 +277,11 @@ impl MemoryFsJournalOp {
     /// Returns a torn write: cut short, or with zeros at its end.
     fn torn(&self, choose: &mut dyn FnMut(usize) -> usize) -> Option<MemoryFsJournalOp> {
         let MemoryFsJournalOp::Write { inode, position, data } = self else { return None };
-        let whole = choose(data.len().max(1));
+        let intact_len = choose(data.len().max(1));
         let mut data = data.clone();
         match choose(2) {
-            0 => data.truncate(whole),
-            _ => data[whole..].fill(0),
+            0 => data.truncate(intact_len),
+            _ => data[intact_len..].fill(0),
         }
         Some(MemoryFsJournalOp::Write { inode: *inode, position: *position, data })
     }
@@ -362,7 +362,7 @@ impl MemoryFsState {
     }
 
     /// Writes the current content to the journal as synced, so that a later crash starts from it.
-    fn begin(&mut self) {
+    fn reset_journal(&mut self) {
         let mut journal = Vec::new();
         for (path, node) in &self.names {
             journal.push(match *node {

@@ -22,8 +22,9 @@ impl FileNameRules {
     /// Finds the rules in the folder of `existing`, whose name must have a letter. Nothing is written.
     pub fn beside(fs: &dyn FileSystem, existing: &Path) -> io::Result<FileNameRules> {
         let (dir, name) = split(existing);
-        let other = in_other_case(name);
-        let ignores_case = fs.stat(&dir.join(&other))?.is_some() && fs.list(dir)?.iter().all(|one| one.name != other);
+        let other = with_other_case(name);
+        let ignores_case =
+            fs.stat(&dir.join(&other))?.is_some() && fs.list(dir)?.iter().all(|entry| entry.name != other);
         Ok(FileNameRules { ignores_case, reserves_devices: ignores_case && reserves_devices(fs, dir) })
     }
 
@@ -57,11 +58,11 @@ fn reserves_devices(fs: &dyn FileSystem, dir: &Path) -> bool {
     !matches!(fs.stat(&dir.join("nul.strandline")), Ok(None))
 }
 
-fn differ_in_case(one: &str, other: &str) -> bool {
-    one.eq_ignore_ascii_case(other) && one != other
+fn differ_in_case(left: &str, right: &str) -> bool {
+    left.eq_ignore_ascii_case(right) && left != right
 }
 
-fn in_other_case(name: &str) -> String {
+fn with_other_case(name: &str) -> String {
     let upper = name.to_ascii_uppercase();
     if upper == name { name.to_ascii_lowercase() } else { upper }
 }
@@ -72,20 +73,20 @@ fn split(path: &Path) -> (&Path, &str) {
 }
 
 /// Fails with `InvalidFilename` if the path of a partition's folder leads to another topic's folder, or to a device.
-pub fn check_folder(fs: &dyn FileSystem, folder: &Path) -> io::Result<()> {
-    let refused = |text: String| Err(io::Error::new(io::ErrorKind::InvalidFilename, text));
-    let (dir, name) = split(folder);
+pub fn check_folder(fs: &dyn FileSystem, partition_dir: &Path) -> io::Result<()> {
+    let invalid_name = |text: String| Err(io::Error::new(io::ErrorKind::InvalidFilename, text));
+    let (dir, name) = split(partition_dir);
     if is_device(name) && reserves_devices(fs, dir) {
-        return refused(format!("the directory {name} {DEVICE}: keep this topic on another system"));
+        return invalid_name(format!("the directory {name} {DEVICE}: keep this topic on another system"));
     }
     // A volume that distinguishes case hardly ever has this name, and so is not listed.
-    let other = in_other_case(name);
-    if other == name || fs.stat(&dir.join(other))?.is_none() || fs.stat(folder)?.is_none() {
+    let other = with_other_case(name);
+    if other == name || fs.stat(&dir.join(other))?.is_none() || fs.stat(partition_dir)?.is_none() {
         return Ok(());
     }
     let entries = fs.list(dir)?;
     match entries.iter().find(|entry| differ_in_case(&entry.name, name)) {
-        Some(other) if entries.iter().all(|entry| entry.name != name) => refused(format!(
+        Some(other) if entries.iter().all(|entry| entry.name != name) => invalid_name(format!(
             "{name} would share the directory {} of another topic, because this volume ignores case: delete one of the \
              topics, or use a volume that distinguishes case",
             other.name
@@ -95,10 +96,10 @@ pub fn check_folder(fs: &dyn FileSystem, folder: &Path) -> io::Result<()> {
 }
 
 /// Creates a partition's folder if it is missing. Fails as [`check_folder`] does.
-pub fn create_folder(fs: &dyn FileSystem, folder: &Path) -> io::Result<()> {
-    let created = fs.create_dir_all(folder);
+pub fn create_folder(fs: &dyn FileSystem, partition_dir: &Path) -> io::Result<()> {
+    let created = fs.create_dir_all(partition_dir);
     // Afterwards, because the other topic's folder may be created at the same time.
-    check_folder(fs, folder).and(created)
+    check_folder(fs, partition_dir).and(created)
 }
 
 /// Fails with `InvalidFilename` if two of the topics would share their folders in the existing folder `root`.

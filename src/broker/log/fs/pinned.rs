@@ -288,7 +288,7 @@ mod tests {
     use crate::fs::RealFs;
 
     /// Pins a directory with one segment, and then renames it to `moved`.
-    fn moved_away(parent: &Path) -> (Arc<PinnedDirFs>, Box<dyn FileLock>) {
+    fn pin_and_move(parent: &Path) -> (Arc<PinnedDirFs>, Box<dyn FileLock>) {
         let root = parent.join("data");
         let pinned = PinnedDirFs::new(RealFs::shared(), &root, LOCK);
         pinned.create_dir_all(&root).unwrap();
@@ -300,7 +300,7 @@ mod tests {
     }
 
     #[test]
-    fn no_operation_recreates_the_directory_or_reports_a_missing_file() {
+    fn operations_on_a_moved_directory_fail_without_recreating_it() {
         let operations: [fn(&PinnedDirFs, &Path) -> io::Result<()>; 7] = [
             |fs, path| fs.open(path, OpenMode::Read).map(drop),
             |fs, path| fs.open(path, OpenMode::Fresh).map(drop),
@@ -312,7 +312,7 @@ mod tests {
         ];
         for operation in operations {
             let parent = tempfile::tempdir().unwrap();
-            let (pinned, _lock) = moved_away(parent.path());
+            let (pinned, _lock) = pin_and_move(parent.path());
 
             let error = operation(&pinned, &pinned.root.join("0.log")).unwrap_err();
             assert_eq!(error.kind(), io::ErrorKind::Other);
@@ -322,9 +322,9 @@ mod tests {
     }
 
     #[test]
-    fn a_replacement_made_of_hard_links_is_left_alone() {
+    fn hard_linked_replacement_directory_is_not_modified() {
         let parent = tempfile::tempdir().unwrap();
-        let (pinned, _lock) = moved_away(parent.path());
+        let (pinned, _lock) = pin_and_move(parent.path());
         fs::create_dir(&pinned.root).unwrap();
         for name in [LOCK, "0.log"] {
             fs::hard_link(parent.path().join("moved").join(name), pinned.root.join(name)).unwrap();
@@ -337,7 +337,7 @@ mod tests {
     #[test]
     fn a_detected_loss_is_permanent_and_limited_to_the_directory() {
         let parent = tempfile::tempdir().unwrap();
-        let (pinned, _lock) = moved_away(parent.path());
+        let (pinned, _lock) = pin_and_move(parent.path());
         pinned.check().unwrap_err();
 
         fs::rename(parent.path().join("moved"), &pinned.root).unwrap();

@@ -22,7 +22,7 @@ impl ReadOnlyFs {
     }
 }
 
-fn refused<T>(what: &str, path: &Path) -> io::Result<T> {
+fn read_only_error<T>(what: &str, path: &Path) -> io::Result<T> {
     let text = format!("{what} {} is not allowed, because it was opened read-only", path.display());
     Err(io::Error::new(io::ErrorKind::ReadOnlyFilesystem, text))
 }
@@ -30,7 +30,7 @@ fn refused<T>(what: &str, path: &Path) -> io::Result<T> {
 impl FileSystem for ReadOnlyFs {
     fn open(&self, path: &Path, mode: OpenMode) -> io::Result<Arc<dyn File>> {
         if mode != OpenMode::Read {
-            return refused("writing to", path);
+            return read_only_error("writing to", path);
         }
         let name = path.as_os_str().as_encoded_bytes();
         let mapped = name.ends_with(b".log") || name.ends_with(b".log.swap");
@@ -46,31 +46,31 @@ impl FileSystem for ReadOnlyFs {
     }
 
     fn create_dir_all(&self, dir: &Path) -> io::Result<()> {
-        refused("making", dir)
+        read_only_error("making", dir)
     }
 
     fn rename(&self, from: &Path, _: &Path) -> io::Result<()> {
-        refused("renaming", from)
+        read_only_error("renaming", from)
     }
 
     fn reflink(&self, _: &Path, name: &Path) -> io::Result<()> {
-        refused("creating", name)
+        read_only_error("creating", name)
     }
 
     fn link(&self, _: &Path, name: &Path) -> io::Result<()> {
-        refused("linking", name)
+        read_only_error("linking", name)
     }
 
     fn remove_file(&self, path: &Path) -> io::Result<()> {
-        refused("removing", path)
+        read_only_error("removing", path)
     }
 
     fn remove_dir_all(&self, dir: &Path) -> io::Result<()> {
-        refused("removing", dir)
+        read_only_error("removing", dir)
     }
 
     fn sync_dir(&self, dir: &Path) -> io::Result<()> {
-        refused("syncing", dir)
+        read_only_error("syncing", dir)
     }
 
     fn volume(&self, dir: &Path) -> io::Result<VolumeSpace> {
@@ -78,7 +78,7 @@ impl FileSystem for ReadOnlyFs {
     }
 
     fn lock(&self, path: &Path) -> io::Result<Box<dyn FileLock>> {
-        refused("locking", path)
+        read_only_error("locking", path)
     }
 
     fn lock_holder(&self, path: &Path) -> io::Result<Option<String>> {
@@ -99,7 +99,7 @@ struct ReadOnlyFile {
 
 impl File for ReadOnlyFile {
     fn write_at(&self, _: u64, _: &mut [io::IoSlice<'_>]) -> io::Result<()> {
-        refused("writing to", &self.path)
+        read_only_error("writing to", &self.path)
     }
 
     fn read_at(&self, position: u64, buffer: &mut [u8]) -> io::Result<usize> {
@@ -111,11 +111,11 @@ impl File for ReadOnlyFile {
     }
 
     fn set_len(&self, _: u64) -> io::Result<()> {
-        refused("cutting", &self.path)
+        read_only_error("cutting", &self.path)
     }
 
     fn sync(&self) -> io::Result<()> {
-        refused("syncing", &self.path)
+        read_only_error("syncing", &self.path)
     }
 
     fn map(&self, len: u64) -> io::Result<Arc<dyn MappedFile>> {
@@ -157,23 +157,23 @@ mod tests {
 
     #[test]
     #[allow(unsafe_code)]
-    fn a_read_only_file_system_reads_files_and_refuses_changes() {
+    fn read_only_fs_allows_reads_and_rejects_writes() {
         let dir = tempfile::tempdir().unwrap();
         let (log, index) = (dir.path().join("0.log"), dir.path().join("0.index"));
         for path in [&log, &index] {
             RealFs.open(path, OpenMode::Create).unwrap().write_at(0, &mut [io::IoSlice::new(b"batches")]).unwrap();
         }
         let fs = ReadOnlyFs::over(RealFs::shared());
-        let kept = [&log, &index].map(|path| {
+        let slices = [&log, &index].map(|path| {
             let file = fs.open(path, OpenMode::Read).unwrap();
             assert!(file.write_at(0, &mut []).is_err() && file.set_len(0).is_err() && file.sync().is_err());
             // SAFETY: these bytes are written, and do not change while the slice is in use.
             unsafe { file.map(7).unwrap().slice(2, 3) }.unwrap()
         });
-        assert_eq!(kept, [&b"tch"[..]; 2]);
+        assert_eq!(slices, [&b"tch"[..]; 2]);
         // Readers of an index are not affected when it shrinks.
         RealFs.open(&index, OpenMode::Create).unwrap().set_len(0).unwrap();
-        assert_eq!(&kept[1][..], b"tch");
+        assert_eq!(&slices[1][..], b"tch");
         let refused = [
             fs.open(&log, OpenMode::Create).map(|_| ()),
             fs.open(&dir.path().join("new"), OpenMode::Fresh).map(|_| ()),

@@ -292,7 +292,7 @@ mod tests {
     }
 
     #[test]
-    fn a_write_with_many_parts_uses_several_calls() {
+    fn write_at_handles_more_parts_than_iov_max() {
         let dir = tempfile::tempdir().unwrap();
         let file = RealFs.open(&dir.path().join("a"), OpenMode::Create).unwrap();
         let mut parts: Vec<_> = (0..5000).map(|_| IoSlice::new(b"ab")).collect();
@@ -304,7 +304,7 @@ mod tests {
     }
 
     #[test]
-    fn a_second_lock_is_refused_until_the_first_is_dropped() {
+    fn second_lock_fails_until_the_first_is_dropped() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join(".lock");
         let first = RealFs.lock(&path).unwrap();
@@ -316,7 +316,7 @@ mod tests {
     }
 
     #[test]
-    fn the_holder_of_a_lock_is_read_without_taking_it() {
+    fn lock_holder_reports_the_holder_without_locking() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join(".lock");
         assert_eq!(RealFs.lock_holder(&path).unwrap(), None);
@@ -330,7 +330,7 @@ mod tests {
     }
 
     #[test]
-    fn a_data_dir_is_synced_without_syncfs() {
+    fn sync_all_syncs_a_directory_tree() {
         let dir = tempfile::tempdir().unwrap();
         let log = dir.path().join("flights-0");
         fs::create_dir(&log).unwrap();
@@ -350,7 +350,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_is_replaced_whole() {
+    fn replace_file_replaces_the_entire_contents() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("checkpoint");
         assert_eq!(read_file(&RealFs, &path, 10).unwrap(), None);

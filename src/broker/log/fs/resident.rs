@@ -14,7 +14,7 @@ use parking_lot::Mutex;
 /// How many bytes may stay mapped after readers are done.
 const MAX_RESIDENT_BYTES: usize = 64 << 20;
 /// When there are more, ranges are unmapped until this many bytes are left.
-const LEAST: usize = 32 << 20;
+const TARGET_RESIDENT_BYTES: usize = 32 << 20;
 /// The granularity of ranges: a multiple of every page size, and what Linux maps on one page fault.
 const BLOCK: usize = 64 << 10;
 
@@ -88,7 +88,7 @@ impl ResidentMmapRanges {
         if self.bytes <= MAX_RESIDENT_BYTES {
             return due;
         }
-        while self.bytes > LEAST
+        while self.bytes > TARGET_RESIDENT_BYTES
             && let Some(range) = self.queue.pop_front()
         {
             self.bytes -= range.end - range.start;
@@ -145,7 +145,7 @@ mod tests {
 
     #[test]
     #[allow(unsafe_code)]
-    fn a_sparse_slice_through_the_wrappers_of_a_broker_unmaps_nothing() {
+    fn sparse_slice_through_fs_wrappers_unmaps_nothing() {
         use crate::fs::{OpenMode, RealFs, faulty::DiskFaults, watched::ErrorReportingFs};
         let (file, len) = (tempfile::NamedTempFile::new().unwrap(), 2 * MAX_RESIDENT_BYTES);
         file.as_file().set_len(len as u64).unwrap();

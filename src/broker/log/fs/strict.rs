@@ -58,18 +58,18 @@ impl SimulatedWindowsFsState {
     }
 
     fn check_name(&self, path: &Path) -> io::Result<()> {
-        refuse_if(self.deleted.contains_key(path), path, "is deleted, and still open")
+        deny_if(self.deleted.contains_key(path), path, "is deleted, and still open")
     }
 
     fn check_scanner(&mut self, path: &Path) -> io::Result<()> {
         let is_scanned = self.scanned > 0;
         self.scanned = self.scanned.saturating_sub(1);
-        refuse_if(is_scanned, path, "is open in a virus scanner")
+        deny_if(is_scanned, path, "is open in a virus scanner")
     }
 }
 
-fn refuse_if(is_refused: bool, path: &Path, reason: &str) -> io::Result<()> {
-    match is_refused {
+fn deny_if(is_denied: bool, path: &Path, reason: &str) -> io::Result<()> {
+    match is_denied {
         true => Err(io::Error::new(io::ErrorKind::PermissionDenied, format!("{} {reason}", path.display()))),
         false => Ok(()),
     }
@@ -118,12 +118,12 @@ impl SimulatedWindowsFs {
             let path = dir.join(entry.name);
             match entry.is_dir {
                 true => self.check_closed(state, &path),
-                false => refuse_if(state.is_open(self.id(&path)?), &path, "is open, and so keeps its folder in place"),
+                false => deny_if(state.is_open(self.id(&path)?), &path, "is open, and so keeps its folder in place"),
             }
         })
     }
 
-    fn begin(&self, state: &mut SimulatedWindowsFsState, id: FileId, usage: FileAccessKind) -> FileAccessGuard {
+    fn track_access(&self, state: &mut SimulatedWindowsFsState, id: FileId, usage: FileAccessKind) -> FileAccessGuard {
         state.next_number += 1;
         state.uses.insert(state.next_number, (id, usage));
         FileAccessGuard { fs: self.clone(), number: state.next_number, id }
@@ -134,10 +134,11 @@ impl FileSystem for SimulatedWindowsFs {
     fn open(&self, path: &Path, mode: OpenMode) -> io::Result<Arc<dyn File>> {
         let (mut state, path) = (self.state.lock(), self.resolve(path)?);
         state.check_name(&path)?;
-        let is_cut = mode == OpenMode::Fresh && self.id(&path).is_ok_and(|id| state.has(id, FileAccessKind::Mapped));
-        refuse_if(is_cut, &path, "is mapped, and so cannot shrink")?;
+        let truncates_mapped_file =
+            mode == OpenMode::Fresh && self.id(&path).is_ok_and(|id| state.has(id, FileAccessKind::Mapped));
+        deny_if(truncates_mapped_file, &path, "is mapped, and so cannot shrink")?;
         let under = self.under.open(&path, mode)?;
-        let used = self.begin(&mut state, self.id(&path)?, FileAccessKind::Open);
+        let used = self.track_access(&mut state, self.id(&path)?, FileAccessKind::Open);
         Ok(Arc::new(SimulatedWindowsFile { under, path, mode, used }))
     }
 
@@ -160,8 +161,8 @@ impl FileSystem for SimulatedWindowsFs {
         state.check_name(&from)?;
         self.check_closed(&state, &from)?;
         if let Some(old) = self.under.stat(&to)? {
-            refuse_if(self.under.list(&to).is_ok(), &to, "is a folder, and so cannot be replaced")?;
-            refuse_if(state.is_open(old.id), &to, "is open, and so cannot be replaced")?;
+            deny_if(self.under.list(&to).is_ok(), &to, "is a folder, and so cannot be replaced")?;
+            deny_if(state.is_open(old.id), &to, "is open, and so cannot be replaced")?;
         }
         self.under.rename(&from, &to)
     }
@@ -209,7 +210,7 @@ impl FileSystem for SimulatedWindowsFs {
         let under = self.under.lock(&path)?;
         Ok(Box::new(SimulatedWindowsFileLock {
             under,
-            _used: self.begin(&mut state, self.id(&path)?, FileAccessKind::Locked),
+            _used: self.track_access(&mut state, self.id(&path)?, FileAccessKind::Locked),
         }))
     }
 
@@ -253,7 +254,7 @@ impl SimulatedWindowsFile {
     }
 
     fn check_writable(&self) -> io::Result<()> {
-        refuse_if(self.mode == OpenMode::Read, &self.path, "is open for reading only")
+        deny_if(self.mode == OpenMode::Read, &self.path, "is open for reading only")
     }
 }
 
@@ -264,7 +265,7 @@ impl File for SimulatedWindowsFile {
     }
 
     fn read_at(&self, position: u64, buffer: &mut [u8]) -> io::Result<usize> {
-        refuse_if(self.is(FileAccessKind::Locked), &self.path, "is locked")?;
+        deny_if(self.is(FileAccessKind::Locked), &self.path, "is locked")?;
         self.under.read_at(position, buffer)
     }
 
@@ -274,7 +275,7 @@ impl File for SimulatedWindowsFile {
 
     fn set_len(&self, len: u64) -> io::Result<()> {
         self.check_writable()?;
-        refuse_if(len < self.len()? && self.is(FileAccessKind::Mapped), &self.path, "is mapped, and so cannot shrink")?;
+        deny_if(len < self.len()? && self.is(FileAccessKind::Mapped), &self.path, "is mapped, and so cannot shrink")?;
         self.under.set_len(len)
     }
 
@@ -284,9 +285,9 @@ impl File for SimulatedWindowsFile {
     }
 
     fn map(&self, len: u64) -> io::Result<Arc<dyn MappedFile>> {
-        refuse_if(len > self.len()?, &self.path, "is shorter than the map")?;
+        deny_if(len > self.len()?, &self.path, "is shorter than the map")?;
         let (under, fs) = (self.under.map(len)?, &self.used.fs);
-        let used = fs.begin(&mut fs.state.lock(), self.used.id, FileAccessKind::Mapped);
+        let used = fs.track_access(&mut fs.state.lock(), self.used.id, FileAccessKind::Mapped);
         Ok(Arc::new(SimulatedWindowsMappedFile { under, used: Arc::new(used) }))
     }
 }

@@ -35,13 +35,13 @@ impl ErrorReportingFs {
         Arc::new(ErrorReportingFs { under, on_failure: Arc::new(on_failure), room: None })
     }
 
-    /// As [`ErrorReportingFs::of`], and keeps the reserve of `room`.
+    /// As [`ErrorReportingFs::of`], and keeps the reserve of `disk_space`.
     pub fn with_room(
         under: SharedFs,
-        room: Arc<DiskSpace>,
+        disk_space: Arc<DiskSpace>,
         on_failure: impl Fn(&Path, &io::Error) + Send + Sync + 'static,
     ) -> SharedFs {
-        Arc::new(ErrorReportingFs { under, on_failure: Arc::new(on_failure), room: Some(room) })
+        Arc::new(ErrorReportingFs { under, on_failure: Arc::new(on_failure), room: Some(disk_space) })
     }
 
     /// Runs an operation that may need space for a name.
@@ -75,13 +75,13 @@ fn report(on_failure: &IoFailureCallback, path: &Path, error: &io::Error) {
 
 /// Runs an operation that needs space, and reports its failure.
 fn grow<T>(
-    room: Option<&DiskSpace>,
+    disk_space: Option<&DiskSpace>,
     may_use_reserve: bool,
     (on_failure, path): (&IoFailureCallback, &Path),
     mut work: impl FnMut() -> io::Result<T>,
 ) -> io::Result<T> {
-    let Some(room) = room else { return work().inspect_err(|error| report(on_failure, path, error)) };
-    room.provide(may_use_reserve, work).inspect_err(|error| {
+    let Some(disk_space) = disk_space else { return work().inspect_err(|error| report(on_failure, path, error)) };
+    disk_space.provide(may_use_reserve, work).inspect_err(|error| {
         if !is_out_of_space(error) {
             report(on_failure, path, error);
         }
@@ -91,8 +91,14 @@ fn grow<T>(
 impl FileSystem for ErrorReportingFs {
     fn open(&self, path: &Path, mode: OpenMode) -> io::Result<Arc<dyn File>> {
         let under = self.grow(path, || self.under.open(path, mode))?;
-        let (on_failure, room) = (self.on_failure.clone(), self.room.clone());
-        Ok(Arc::new(ErrorReportingFile { under, path: path.into(), on_failure, room, is_bulk: is_bulk(path) }))
+        let (on_failure, disk_space) = (self.on_failure.clone(), self.room.clone());
+        Ok(Arc::new(ErrorReportingFile {
+            under,
+            path: path.into(),
+            on_failure,
+            room: disk_space,
+            is_bulk: is_bulk(path),
+        }))
     }
 
     fn list(&self, dir: &Path) -> io::Result<Vec<DirEntry>> {
@@ -153,8 +159,8 @@ impl FileSystem for ErrorReportingFs {
 
     fn lock(&self, path: &Path) -> io::Result<Box<dyn FileLock>> {
         let under = self.grow(path, || self.under.lock(path))?;
-        let (on_failure, room) = (self.on_failure.clone(), self.room.clone());
-        Ok(Box::new(ErrorReportingFileLock { under, path: path.into(), on_failure, room }))
+        let (on_failure, disk_space) = (self.on_failure.clone(), self.room.clone());
+        Ok(Box::new(ErrorReportingFileLock { under, path: path.into(), on_failure, room: disk_space }))
     }
 
     fn lock_holder(&self, path: &Path) -> io::Result<Option<String>> {
@@ -189,13 +195,13 @@ impl fmt::Debug for ErrorReportingFile {
 
 impl File for ErrorReportingFile {
     fn write_at(&self, position: u64, parts: &mut [IoSlice<'_>]) -> io::Result<()> {
-        let (room, watcher) = (self.room.as_deref(), (&*self.on_failure, &*self.path));
+        let (disk_space, watcher) = (self.room.as_deref(), (&*self.on_failure, &*self.path));
         if !self.is_bulk {
             // A write changes the list of its parts, and this one may be repeated.
-            return grow(room, true, watcher, || self.under.write_at(position, &mut parts.to_vec()));
+            return grow(disk_space, true, watcher, || self.under.write_at(position, &mut parts.to_vec()));
         }
-        room.map_or(Ok(()), |room| room.admit(parts.iter().map(|part| part.len() as u64).sum()))?;
-        grow(room, false, watcher, || self.under.write_at(position, parts))
+        disk_space.map_or(Ok(()), |disk_space| disk_space.admit(parts.iter().map(|part| part.len() as u64).sum()))?;
+        grow(disk_space, false, watcher, || self.under.write_at(position, parts))
     }
 
     fn read_at(&self, position: u64, buffer: &mut [u8]) -> io::Result<usize> {
@@ -273,7 +279,7 @@ impl fmt::Debug for ErrorReportingFileLock {
 impl FileLock for ErrorReportingFileLock {
     fn set_holder(&self, text: &str) -> io::Result<()> {
         match &self.room {
-            Some(room) => room.provide(true, || self.under.set_holder(text)),
+            Some(disk_space) => disk_space.provide(true, || self.under.set_holder(text)),
             None => self.under.set_holder(text),
         }
     }

@@ -28,7 +28,7 @@ use super::{
 };
 
 /// The start and the end of the name of a deleted file that is still open.
-const KEPT: (&str, &str) = (".strandline-", ".deleted");
+const TEMP_NAME_AFFIXES: (&str, &str) = (".strandline-", ".deleted");
 /// How often a refused operation is tried again, and the pause before the first time. Each pause is twice as long as
 /// the one before, which makes five seconds in all.
 const RETRIES: u32 = 10;
@@ -91,13 +91,18 @@ fn absolute(path: &Path) -> io::Result<PathBuf> {
     if path.starts_with("/") { Ok(path.to_owned()) } else { std::path::absolute(path) }
 }
 
-fn is_kept(name: &str) -> bool {
-    name.starts_with(KEPT.0) && name.ends_with(KEPT.1)
+fn is_temp_name(name: &str) -> bool {
+    name.starts_with(TEMP_NAME_AFFIXES.0) && name.ends_with(TEMP_NAME_AFFIXES.1)
 }
 
 /// Returns a new name for a deleted file, in the folder that contains `path`.
-fn kept_beside(path: &Path) -> PathBuf {
-    path.with_file_name(format!("{}{:032x}{}", KEPT.0, u128::from_be_bytes(Uuid::random().0), KEPT.1))
+fn temp_name_beside(path: &Path) -> PathBuf {
+    path.with_file_name(format!(
+        "{}{:032x}{}",
+        TEMP_NAME_AFFIXES.0,
+        u128::from_be_bytes(Uuid::random().0),
+        TEMP_NAME_AFFIXES.1
+    ))
 }
 
 /// Returns whether an error is `ERROR_SHARING_VIOLATION`, `ERROR_LOCK_VIOLATION` or `ERROR_USER_MAPPED_FILE`.
@@ -116,16 +121,16 @@ impl WindowsFs {
         Arc::new(WindowsFs { under, first_pause, state: Arc::default() })
     }
 
-    /// Runs `attempt` until it ends without an error that `passes`. Other files can be used during the pauses.
-    fn patiently<T>(
+    /// Runs `attempt` until it ends without an error that `is_transient`. Other files can be used during the pauses.
+    fn with_retries<T>(
         &self,
-        passes: fn(&io::Error) -> bool,
+        is_transient: fn(&io::Error) -> bool,
         mut attempt: impl FnMut(&mut WindowsFsState) -> io::Result<T>,
     ) -> io::Result<T> {
         for retry in 0..RETRIES {
             let result = attempt(&mut self.state.lock());
             match result {
-                Err(error) if passes(&error) => in_place(|| std::thread::sleep(self.first_pause * (1 << retry))),
+                Err(error) if is_transient(&error) => in_place(|| std::thread::sleep(self.first_pause * (1 << retry))),
                 result => return result,
             }
         }
@@ -161,7 +166,7 @@ impl WindowsFs {
         if !state.is_open(path) {
             return self.under.remove_file(path);
         }
-        let kept = kept_beside(beside);
+        let kept = temp_name_beside(beside);
         // A removal is safe when its own folder is synced, which is not certain of a rename into another folder.
         match self.under.link(path, &kept) {
             Ok(()) => self.under.remove_file(path).inspect_err(|_| drop(self.under.remove_file(&kept)))?,
@@ -173,9 +178,9 @@ impl WindowsFs {
 
     /// Renames a closed file over another one that is still used.
     fn replace(&self, state: &mut WindowsFsState, from: &Path, to: &Path, len: u64) -> io::Result<()> {
-        let kept = kept_beside(to);
-        let is_kept = self.under.link(to, &kept).or_else(|_| copy_file(self.under.as_ref(), to, &kept, len));
-        is_kept.and_then(|()| self.under.rename(from, to)).inspect_err(|_| drop(self.under.remove_file(&kept)))?;
+        let kept = temp_name_beside(to);
+        let is_temp_name = self.under.link(to, &kept).or_else(|_| copy_file(self.under.as_ref(), to, &kept, len));
+        is_temp_name.and_then(|()| self.under.rename(from, to)).inspect_err(|_| drop(self.under.remove_file(&kept)))?;
         state.moved(to, &kept);
         Ok(())
     }
@@ -184,7 +189,7 @@ impl WindowsFs {
 impl FileSystem for WindowsFs {
     fn open(&self, path: &Path, mode: OpenMode) -> io::Result<Arc<dyn File>> {
         let (path, is_writable) = (absolute(path)?, mode != OpenMode::Read);
-        self.patiently(is_in_use, |state| {
+        self.with_retries(is_in_use, |state| {
             let slot = Arc::new(RwLock::new(Some(self.under.open(&path, mode)?)));
             let id = self.under.stat(&path)?.ok_or(io::ErrorKind::NotFound)?.id;
             let number = state.next_number;
@@ -197,11 +202,11 @@ impl FileSystem for WindowsFs {
 
     fn list(&self, dir: &Path) -> io::Result<Vec<DirEntry>> {
         let mut entries = self.under.list(dir)?;
-        if entries.iter().any(|entry| is_kept(&entry.name)) {
+        if entries.iter().any(|entry| is_temp_name(&entry.name)) {
             let (dir, state) = (absolute(dir)?, self.state.lock());
             // One of them may have been removed since.
             entries = self.under.list(&dir)?;
-            entries.retain(|entry| !(is_kept(&entry.name) && state.is_open(&dir.join(&entry.name))));
+            entries.retain(|entry| !(is_temp_name(&entry.name) && state.is_open(&dir.join(&entry.name))));
         }
         Ok(entries)
     }
@@ -218,7 +223,7 @@ impl FileSystem for WindowsFs {
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
         let (from, to) = (absolute(from)?, absolute(to)?);
-        self.patiently(may_be_in_use, |state| {
+        self.with_retries(may_be_in_use, |state| {
             self.close(state, &from)?;
             self.close(state, &to)?;
             match if from != to && state.is_open(&to) { self.under.stat(&to)? } else { None } {
@@ -235,12 +240,12 @@ impl FileSystem for WindowsFs {
     }
 
     fn link(&self, file: &Path, name: &Path) -> io::Result<()> {
-        self.patiently(is_in_use, |_| self.under.link(file, name))
+        self.with_retries(is_in_use, |_| self.under.link(file, name))
     }
 
     fn remove_file(&self, path: &Path) -> io::Result<()> {
         let path = absolute(path)?;
-        self.patiently(may_be_in_use, |state| {
+        self.with_retries(may_be_in_use, |state| {
             self.close(state, &path)?;
             self.remove_name(state, &path, &path)
         })
@@ -248,7 +253,7 @@ impl FileSystem for WindowsFs {
 
     fn remove_dir_all(&self, dir: &Path) -> io::Result<()> {
         let dir = absolute(dir)?;
-        self.patiently(may_be_in_use, |state| {
+        self.with_retries(may_be_in_use, |state| {
             self.close(state, &dir)?;
             let paths = state.files.values().map(|file| &file.path);
             for path in paths.filter(|path| path.starts_with(&dir)).cloned().collect::<BTreeSet<_>>() {
@@ -275,7 +280,7 @@ impl FileSystem for WindowsFs {
         let path = absolute(path)?;
         let lock = Arc::new(RwLock::new(Some(self.under.lock(&path)?)));
         let dir = path.parent().unwrap_or(&path);
-        for entry in self.list(dir).unwrap_or_default().iter().filter(|entry| is_kept(&entry.name)) {
+        for entry in self.list(dir).unwrap_or_default().iter().filter(|entry| is_temp_name(&entry.name)) {
             // A file that remains only takes space until the next start.
             let _ = self.remove_file(&dir.join(&entry.name));
         }
@@ -337,7 +342,7 @@ impl FileHandle {
 
     /// Opens the file by its current path, unless it is open as required.
     fn reopen(&self, for_writing: bool) -> io::Result<()> {
-        self.fs.patiently(is_in_use, |state| {
+        self.fs.with_retries(is_in_use, |state| {
             let file = state.files.get_mut(&self.number).ok_or(io::ErrorKind::NotFound)?;
             let is_writable = file.is_writable || for_writing;
             if is_writable == file.is_writable && self.slot.read().is_some() {
@@ -357,7 +362,7 @@ impl Drop for FileHandle {
         let mut state = self.fs.state.lock();
         *self.slot.write() = None;
         let Some(WindowsOpenFile { path, .. }) = state.files.remove(&self.number) else { return };
-        if path.file_name().and_then(|name| name.to_str()).is_some_and(is_kept) && !state.is_open(&path) {
+        if path.file_name().and_then(|name| name.to_str()).is_some_and(is_temp_name) && !state.is_open(&path) {
             // A file that remains only takes space until the next start.
             let _ = self.fs.close(&state, &path).and_then(|()| self.fs.under.remove_file(&path));
         }

@@ -23,19 +23,19 @@ use strandline_common::os::sync_dir;
 use strandline_common::supervisor::Supervisor;
 
 /// How much is written at a time.
-const STEP: u64 = 4 << 20;
+const CHUNK_BYTES: u64 = 4 << 20;
 /// After how many bytes the cache of the disk is flushed.
-const FLUSHED_AT_ONCE: u64 = 8 * STEP;
+const DISK_FLUSH_INTERVAL_BYTES: u64 = 8 * CHUNK_BYTES;
 /// How many steps may wait for the disk. Later ones are left to the system.
-const MAX_WAITING: usize = 128;
+const QUEUE_CAPACITY: usize = 128;
 /// After how many further ranges a range is dropped again. On overlayfs only the first attempt makes the system write it.
-const DROPPED_AGAIN: [usize; 2] = [2, 16];
+const EVICTION_RETRY_AGES: [usize; 2] = [2, 16];
 
-static STEPS_TAKEN: AtomicU64 = AtomicU64::new(0);
+static CHUNKS_WRITTEN: AtomicU64 = AtomicU64::new(0);
 
 /// Returns how many steps the disks of this process have taken. A disk that hangs takes a few, and then holds up all.
 pub(super) fn steps_taken() -> u64 {
-    STEPS_TAKEN.load(Ordering::Relaxed)
+    CHUNKS_WRITTEN.load(Ordering::Relaxed)
 }
 
 /// How far a file was handed to the disk.
@@ -60,16 +60,16 @@ impl FileWritebackState {
     pub(super) fn appended(&self, file: &Arc<fs::File>, end: u64) {
         // Elsewhere a step would only keep the file open.
         if cfg!(target_os = "linux")
-            && let Some(step) = self.next(end)
+            && let Some(chunk) = self.next(end)
         {
-            self.submit(file, step, queue());
+            self.submit(file, chunk, queue());
         }
     }
 
     /// Queues a step. If the queue is full, the next append retries it.
-    fn submit(&self, file: &Arc<fs::File>, step: Range<u64>, queue: Option<&SyncSender<WritebackTask>>) {
-        let start = step.start;
-        let write = WritebackTask::Write(file.clone(), self.path.clone(), step);
+    fn submit(&self, file: &Arc<fs::File>, chunk: Range<u64>, queue: Option<&SyncSender<WritebackTask>>) {
+        let start = chunk.start;
+        let write = WritebackTask::Write(file.clone(), self.path.clone(), chunk);
         if queue.is_none_or(|queue| queue.try_send(write).is_err()) {
             self.submitted_bytes.store(start, Ordering::Relaxed);
         }
@@ -78,7 +78,7 @@ impl FileWritebackState {
     /// Returns the next step of a file that ends at `end`.
     fn next(&self, end: u64) -> Option<Range<u64>> {
         let start = self.submitted_bytes.load(Ordering::Relaxed);
-        let end = (end / STEP * STEP).saturating_sub(STEP);
+        let end = (end / CHUNK_BYTES * CHUNK_BYTES).saturating_sub(CHUNK_BYTES);
         (end > start).then(|| {
             self.submitted_bytes.store(end, Ordering::Relaxed);
             start..end
@@ -99,26 +99,26 @@ pub(super) fn drop_pages(path: PathBuf, bytes: Range<u64>) {
 fn queue() -> Option<&'static SyncSender<WritebackTask>> {
     static QUEUE: OnceLock<Option<SyncSender<WritebackTask>>> = OnceLock::new();
     let start = || {
-        let (sender, steps) = sync_channel::<WritebackTask>(MAX_WAITING);
+        let (sender, tasks) = sync_channel::<WritebackTask>(QUEUE_CAPACITY);
         let run = move || {
             // The latest ranges that were dropped, the newest first.
             let mut dropped = VecDeque::new();
             let mut unflushed = 0;
-            for step in steps {
-                match step {
+            for task in tasks {
+                match task {
                     WritebackTask::Write(file, path, bytes) => {
-                        if unflushed >= FLUSHED_AT_ONCE {
-                            flush_disk_of(&path);
+                        if unflushed >= DISK_FLUSH_INTERVAL_BYTES {
+                            flush_disk_cache(&path);
                             unflushed = 0;
                         }
-                        start_to_write(&file, &bytes);
+                        start_writeback(&file, &bytes);
                         unflushed += bytes.end - bytes.start;
-                        STEPS_TAKEN.fetch_add(1, Ordering::Relaxed);
+                        CHUNKS_WRITTEN.fetch_add(1, Ordering::Relaxed);
                     }
                     WritebackTask::Drop(path, bytes) => {
-                        dropped.truncate(DROPPED_AGAIN[1]);
+                        dropped.truncate(EVICTION_RETRY_AGES[1]);
                         dropped.push_front((path, bytes));
-                        let due = [0].iter().chain(&DROPPED_AGAIN).filter_map(|age| dropped.get(*age));
+                        let due = [0].iter().chain(&EVICTION_RETRY_AGES).filter_map(|age| dropped.get(*age));
                         due.for_each(|(path, bytes)| drop_cached_pages(path, bytes));
                     }
                 }
@@ -131,16 +131,16 @@ fn queue() -> Option<&'static SyncSender<WritebackTask>> {
 }
 
 /// Flushes the cache of a file's disk by syncing its folder. A sync of the file would take the disk's errors away from the next one.
-fn flush_disk_of(path: &Path) {
+fn flush_disk_cache(path: &Path) {
     // The folder may be renamed or deleted. Then the next flush has more to write.
     let _ = path.parent().map(sync_dir);
 }
 
 #[cfg(all(target_os = "linux", not(feature = "portable")))]
 #[allow(unsafe_code)]
-fn start_to_write(file: &fs::File, step: &Range<u64>) {
+fn start_writeback(file: &fs::File, chunk: &Range<u64>) {
     use std::os::fd::AsRawFd;
-    let (Ok(start), Ok(len)) = (i64::try_from(step.start), i64::try_from(step.end - step.start)) else { return };
+    let (Ok(start), Ok(len)) = (i64::try_from(chunk.start), i64::try_from(chunk.end - chunk.start)) else { return };
     // SAFETY: the file is open during the call, which uses no memory of this process.
     let result = unsafe { libc::sync_file_range(file.as_raw_fd(), start, len, libc::SYNC_FILE_RANGE_WRITE) };
     // A file system without this call writes the pages later. Errors of the disk are reported when the file is synced.
@@ -161,7 +161,7 @@ fn drop_cached_pages(_path: &Path, _bytes: &Range<u64>) {}
 
 /// Other systems have no such call.
 #[cfg(any(not(target_os = "linux"), feature = "portable"))]
-fn start_to_write(_file: &fs::File, _step: &Range<u64>) {}
+fn start_writeback(_file: &fs::File, _step: &Range<u64>) {}
 
 #[cfg(test)]
 mod tests {
@@ -180,28 +180,28 @@ mod tests {
         let first = FileWritebackState::new(Path::new("0.log"));
         let second = FileWritebackState::new(Path::new("1.log"));
 
-        append(&first, 2 * STEP);
-        append(&second, 2 * STEP);
-        assert_eq!(next_write(), Some((first.path.clone(), 0..STEP)));
+        append(&first, 2 * CHUNK_BYTES);
+        append(&second, 2 * CHUNK_BYTES);
+        assert_eq!(next_write(), Some((first.path.clone(), 0..CHUNK_BYTES)));
 
-        append(&second, 3 * STEP);
-        append(&first, 3 * STEP);
-        assert_eq!(next_write(), Some((second.path.clone(), 0..2 * STEP)));
+        append(&second, 3 * CHUNK_BYTES);
+        append(&first, 3 * CHUNK_BYTES);
+        assert_eq!(next_write(), Some((second.path.clone(), 0..2 * CHUNK_BYTES)));
 
-        append(&first, 4 * STEP);
-        assert_eq!(next_write(), Some((first.path.clone(), STEP..3 * STEP)));
+        append(&first, 4 * CHUNK_BYTES);
+        assert_eq!(next_write(), Some((first.path.clone(), CHUNK_BYTES..3 * CHUNK_BYTES)));
     }
 
     #[test]
-    fn each_byte_is_in_one_step_once_the_appends_have_left_it_behind() {
+    fn writeback_covers_each_byte_once_and_lags_one_chunk_behind() {
         let writeback = FileWritebackState::new(Path::new("0.log"));
-        let mut steps = Vec::new();
+        let mut chunks = Vec::new();
         for end in (1..=1500).map(|n| n * 10_000) {
-            let step = writeback.next(end);
-            assert!(step.as_ref().is_none_or(|step| step.end + STEP <= end), "{step:?} at {end}");
-            steps.extend(step);
+            let chunk = writeback.next(end);
+            assert!(chunk.as_ref().is_none_or(|chunk| chunk.end + CHUNK_BYTES <= end), "{chunk:?} at {end}");
+            chunks.extend(chunk);
         }
-        assert_eq!(steps, [0..STEP, STEP..2 * STEP]);
+        assert_eq!(chunks, [0..CHUNK_BYTES, CHUNK_BYTES..2 * CHUNK_BYTES]);
         // After a truncation, the file must grow beyond what was written.
         assert_eq!(writeback.next(5), None);
     }

@@ -76,7 +76,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_window_closes_and_forgets_producers_that_never_retry() {
+    fn window_closes_and_drops_producers_that_never_retry() {
         for (expiration_ms, duration_ms) in [(86_400_000, WINDOW_MS), (3_000, 3_000)] {
             let mut window = GapRetryWindow::open(0, expiration_ms);
             window.record_retry(7);

@@ -25,7 +25,7 @@ fn append(states: &mut ProducerStates, batch: &ProducerBatch) {
 }
 
 #[test]
-fn a_producer_that_is_restored_twice_has_one_open_transaction() {
+fn restore_replaces_the_previous_open_transaction() {
     let mut states = ProducerStates::new();
     let entry = |first| ProducerStateEntry { current_txn_first_offset: Some(first), ..ProducerStateEntry::default() };
     states.restore(1, entry(10));
@@ -36,7 +36,7 @@ fn a_producer_that_is_restored_twice_has_one_open_transaction() {
 }
 
 #[test]
-fn a_gap_in_the_sequence_is_refused() {
+fn sequence_gap_is_rejected() {
     let mut states = ProducerStates::new();
     append(&mut states, &batch(0, 0, 10, 100));
     let error = states.check(&batch(0, 11, 1, 110), &[], None).unwrap_err();
@@ -45,14 +45,14 @@ fn a_gap_in_the_sequence_is_refused() {
 }
 
 #[test]
-fn one_of_the_last_five_batches_is_a_duplicate_and_an_older_one_is_out_of_order() {
+fn only_the_last_five_batches_are_detected_as_duplicates() {
     let mut states = ProducerStates::new();
     for n in 0..6 {
         append(&mut states, &batch(0, n * 10, 10, i64::from(n) * 10));
     }
     for n in 1..6 {
-        let verdict = states.check(&batch(0, n * 10, 10, 999), &[], None).unwrap();
-        assert!(matches!(verdict, SequenceCheckResult::Duplicate(known) if known.first_offset() == i64::from(n) * 10));
+        let result = states.check(&batch(0, n * 10, 10, 999), &[], None).unwrap();
+        assert!(matches!(result, SequenceCheckResult::Duplicate(known) if known.first_offset() == i64::from(n) * 10));
     }
     assert!(states.check(&batch(0, 0, 10, 999), &[], None).is_err());
     assert!(states.check(&batch(0, 50, 9, 999), &[], None).is_err(), "the same begin with another end");
@@ -71,7 +71,7 @@ fn sequences_wrap_to_zero() {
 }
 
 #[test]
-fn a_higher_epoch_begins_at_zero_and_fences_the_lower_one() {
+fn higher_epoch_starts_at_sequence_zero_and_fences_the_old_epoch() {
     let mut states = ProducerStates::new();
     append(&mut states, &batch(3, 40, 10, 0));
     assert!(states.check(&batch(4, 50, 1, 10), &[], None).is_err());
@@ -81,7 +81,7 @@ fn a_higher_epoch_begins_at_zero_and_fences_the_lower_one() {
 }
 
 #[test]
-fn batches_of_one_append_follow_each_other() {
+fn sequences_must_be_contiguous_within_one_append() {
     let states = ProducerStates::new();
     let first = batch(0, 0, 5, 0);
     assert_eq!(states.check(&batch(0, 5, 5, 5), &[first], None), Ok(SequenceCheckResult::Append));
@@ -89,7 +89,7 @@ fn batches_of_one_append_follow_each_other() {
 }
 
 #[test]
-fn a_silent_producer_is_forgotten_unless_its_transaction_is_open() {
+fn idle_producer_expires_unless_its_transaction_is_open() {
     let mut states = ProducerStates::new();
     append(&mut states, &batch(0, 0, 1, 0));
     let open = ProducerBatch { producer_id: 8, transactional: true, ..batch(0, 0, 1, 1) };
@@ -104,7 +104,7 @@ fn a_silent_producer_is_forgotten_unless_its_transaction_is_open() {
 }
 
 #[test]
-fn only_the_five_batches_before_each_of_the_last_eight_leader_changes_are_retained() {
+fn five_batches_are_retained_for_each_of_eight_leader_changes() {
     let mut states = ProducerStates::new();
     for sequence in 0..200 {
         append(&mut states, &ProducerBatch { leader_epoch: sequence / 20, ..batch(0, sequence, 1, sequence.into()) });
@@ -116,7 +116,7 @@ fn only_the_five_batches_before_each_of_the_last_eight_leader_changes_are_retain
 }
 
 #[test]
-fn a_retained_batch_never_matches_a_new_batch_with_the_same_sequence() {
+fn retained_batch_does_not_match_a_reused_sequence() {
     let mut states = ProducerStates::new();
     append(&mut states, &batch(0, 0, 1, 0));
     append(&mut states, &batch(0, 1, 1, 1));

@@ -276,7 +276,7 @@ mod tests {
     use crate::segment::SegmentConfig;
 
     #[test]
-    fn the_floor_of_a_position_is_the_last_entry_at_or_before_it() {
+    fn floor_position_returns_last_entry_at_or_before_the_position() {
         let cache = FileCache::new(Arc::new(MemoryFs::new()), 8);
         let segment = Segment::create(&cache, "/".as_ref(), 100, SegmentConfig { map_len: 1 << 20, index_interval: 0 });
         for (offset, position) in [(104, 0), (110, 5000), (190, 9000)] {

@@ -14,7 +14,7 @@ fn memory() -> SharedFs {
 }
 
 #[test]
-fn appended_records_are_read_across_segments_and_after_a_clean_close() {
+fn records_are_readable_across_segments_and_after_reopening() {
     let dir = tempfile::tempdir().unwrap();
     let fs = RealFs::shared();
     let path = dir.path().join("flights-0");
@@ -44,7 +44,7 @@ fn appended_records_are_read_across_segments_and_after_a_clean_close() {
 }
 
 #[test]
-fn a_read_returns_whole_batches_from_the_one_with_the_offset() {
+fn read_returns_whole_batches_within_size_and_offset_limits() {
     let (mut log, _) = open(&memory(), LogConfig::default());
     let size = batch(&["a", "b", "c"]).len();
     for _ in 0..4 {
@@ -82,7 +82,7 @@ fn an_append_of_several_batches_is_atomic() {
 }
 
 #[test]
-fn batches_that_the_topic_does_not_accept_are_refused_with_the_reason() {
+fn append_rejects_invalid_batches_with_specific_errors() {
     let config = LogConfig { compact: true, max_message_bytes: 200, timestamp_before_max_ms: 1000, ..small() };
     let (mut log, _) = open(&memory(), config);
     let mut append = |bytes: Bytes| log.append_as_leader(bytes, 0, NOW).unwrap_err();
@@ -105,7 +105,7 @@ fn batches_that_the_topic_does_not_accept_are_refused_with_the_reason() {
 }
 
 #[test]
-fn a_topic_can_replace_timestamps_and_compression() {
+fn append_applies_topic_timestamp_type_and_compression() {
     let compression = Some(Compression::new(Codec::Zstd));
     let config = LogConfig { timestamp_type: TimestampType::LogAppendTime, compression, ..LogConfig::default() };
     let (mut log, _) = open(&memory(), config);
@@ -118,7 +118,7 @@ fn a_topic_can_replace_timestamps_and_compression() {
 }
 
 #[test]
-fn a_sequence_gap_is_retriable_twice_shortly_after_a_leader_change() {
+fn sequence_gap_is_retriable_twice_after_a_leader_change() {
     let is_retriable = |result| matches!(result, Err(AppendError::RetriableSequenceGap { .. }));
     let is_out_of_order = |result| matches!(result, Err(AppendError::OutOfOrderSequence { .. }));
 
@@ -146,7 +146,7 @@ fn a_sequence_gap_is_retriable_twice_shortly_after_a_leader_change() {
 }
 
 #[test]
-fn a_batch_that_overtakes_the_first_one_of_its_producer_is_retried() {
+fn unknown_producer_gap_is_retriable_after_a_leader_change() {
     let (mut log, _) = open(&memory(), LogConfig::default());
     let batch =
         |id, base_sequence| build(NOW, &["a"], Compression::NONE, BatchProducerFields { id, epoch: 0, base_sequence });
@@ -165,7 +165,7 @@ fn a_batch_that_overtakes_the_first_one_of_its_producer_is_retried() {
 }
 
 #[test]
-fn a_duplicate_batch_returns_its_first_offset_even_after_a_restart() {
+fn duplicate_batch_returns_its_original_offset_after_restart() {
     let fs = memory();
     let (mut log, _) = open(&fs, small());
     let from = |base_sequence| {
@@ -204,21 +204,21 @@ fn a_record_is_found_by_its_timestamp() {
 }
 
 #[test]
-fn a_segment_is_closed_by_age_and_by_its_offset_range() {
+fn segment_rolls_on_age_and_on_relative_offset_overflow() {
     let (mut log, _) = open(&memory(), LogConfig { segment_ms: 1000, ..LogConfig::default() });
     for age in [0, 1000, 1001, 1500] {
         log.append_as_leader(batch_at(NOW + age, &["a"]), 0, NOW).unwrap();
     }
     assert_eq!(log.segment_count(), 2);
-    let leap = |offset| {
+    let batch_at_offset = |offset| {
         let options = BatchOptions { base_offset: offset, leader_epoch: 1, ..BatchOptions::default() };
         let mut builder = BatchBuilder::new(options);
         builder.append(NOW + 1500, Some(b"k"), None, std::iter::empty());
         builder.build().unwrap()
     };
-    log.append_as_follower(leap(5_000_000_000), NOW).unwrap();
+    log.append_as_follower(batch_at_offset(5_000_000_000), NOW).unwrap();
     assert_eq!((log.segment_count(), log.log_end_offset()), (3, 5_000_000_001));
-    let back = log.append_as_follower(leap(7), NOW);
+    let back = log.append_as_follower(batch_at_offset(7), NOW);
     assert!(matches!(back, Err(AppendError::UnexpectedOffset { offset: 7, .. })));
     assert_eq!(all(&log).last().unwrap().0, 5_000_000_000);
 }

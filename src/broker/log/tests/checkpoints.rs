@@ -61,7 +61,7 @@ fn checkpointed_log() -> (MemoryFs, Log) {
 }
 
 #[test]
-fn after_a_power_loss_at_any_write_resuming_equals_a_full_scan() {
+fn resuming_from_checkpoint_matches_a_full_scan_after_any_crash() {
     let fs = MemoryFs::new();
     let (mut log, _) = recover(fs.clone(), 0);
     let mut recovery_points = vec![(0, 0)];
@@ -110,7 +110,7 @@ fn only_the_bytes_after_the_checkpoint_are_scanned() {
 }
 
 #[test]
-fn a_crash_after_a_clean_restart_scans_nothing() {
+fn recovery_after_a_clean_restart_and_crash_scans_nothing() {
     let fs = MemoryFs::new();
     let (mut log, _) = recover(fs.clone(), 0);
     (0..12).for_each(|number| append_transaction(&mut log, number));

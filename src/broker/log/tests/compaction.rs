@@ -10,7 +10,7 @@ use super::*;
 use crate::fs::memory::{MemoryFs, MemoryFsFault, choices};
 
 /// Enough for all keys of these tests.
-const ROOM: usize = 1 << 20;
+const MAX_MAP_BYTES: usize = 1 << 20;
 
 type Keyed = BTreeMap<String, (Offset, String)>;
 
@@ -62,13 +62,13 @@ fn fill(log: &mut Log, count: usize) {
 }
 
 #[test]
-fn the_last_record_of_each_key_stays_at_its_offset() {
+fn compaction_keeps_the_latest_record_per_key_at_its_offset() {
     let fs: SharedFs = Arc::new(MemoryFs::new());
     let (mut log, _) = open(&fs, config());
     fill(&mut log, 400);
     let (before, offsets) = latest(&log);
     let held = log.reader().read(0, 3000, Offset::MAX, true).unwrap().records;
-    let (removed, report) = log.compact(NOW, ROOM).unwrap().unwrap();
+    let (removed, report) = log.compact(NOW, MAX_MAP_BYTES).unwrap().unwrap();
     assert!(report.bytes_after * 3 < report.bytes_before && !removed.is_empty());
     assert_eq!(records(&held)[0].0, 0, "a reader in the middle goes on");
     removed.iter().for_each(|removed| removed.delete().unwrap());
@@ -76,17 +76,17 @@ fn the_last_record_of_each_key_stays_at_its_offset() {
     assert_eq!(after, before);
     assert!(kept.len() < offsets.len() / 3 && kept.is_sorted());
     assert_eq!((log.log_start_offset(), log.log_end_offset()), (0, 800));
-    assert!(log.compact(NOW, ROOM).unwrap().is_none(), "nothing is dirty");
+    assert!(log.compact(NOW, MAX_MAP_BYTES).unwrap().is_none(), "nothing is dirty");
     fill(&mut log, 100);
     let (before, _) = latest(&log);
-    removed_all(&mut log, NOW);
+    compact_and_delete(&mut log, NOW);
     assert_eq!(latest(&log).0, before);
     let (log, report) = open(&fs, config());
     assert_eq!((report.is_clean(), latest(&log).0), (true, before));
 }
 
-fn removed_all(log: &mut Log, now: Timestamp) {
-    let (removed, _) = log.compact(now, ROOM).unwrap().unwrap();
+fn compact_and_delete(log: &mut Log, now: Timestamp) {
+    let (removed, _) = log.compact(now, MAX_MAP_BYTES).unwrap().unwrap();
     removed.iter().for_each(|removed| removed.delete().unwrap());
 }
 
@@ -94,26 +94,26 @@ fn removed_all(log: &mut Log, now: Timestamp) {
 fn a_tombstone_is_removed_after_delete_retention_ms() {
     let fs: SharedFs = Arc::new(MemoryFs::new());
     let (mut log, _) = open(&fs, config());
-    let more = |log: &mut Log| {
+    let append_and_roll = |log: &mut Log| {
         log.append_as_leader(keyed(&[("other", "x")], Compression::NONE), 0, NOW).unwrap();
         log.roll(NOW).unwrap();
     };
     log.append_as_leader(keyed(&[("gone", "value"), ("stays", "value")], Compression::NONE), 0, NOW).unwrap();
     log.append_as_leader(keyed(&[("gone", "")], Compression::NONE), 0, NOW).unwrap();
-    more(&mut log);
-    removed_all(&mut log, NOW);
+    append_and_roll(&mut log);
+    compact_and_delete(&mut log, NOW);
     assert_eq!(latest(&log).0["gone"], (2, String::new()));
-    more(&mut log);
-    removed_all(&mut log, NOW + 999);
+    append_and_roll(&mut log);
+    compact_and_delete(&mut log, NOW + 999);
     assert!(latest(&log).0.contains_key("gone"));
-    more(&mut log);
-    removed_all(&mut log, NOW + 1000);
+    append_and_roll(&mut log);
+    compact_and_delete(&mut log, NOW + 1000);
     let (keys, _) = latest(&log);
     assert!(!keys.contains_key("gone") && keys["stays"] == (1, "value".to_owned()));
 }
 
 #[test]
-fn a_log_without_remaining_records_keeps_its_end_offset() {
+fn log_compacted_to_empty_keeps_its_end_offset() {
     let fs = MemoryFs::new();
     let shared: SharedFs = Arc::new(fs.clone());
     let (mut log, _) = open(&shared, config());
@@ -134,7 +134,7 @@ fn a_log_without_remaining_records_keeps_its_end_offset() {
     }
     fs.fail_at(None);
     assert_eq!((log.segment_count(), log.log_end_offset()), (2, 1));
-    removed_all(&mut log, NOW);
+    compact_and_delete(&mut log, NOW);
     assert_eq!((latest(&log).0.len(), log.log_end_offset()), (0, 1));
     assert_eq!(open(&shared, config()).0.log_end_offset(), 1);
 }
@@ -153,7 +153,7 @@ fn copy_of(log: &Log) -> Log {
 }
 
 #[test]
-fn a_replica_that_is_built_from_a_compacted_log_knows_its_producers() {
+fn replica_built_from_a_compacted_log_has_the_producer_state() {
     let fs: SharedFs = Arc::new(MemoryFs::new());
     let (mut log, _) = open(&fs, config());
     let batch = |id, base_sequence, key: &str| {
@@ -168,7 +168,7 @@ fn a_replica_that_is_built_from_a_compacted_log_knows_its_producers() {
     // Another producer replaces the only record of the first one.
     log.append_as_leader(batch(8, 0, "key"), 0, NOW).unwrap();
     log.roll(NOW).unwrap();
-    removed_all(&mut log, NOW);
+    compact_and_delete(&mut log, NOW);
     let (keys, offsets) = latest(&log);
     assert_eq!((keys["key"].0, offsets), (5, vec![5]));
     let mut copy = copy_of(&log);
@@ -178,12 +178,12 @@ fn a_replica_that_is_built_from_a_compacted_log_knows_its_producers() {
     log.expire_producers(i64::MAX);
     log.append_as_leader(batch(8, 1, "other"), 0, NOW).unwrap();
     log.roll(NOW).unwrap();
-    removed_all(&mut log, NOW);
+    compact_and_delete(&mut log, NOW);
     assert!(copy_of(&log).producers().get(7).is_none());
 }
 
 #[test]
-fn a_replica_reaches_the_end_of_a_log_whose_last_records_were_removed() {
+fn replica_reaches_log_end_after_last_records_are_compacted_away() {
     let fs: SharedFs = Arc::new(MemoryFs::new());
     let (mut log, _) = open(&fs, config());
     log.append_as_leader(keyed(&[("stays", "value")], Compression::NONE), 0, NOW).unwrap();
@@ -191,7 +191,7 @@ fn a_replica_reaches_the_end_of_a_log_whose_last_records_were_removed() {
     keyless.append(NOW, None, Some(b"no key"), std::iter::empty());
     log.append_as_follower(keyless.build().unwrap(), NOW).unwrap();
     log.roll(NOW).unwrap();
-    removed_all(&mut log, NOW);
+    compact_and_delete(&mut log, NOW);
     assert_eq!(latest(&log).1, [0]);
     assert_eq!((copy_of(&log).log_end_offset(), log.log_end_offset()), (2, 2));
 }
@@ -206,7 +206,7 @@ fn records_younger_than_the_minimum_lag_are_not_compacted() {
 }
 
 #[test]
-fn power_lost_while_compacting_loses_no_key() {
+fn power_loss_during_compaction_loses_no_keys() {
     let fs = MemoryFs::new();
     let shared: SharedFs = Arc::new(fs.clone());
     let (mut log, _) = open(&shared, config());
@@ -214,7 +214,7 @@ fn power_lost_while_compacting_loses_no_key() {
     log.flush(NOW).unwrap();
     let (before, _) = latest(&log);
     let begin = fs.operations();
-    removed_all(&mut log, NOW);
+    compact_and_delete(&mut log, NOW);
     assert!(fs.operations() > begin + 10);
     for at in begin..=fs.operations() {
         for seed in 0..2 {
@@ -226,7 +226,7 @@ fn power_lost_while_compacting_loses_no_key() {
             if at % 8 == 0 {
                 fill(&mut log, 30);
                 let (before, _) = latest(&log);
-                removed_all(&mut log, NOW);
+                compact_and_delete(&mut log, NOW);
                 assert_eq!(latest(&log).0, before);
             }
         }
@@ -239,7 +239,7 @@ fn segments_deleted_during_compaction_stay_deleted() {
     let (mut log, _) = open(&fs, config());
     fill(&mut log, 200);
     let compaction = log.compaction(NOW, 400).unwrap().unwrap();
-    let mut rewrite = compaction.read(ROOM, &|| false).unwrap();
+    let mut rewrite = compaction.read(MAX_MAP_BYTES, &|| false).unwrap();
     log.delete_records(200);
     let _ = log.enforce_retention(NOW, 400).unwrap();
     let (before, _) = latest(&log);
@@ -253,11 +253,11 @@ fn segments_deleted_during_compaction_stay_deleted() {
 }
 
 #[test]
-fn a_log_that_was_compacted_once_keeps_its_gaps_after_a_crash() {
+fn recovery_accepts_gaps_from_earlier_compaction() {
     let fs: SharedFs = Arc::new(MemoryFs::new());
     let (mut log, _) = open(&fs, config());
     fill(&mut log, 200);
-    removed_all(&mut log, NOW);
+    compact_and_delete(&mut log, NOW);
     let (before, _) = latest(&log);
     let cleaned_to = log.cleaned_to();
     drop(log);
@@ -273,7 +273,7 @@ fn a_closed_log_is_not_compacted() {
     let (mut log, _) = open(&fs, config());
     fill(&mut log, 200);
     let compaction = log.compaction(NOW, 400).unwrap().unwrap();
-    let mut rewrite = compaction.read(ROOM, &|| false).unwrap();
+    let mut rewrite = compaction.read(MAX_MAP_BYTES, &|| false).unwrap();
     let cleaned = rewrite.next(&|| false).unwrap().unwrap();
     log.close(NOW).unwrap();
     assert!(log.install(cleaned).unwrap().is_none());
@@ -291,7 +291,7 @@ fn a_cancelled_compaction_leaves_no_files() {
         calls.set(calls.get() + 1);
         calls.get() > 250
     };
-    let mut rewrite = log.compaction(NOW, 400).unwrap().unwrap().read(ROOM, &stop).unwrap();
+    let mut rewrite = log.compaction(NOW, 400).unwrap().unwrap().read(MAX_MAP_BYTES, &stop).unwrap();
     let error = loop {
         match rewrite.next(&stop) {
             Ok(cleaned) => drop(log.install(cleaned.expect("it is stopped before its end")).unwrap()),
@@ -305,7 +305,7 @@ fn a_cancelled_compaction_leaves_no_files() {
 }
 
 #[test]
-fn a_log_with_more_keys_than_memory_takes_several_runs() {
+fn compaction_takes_several_runs_when_keys_exceed_the_map_size() {
     let fs: SharedFs = Arc::new(MemoryFs::new());
     let (mut log, _) = open(&fs, config());
     fill(&mut log, 400);
@@ -332,12 +332,12 @@ fn a_record_older_than_the_maximum_lag_triggers_compaction() {
 }
 
 #[test]
-fn a_damaged_batch_is_not_rewritten() {
+fn compaction_fails_on_a_corrupt_batch() {
     let fs = MemoryFs::new();
     let shared: SharedFs = Arc::new(fs.clone());
     let (mut log, _) = open(&shared, config());
     fill(&mut log, 200);
     fs.damage(std::path::Path::new("/flights-0/00000000000000000000.log"), 300);
-    let error = log.compact(NOW, ROOM).unwrap_err();
+    let error = log.compact(NOW, MAX_MAP_BYTES).unwrap_err();
     assert!(error.to_string().contains("CRC"), "{error}");
 }

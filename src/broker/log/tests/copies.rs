@@ -28,7 +28,7 @@ fn end(log: &mut Log, timestamp: Timestamp, committed: bool) {
 }
 
 #[test]
-fn a_prepared_segment_is_closed_without_a_sync() {
+fn roll_prepared_does_not_sync() {
     for compact in [false, true] {
         let memory = MemoryFs::new();
         let fs: SharedFs = Arc::new(memory.clone());
@@ -77,7 +77,7 @@ fn closed_segments_are_shared_unless_a_transaction_ended_differently() {
 }
 
 #[test]
-fn a_log_ends_at_a_moment_behind_the_transactions_that_ended_by_then() {
+fn point_in_time_truncation_keeps_earlier_committed_transactions() {
     let fs: SharedFs = Arc::new(MemoryFs::new());
     let (mut log, _) = open(&fs, small());
     log.append_as_leader(batch_at(NOW, &["0", "1", "2"]), 0, NOW).unwrap();
@@ -87,7 +87,7 @@ fn a_log_ends_at_a_moment_behind_the_transactions_that_ended_by_then() {
     log.append_as_leader(batch_at(NOW + 11, &["5", "6", "7"]), 0, NOW).unwrap();
     write(&mut log, NOW + 20, 1);
     end(&mut log, NOW + 21, true);
-    let at = |moment| log.reader().end_at(NOW + moment).unwrap();
+    let at = |elapsed_ms| log.reader().end_at(NOW + elapsed_ms).unwrap();
     assert_eq!([at(0), at(1), at(10)], [Some(0), Some(1), Some(3)]);
     assert_eq!([at(11), at(12), at(20), at(21), at(22)], [Some(5), Some(6), Some(8), Some(9), None]);
     log.cut_to(6, NOW).unwrap();
@@ -97,7 +97,7 @@ fn a_log_ends_at_a_moment_behind_the_transactions_that_ended_by_then() {
 }
 
 #[test]
-fn no_truncation_lets_a_copy_change_the_files_of_its_origin() {
+fn truncating_a_copy_never_modifies_the_original() {
     for offset in (0..9).rev() {
         let memory = MemoryFs::new();
         memory.set_sharing(FileLinkSupport::Names);

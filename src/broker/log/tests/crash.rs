@@ -12,7 +12,7 @@ use crate::fs::memory::{MemoryFs, MemoryFsFault, choices};
 use crate::{AppendError, AppendOrigin};
 
 /// The operations of a test, and how far the log was synced at each point.
-struct Story {
+struct CrashFixture {
     fs: MemoryFs,
     log: Log,
     expected: Vec<(Offset, String)>,
@@ -20,14 +20,14 @@ struct Story {
     safe: Vec<(usize, Offset)>,
 }
 
-impl Story {
-    fn new() -> Story {
+impl CrashFixture {
+    fn new() -> CrashFixture {
         let fs = MemoryFs::new();
         let shared: SharedFs = Arc::new(fs.clone());
         // The root exists, as in a log dir.
         shared.create_dir_all(Path::new("/")).unwrap();
         let (log, _) = open(&shared, small());
-        Story { fs, log, expected: Vec::new(), safe: vec![(0, 0)] }
+        CrashFixture { fs, log, expected: Vec::new(), safe: vec![(0, 0)] }
     }
 
     fn append(&mut self, n: i64) {
@@ -62,7 +62,7 @@ impl Story {
 
 /// Checks what must hold for any log: indexes find what a scan finds, it accepts writes, and reopening does not change
 /// it.
-fn check_whole(mut log: Log, context: &str) {
+fn assert_usable(mut log: Log, context: &str) {
     let found = all(&log);
     let reader = log.reader();
     for (offset, value) in found.iter().step_by(7) {
@@ -84,8 +84,8 @@ fn check_whole(mut log: Log, context: &str) {
 }
 
 #[test]
-fn a_crash_at_any_write_leaves_a_prefix_with_all_flushed_records() {
-    let mut story = Story::new();
+fn crash_at_any_write_leaves_a_prefix_with_all_flushed_records() {
+    let mut story = CrashFixture::new();
     for n in 0..80 {
         story.append(n);
         match n % 18 {
@@ -106,7 +106,7 @@ fn a_crash_at_any_write_leaves_a_prefix_with_all_flushed_records() {
             assert_eq!(log.log_end_offset() as usize, found.len(), "{context}");
             cut += usize::from(report.truncated_at.is_some());
             lost += usize::from(found.len() < story.expected.len());
-            check_whole(log, &context);
+            assert_usable(log, &context);
         }
     }
     assert!(cut > 20 && lost > 100, "the crashes hurt: {cut} cuts, {lost} losses");
@@ -114,7 +114,7 @@ fn a_crash_at_any_write_leaves_a_prefix_with_all_flushed_records() {
 
 #[test]
 fn only_the_last_segment_is_scanned_if_the_others_were_synced() {
-    let mut story = Story::new();
+    let mut story = CrashFixture::new();
     for n in 0..80 {
         story.append(n);
     }
@@ -131,7 +131,7 @@ fn only_the_last_segment_is_scanned_if_the_others_were_synced() {
 
 #[test]
 fn records_truncated_during_a_sync_do_not_count_as_synced() {
-    let mut story = Story::new();
+    let mut story = CrashFixture::new();
     for n in 0..80 {
         story.append(n);
     }
@@ -146,7 +146,7 @@ fn records_truncated_during_a_sync_do_not_count_as_synced() {
 
 #[test]
 fn a_crash_during_a_truncation_leaves_the_old_or_the_new_log() {
-    let mut story = Story::new();
+    let mut story = CrashFixture::new();
     for n in 0..60 {
         story.append(n);
     }
@@ -173,7 +173,7 @@ fn a_crash_during_a_truncation_leaves_the_old_or_the_new_log() {
 
 #[test]
 fn a_cleanly_closed_log_needs_no_scan_after_a_later_crash() {
-    let mut story = Story::new();
+    let mut story = CrashFixture::new();
     for n in 0..70 {
         story.append(n);
     }
@@ -183,12 +183,12 @@ fn a_cleanly_closed_log_needs_no_scan_after_a_later_crash() {
         let options = LogOptions { clean: true, ..options(&image, "/flights-0", small()) };
         let (log, report) = Log::open(options).unwrap();
         assert_eq!((all(&log), report.segments_scanned), (story.expected.clone(), 0));
-        check_whole(log, &format!("seed {seed}"));
+        assert_usable(log, &format!("seed {seed}"));
     }
 }
 
 #[test]
-fn expired_segments_do_not_return_after_a_clean_stop() {
+fn expired_segments_stay_deleted_after_clean_close_and_crash() {
     let config = LogConfig { retention_ms: Some(1_000), ..small() };
     let fs = MemoryFs::new();
     let shared: SharedFs = Arc::new(fs.clone());
@@ -208,10 +208,10 @@ fn expired_segments_do_not_return_after_a_clean_stop() {
 }
 
 #[test]
-fn segments_removed_before_a_kill_do_not_return_after_a_clean_stop() {
+fn segments_removed_before_a_kill_stay_removed_after_clean_close() {
     let mut emptied = 0;
     for step in 0..12 {
-        let mut story = Story::new();
+        let mut story = CrashFixture::new();
         story.append(1);
         let at = story.fs.operations() + step;
         story.fs.fail_at(Some(MemoryFsFault { at, kind: io::ErrorKind::StorageFull, stays: true, written: 0 }));
@@ -232,10 +232,10 @@ fn segments_removed_before_a_kill_do_not_return_after_a_clean_stop() {
 }
 
 #[test]
-fn records_truncated_before_a_kill_do_not_return_after_a_clean_stop() {
+fn records_truncated_before_a_kill_stay_gone_after_clean_close() {
     let mut cut_before = 0;
     for step in 0..20 {
-        let mut story = Story::new();
+        let mut story = CrashFixture::new();
         for n in 0..70 {
             story.append(n);
         }
@@ -267,7 +267,7 @@ fn records_truncated_before_a_kill_do_not_return_after_a_clean_stop() {
 #[test]
 fn epochs_and_producers_of_a_closed_log_survive_a_later_crash() {
     for killed_before in [false, true] {
-        let mut story = Story::new();
+        let mut story = CrashFixture::new();
         for n in 0..70 {
             story.append(n);
         }
@@ -295,7 +295,7 @@ fn epochs_and_producers_of_a_closed_log_survive_a_later_crash() {
 #[test]
 fn aborted_transactions_of_a_closed_log_survive_a_later_crash() {
     for killed_before in [false, true] {
-        let mut story = Story::new();
+        let mut story = CrashFixture::new();
         let producer = BatchProducerFields { id: 9, epoch: 0, base_sequence: 0 };
         let mut builder = BatchBuilder::new(BatchOptions { producer, transactional: true, ..BatchOptions::default() });
         builder.append(NOW, None, Some(b"never"), std::iter::empty());
@@ -318,8 +318,8 @@ fn aborted_transactions_of_a_closed_log_survive_a_later_crash() {
 }
 
 #[test]
-fn truncated_epochs_are_removed_even_if_the_checkpoint_cannot_be_written() {
-    let mut story = Story::new();
+fn truncated_epochs_stay_removed_if_the_checkpoint_write_fails() {
+    let mut story = CrashFixture::new();
     for epoch in [0, 0, 1] {
         story.log.append_as_leader(batch(&["a", "b"]), epoch, NOW).unwrap();
     }
@@ -337,7 +337,7 @@ fn truncated_epochs_are_removed_even_if_the_checkpoint_cannot_be_written() {
 
 #[test]
 fn epochs_of_flushed_records_survive_a_crash() {
-    let mut story = Story::new();
+    let mut story = CrashFixture::new();
     for n in 0..70 {
         story.append(n);
     }
@@ -350,9 +350,9 @@ fn epochs_of_flushed_records_survive_a_crash() {
 }
 
 #[test]
-fn the_rest_of_a_failed_write_does_not_return_after_a_clean_stop() {
+fn torn_tail_does_not_reappear_after_clean_close_and_crash() {
     for written in [1, 30, 60, 90] {
-        let mut story = Story::new();
+        let mut story = CrashFixture::new();
         story.append(0);
         story.flush();
         let kind = io::ErrorKind::StorageFull;
@@ -368,9 +368,9 @@ fn the_rest_of_a_failed_write_does_not_return_after_a_clean_stop() {
 }
 
 #[test]
-fn a_partly_failed_write_is_undone_and_the_log_stays_writable() {
+fn partial_write_is_rolled_back_and_the_log_stays_writable() {
     for written in [0, 1, 60, 100] {
-        let mut story = Story::new();
+        let mut story = CrashFixture::new();
         story.append(0);
         let kind = io::ErrorKind::StorageFull;
         story.fs.fail_at(Some(MemoryFsFault { at: story.fs.operations(), kind, stays: false, written }));
@@ -383,8 +383,8 @@ fn a_partly_failed_write_is_undone_and_the_log_stays_writable() {
 }
 
 #[test]
-fn a_disk_that_stays_broken_refuses_writes_but_not_reads() {
-    let mut story = Story::new();
+fn log_on_a_failed_disk_rejects_writes_but_serves_reads() {
+    let mut story = CrashFixture::new();
     for n in 0..30 {
         story.append(n);
     }
@@ -402,8 +402,8 @@ fn a_disk_that_stays_broken_refuses_writes_but_not_reads() {
 }
 
 #[test]
-fn after_a_failed_sync_the_log_refuses_writes_and_keeps_its_recovery_point() {
-    let mut story = Story::new();
+fn failed_sync_blocks_writes_and_keeps_the_recovery_point() {
+    let mut story = CrashFixture::new();
     story.append(0);
     story.flush();
     story.append(1);
@@ -422,12 +422,12 @@ fn after_a_failed_sync_the_log_refuses_writes_and_keeps_its_recovery_point() {
 #[test]
 fn acknowledged_records_survive_the_failure_of_any_operation() {
     let count = {
-        let mut story = Story::new();
+        let mut story = CrashFixture::new();
         run(&mut story);
         story.fs.operations()
     };
     for at in 2..count {
-        let mut story = Story::new();
+        let mut story = CrashFixture::new();
         story.fs.fail_at(Some(MemoryFsFault { at, kind: io::ErrorKind::Other, stays: false, written: at % 50 }));
         run(&mut story);
         assert_eq!(all(&story.log), story.expected, "operation {at} failed");
@@ -439,7 +439,7 @@ fn acknowledged_records_survive_the_failure_of_any_operation() {
 }
 
 /// Appends, rolls and flushes. Records of failed appends are not expected in the log.
-fn run(story: &mut Story) {
+fn run(story: &mut CrashFixture) {
     for n in 0..60 {
         let value = format!("{n} {}", "y".repeat(100));
         if let Ok(info) = story.log.append_as_leader(batch(&[&value]), n / 10, NOW) {
@@ -453,7 +453,7 @@ fn run(story: &mut Story) {
 
 #[test]
 fn a_damaged_or_missing_index_is_rebuilt() {
-    let mut story = Story::new();
+    let mut story = CrashFixture::new();
     for n in 0..80 {
         story.append(n);
     }
@@ -474,5 +474,5 @@ fn a_damaged_or_missing_index_is_rebuilt() {
     let options = LogOptions { clean: true, ..options(&shared, "/flights-0", small()) };
     let (log, _) = Log::open(options).unwrap();
     assert_eq!(all(&log), story.expected);
-    check_whole(log, "indexes gone");
+    assert_usable(log, "indexes gone");
 }

@@ -194,7 +194,7 @@ proptest! {
     }
 
     #[test]
-    fn every_other_file_is_rebuilt(has_gaps: bool, clean: bool, file: prop::sample::Index, fault in any_fault()) {
+    fn damaged_auxiliary_files_are_rebuilt(has_gaps: bool, clean: bool, file: prop::sample::Index, fault in any_fault()) {
         let state = |log: &Log| {
             let reader = log.reader();
             let producers = log.producers().describe().len();
@@ -217,7 +217,7 @@ proptest! {
 }
 
 #[test]
-fn the_scrub_finds_damage_that_nobody_reads() {
+fn scrub_detects_damage_in_unread_segments() {
     for fault in
         [Fault::FlipBit(8 * 70), Fault::FlipBit(8 * 7), Fault::FlipBit(8 * 15), Fault::Shorten(100), Fault::Delete]
     {
@@ -233,7 +233,7 @@ fn the_scrub_finds_damage_that_nobody_reads() {
 }
 
 #[test]
-fn damage_is_not_copied() {
+fn operations_that_copy_segments_report_damage() {
     let damaged = || {
         let (fs, log) = filled(false);
         inject(&fs, &segment_files(&fs)[0], Fault::FlipBit(8 * 15));
@@ -254,7 +254,7 @@ fn damage_is_not_copied() {
 }
 
 #[test]
-fn a_missing_first_segment_advances_the_log_start_only_when_accepted() {
+fn missing_first_segment_advances_log_start_only_when_accepted() {
     let (fs, log) = filled(false);
     drop(log);
     inject(&fs, &segment_files(&fs)[0], Fault::Delete);
@@ -263,8 +263,8 @@ fn a_missing_first_segment_advances_the_log_start_only_when_accepted() {
     assert!(log.enforce_retention(NOW, Offset::MAX).unwrap().is_empty());
     assert_eq!(log.log_start_offset(), 0);
 
-    let given_up = log.accept_missing_start().unwrap().unwrap();
-    assert_eq!(given_up.offsets, 0..log.log_start_offset());
+    let discarded = log.accept_missing_start().unwrap().unwrap();
+    assert_eq!(discarded.offsets, 0..log.log_start_offset());
     drop(log);
     assert_eq!(reopen(&fs, false).damage(), None);
 }
@@ -286,7 +286,7 @@ fn appended_bytes_are_verified_once_their_trust_expires() {
 }
 
 #[test]
-fn verifying_earlier_batches_does_not_prolong_the_trust_of_an_append() {
+fn verifying_older_batches_does_not_extend_trust_in_an_append() {
     let (fs, mut log) = filled(false);
     log.set_config(LogConfig::default());
     log.roll(NOW).unwrap();
@@ -326,7 +326,7 @@ fn the_manifest_overrides_files_that_have_no_checksum() {
 }
 
 #[test]
-fn aborted_records_stay_unreadable_when_their_marker_and_its_index_are_lost() {
+fn aborted_records_stay_hidden_when_marker_and_index_are_lost() {
     let (fs, mut log) = filled(false);
     let producer = BatchProducerFields { id: 99, epoch: 0, base_sequence: 0 };
     let base_offset = log.log_end_offset();
@@ -368,7 +368,7 @@ fn aborted_records_stay_unreadable_when_their_marker_and_its_index_are_lost() {
 
 proptest! {
     #[test]
-    fn recovery_keeps_the_unsynced_records_after_a_bad_bit(file: prop::sample::Index, bit in 0..8 * 61usize) {
+    fn recovery_sets_aside_unsynced_records_after_a_bit_flip(file: prop::sample::Index, bit in 0..8 * 61usize) {
         let (fs, log) = filled(false);
         drop(log);
         fs.remove_file(&Path::new(DIR).join(crate::manifest::FILE)).unwrap();
@@ -388,7 +388,7 @@ proptest! {
     }
 
     #[test]
-    fn a_segment_that_the_manifest_does_not_list_hides_nothing(base in 1..120i64, is_empty: bool) {
+    fn segment_missing_from_the_manifest_does_not_shadow_records(base in 1..120i64, is_empty: bool) {
         let (fs, mut log) = filled(false);
         let expected = readable(&log.reader());
         let end = log.log_end_offset();

@@ -11,20 +11,20 @@ use crate::producer_history;
 /// When the records of a backfill were created.
 const LONG_AGO: Timestamp = 1_357_000_000_000;
 
-struct Story {
+struct ProducerFixture {
     fs: SharedFs,
     log: Log,
     timestamp: Timestamp,
     leader_epoch: i32,
 }
 
-impl Story {
+impl ProducerFixture {
     /// Returns a log with the batches 0 to 9 of a producer, each of two records.
-    fn new(timestamp: Timestamp) -> Story {
+    fn new(timestamp: Timestamp) -> ProducerFixture {
         let memory = MemoryFs::new();
         memory.set_now(NOW);
         let fs: SharedFs = Arc::new(memory);
-        let mut story = Story { log: open(&fs, small()).0, fs, timestamp, leader_epoch: 0 };
+        let mut story = ProducerFixture { log: open(&fs, small()).0, fs, timestamp, leader_epoch: 0 };
         story.send(0..10, false);
         story
     }
@@ -56,8 +56,8 @@ impl Story {
 }
 
 #[test]
-fn five_batches_are_duplicates_after_any_sequence_of_restarts_rolls_and_truncations() {
-    let events: [fn(&mut Story); 6] = [
+fn duplicates_are_detected_after_restarts_rolls_and_truncations() {
+    let events: [fn(&mut ProducerFixture); 6] = [
         |story| story.restart(true),
         |story| story.restart(false),
         |story| story.log.roll(NOW).unwrap(),
@@ -65,11 +65,11 @@ fn five_batches_are_duplicates_after_any_sequence_of_restarts_rolls_and_truncati
             story.send(10..14, false);
             story.log.truncate_to(20, NOW).unwrap();
         },
-        Story::delete_all,
+        ProducerFixture::delete_all,
         |story| story.log.expire_producers(NOW + 1_000),
     ];
     for (timestamp, sequence) in [NOW, LONG_AGO].into_iter().flat_map(|time| (0..6 * 6 * 6).map(move |at| (time, at))) {
-        let mut story = Story::new(timestamp);
+        let mut story = ProducerFixture::new(timestamp);
         let chosen = [sequence / 36, sequence / 6 % 6, sequence % 6];
         println!("records of {timestamp}, events {chosen:?}");
         chosen.into_iter().for_each(|event| events[event](&mut story));
@@ -79,10 +79,10 @@ fn five_batches_are_duplicates_after_any_sequence_of_restarts_rolls_and_truncati
 }
 
 #[test]
-fn batches_before_two_leader_changes_stay_duplicates_across_a_restart() {
+fn duplicates_from_before_leader_changes_are_detected_after_restart() {
     for clean in [false, true] {
         for restart_at in 10..40 {
-            let mut story = Story::new(NOW);
+            let mut story = ProducerFixture::new(NOW);
             for number in 10..40 {
                 if number == restart_at {
                     story.restart(clean);
@@ -97,9 +97,9 @@ fn batches_before_two_leader_changes_stay_duplicates_across_a_restart() {
 }
 
 #[test]
-fn a_snapshot_without_its_history_is_completed_from_the_log() {
+fn missing_producer_history_is_rebuilt_from_the_log() {
     for (rolls, damage) in [(false, None), (true, None), (true, Some(&b"torn"[..]))] {
-        let mut story = Story::new(NOW);
+        let mut story = ProducerFixture::new(NOW);
         if rolls {
             story.log.roll(NOW).unwrap();
         }
@@ -115,8 +115,8 @@ fn a_snapshot_without_its_history_is_completed_from_the_log() {
 }
 
 #[test]
-fn a_producer_of_old_records_expires_by_the_time_of_its_last_append() {
-    let mut story = Story::new(LONG_AGO);
+fn backfilling_producer_expires_by_append_time() {
+    let mut story = ProducerFixture::new(LONG_AGO);
     let expiration = story.log.config().producer_id_expiration_ms;
     story.log.expire_producers(NOW + expiration - 1);
     story.send(9..10, true);
@@ -125,8 +125,8 @@ fn a_producer_of_old_records_expires_by_the_time_of_its_last_append() {
 }
 
 #[test]
-fn a_follower_that_restarts_at_the_leaders_log_start_forgets_the_sequences_before_it() {
-    let mut story = Story::new(NOW);
+fn full_truncation_clears_producer_sequences() {
+    let mut story = ProducerFixture::new(NOW);
     story.restart(true);
     story.log.truncate_fully_and_start_at(100, NOW).unwrap();
     story.send(50..52, false);

@@ -62,7 +62,7 @@ fn retention_by_time_can_delete_all_records() {
 }
 
 #[test]
-fn deleted_records_are_hidden_at_once_and_their_segments_deleted_later() {
+fn delete_records_hides_records_before_removing_segments() {
     let fs: SharedFs = Arc::new(MemoryFs::new());
     let mut log = filled(&fs, 100, small());
     assert!(log.delete_records(121) && !log.delete_records(120));
@@ -79,7 +79,7 @@ fn deleted_records_are_hidden_at_once_and_their_segments_deleted_later() {
 }
 
 #[test]
-fn epochs_of_deleted_records_are_kept_until_their_segments_go() {
+fn epochs_of_deleted_records_remain_until_segments_are_removed() {
     let fs: SharedFs = Arc::new(MemoryFs::new());
     let mut log = filled(&fs, 100, small());
     assert!(log.delete_records(150));
@@ -92,7 +92,7 @@ fn epochs_of_deleted_records_are_kept_until_their_segments_go() {
 }
 
 #[test]
-fn a_segment_closed_after_a_flush_keeps_its_time_index_after_a_crash() {
+fn time_index_survives_a_crash_when_rolled_after_a_flush() {
     let memory = MemoryFs::new();
     let fs: SharedFs = Arc::new(memory.clone());
     let (mut log, _) = open(&fs, LogConfig { segment_bytes: 100, ..small() });
@@ -102,15 +102,15 @@ fn a_segment_closed_after_a_flush_keeps_its_time_index_after_a_crash() {
     log.append_as_leader(batch(&["b"]), 0, NOW).unwrap();
     assert_eq!(log.segment_count(), 2);
     log.close(NOW).unwrap();
-    let left: SharedFs = Arc::new(memory.crash(memory.operations(), &mut |_| 0));
-    let (mut log, _) = Log::open(LogOptions { clean: true, ..options(&left, "/flights-0", small()) }).unwrap();
+    let image: SharedFs = Arc::new(memory.crash(memory.operations(), &mut |_| 0));
+    let (mut log, _) = Log::open(LogOptions { clean: true, ..options(&image, "/flights-0", small()) }).unwrap();
     // Without time index entries, the age of the records would be the age of the file, which has no valid time in this
     // test.
     assert!(log.enforce_retention(NOW, 2).unwrap().is_empty());
 }
 
 #[test]
-fn a_segment_closed_at_the_recovery_point_keeps_its_time_index_after_a_crash() {
+fn time_index_survives_a_crash_when_rolled_at_the_recovery_point() {
     let days = || LogConfig { retention_ms: Some(7 * 86_400_000), segment_bytes: 150, ..small() };
     let memory = MemoryFs::new();
     let fs: SharedFs = Arc::new(memory.clone());
@@ -124,8 +124,8 @@ fn a_segment_closed_at_the_recovery_point_keeps_its_time_index_after_a_crash() {
     log.append_as_leader(batch(&["a batch that needs a segment of its own"]), 0, NOW).unwrap();
     assert_eq!((log.segment_count(), log.recovery_point()), (2, 1));
     for seed in 0..1000 {
-        let left: SharedFs = Arc::new(memory.crash(memory.operations(), &mut choices(seed)));
-        let opening = LogOptions { recovery_point: log.recovery_point(), ..options(&left, "/flights-0", days()) };
+        let image: SharedFs = Arc::new(memory.crash(memory.operations(), &mut choices(seed)));
+        let opening = LogOptions { recovery_point: log.recovery_point(), ..options(&image, "/flights-0", days()) };
         let (mut log, _) = Log::open(opening).unwrap();
         // With half a time index entry, the records would seem to be very old.
         assert!(log.enforce_retention(NOW, 1).unwrap().is_empty(), "seed {seed}");
@@ -133,7 +133,7 @@ fn a_segment_closed_at_the_recovery_point_keeps_its_time_index_after_a_crash() {
 }
 
 #[test]
-fn a_truncated_log_is_a_prefix_and_earlier_reads_stay_valid() {
+fn truncation_leaves_a_prefix_and_keeps_earlier_reads_valid() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("flights-0");
     let options = options(&RealFs::shared(), path.to_str().unwrap(), small());
@@ -163,7 +163,7 @@ fn a_truncated_log_is_a_prefix_and_earlier_reads_stay_valid() {
 }
 
 #[test]
-fn an_epoch_without_records_is_removed_by_a_truncation_to_the_end() {
+fn truncating_to_the_log_end_removes_an_empty_epoch() {
     let fs: SharedFs = Arc::new(MemoryFs::new());
     let mut log = filled(&fs, 2, small());
     // This broker was the leader and wrote nothing. It now follows a leader that does not know its epoch.

@@ -11,7 +11,7 @@ use crate::producer_snapshot;
 use crate::producer_state::{ProducerStateEntry, ProducerStates};
 
 #[test]
-fn a_producer_snapshot_with_offsets_past_its_own_is_skipped() {
+fn producer_snapshot_that_refers_to_later_offsets_is_ignored() {
     let fs = MemoryFs::new();
     let shared: SharedFs = Arc::new(fs.clone());
     let (mut log, _) = open(&shared, small());
@@ -31,7 +31,7 @@ fn a_producer_snapshot_with_offsets_past_its_own_is_skipped() {
 }
 
 #[test]
-fn a_closed_log_refuses_writes_and_reopens_unchanged() {
+fn closed_log_rejects_writes_and_reopens_unchanged() {
     let shared: SharedFs = Arc::new(MemoryFs::new());
     let (mut log, _) = open(&shared, small());
     log.append_as_leader(batch(&["ebb", "flow"]), 0, NOW).unwrap();
@@ -47,7 +47,7 @@ fn a_closed_log_refuses_writes_and_reopens_unchanged() {
 }
 
 #[test]
-fn a_batch_with_offsets_past_the_log_end_does_not_change_producer_state() {
+fn batch_past_the_log_end_does_not_change_producer_state() {
     let fs = MemoryFs::new();
     let shared: SharedFs = Arc::new(fs.clone());
     let (mut log, _) = open(&shared, small());
@@ -125,7 +125,7 @@ fn records_appended_after_a_partial_index_entry_are_found() {
 }
 
 #[test]
-fn a_reader_of_a_damaged_segment_never_goes_back() {
+fn read_fails_on_a_batch_whose_offset_goes_backwards() {
     let fs = MemoryFs::new();
     let shared: SharedFs = Arc::new(fs.clone());
     let (mut log, _) = open(&shared, small());
@@ -151,7 +151,7 @@ fn a_reader_of_a_damaged_segment_never_goes_back() {
 }
 
 #[test]
-fn damage_in_a_file_is_reported_in_one_readable_line() {
+fn corruption_note_is_truncated_to_a_readable_length() {
     let fs = MemoryFs::new();
     let shared: SharedFs = Arc::new(fs.clone());
     let (mut log, _) = open(&shared, small());

@@ -122,7 +122,7 @@ impl Model {
                 let values: Vec<&str> = values.iter().map(String::as_str).collect();
                 let info = self.log.append_as_leader(batch(&values), 1, NOW).unwrap();
                 assert_eq!(info.first_offset, self.end);
-                self.note(&values);
+                self.record_append(&values);
             }
             Step::Follow { leap } => {
                 let options = BatchOptions { base_offset: self.end + leap, leader_epoch: 1, ..BatchOptions::default() };
@@ -130,7 +130,7 @@ impl Model {
                 builder.append(NOW, Some(b"key"), Some(b"followed"), std::iter::empty());
                 self.log.append_as_follower(builder.build().unwrap(), NOW).unwrap();
                 self.end += leap;
-                self.note(&["followed"]);
+                self.record_append(&["followed"]);
             }
             Step::Roll => self.log.roll(NOW).unwrap(),
             Step::Flush => {
@@ -188,7 +188,7 @@ impl Model {
         }
     }
 
-    fn note(&mut self, values: &[&str]) {
+    fn record_append(&mut self, values: &[&str]) {
         for value in values {
             self.records.push((self.end, (*value).to_owned()));
             self.end += 1;

@@ -17,7 +17,7 @@ fn flights() -> TopicPartition {
 }
 
 /// Returns the log of `flights` from a disk that is only read, or `None` if it has no folder. The disk must not change.
-fn look(fs: &MemoryFs) -> Option<ReadOnlyLog> {
+fn open_read_only(fs: &MemoryFs) -> Option<ReadOnlyLog> {
     let before = fs.operations();
     let dir = ReadOnlyDataDir::open(Arc::new(fs.clone()), Path::new(ROOT));
     let found = match dir {
@@ -50,7 +50,7 @@ fn read(reader: &LogReader) -> Vec<(Offset, String)> {
 
 /// Compares the read-only log with the one that recovery opens from the same disk.
 fn compare(image: impl Fn() -> MemoryFs, config: LogConfig, context: &str) -> bool {
-    let Some(ReadOnlyLog { reader, report, .. }) = look(&image()) else { return false };
+    let Some(ReadOnlyLog { reader, report, .. }) = open_read_only(&image()) else { return false };
     let shared: SharedFs = Arc::new(image());
     let (log, recovered) = open(&shared, config);
     let (here, there) = (read(&reader), read(&log.reader()));
@@ -122,7 +122,7 @@ fn fill_more(log: &mut Log) {
 }
 
 #[test]
-fn a_read_only_log_after_a_crash_in_compaction_equals_the_recovered_log() {
+fn read_only_log_matches_recovery_after_a_compaction_crash() {
     let fs = MemoryFs::new();
     let shared: SharedFs = Arc::new(fs.clone());
     shared.create_dir_all(Path::new(ROOT)).unwrap();
@@ -140,7 +140,7 @@ fn a_read_only_log_after_a_crash_in_compaction_equals_the_recovered_log() {
             let image = || fs.crash(at, &mut choices(seed * 1000 + at as u64));
             let names = image().list(Path::new("/flights-0")).unwrap();
             swapped += usize::from(names.iter().any(|entry| entry.name.ends_with(".log.swap")));
-            let found = look(&image()).unwrap();
+            let found = open_read_only(&image()).unwrap();
             let (recovered, _) = open(&(Arc::new(image()) as SharedFs), config.clone());
             assert_eq!(read(&found.reader), read(&recovered.reader()), "at {at}, seed {seed}");
         }
@@ -158,7 +158,7 @@ fn fill_keyed(log: &mut Log) {
 }
 
 #[test]
-fn a_closed_data_dir_is_trusted_and_one_in_use_is_refused() {
+fn read_only_open_trusts_a_clean_dir_and_rejects_a_locked_one() {
     let fs = MemoryFs::new();
     let dir = LogDir::open(FileCache::new(Arc::new(fs.clone()), 64), Path::new(ROOT), "4711").unwrap();
     dir.claim(None, 3).unwrap();
@@ -177,7 +177,7 @@ fn a_closed_data_dir_is_trusted_and_one_in_use_is_refused() {
     let dir = ReadOnlyDataDir::open(Arc::new(fs.clone()), Path::new(ROOT)).unwrap();
     assert_eq!((dir.meta().unwrap().node_id, dir.is_clean().unwrap()), (3, true));
     assert_eq!(dir.partitions().unwrap(), [flights()]);
-    let found = look(&fs).unwrap();
+    let found = open_read_only(&fs).unwrap();
     assert_eq!((found.report.segments_scanned, found.report.is_clean()), (0, true), "{:?}", found.report);
     assert_eq!((read(&found.reader), found.reader.log_start_offset()), (expected, 11));
     // A broker that starts later is detected when the next topic is opened. Existing readers are not affected.
@@ -200,14 +200,14 @@ fn a_truncated_copy_is_read_up_to_its_last_complete_batch() {
     let last = names.iter().filter(|entry| entry.name.ends_with(".log")).map(|entry| &entry.name).max().unwrap();
     let file = fs.open(&Path::new("/flights-0").join(last), OpenMode::Create).unwrap();
     file.set_len(file.len().unwrap() - 3).unwrap();
-    let found = look(&fs).unwrap();
+    let found = open_read_only(&fs).unwrap();
     assert_eq!(read(&found.reader), whole[..whole.len() - 2]);
     assert!(found.report.notes[0].contains("are skipped"), "{:?}", found.report);
     assert_eq!(found.report.truncated_at, Some(found.reader.log_end_offset()));
 }
 
 #[test]
-fn a_folder_that_is_not_a_data_dir_is_reported() {
+fn read_only_open_rejects_a_non_data_directory() {
     let fs = MemoryFs::new();
     let open = |path: &str| ReadOnlyDataDir::open(Arc::new(fs.clone()), Path::new(path));
     assert!(matches!(open("/nowhere"), Err(StorageError::Io { .. })));

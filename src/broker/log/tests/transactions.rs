@@ -44,15 +44,15 @@ fn compact(log: &mut Log, now: Timestamp) {
 
 /// The last committed value of each key, and the offsets of the markers, as a consumer finds them.
 #[derive(Debug, PartialEq, Clone)]
-struct Seen {
+struct CommittedView {
     values: BTreeMap<String, String>,
     markers: Vec<Offset>,
 }
 
 /// Reads a log as a consumer with `isolation.level=read_committed`.
-fn read_committed(log: &Log) -> Seen {
+fn read_committed(log: &Log) -> CommittedView {
     let (reader, mut offset) = (log.reader(), log.log_start_offset());
-    let mut seen = Seen { values: BTreeMap::new(), markers: Vec::new() };
+    let mut seen = CommittedView { values: BTreeMap::new(), markers: Vec::new() };
     loop {
         let read = reader.read(offset, 1000, log.last_stable_offset(), true).unwrap();
         let found = committed(&read.records, reader.aborted_in(offset, &read.records));
@@ -65,7 +65,7 @@ fn read_committed(log: &Log) -> Seen {
 }
 
 #[test]
-fn a_marker_is_removed_after_delete_retention_ms_without_records() {
+fn marker_is_removed_delete_retention_ms_after_its_records() {
     let fs: SharedFs = Arc::new(MemoryFs::new());
     let (mut log, _) = open(&fs, config());
     for epoch in [0, 2] {
@@ -85,7 +85,7 @@ fn a_marker_is_removed_after_delete_retention_ms_without_records() {
         (NOW + 1001, vec![5, 7], 0),
     ] {
         compact(&mut log, now);
-        assert_eq!(read_committed(&log), Seen { values: values.clone(), markers }, "at {}", now - NOW);
+        assert_eq!(read_committed(&log), CommittedView { values: values.clone(), markers }, "at {}", now - NOW);
         assert_eq!(log.reader().aborted_transactions(0, Offset::MAX).len(), aborted);
         close_segment(&mut log, "c");
     }
@@ -137,7 +137,7 @@ fn fill(log: &mut Log, epochs: &mut [ProducerEpoch; 3], count: usize) {
 }
 
 #[test]
-fn power_lost_while_compacting_brings_back_no_aborted_record() {
+fn power_loss_during_compaction_exposes_no_aborted_records() {
     let fs = MemoryFs::new();
     let shared: SharedFs = Arc::new(fs.clone());
     let (mut log, _) = open(&shared, config());

@@ -24,7 +24,7 @@ fn offsets(log: &Log) -> Vec<Offset> {
 }
 
 #[test]
-fn trimming_keeps_all_that_the_limit_or_the_high_watermark_keeps() {
+fn trimming_respects_retention_bytes_and_the_high_watermark() {
     let mut log = oversized(&MemoryFs::new());
     assert!(log.enforce_retention(NOW, 50).unwrap().is_empty());
     assert!(log.trim_to_retention(38, u64::MAX, NOW).unwrap().is_none());
@@ -38,7 +38,7 @@ fn trimming_keeps_all_that_the_limit_or_the_high_watermark_keeps() {
 }
 
 #[test]
-fn a_crash_while_trimming_leaves_the_whole_log_or_its_end() {
+fn crash_during_trimming_leaves_the_original_or_trimmed_log() {
     let fs = MemoryFs::new();
     let mut log = oversized(&fs);
     let before = fs.operations();

@@ -50,21 +50,21 @@ fn names(fs: &dyn FileSystem, dir: &str) -> Vec<String> {
 }
 
 #[track_caller]
-fn assert_refused<T>(result: io::Result<T>, reason: &str) {
+fn assert_rejected<T>(result: io::Result<T>, reason: &str) {
     let error = result.map(drop).unwrap_err().to_string();
     assert!(error.contains(reason), "{error}");
 }
 
 #[test]
-fn strict_refuses_to_replace_an_open_file_or_to_move_its_folder() {
+fn strict_fs_rejects_replacing_or_moving_open_files() {
     let fs = strict();
     let file = write(&fs, "/data/t-0/a", "old");
     write(&fs, "/data/b", "new");
     fs.link(at("/data/t-0/a"), at("/data/link")).unwrap();
-    assert_refused(fs.rename(at("/data/b"), at("/data/t-0/a")), "cannot be replaced");
-    assert_refused(fs.rename(at("/data/b"), at("/data/link")), "cannot be replaced");
-    assert_refused(fs.rename(at("/data/b"), at("/data/t-0")), "is a folder");
-    assert_refused(fs.rename(at("/data"), at("/other")), "keeps its folder");
+    assert_rejected(fs.rename(at("/data/b"), at("/data/t-0/a")), "cannot be replaced");
+    assert_rejected(fs.rename(at("/data/b"), at("/data/link")), "cannot be replaced");
+    assert_rejected(fs.rename(at("/data/b"), at("/data/t-0")), "is a folder");
+    assert_rejected(fs.rename(at("/data"), at("/other")), "keeps its folder");
     fs.rename(at("/data/t-0/a"), at("/data/t-0/c")).unwrap();
     drop(file);
     fs.rename(at("/data/b"), at("/data/t-0/c")).unwrap();
@@ -73,43 +73,43 @@ fn strict_refuses_to_replace_an_open_file_or_to_move_its_folder() {
 
 #[test]
 #[allow(unsafe_code)]
-fn strict_keeps_the_name_of_a_deleted_file_while_it_is_mapped() {
+fn strict_fs_keeps_a_deleted_name_while_the_file_is_mapped() {
     let fs = strict();
     // SAFETY: these bytes are written, and do not change while the slice is in use.
     let slice = unsafe { write(&fs, "/data/t-0/a", "old").map(3).unwrap().slice(0, 3) }.unwrap();
     fs.remove_file(at("/data/t-0/a")).unwrap();
     assert_eq!(names(&fs, "/data/t-0"), ["a"]);
-    assert_refused(fs.open(at("/data/t-0/a"), OpenMode::Create), "is deleted");
-    assert_refused(fs.remove_dir_all(at("/data/t-0")), "keeps its folder");
+    assert_rejected(fs.open(at("/data/t-0/a"), OpenMode::Create), "is deleted");
+    assert_rejected(fs.remove_dir_all(at("/data/t-0")), "keeps its folder");
     drop(slice);
     assert!(names(&fs, "/data/t-0").is_empty());
     fs.remove_dir_all(at("/data/t-0")).unwrap();
 }
 
 #[test]
-fn strict_refuses_long_maps_and_to_shrink_a_mapped_file() {
+fn strict_fs_rejects_oversized_maps_and_shrinking_mapped_files() {
     let fs = strict();
     let file = write(&fs, "/data/a", "records");
-    assert_refused(file.map(8), "shorter than the map");
+    assert_rejected(file.map(8), "shorter than the map");
     let map = file.map(2).unwrap();
-    assert_refused(file.set_len(5), "cannot shrink");
-    assert_refused(fs.open(at("/data/a"), OpenMode::Fresh), "cannot shrink");
+    assert_rejected(file.set_len(5), "cannot shrink");
+    assert_rejected(fs.open(at("/data/a"), OpenMode::Fresh), "cannot shrink");
     drop(map);
     file.set_len(5).unwrap();
-    assert_refused(fs.open(at("/data/a"), OpenMode::Read).unwrap().sync(), "for reading only");
+    assert_rejected(fs.open(at("/data/a"), OpenMode::Read).unwrap().sync(), "for reading only");
     let _lock = fs.lock(at("/data/a")).unwrap();
-    assert_refused(read_file(&fs, at("/data/a"), 9), "is locked");
+    assert_rejected(read_file(&fs, at("/data/a"), 9), "is locked");
 }
 
 #[test]
-fn strict_ignores_case_and_refuses_devices_and_colons() {
+fn strict_fs_ignores_case_and_rejects_device_names_and_colons() {
     let fs = strict();
     fs.create_dir_all(at("/DATA/T-0")).unwrap();
     write(&fs, "/data/T-0/A", "one");
     assert_eq!(names(&fs, "/data"), ["t-0"]);
     assert_eq!(read_file(&fs, at("/data/t-0/a"), 9).unwrap().unwrap(), b"one");
     for name in ["/data/aux.events-0", "/data/NUL", "/data/com1/a", "/data/a:b"] {
-        assert_refused(fs.create_dir_all(at(name)), "cannot be the name");
+        assert_rejected(fs.create_dir_all(at(name)), "cannot be the name");
     }
     fs.create_dir_all(at("/data/auxiliary.events-0")).unwrap();
 }
@@ -139,7 +139,7 @@ fn an_open_file_stays_readable_when_it_is_replaced_or_deleted() {
 }
 
 #[test]
-fn a_copy_is_deleted_while_the_original_has_their_shared_file_open() {
+fn hard_link_can_be_deleted_while_the_original_is_open() {
     let disk = disk();
     let fs = windows(&disk);
     let original = write(&*fs, "/data/a", "one");
@@ -151,7 +151,7 @@ fn a_copy_is_deleted_while_the_original_has_their_shared_file_open() {
 }
 
 #[test]
-fn a_crash_while_an_open_file_is_replaced_leaves_the_old_or_the_new_one() {
+fn replacing_an_open_file_is_atomic_across_a_crash() {
     for sharing in [FileLinkSupport::Names, FileLinkSupport::Nothing] {
         let disk = disk();
         disk.set_sharing(sharing);
@@ -170,20 +170,20 @@ fn a_crash_while_an_open_file_is_replaced_leaves_the_old_or_the_new_one() {
 }
 
 #[test]
-fn a_change_that_a_virus_scanner_blocks_is_tried_again() {
+fn operation_blocked_by_a_virus_scanner_is_retried() {
     let strict = strict();
     let fs = WindowsFs::over(Arc::new(strict.clone()), Duration::ZERO);
     write(&*fs, "/data/t-0/a", "one");
     strict.scan(5);
     fs.rename(at("/data/t-0/a"), at("/data/t-0/b")).unwrap();
     strict.scan(100);
-    assert_refused(fs.remove_file(at("/data/t-0/b")), "virus scanner");
+    assert_rejected(fs.remove_file(at("/data/t-0/b")), "virus scanner");
     strict.scan(5);
     fs.remove_dir_all(at("/data/t-0")).unwrap();
 }
 
 #[test]
-fn records_that_a_reader_holds_block_neither_truncation_nor_deletion() {
+fn held_records_block_neither_truncation_nor_deletion() {
     let disk = MemoryFs::new();
     let dir = LogDir::open(FileCache::new(windows(&disk), 64), at("/data"), "1").unwrap();
     let mut log = dir.create_log(TopicPartition::new("t", 0), Uuid::random(), small(), NOW).unwrap();
@@ -198,7 +198,7 @@ fn records_that_a_reader_holds_block_neither_truncation_nor_deletion() {
 }
 
 #[test]
-fn a_segment_that_is_not_mapped_is_walked_in_parts() {
+fn unmapped_segment_is_read_in_chunks() {
     let (mut log, _) =
         open(&windows(&MemoryFs::new()), LogConfig { index_interval_bytes: 1 << 30, ..LogConfig::default() });
     let sizes = [10, 9_000, 9_000, 100_000, 10, 16_300, 300_000, 10];
@@ -207,7 +207,7 @@ fn a_segment_that_is_not_mapped_is_walked_in_parts() {
 }
 
 #[test]
-fn topics_that_differ_in_case_never_share_a_folder() {
+fn topics_that_differ_in_case_never_share_a_directory() {
     let disk = MemoryFs::new();
     let fs = windows(&disk);
     let dir = LogDir::open(FileCache::new(fs.clone(), 64), at("/data"), "1").unwrap();
@@ -216,12 +216,12 @@ fn topics_that_differ_in_case_never_share_a_folder() {
     let mut log = create(&dir, "Orders").unwrap();
     let operations = disk.operations();
     for topic in ["orders", "ORDERS"] {
-        assert_refused(create(&dir, topic).map_err(io::Error::other), "would share the directory Orders-0");
+        assert_rejected(create(&dir, topic).map_err(io::Error::other), "would share the directory Orders-0");
     }
-    assert_refused(create(&dir, "aux.events").map_err(io::Error::other), "name of a device");
-    assert_refused(copy_log(&*fs, at("/other"), at("/data/orders-0")).map_err(io::Error::other), "would share");
+    assert_rejected(create(&dir, "aux.events").map_err(io::Error::other), "name of a device");
+    assert_rejected(copy_log(&*fs, at("/other"), at("/data/orders-0")).map_err(io::Error::other), "would share");
     assert_eq!(disk.operations(), operations, "nothing is written");
-    assert_refused(check_topics(&*fs, at("/data"), ["Orders", "a", "orders"].into_iter()), "ignores case");
+    assert_rejected(check_topics(&*fs, at("/data"), ["Orders", "a", "orders"].into_iter()), "ignores case");
     let _deleted = dir.delete_log(&mut log).unwrap();
     create(&dir, "orders").unwrap();
 

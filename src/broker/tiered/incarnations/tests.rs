@@ -7,12 +7,12 @@ use super::*;
 use crate::RemoteSegment;
 use crate::topics::{RemoteTopicCatalog, RemoteTopicLookupError};
 
-struct World {
+struct TestStore {
     dir: tempfile::TempDir,
     files: RemoteSegmentStore,
 }
 
-fn life(cluster_id: &str) -> RemotePartitionDir {
+fn new_incarnation(cluster_id: &str) -> RemotePartitionDir {
     RemotePartitionDir {
         cluster_id: cluster_id.into(),
         topic: "flights".into(),
@@ -21,9 +21,9 @@ fn life(cluster_id: &str) -> RemotePartitionDir {
     }
 }
 
-fn origin(of: &RemotePartitionDir, end: Offset, is_fork: bool) -> TopicOrigin {
+fn origin(parent: &RemotePartitionDir, end: Offset, is_fork: bool) -> TopicOrigin {
     TopicOrigin {
-        folder: of.topic_folder(),
+        folder: parent.topic_folder(),
         epoch: 1,
         ends: Some(vec![end]),
         is_fork,
@@ -33,10 +33,10 @@ fn origin(of: &RemotePartitionDir, end: Offset, is_fork: bool) -> TopicOrigin {
     }
 }
 
-impl World {
-    fn new() -> World {
+impl TestStore {
+    fn new() -> TestStore {
         let dir = tempfile::tempdir().unwrap();
-        World {
+        TestStore {
             files: RemoteSegmentStore::new(
                 Store::open(dir.path().to_str().unwrap(), &ObjectStoreOptions::default()).unwrap(),
             ),
@@ -82,8 +82,8 @@ impl World {
 }
 
 #[tokio::test]
-async fn the_last_user_of_an_object_deletes_it() {
-    let (world, one, fork) = (World::new(), life("one"), life("fork"));
+async fn shared_object_is_deleted_with_its_last_reference() {
+    let (world, one, fork) = (TestStore::new(), new_incarnation("one"), new_incarnation("fork"));
     for start in [0, 5, 10] {
         world.upload(&one, start).await;
     }
@@ -99,24 +99,24 @@ async fn the_last_user_of_an_object_deletes_it() {
 }
 
 #[tokio::test]
-async fn a_life_that_was_replaced_uses_nothing_unless_it_goes_on() {
-    for goes_on in [false, true] {
-        let (world, first, second) = (World::new(), life("one"), life("one"));
+async fn replaced_incarnation_keeps_objects_only_if_it_writes_again() {
+    for writes_again in [false, true] {
+        let (world, first, second) = (TestStore::new(), new_incarnation("one"), new_incarnation("one"));
         world.upload(&first, 0).await;
         world.upload(&first, 5).await;
         world.files.adopt(&second, &origin(&first, 10, false), false).await.unwrap();
-        if goes_on {
+        if writes_again {
             world.upload(&first, 10).await;
         }
-        assert_eq!(world.expire(&second, 5).await, usize::from(!goes_on));
+        assert_eq!(world.expire(&second, 5).await, usize::from(!writes_again));
         world.delete(&second).await;
-        assert_eq!(world.files.list("one").await.unwrap().is_empty(), !goes_on);
+        assert_eq!(world.files.list("one").await.unwrap().is_empty(), !writes_again);
     }
 }
 
 #[tokio::test]
-async fn two_lives_that_both_go_on_need_a_choice() {
-    let (world, first, second) = (World::new(), life("one"), life("two"));
+async fn lookup_is_ambiguous_when_the_origin_writes_after_a_restore() {
+    let (world, first, second) = (TestStore::new(), new_incarnation("one"), new_incarnation("two"));
     world.upload(&first, 0).await;
     world.files.adopt(&second, &origin(&first, 5, false), false).await.unwrap();
     assert_eq!(world.newest().await.unwrap(), second.topic_id);

@@ -10,7 +10,7 @@ fn write(fs: &MemoryFs, path: &str, bytes: &[u8]) -> Arc<dyn File> {
 }
 
 #[test]
-fn a_crash_keeps_synced_bytes_and_any_prefix_of_the_others() {
+fn crash_keeps_synced_bytes_and_a_prefix_of_unsynced_bytes() {
     let fs = MemoryFs::new();
     fs.create_dir_all(Path::new("/d")).unwrap();
     fs.sync_dir(Path::new("/")).unwrap();
@@ -29,7 +29,7 @@ fn a_crash_keeps_synced_bytes_and_any_prefix_of_the_others() {
 }
 
 #[test]
-fn syncing_the_volume_syncs_all_files_and_names() {
+fn sync_volume_syncs_all_files_and_directories() {
     let fs = MemoryFs::new();
     let lock = fs.lock(Path::new("/lock")).unwrap();
     fs.create_dir_all(Path::new("/d")).unwrap();
@@ -45,18 +45,18 @@ fn syncing_the_volume_syncs_all_files_and_names() {
 }
 
 #[test]
-fn a_recreated_folder_does_not_share_files_with_the_renamed_one() {
+fn recreated_directory_shares_no_files_with_the_renamed_one() {
     let fs = MemoryFs::new();
-    let (root, folder) = (Path::new("/"), Path::new("/d"));
+    let (root, dir) = (Path::new("/"), Path::new("/d"));
     let make = |bytes| {
-        fs.create_dir_all(folder).unwrap();
+        fs.create_dir_all(dir).unwrap();
         write(&fs, "/d/a", bytes).sync().unwrap();
-        fs.sync_dir(folder).unwrap();
+        fs.sync_dir(dir).unwrap();
     };
     let found = || read_file(&fs.crash(fs.operations(), &mut |_| 0), Path::new("/d/a"), 100).unwrap();
     make(b"old");
     fs.sync_dir(root).unwrap();
-    fs.rename(folder, Path::new("/gone")).unwrap();
+    fs.rename(dir, Path::new("/gone")).unwrap();
     make(b"new");
     assert_eq!(found().unwrap(), b"old");
     fs.sync_dir(root).unwrap();
@@ -73,7 +73,7 @@ fn written_bytes_reduce_the_free_space() {
 }
 
 #[test]
-fn the_operation_with_a_fault_fails() {
+fn fail_at_fails_the_scheduled_operation() {
     let fs = MemoryFs::new();
     let file = write(&fs, "/a", b"1");
     let kind = io::ErrorKind::StorageFull;

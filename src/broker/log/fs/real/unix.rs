@@ -45,16 +45,16 @@ pub(super) fn set_access(path: &Path, like: Option<&Path>) -> io::Result<()> {
 #[cfg(all(target_os = "linux", not(feature = "portable")))]
 pub(super) fn reflink(file: &Path, name: &Path) -> io::Result<()> {
     /// The last volume without shared blocks. Trying costs as much as a link.
-    static WITHOUT: AtomicU64 = AtomicU64::new(u64::MAX);
+    static UNSUPPORTED_VOLUME: AtomicU64 = AtomicU64::new(u64::MAX);
     let source = fs::File::open(file)?;
     let volume = source.metadata()?.dev();
-    if WITHOUT.load(Ordering::Relaxed) == volume {
+    if UNSUPPORTED_VOLUME.load(Ordering::Relaxed) == volume {
         return Err(io::ErrorKind::Unsupported.into());
     }
     let target = fs::OpenOptions::new().write(true).create_new(true).open(name)?;
     rustix::fs::ioctl_ficlone(&target, &source).map_err(|error| {
         if matches!(error, Errno::OPNOTSUPP | Errno::NOTTY | Errno::NOSYS) {
-            WITHOUT.store(volume, Ordering::Relaxed);
+            UNSUPPORTED_VOLUME.store(volume, Ordering::Relaxed);
         }
         // The caller shares or copies the file in another way, which needs the name.
         match fs::remove_file(name) {
@@ -106,13 +106,13 @@ pub(super) fn unlock(file: &fs::File) {
     let _ = rustix::fs::flock(file, FlockOperation::Unlock);
 }
 
-/// Returns the holder of a file's lock. `written` returns the name in the file.
-pub(super) fn lock_holder(file: &fs::File, written: impl FnOnce() -> String) -> io::Result<Option<String>> {
+/// Returns the holder of a file's lock. `read_holder` returns the name in the file.
+pub(super) fn lock_holder(file: &fs::File, read_holder: impl FnOnce() -> String) -> io::Result<Option<String>> {
     // Our own lock can only be tested by trying to take it. This comes first, because on macOS the query below sees
     // that lock too, without its owner.
     match rustix::fs::flock(file, FlockOperation::NonBlockingLockShared) {
         Ok(()) => {}
-        Err(Errno::WOULDBLOCK) => return Ok(Some(written())),
+        Err(Errno::WOULDBLOCK) => return Ok(Some(read_holder())),
         Err(error) => return Err(error.into()),
     }
     rustix::fs::flock(file, FlockOperation::Unlock)?;
@@ -123,24 +123,24 @@ pub(super) fn lock_holder(file: &fs::File, written: impl FnOnce() -> String) -> 
 
 /// Other files need space too, so a reserved one takes at most this part of what is free.
 #[cfg(all(target_os = "linux", not(feature = "portable")))]
-const MAX_OF_FREE_SPACE: u64 = 8;
+const FREE_SPACE_DIVISOR: u64 = 8;
 
 #[cfg(all(target_os = "linux", not(feature = "portable")))]
 pub(super) fn reserve(path: &Path, len: u64) {
-    let beside = crate::fs::with_suffix(path, ".tmp");
+    let temp_path = crate::fs::with_suffix(path, ".tmp");
     let make = || {
         let free = volume(path.parent().unwrap_or(Path::new(".")))?.usable;
-        if len > free / MAX_OF_FREE_SPACE {
+        if len > free / FREE_SPACE_DIVISOR {
             return Err(io::ErrorKind::StorageFull.into());
         }
-        let file = fs::File::create_new(&beside)?;
+        let file = fs::File::create_new(&temp_path)?;
         rustix::fs::fallocate(&file, rustix::fs::FallocateFlags::KEEP_SIZE, 0, len)?;
-        fs::rename(&beside, path)
+        fs::rename(&temp_path, path)
     };
     let made: io::Result<()> = make();
     if made.is_err_and(|error| error.kind() != io::ErrorKind::AlreadyExists) {
         // The log may have moved or be deleted meanwhile. What stays is removed when it is opened.
-        let _ = fs::remove_file(&beside);
+        let _ = fs::remove_file(&temp_path);
     }
 }
 
@@ -148,7 +148,7 @@ pub(super) fn reserve(path: &Path, len: u64) {
 #[cfg(all(target_os = "linux", not(feature = "portable")))]
 pub(super) fn reserve_in(file: &fs::File, len: u64) -> io::Result<()> {
     let volume = rustix::fs::fstatvfs(file)?;
-    let has_space = len <= volume.f_bavail.saturating_mul(volume.f_frsize) / MAX_OF_FREE_SPACE;
+    let has_space = len <= volume.f_bavail.saturating_mul(volume.f_frsize) / FREE_SPACE_DIVISOR;
     // This is `EXT4_SUPER_MAGIC`, whose type differs between the C libraries.
     if has_space && rustix::fs::fstatfs(file)?.f_type == 0xEF53 {
         rustix::fs::fallocate(file, rustix::fs::FallocateFlags::KEEP_SIZE, 0, len)?;
@@ -164,8 +164,8 @@ pub(super) fn sync_file(path: &Path) -> io::Result<()> {
 /// Writes all parts, and returns the position after them.
 pub(super) fn write_at(file: &fs::File, mut position: u64, mut parts: &mut [IoSlice<'_>]) -> io::Result<u64> {
     while !parts.is_empty() {
-        let most = parts.len().min(MAX_PARTS);
-        match rustix::io::pwritev(file, &parts[..most], position) {
+        let part_count = parts.len().min(MAX_PARTS);
+        match rustix::io::pwritev(file, &parts[..part_count], position) {
             Ok(0) if parts.iter().all(|part| part.is_empty()) => break,
             Ok(0) => return Err(io::ErrorKind::WriteZero.into()),
             Ok(written) => {

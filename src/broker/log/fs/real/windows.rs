@@ -22,12 +22,12 @@ use windows_sys::Win32::System::IO::OVERLAPPED;
 use crate::fs::{FileStat, MappedFile, VolumeSpace};
 
 /// The milliseconds from 1601, when the times of files begin, to 1970.
-const BEFORE_1970: i64 = 11_644_473_600_000;
+const UNIX_EPOCH_OFFSET_MS: i64 = 11_644_473_600_000;
 /// The upper half of the position of the one byte that is locked. Locked bytes cannot be read, so it is far after the
 /// holder's name. A JVM locks the whole file, which includes it.
-const LOCKED: u32 = 1 << 30;
+const LOCK_OFFSET_HIGH: u32 = 1 << 30;
 /// Parts are joined up to this size, because there is no vectored write.
-const JOINED: usize = 256 << 10;
+const MAX_JOINED_BYTES: usize = 256 << 10;
 
 /// Converts the result of a call to the system.
 fn checked(result: i32) -> io::Result<()> {
@@ -37,20 +37,20 @@ fn checked(result: i32) -> io::Result<()> {
 pub(super) fn stat(path: &Path) -> io::Result<FileStat> {
     let file =
         fs::OpenOptions::new().access_mode(FILE_READ_ATTRIBUTES).custom_flags(FILE_FLAG_BACKUP_SEMANTICS).open(path)?;
-    let (data, mut more) = (file.metadata()?, BY_HANDLE_FILE_INFORMATION::default());
-    // SAFETY: the file is open, and `more` may be written.
-    checked(unsafe { GetFileInformationByHandle(file.as_raw_handle(), &mut more) })?;
-    let number = long_number(&file).unwrap_or(u64::from(more.nFileIndexHigh) << 32 | u64::from(more.nFileIndexLow));
+    let (data, mut info) = (file.metadata()?, BY_HANDLE_FILE_INFORMATION::default());
+    // SAFETY: the file is open, and `info` may be written.
+    checked(unsafe { GetFileInformationByHandle(file.as_raw_handle(), &mut info) })?;
+    let number = folded_file_id(&file).unwrap_or(u64::from(info.nFileIndexHigh) << 32 | u64::from(info.nFileIndexLow));
     Ok(FileStat {
         len: data.len(),
-        modified: (data.last_write_time() / 10_000) as i64 - BEFORE_1970,
-        is_linked: data.is_file() && more.nNumberOfLinks > 1,
-        id: (more.dwVolumeSerialNumber.into(), number),
+        modified: (data.last_write_time() / 10_000) as i64 - UNIX_EPOCH_OFFSET_MS,
+        is_linked: data.is_file() && info.nNumberOfLinks > 1,
+        id: (info.dwVolumeSerialNumber.into(), number),
     })
 }
 
 /// Returns the number of a file from its id of 128 bits, if it has one. On ReFS, the shorter id is not unique.
-fn long_number(file: &fs::File) -> Option<u64> {
+fn folded_file_id(file: &fs::File) -> Option<u64> {
     let (mut id, size) = (FILE_ID_INFO::default(), size_of::<FILE_ID_INFO>() as u32);
     // SAFETY: the file is open, and `id` is the struct for this class, with this size.
     checked(unsafe { GetFileInformationByHandleEx(file.as_raw_handle(), FileIdInfo, (&raw mut id).cast(), size) })
@@ -104,7 +104,7 @@ pub(super) fn lock(file: &fs::File) -> io::Result<()> {
 
 fn try_lock(file: &fs::File, flags: u32) -> io::Result<()> {
     let mut position = OVERLAPPED::default();
-    position.Anonymous.Anonymous.OffsetHigh = LOCKED;
+    position.Anonymous.Anonymous.OffsetHigh = LOCK_OFFSET_HIGH;
     // SAFETY: the file is open and synchronous, so `position` is used only during the call.
     let result = unsafe { LockFileEx(file.as_raw_handle(), flags | LOCKFILE_FAIL_IMMEDIATELY, 0, 1, 0, &mut position) };
     checked(result).map_err(|error| match error.raw_os_error() == Some(ERROR_LOCK_VIOLATION as i32) {
@@ -116,17 +116,17 @@ fn try_lock(file: &fs::File, flags: u32) -> io::Result<()> {
 /// Releases a lock at once. Closing the file does that too, but possibly later.
 pub(super) fn unlock(file: &fs::File) {
     // SAFETY: the file is open, and the call uses no memory of this process.
-    unsafe { UnlockFile(file.as_raw_handle(), 0, LOCKED, 1, 0) };
+    unsafe { UnlockFile(file.as_raw_handle(), 0, LOCK_OFFSET_HIGH, 1, 0) };
 }
 
-/// Returns the holder of a file's lock. `written` returns the name in the file.
-pub(super) fn lock_holder(file: &fs::File, written: impl FnOnce() -> String) -> io::Result<Option<String>> {
+/// Returns the holder of a file's lock. `read_holder` returns the name in the file.
+pub(super) fn lock_holder(file: &fs::File, read_holder: impl FnOnce() -> String) -> io::Result<Option<String>> {
     match try_lock(file, 0) {
         Ok(()) => {
             unlock(file);
             Ok(None)
         }
-        Err(error) if error.kind() == io::ErrorKind::WouldBlock => Ok(Some(written())),
+        Err(error) if error.kind() == io::ErrorKind::WouldBlock => Ok(Some(read_holder())),
         Err(error) => Err(error),
     }
 }
@@ -145,11 +145,11 @@ pub(super) fn write_at(file: &fs::File, mut position: u64, parts: &mut [IoSlice<
     let mut write = |bytes: &[u8]| file.write_all_at(bytes, position).map(|()| position += bytes.len() as u64);
     let mut joined = Vec::new();
     for part in &*parts {
-        if joined.len() + part.len() > JOINED {
+        if joined.len() + part.len() > MAX_JOINED_BYTES {
             write(&joined)?;
             joined.clear();
         }
-        if part.len() > JOINED || parts.len() == 1 {
+        if part.len() > MAX_JOINED_BYTES || parts.len() == 1 {
             write(part)?;
         } else {
             joined.extend_from_slice(part);
