@@ -24,25 +24,25 @@ pub const DECOMPRESSED_LIMIT: usize = 256 << 20;
 /// The result of an append.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct AppendInfo {
-    /// The offset of the first record. For a duplicate batch, the offset that it got the first time.
+    /// The offset of the first record. For a duplicate batch, the offset that was originally assigned.
     pub first_offset: Offset,
     /// The offset of the last record.
     pub last_offset: Offset,
-    /// The timestamp that all records got, or -1 if they kept their own. For a duplicate batch, its largest timestamp,
-    /// as in Kafka.
+    /// The timestamp assigned to all records, or -1 if they kept the producer's timestamps. For a duplicate batch, the
+    /// original batch's maximum timestamp, as in Kafka.
     pub log_append_time: Timestamp,
     /// The log start offset.
     pub log_start_offset: Offset,
     /// Whether nothing was appended because the batch is a duplicate.
     pub duplicate: bool,
-    /// How many bytes were appended.
+    /// The number of bytes appended.
     pub size: usize,
 }
 
 /// The source of an append.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum AppendOrigin {
-    /// A producer: everything is checked.
+    /// A producer. All validation rules apply.
     Client,
     /// The broker itself, which may write control batches.
     Coordinator,
@@ -51,11 +51,11 @@ pub enum AppendOrigin {
 /// The validation rules for an append. Converting from an [`AppendOrigin`] skips transaction verification.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct AppendOptions {
-    /// The source.
+    /// Whether a producer or the broker wrote the batches.
     pub origin: AppendOrigin,
-    /// The proof that the partition belongs to the transaction of the batches.
+    /// Proof that this partition has been added to the batches' transaction.
     pub guard: TxnVerificationGuard,
-    /// The `transaction.version` whose rules apply to the epochs of markers.
+    /// The `transaction.version` that determines how the producer epochs of transaction markers are validated.
     pub transaction_version: i16,
 }
 
@@ -79,10 +79,10 @@ struct PreparedBatch {
 }
 
 impl Log {
-    /// Appends a client's batches. They get the next offsets and `leader_epoch`.
+    /// Appends a client's batches, assigning them the next offsets and `leader_epoch`.
     ///
     /// # Errors
-    /// If it fails, nothing was appended. The error names the Kafka error.
+    /// On failure, nothing is appended. Each error maps to a Kafka error code.
     pub fn append_as_leader(
         &mut self,
         batches: Bytes,
@@ -92,10 +92,10 @@ impl Log {
         self.append(batches, leader_epoch, AppendOrigin::Client, now)
     }
 
-    /// Appends batches under the rules of `append_options`. They get the next offsets and `leader_epoch`.
+    /// Validates batches according to `append_options` and appends them, assigning the next offsets and `leader_epoch`.
     ///
     /// # Errors
-    /// As [`Log::append_as_leader`].
+    /// Same as [`Log::append_as_leader`].
     pub fn append(
         &mut self,
         batches: Bytes,
@@ -105,7 +105,8 @@ impl Log {
     ) -> Result<AppendInfo, AppendError> {
         let result = self.append_frames(&mut split_frames(&batches), leader_epoch, append_options.into(), now);
 
-        // Only single appends count as a rejection, because a failed coalesced append is repeated batch by batch.
+        // Record the rejection here and not in `append_coalesced`, whose batches are retried individually after a
+        // failure.
         if let Err(AppendError::RetriableSequenceGap { producer_id, .. }) = result {
             self.gap_retries.record_retry(producer_id);
         }
@@ -115,7 +116,8 @@ impl Log {
     /// Appends one batch from each of several requests in a single write, with the same result as separate appends.
     ///
     /// # Errors
-    /// Also [`AppendError::RecordListTooLarge`] if one of them might begin a new segment.
+    /// Same as [`Log::append`], plus [`AppendError::RecordListTooLarge`] if any of the batches might start a new
+    /// segment.
     pub fn append_coalesced(
         &mut self,
         batches: &[Bytes],
@@ -203,11 +205,11 @@ impl Log {
         })
     }
 
-    /// Appends batches that already have the leader's offsets and leader epoch. Offsets may skip ahead, but not go
-    /// back.
+    /// Appends replicated batches, preserving the leader's offsets and leader epochs. Offsets may have gaps but must
+    /// increase.
     ///
     /// # Errors
-    /// If it fails, nothing was appended.
+    /// On failure, nothing is appended.
     pub fn append_as_follower(&mut self, batches: Bytes, now: Timestamp) -> Result<AppendInfo, AppendError> {
         self.prepare_for_write()?;
         let mut planned: Vec<PreparedBatch> = Vec::new();
@@ -246,11 +248,11 @@ impl Log {
         Ok(AppendInfo { first_offset, last_offset, log_append_time: -1, log_start_offset, duplicate: false, size })
     }
 
-    /// Appends mirrored batches under `leader_epoch`, preserving their offsets and any gaps. They must have no producer id,
-    /// and are exempt from the message size and timestamp limits. Returns the number of records.
+    /// Appends mirrored batches under `leader_epoch`, preserving their offsets and any gaps. The batches must not have
+    /// a producer id, and are exempt from the message size and timestamp limits. Returns the number of records.
     ///
     /// # Errors
-    /// If a batch is rejected, nothing was appended. If the disk fails, some may have been.
+    /// If any batch is rejected, nothing is appended. After an I/O error, some batches may have been appended.
     pub fn append_mirrored(
         &mut self,
         batches: &Bytes,
@@ -305,7 +307,8 @@ impl Log {
         Ok(record_count)
     }
 
-    /// Registers a transaction's first batch before the coordinator verifies it. Returns the guard that its append needs.
+    /// Registers a transaction's first batch before the coordinator verifies the transaction. Returns the guard to pass
+    /// when appending the batch.
     ///
     /// # Errors
     /// [`AppendError::InvalidProducerEpoch`] if the producer has a newer epoch.
@@ -320,7 +323,7 @@ impl Log {
         }
     }
 
-    /// Checks a batch against the state of its producer. `earlier` are the preceding batches of the same append.
+    /// Validates a batch against its producer's state. `earlier` contains the preceding batches of the same append.
     fn check_producer(
         &self,
         batch: &ProducerBatch,
@@ -357,8 +360,8 @@ impl Log {
         Ok(SequenceCheckResult::Append)
     }
 
-    /// Checks a batch against the topic's configuration and returns the frame to write. It is the received frame,
-    /// unless the topic requires another compression or its own timestamps.
+    /// Validates a batch against the topic's configuration and returns the frame to write. The frame is unchanged
+    /// unless it must be recompressed or its timestamps must be rewritten.
     fn validate_and_convert(
         &self,
         frame: Bytes,
@@ -434,7 +437,8 @@ impl Log {
         Err(AppendError::InvalidTimestamp { record_errors: self.timestamp_errors(batch, earliest, latest), message })
     }
 
-    /// Returns an error for each record whose timestamp is out of range. Only called when there are such records.
+    /// Returns an error for each record whose timestamp is out of range. Only called after the batch has failed
+    /// timestamp validation.
     fn timestamp_errors(
         &self,
         batch: &Batch<'_>,
@@ -452,8 +456,8 @@ impl Log {
             .collect()
     }
 
-    /// Writes the checked batches, updates indexes, producers and epochs, then publishes the batches to readers. All or
-    /// nothing.
+    /// Writes validated batches, updates the indexes, producer state and leader epochs, then publishes the batches to
+    /// readers. Readers see either all of the batches or none.
     fn write(&mut self, planned: Vec<PreparedBatch>, now: Timestamp) -> Result<usize, AppendError> {
         let Some(last) = planned.last() else { return Ok(0) };
         let size: usize = planned.iter().map(|batch| batch.frame.len()).sum();
@@ -476,8 +480,8 @@ impl Log {
             StorageError::io("appending to", &segment.path())(failure.source)
         })?;
 
-        // The file is ahead of the state in memory. If an error or a panic leaves it that way, the log must be reopened
-        // before anything else is appended.
+        // The file is ahead of the in-memory state until the end of this function. If an error or a panic intervenes,
+        // the log must be reopened before the next append.
         self.failed = true;
 
         let mut has_new_index_entry = false;
@@ -521,8 +525,8 @@ impl Log {
         self.reserve_next_segment(now);
         self.count_appended(&segment, start);
 
-        // A new epoch is written to its file with its first batch. If that fails, the next append tries again. The file
-        // is not synced, because recovery also finds the epoch in the batches.
+        // Persist a new leader epoch along with its first batch. On failure, the next append retries. The checkpoint
+        // file is not fsynced, because recovery can rebuild the epoch from the batches.
         let _ = self.epochs.flush(self.file_cache.fs().as_ref(), &self.dir, FsyncMode::Lazy);
         if self.log_end - self.recovery_point >= self.config.flush_messages {
             self.flush(now)?;
@@ -571,7 +575,7 @@ impl Log {
     }
 }
 
-/// Returns an error for each record without a key, so that a client retries the other records.
+/// Returns an error for each record without a key, so that the client can retry the other records.
 fn missing_key_errors(batch: &Batch<'_>, message: &str) -> Vec<RecordValidationError> {
     let Ok(body) = batch.body(DECOMPRESSED_LIMIT) else { return Vec::new() };
     let records = (0..).zip(body.iter().filter_map(Result::ok));
@@ -579,7 +583,7 @@ fn missing_key_errors(batch: &Batch<'_>, message: &str) -> Vec<RecordValidationE
     keyless.map(|(batch_index, _)| RecordValidationError { batch_index, message: message.to_owned() }).collect()
 }
 
-/// Iterates over the whole frames in `bytes`. Each one is a slice of `bytes`.
+/// Splits `bytes` into one zero-copy slice per batch.
 fn split_frames(bytes: &Bytes) -> impl Iterator<Item = Result<Bytes, AppendError>> + '_ {
     let mut position = 0;
     std::iter::from_fn(move || {
@@ -588,7 +592,7 @@ fn split_frames(bytes: &Bytes) -> impl Iterator<Item = Result<Bytes, AppendError
         }
         let batch = parse(&bytes[position..]).map(|batch| batch.size_in_bytes());
         let start = position;
-        // The bytes after a bad frame cannot be parsed, because their start is unknown.
+        // Stop after an invalid frame, because the position of the next frame is unknown.
         position = batch.as_ref().map_or(bytes.len(), |size| start + size);
         Some(batch.map(|size| bytes.slice(start..start + size)))
     })
@@ -605,7 +609,8 @@ fn corruption_error(error: BatchError) -> AppendError {
     AppendError::CorruptMessage(error.to_string())
 }
 
-/// Converts the error: a batch that is complete but has invalid content is an invalid record.
+/// Maps a batch error to `CorruptMessage` if the batch is corrupt, or to `InvalidRecord` if only its contents are
+/// invalid.
 fn validation_error(error: BatchError) -> AppendError {
     if error.is_corrupt() {
         return corruption_error(error);
@@ -620,7 +625,7 @@ fn validation_error(error: BatchError) -> AppendError {
     AppendError::InvalidRecord { record_errors, message }
 }
 
-/// Checks the rules for producers that hold for every topic.
+/// Applies the checks on produced batches that do not depend on the topic's configuration.
 fn check_client_batch(batch: &Batch<'_>) -> Result<(), AppendError> {
     let message = if batch.base_offset() != 0 {
         format!("the base offset of a produced batch is {}: it must be 0", batch.base_offset())
@@ -639,7 +644,8 @@ fn check_client_batch(batch: &Batch<'_>) -> Result<(), AppendError> {
     Err(AppendError::InvalidRecord { record_errors: Vec::new(), message })
 }
 
-/// Checks a batch of a mirror for a log that ends at `end`. Compaction may have removed any of its records.
+/// Validates a mirrored batch for a log whose end offset is `end`. Compaction at the source may have removed any of the
+/// batch's records.
 fn check_mirrored_batch(batch: &Batch<'_>, end: Offset, scratch: &mut Vec<u8>) -> Result<(), AppendError> {
     let invalid = |message: &str| {
         let message = format!("the batch of a mirror at offset {} {message}", batch.base_offset());
@@ -671,7 +677,8 @@ fn check_mirrored_batch(batch: &Batch<'_>, end: Offset, scratch: &mut Vec<u8>) -
     if count == batch.record_count() { Ok(()) } else { invalid("must have as many records as its header says") }
 }
 
-/// Returns the producer's fields of a batch that is stored at `base_offset`.
+/// Extracts the producer state fields from a batch stored at `base_offset`. Returns `None` if the batch has no producer
+/// id.
 pub(super) fn producer_batch(batch: &Batch<'_>, base_offset: Offset) -> Option<ProducerBatch> {
     batch.has_producer_id().then(|| ProducerBatch {
         producer_id: batch.producer_id(),

@@ -9,10 +9,10 @@ use strandline_record::Batch;
 use super::error::ReadError;
 use super::log::LogReader;
 
-/// How many bytes are read at a time.
+/// The number of bytes to read at a time.
 const READ_BYTES: usize = 4 << 20;
 
-/// A position in a log. It is not an [`Iterator`], because each batch borrows from it.
+/// A cursor over the batches of a log. It cannot implement [`Iterator`], because each batch borrows from the cursor.
 #[derive(Debug)]
 pub struct LogBatchCursor {
     reader: LogReader,
@@ -22,7 +22,7 @@ pub struct LogBatchCursor {
 }
 
 impl LogReader {
-    /// Returns the verified batches that overlap `offsets`.
+    /// Returns a cursor over the verified batches that overlap `offsets`.
     pub fn batches(&self, offsets: Range<Offset>) -> LogBatchCursor {
         let remaining = offsets.start..offsets.end.min(self.log_end_offset());
         LogBatchCursor { reader: self.clone(), remaining, buffer: Bytes::new(), position: 0 }
@@ -33,7 +33,7 @@ impl LogBatchCursor {
     /// Returns the next batch, or `None` after the last one.
     ///
     /// # Errors
-    /// As [`LogReader::read`].
+    /// Same as [`LogReader::read`].
     pub fn next_batch(&mut self) -> Result<Option<Batch<'_>>, ReadError> {
         if self.remaining.is_empty() {
             return Ok(None);

@@ -1,4 +1,4 @@
-//! Checkpoints: small text files with an offset for each partition of a log dir.
+//! Offset checkpoints: small text files that store one offset for each partition in a log directory.
 //!
 //! ```text
 //! 0                    version
@@ -6,14 +6,14 @@
 //! flights 0 1234       topic, partition, offset
 //! flights 1 99
 //! ```
-//! One format is used for four files in the log dir's root: `recovery-point-offset-checkpoint` (everything before this
-//! offset is synced), `replication-offset-checkpoint` (the high watermark), `log-start-offset-checkpoint` (the log
-//! start offset, if delete-records moved it into a segment) and `cleaner-offset-checkpoint` (the log is compacted up to
-//! this offset).
+//! Four files in the root of the log directory use this format: `recovery-point-offset-checkpoint` (everything before
+//! this offset is fsynced), `replication-offset-checkpoint` (the high watermark), `log-start-offset-checkpoint` (the
+//! log start offset, if DeleteRecords advanced it into the middle of a segment) and `cleaner-offset-checkpoint` (the
+//! log is compacted up to this offset).
 //!
-//! Crash: a file is replaced as a whole (written beside, synced, renamed), so either the old or the new one exists. A
-//! damaged file is reported and treated as empty. Every log is then scanned from its start, which costs time and
-//! nothing else.
+//! Crash: a checkpoint is replaced atomically (write a temporary file, fsync, rename), so either the old or the new
+//! version survives. A corrupt checkpoint is reported and treated as empty. Every log is then scanned from the start,
+//! which only slows down recovery.
 
 use std::collections::BTreeMap;
 use std::fmt::Write;
@@ -24,13 +24,13 @@ use strandline_common::ids::{Offset, TopicPartition};
 use super::error::{FileCorruption, StorageError};
 use super::fs::{FileSystem, FsyncMode, read_file, replace_file};
 
-/// Recovery points: everything before them is synced.
+/// The checkpoint of recovery points. All data before a recovery point is fsynced.
 pub const RECOVERY_POINT: &str = "recovery-point-offset-checkpoint";
-/// High watermarks.
+/// The checkpoint of high watermarks.
 pub const HIGH_WATERMARK: &str = "replication-offset-checkpoint";
-/// Log start offsets.
+/// The checkpoint of log start offsets.
 pub const LOG_START: &str = "log-start-offset-checkpoint";
-/// The offsets up to which logs are compacted.
+/// The checkpoint of the offsets up to which logs are compacted.
 pub const CLEANER: &str = "cleaner-offset-checkpoint";
 
 /// The size limit of a checkpoint file, in bytes.
@@ -39,7 +39,7 @@ pub(crate) const MAX_LEN: usize = 256 << 20;
 /// An offset for each partition.
 pub type CheckpointOffsets = BTreeMap<TopicPartition, Offset>;
 
-/// Returns the text of a checkpoint.
+/// Serializes a checkpoint.
 pub fn encode(offsets: &CheckpointOffsets) -> String {
     let mut text = format!("0\n{}\n", offsets.len());
     for (partition, offset) in offsets {
@@ -66,10 +66,10 @@ pub fn decode(text: &[u8]) -> Result<CheckpointOffsets, FileCorruption> {
     Ok(offsets)
 }
 
-/// Returns the lines after the version and the count, which must match. Shared with the leader epoch checkpoint.
+/// Validates the version and the entry count, and returns the entry lines. Also used by the leader epoch checkpoint.
 pub(super) fn lines(text: &[u8]) -> Result<Vec<&str>, FileCorruption> {
     let text = std::str::from_utf8(text).map_err(|_| FileCorruption("not a text file".to_owned()))?;
-    // Kafka creates its checkpoints empty.
+    // Kafka initially creates checkpoints as empty files.
     if text.is_empty() {
         return Ok(Vec::new());
     }
@@ -86,7 +86,7 @@ pub(super) fn lines(text: &[u8]) -> Result<Vec<&str>, FileCorruption> {
     }
 }
 
-/// Reads the checkpoint `name` of the log dir `root`. A missing file counts as empty.
+/// Reads the checkpoint `name` in the log directory `root`. A missing file is treated as empty.
 pub fn read(fs: &dyn FileSystem, root: &Path, name: &str) -> Result<CheckpointOffsets, StorageError> {
     let path = root.join(name);
     match read_file(fs, &path, MAX_LEN).map_err(StorageError::io("reading", &path))? {
@@ -95,7 +95,7 @@ pub fn read(fs: &dyn FileSystem, root: &Path, name: &str) -> Result<CheckpointOf
     }
 }
 
-/// Replaces the checkpoint `name` of the log dir `root` and syncs it.
+/// Atomically replaces and fsyncs the checkpoint `name` in the log directory `root`.
 pub fn write(fs: &dyn FileSystem, root: &Path, name: &str, offsets: &CheckpointOffsets) -> Result<(), StorageError> {
     let path = root.join(name);
     replace_file(fs, &path, encode(offsets).as_bytes(), FsyncMode::Synced).map_err(StorageError::io("writing", &path))

@@ -1,25 +1,24 @@
-//! Compaction: only the last record of each key is kept.
+//! Log compaction, which keeps only the latest record for each key.
 //!
-//! It runs in steps, so that reading and writing gigabytes does not block the log. [`Log::compaction`] decides whether
-//! compaction is due and takes references to the closed segments. [`CompactionJob::read`] and [`SegmentRewriter::next`] read and
-//! write without the log, one group of segments after another. [`Log::install`] puts each group in place, and
-//! [`Log::compacted`] records how far the log is compacted. [`Log::compact`] runs all steps.
+//! Compaction runs in phases, so that reading and writing gigabytes does not block the log. [`Log::compaction`] decides
+//! whether compaction is due and takes references to the closed segments. [`CompactionJob::read`] and
+//! [`SegmentRewriter::next`] do the I/O without access to the log, one group of segments at a time. [`Log::install`]
+//! swaps in each rewritten group, and [`Log::compacted`] records the progress. [`Log::compact`] runs all phases.
 //!
-//! The rules for what is due are Kafka's. The dirty part begins where the last run ended. It ends at the last segment,
-//! the last stable offset, or the first segment that is too young (`min.compaction.lag.ms`). A log is due when more
-//! than `min.cleanable.dirty.ratio` of it is dirty, or when the first batch of a dirty segment is older than
+//! Scheduling follows Kafka's rules. The dirty range starts where the previous run ended. It ends at the active
+//! segment, the last stable offset, or the first segment newer than `min.compaction.lag.ms`. Compaction is due when the
+//! dirty fraction exceeds `min.cleanable.dirty.ratio`, or when the first batch of a dirty segment is older than
 //! `max.compaction.lag.ms`.
 //!
-//! Crash, in the order of the steps:
+//! Crash: each step below is listed with what recovery does after a crash at that point.
 //! ```text
-//! 00.log.cleaned is written and synced      opening removes it
-//! 00.txnindex gets the entries of all       opening ignores that other segments have some of them too
-//! renamed to 00.log.swap                    it is complete: opening renames it and removes the segments it replaces
-//! the old segments renamed to .deleted      as before
-//! 00.log.swap renamed to 00.log             done; missing indexes are rebuilt
+//! write and fsync 00.log.cleaned            the file is removed
+//! merge the group's entries in 00.txnindex  entries duplicated in other segments' indexes are ignored
+//! rename 00.log.cleaned to 00.log.swap      the swap is completed and the old segments are removed
+//! rename the old segments to .deleted       same as above
+//! rename 00.log.swap to 00.log              missing indexes are rebuilt
 //! ```
-//! Groups are put in place from the oldest to the newest, so that a record's older versions are removed before the
-//! record.
+//! Groups are swapped in from oldest to newest, so that a key's older records are removed before its newer ones.
 
 mod markers;
 mod rewrite;
@@ -51,16 +50,16 @@ pub use rewrite::SegmentRewriter;
 #[derive(Debug)]
 pub struct CompactionJob {
     segments: Vec<Arc<Segment>>,
-    /// The start and end offset of the dirty part.
+    /// The start and end offsets of the dirty range.
     dirty: (Offset, Offset),
     ratio: f64,
     config: LogConfig,
     file_cache: FileCache,
     dir: PathBuf,
     aborted: Vec<AbortedTxn>,
-    /// The first offset of each aborted transaction, by its producer and last offset.
+    /// The first offset of each aborted transaction, keyed by producer id and last offset.
     aborted_starts: BTreeMap<(ProducerId, Offset), Offset>,
-    /// The batches that hold the state of the active producers.
+    /// The last batch of each active producer.
     last_batches: HashMap<ProducerId, LastProducerBatch>,
     high_watermark: Offset,
     now: Timestamp,
@@ -68,23 +67,24 @@ pub struct CompactionJob {
     expired: Timestamp,
 }
 
-/// The last batch of a producer that may still write. A log without it would forget the producer's epoch or sequence.
+/// The last batch of an active producer. Compaction keeps this batch to preserve the producer's epoch and sequence
+/// number.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum LastProducerBatch {
-    /// The one with this last offset, which holds the last sequence.
+    /// The data batch with this last offset, which carries the producer's last sequence number.
     Records(Offset),
-    /// The marker of its last transaction, which holds this epoch. There are no records in that epoch.
+    /// The transaction marker with this epoch. The producer has not written any records in the epoch.
     Marker(ProducerEpoch),
 }
 
-/// Adjacent segments and the compacted segment that replaces them, to be put in place by [`Log::install`].
+/// A group of adjacent segments and their compacted replacement, ready to be swapped in by [`Log::install`].
 #[derive(Debug)]
 #[must_use = "nothing is compacted until it is installed"]
 pub struct CleanedSegments {
     old: Vec<Arc<Segment>>,
     path: PathBuf,
     size: u64,
-    /// The entries of its offset index and of its time index.
+    /// The encoded offset index and time index of the new segment.
     indexes: (Vec<u8>, Vec<u8>),
     summary: ExpectedSegmentContents,
     effects: SegmentCompactionOutcome,
@@ -97,24 +97,25 @@ pub struct CompactionReport {
     pub bytes_before: u64,
     /// The size of the segments that replaced them, in bytes.
     pub bytes_after: u64,
-    /// The log is now compacted up to this offset.
+    /// The offset up to which the log is compacted.
     pub cleaned_to: Offset,
 }
 
 impl CompactionJob {
-    /// Returns the dirty share of the bytes that it reads, from 0 to 1. The dirtiest log is compacted first.
+    /// Returns the fraction of the job's bytes that are dirty, from 0 to 1. The dirtiest log is compacted first.
     pub fn dirty_ratio(&self) -> f64 {
         self.ratio
     }
 
-    /// Keeps tombstones and transaction markers whose `delete.retention.ms` is over, because a replica may lack them.
+    /// Keeps tombstones and transaction markers past `delete.retention.ms`, for when a replica may not have received
+    /// them yet.
     pub fn keep_expired(&mut self) {
         self.expired = Timestamp::MIN;
     }
 }
 
 impl CleanedSegments {
-    /// Returns the size of the segments that it replaces, and its own size, in bytes.
+    /// Returns the total size of the old segments and the size of the new segment, in bytes.
     pub fn bytes(&self) -> (u64, u64) {
         (self.old.iter().map(|segment| segment.size()).sum(), self.size)
     }
@@ -199,12 +200,12 @@ impl Log {
         Ok(first.is_some_and(|first| first > 0 && first < limit))
     }
 
-    /// Replaces the segments that a compaction read with the one that it wrote. Returns `None` and changes nothing if
-    /// the old segments were removed or truncated in the meantime. The files of the old segments must be unlinked, like
-    /// those that retention removes.
+    /// Replaces a group of segments with its compacted segment. Returns `None` and leaves the log unchanged if the old
+    /// segments have since been removed or truncated. The caller must unlink the old segments' files, as it does after
+    /// retention.
     ///
     /// # Errors
-    /// If files were left half renamed, the log accepts no more writes. Reopening the log repairs this.
+    /// If the swap fails partway, the log rejects writes until it is reopened, which repairs it.
     pub fn install(&mut self, cleaned: CleanedSegments) -> Result<Option<RemovedSegments>, StorageError> {
         let at = self.segments.iter().position(|segment| Arc::ptr_eq(segment, &cleaned.old[0]));
         let range = at.map(|at| at..at + cleaned.old.len());
@@ -224,7 +225,8 @@ impl Log {
         self.segments.splice(range, [Arc::new(segment)]);
         self.publish_segments();
         self.restore_manifest();
-        // Files that belong to the segments whose names no longer exist.
+        // Also remove the producer snapshots and transaction indexes of all but the first old segment, whose base
+        // offsets are gone.
         let bases = cleaned.old[1..].iter().map(|segment| segment.base_offset());
         let extra = bases.flat_map(|base| {
             producer_snapshot::files(&self.dir, base).into_iter().chain([segment::path(&self.dir, base, TXN_INDEX)])
@@ -245,8 +247,8 @@ impl Log {
         aborted.retain(|txn| (base..end).contains(&txn.last_offset));
         let is_indexed = !aborted.is_empty();
         aborted.retain(|txn| !emptied.contains(&txn.last_offset));
-        // The index must be complete before the segment is in place. Otherwise a crash in between would bring back
-        // the aborted records after the end of this run.
+        // Write the merged transaction index before swapping in the segment. Otherwise, a crash in between would expose
+        // the aborted records beyond the range that this run cleaned.
         if is_indexed {
             transaction_index::replace(&self.file_cache, &self.dir, base, &aborted)?;
         }
@@ -275,8 +277,8 @@ impl Log {
         Ok(segment)
     }
 
-    /// Removes the producer snapshots up to a marker that is about to be removed. A transaction that is open in such a
-    /// snapshot would stay open if the state were restored from it.
+    /// Removes the producer snapshots at or before a transaction marker that is about to be removed. If the producer
+    /// state were restored from such a snapshot, a transaction that the marker ended could stay open forever.
     fn remove_snapshots_through(&self, marker: Option<Offset>) -> Result<(), StorageError> {
         let (Some(marker), fs) = (marker, self.file_cache.fs().as_ref()) else { return Ok(()) };
         let files = fs.list(&self.dir).map_err(StorageError::io("listing", &self.dir))?;
@@ -288,15 +290,15 @@ impl Log {
         Ok(())
     }
 
-    /// Records that the log is compacted up to `to`. This offset goes into `cleaner-offset-checkpoint`.
+    /// Records that the log is compacted up to `to`. This offset is saved in `cleaner-offset-checkpoint`.
     pub fn compacted(&mut self, to: Offset) {
         self.cleaned_to = self.cleaned_to.max(to.min(self.log_end));
     }
 
-    /// Compacts the log if it is due, with all steps at once. The key map takes up to `max_map_bytes` bytes.
+    /// Runs all phases of compaction, if it is due. The key map uses up to `max_map_bytes` of memory.
     ///
     /// # Errors
-    /// As [`SegmentRewriter::next`] and [`Log::install`].
+    /// Same as [`SegmentRewriter::next`] and [`Log::install`].
     pub fn compact(
         &mut self,
         now: Timestamp,

@@ -1,7 +1,7 @@
 //! The part of a topic's configuration that a log uses.
 //!
-//! It is a plain value. The layer that resolves the topic's configuration creates it, and replaces it as a whole when
-//! the configuration changes. Names and defaults are those of Kafka's topic keys.
+//! [`LogConfig`] is a plain value. The layer that resolves topic configuration builds it, and replaces it whenever the
+//! configuration changes. Names and defaults match Kafka's topic config keys.
 
 use strandline_common::ids::Timestamp;
 use strandline_record::{Compression, TimestampType};
@@ -17,18 +17,18 @@ pub struct LogConfig {
     pub segment_jitter_ms: i64,
     /// `segment.index.bytes`: a segment is closed when its offset or time index is this large.
     pub segment_index_bytes: usize,
-    /// `index.interval.bytes`: how many bytes of log there are between two index entries.
+    /// `index.interval.bytes`: the number of log bytes between index entries.
     pub index_interval_bytes: usize,
-    /// `retention.bytes`: old segments are deleted while the log is larger. `None`: no limit.
+    /// `retention.bytes`: old segments are deleted while the log exceeds this size. `None` means no limit.
     pub retention_bytes: Option<u64>,
-    /// `retention.ms`: segments whose newest record is older are deleted. `None`: no limit.
+    /// `retention.ms`: a segment is deleted when its newest record is older than this. `None` means no limit.
     pub retention_ms: Option<i64>,
     /// `max.message.bytes`: the size limit of a batch.
     pub max_message_bytes: usize,
-    /// `cleanup.policy` contains `delete`: retention applies.
+    /// Whether `cleanup.policy` contains `delete`, which enables retention.
     pub delete: bool,
-    /// `cleanup.policy` contains `compact`: the last record of each key is kept, and a record without a key is
-    /// rejected.
+    /// Whether `cleanup.policy` contains `compact`, which keeps the latest record for each key and rejects records
+    /// without a key.
     pub compact: bool,
     /// `min.cleanable.dirty.ratio`: how much of the log must be uncompacted before it is compacted.
     pub min_cleanable_dirty_ratio: f64,
@@ -36,47 +36,49 @@ pub struct LogConfig {
     pub delete_retention_ms: i64,
     /// `min.compaction.lag.ms`: records younger than this are not compacted.
     pub min_compaction_lag_ms: i64,
-    /// `max.compaction.lag.ms`: a log with an uncompacted record older than this is compacted whatever its ratio.
+    /// `max.compaction.lag.ms`: a log with an uncompacted record older than this is compacted regardless of its dirty
+    /// ratio.
     pub max_compaction_lag_ms: i64,
-    /// `message.timestamp.type`: whether a record has the producer's timestamp or the append time.
+    /// `message.timestamp.type`: whether records carry the producer's timestamp or the log append time.
     pub timestamp_type: TimestampType,
     /// `message.timestamp.before.max.ms`: how far in the past a producer's timestamp may be.
     pub timestamp_before_max_ms: i64,
-    /// `message.timestamp.after.max.ms`: how far in the future.
+    /// `message.timestamp.after.max.ms`: how far in the future a producer's timestamp may be.
     pub timestamp_after_max_ms: i64,
-    /// `compression.type`, with its level. `None` is `producer`: batches keep their compression.
+    /// `compression.type` and its level. `None` means `producer`: batches keep their original compression.
     pub compression: Option<Compression>,
     /// `flush.messages`: the log is synced after this many appended records.
     pub flush_messages: i64,
-    /// `flush.ms`: the log is synced when the last sync is longer ago than this.
+    /// `flush.ms`: the log is fsynced when this much time has passed since the last fsync.
     pub flush_ms: i64,
     /// `file.delete.delay.ms`: how long the files of a removed segment are kept as `.deleted`.
     pub file_delete_delay_ms: i64,
-    /// `remote.storage.enable`: closed segments are copied to the object store. `None`: they are not.
+    /// Set if `remote.storage.enable` is on, in which case closed segments are uploaded to the object store.
     pub tiered: Option<TieringConfig>,
-    /// The cluster id in `mirror.source`, until `mirror.state` is `stopped`: only a mirror may append.
+    /// The cluster id from `mirror.source`, unless `mirror.state` is `stopped`. While set, only a mirror may append.
     pub mirror_of: Option<String>,
-    /// Whether `mirror.state` is `stopping`: not even a mirror may append.
+    /// Whether `mirror.state` is `stopping`, in which case mirrored appends are rejected too.
     pub is_mirror_stopping: bool,
     /// `producer.id.expiration.ms` (a broker key): how long the state of an inactive producer is kept.
     pub producer_id_expiration_ms: i64,
 }
 
-/// The configuration of a log whose remote segments are in the object store. `retention.*` then applies to both parts.
+/// Tiered storage settings. For a tiered log, `retention.*` applies to the local and remote segments combined.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct TieringConfig {
-    /// `local.retention.bytes`: copied segments are deleted from this disk while the local part is larger. `None`: no
-    /// limit.
+    /// `local.retention.bytes`: uploaded segments are deleted locally while the local log exceeds this size. `None`
+    /// means no limit.
     pub local_bytes: Option<u64>,
-    /// `local.retention.ms`: copied segments whose newest record is older are deleted from this disk. `None`: no limit.
+    /// `local.retention.ms`: an uploaded segment is deleted locally when its newest record is older than this. `None`
+    /// means no limit.
     pub local_ms: Option<i64>,
-    /// `remote.copy.lag.bytes`: a segment is copied when there is this much newer data. `None`: as late as
-    /// `local_bytes` allows.
+    /// `remote.copy.lag.bytes`: a segment is uploaded once this many newer bytes follow it. `None` delays the upload as
+    /// long as `local_bytes` allows.
     pub copy_lag_bytes: Option<u64>,
-    /// `remote.copy.lag.ms`: a segment is copied when its newest record is this old. `None`: as late as `local_ms`
-    /// allows.
+    /// `remote.copy.lag.ms`: a segment is uploaded once its newest record is this old. `None` delays the upload as long
+    /// as `local_ms` allows.
     pub copy_lag_ms: Option<i64>,
-    /// `remote.log.copy.disable`: no more segments are copied.
+    /// `remote.log.copy.disable`: stops further uploads.
     pub copy_disabled: bool,
 }
 
@@ -121,7 +123,7 @@ impl LogConfig {
         if self.compact { self.segment_ms.min(self.max_compaction_lag_ms) } else { self.segment_ms }
     }
 
-    /// Returns the limits for the part of the log on this disk: its size in bytes, and the age of its records.
+    /// Returns the size and age limits for local segments.
     pub(crate) fn local_retention(&self) -> (Option<u64>, Option<i64>) {
         match &self.tiered {
             Some(tiering) => (tiering.local_bytes, tiering.local_ms),
@@ -129,7 +131,7 @@ impl LogConfig {
         }
     }
 
-    /// The maximum size of a segment's file, and so the length of its map.
+    /// The length of a segment's memory map, which is the maximum size of its file.
     pub(crate) fn map_len(&self) -> u64 {
         self.segment_bytes.clamp(1, i32::MAX as u64)
     }

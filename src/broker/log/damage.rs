@@ -1,7 +1,7 @@
-//! Damage: a range of offsets whose records are corrupt or missing on this disk.
+//! Tracks damage: offset ranges whose records are corrupt or missing on this disk.
 //!
-//! A damaged log stays usable. It accepts appends and serves every other offset, but is neither compacted nor uploaded.
-//! Damage ceases to count once the log start offset has passed it.
+//! A damaged log stays usable. It accepts appends and serves all undamaged offsets, but is neither compacted nor
+//! uploaded. Damage is ignored once the log start offset has passed it.
 
 use std::io;
 use std::ops::Range;
@@ -21,9 +21,9 @@ pub struct CorruptSegmentRange {
     pub path: PathBuf,
     /// The damaged part of the file.
     pub bytes: Range<u64>,
-    /// The offsets that were stored there. Reading can resume at their end.
+    /// The offsets stored in the damaged bytes. Reading can resume at the end of this range.
     pub offsets: Range<Offset>,
-    /// What is wrong.
+    /// A description of the corruption.
     pub reason: String,
     /// Whether the whole file is missing.
     pub is_missing: bool,
@@ -42,7 +42,7 @@ impl CorruptSegmentRange {
         )
     }
 
-    /// Returns the damage that caused an error, if it has been located.
+    /// Returns the corrupt range that an I/O error carries, if any.
     pub(crate) fn of(error: &io::Error) -> Option<&CorruptSegmentRange> {
         error.get_ref()?.downcast_ref().map(|SegmentCorruptionError(damage)| damage)
     }
@@ -82,8 +82,8 @@ impl Log {
         self.file_cache.integrity().has_found_damage().then(|| self.reader().damage().into_iter().next())?
     }
 
-    /// Treats missing oldest segments as if retention had deleted them, if the cleanup policy allows deletion. Returns the
-    /// damage that was given up.
+    /// Treats missing leading segments as if retention had deleted them, provided that the cleanup policy allows
+    /// deletion. Returns the discarded range.
     ///
     /// # Errors
     /// File system errors.

@@ -1,7 +1,8 @@
 //! Protects the fields of a batch that its CRC does not cover: the base offset and the leader epoch.
 //!
-//! A [`BatchHeadersDigest`] summarizes the headers of a segment as they were written. Leader epochs, and the offsets of a segment
-//! without gaps, can be checked batch by batch. Offsets between gaps can only be checked for the whole segment, by its hash.
+//! A [`BatchHeadersDigest`] summarizes a segment's batch headers as they were written. Leader epochs can be verified
+//! batch by batch, and so can offsets if the segment has no gaps. Otherwise, offsets can only be verified by hashing
+//! the whole segment.
 
 use std::sync::Arc;
 
@@ -24,7 +25,7 @@ pub(crate) struct BatchHeadersDigest {
     /// Whether offsets are skipped, as in a compacted or mirrored log.
     pub(crate) has_gaps: bool,
     pub(crate) max_timestamp: Timestamp,
-    /// The offsets at which the leader epoch changes, each with the new epoch.
+    /// The start offset and leader epoch of each run of batches with the same epoch.
     pub(crate) epochs: Arc<Vec<(Offset, LeaderEpoch)>>,
 }
 
@@ -57,14 +58,14 @@ impl BatchHeadersDigest {
     }
 }
 
-/// What a segment must contain.
+/// The expected offset range, size and header digest of a segment.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct ExpectedSegmentContents {
     pub(crate) base_offset: Offset,
-    /// An exclusive upper bound of its offsets.
+    /// The exclusive upper bound of the segment's offsets.
     pub(crate) end_offset: Offset,
     pub(crate) size: u64,
-    /// `None` for a segment that another program wrote, until it has been scrubbed.
+    /// `None` for a segment written by other software, until the segment has been scrubbed.
     pub(crate) digest: Option<BatchHeadersDigest>,
 }
 
@@ -119,7 +120,8 @@ impl ExpectedSegmentContents {
     }
 }
 
-/// Rejects a batch that has jumped ahead of its successor.
+/// Rejects a batch that follows a gap and ends at or after the next batch's base offset, which indicates a corrupt base
+/// offset.
 pub(crate) fn check_gap(batch: &Batch<'_>, expected_offset: Offset, following: Option<Offset>) -> Result<(), String> {
     let first = batch.base_offset();
     match following {

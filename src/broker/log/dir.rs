@@ -1,10 +1,10 @@
-//! A log dir: the folder that contains a broker's partitions.
+//! A log directory, which contains a broker's partitions.
 //!
 //! ```text
 //! root/
-//!   .lock                                  locked while a broker runs; its text names the process
-//!   meta.properties                        the cluster and the broker that it belongs to
-//!   .kafka_cleanshutdown                   {"version":0,"brokerEpoch":5}: the last broker closed all logs
+//!   .lock                                  locked while a broker runs; contains the process id
+//!   meta.properties                        the cluster id and node id
+//!   .kafka_cleanshutdown                   {"version":0,"brokerEpoch":5}: the previous broker shut down cleanly
 //!   *-offset-checkpoint                    an offset for each partition
 //!   flights-0/                             a partition
 //!   flights-1.3f2a...-delete/              a partition that is being deleted
@@ -12,10 +12,11 @@
 //!   flights-3.3f2a...-stray/               a replica that was set aside; ignored
 //!   sales-2024/  notes.txt                 the user's files, which are never touched (`ownership.rs`)
 //! ```
-//! Opening a log dir locks it, reads the small files and lists the partitions. A log is opened on request.
+//! Opening a log directory locks it, reads the metadata files and lists the partitions. Individual logs are opened on
+//! demand.
 //!
-//! Crash: the clean-shutdown file is removed, and the removal synced, before any log is opened. It is written after the
-//! last log was closed and the checkpoints synced. So it exists only if all logs are complete.
+//! Crash: the clean-shutdown file is durably removed before any log is opened. It is written only after the last log is
+//! closed and the checkpoints are fsynced, so its presence means that all logs are complete.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -43,10 +44,10 @@ use super::segment_checkpoint::SegmentCheckpoint;
 pub const CLEAN_SHUTDOWN: &str = ".kafka_cleanshutdown";
 /// The lock file's name.
 pub const LOCK: &str = ".lock";
-/// The subdirectory that contains the object store of an embedded cluster that has no other one.
+/// The subdirectory that serves as an embedded cluster's object store when no other store is configured.
 pub const WAREHOUSE: &str = "warehouse";
 
-/// A log dir that this broker has locked.
+/// A log directory that this broker has locked.
 #[derive(Debug)]
 pub struct LogDir {
     root: PathBuf,
@@ -62,7 +63,7 @@ pub struct LogDir {
     notes: Vec<String>,
 }
 
-/// A partition's folder that is being deleted.
+/// A partition directory that is awaiting deletion.
 #[derive(Debug)]
 #[must_use = "the directory stays until it is deleted"]
 pub struct LogPendingDeletion {
@@ -75,7 +76,7 @@ impl LogPendingDeletion {
     /// Removes the log's files and their directory.
     ///
     /// # Errors
-    /// Remaining files are removed when the log dir is opened next.
+    /// File system errors. Any remaining files are removed when the log directory is next opened.
     pub fn delete(&self) -> Result<(), StorageError> {
         self.segments.iter().for_each(|segment| segment.mark_removed());
         ownership::remove_log(self.file_cache.fs().as_ref(), &self.dir).map_err(StorageError::io("removing", &self.dir))
@@ -83,8 +84,8 @@ impl LogPendingDeletion {
 }
 
 impl LogDir {
-    /// Opens and locks the log dir `root`, and creates it if it is missing. Removes the folders of partitions that were being
-    /// deleted. `holder` is the process id; another broker that finds the log dir locked reports it.
+    /// Opens and locks the log directory `root`, creating it if necessary, and finishes any pending partition
+    /// deletions. `holder` is this process's id, which other brokers report when they find the directory locked.
     ///
     /// # Errors
     /// [`StorageError::Locked`] if another broker has locked it, and file system errors.
@@ -99,7 +100,7 @@ impl LogDir {
             }
             lock => lock.map_err(StorageError::io("locking", &path))?,
         };
-        // This comes before the first write, because the disk may be full of them.
+        // Finish pending deletions before the first write, because the deleted partitions may have filled the disk.
         for entry in fs.list(root).map_err(StorageError::io("listing", root))? {
             let path = root.join(&entry.name);
             if has_suffix(&entry, LogDirSuffix::Delete) && !is_foreign(fs.as_ref(), &path)? {
@@ -137,7 +138,7 @@ impl LogDir {
         let text = read_file(self.fs(), &path, 4096).map_err(StorageError::io("reading", &path))?;
         let Some(text) = text else { return Ok(()) };
         self.clean = true;
-        // Kafka wrote an empty file once.
+        // Older Kafka versions wrote an empty file.
         let content = serde_json::from_slice::<serde_json::Value>(&text).ok();
         self.previous_broker_epoch = content.and_then(|content| content.get("brokerEpoch")?.as_i64());
         remove_if_exists(self.fs(), &path).map_err(StorageError::io("removing", &path))?;
@@ -154,51 +155,51 @@ impl LogDir {
         }
     }
 
-    /// The folder.
+    /// The path of the log directory.
     pub fn root(&self) -> &Path {
         &self.root
     }
 
-    /// The pool of open files.
+    /// The cache of open files.
     pub fn file_cache(&self) -> &FileCache {
         &self.file_cache
     }
 
-    /// How the volume treats the names of folders.
+    /// The volume's rules for comparing directory names.
     pub fn name_rules(&self) -> FileNameRules {
         self.name_rules
     }
 
-    /// Returns whether its files are in an object store ([`RemoteFs`](super::fs::RemoteFs)).
+    /// Returns whether the directory's files are in an object store ([`RemoteFs`](super::fs::RemoteFs)).
     pub fn is_remote(&self) -> bool {
         self.fs().remote().is_some()
     }
 
-    /// Returns whether the last broker closed all logs.
+    /// Returns whether the previous broker shut down cleanly.
     pub fn was_clean(&self) -> bool {
         self.clean
     }
 
-    /// The epoch of the last broker, if it closed the log dir cleanly.
+    /// The previous broker's epoch, if that broker shut down cleanly.
     pub fn previous_broker_epoch(&self) -> Option<i64> {
         self.previous_broker_epoch
     }
 
-    /// Returns what was found damaged and repaired, in sentences. Each is returned once.
+    /// Drains the messages that describe the corruption found and repaired so far.
     pub fn take_notes(&mut self) -> Vec<String> {
         std::mem::take(&mut self.notes)
     }
 
-    /// The high watermarks that the last broker saved.
+    /// The high watermarks that the previous broker checkpointed.
     pub fn high_watermarks(&self) -> &CheckpointOffsets {
         &self.high_watermarks
     }
 
-    /// Checks that the log dir belongs to this broker: reads `meta.properties`, or writes it if it is missing. Without
-    /// a `cluster_id`, the existing one is used, or a new one is generated.
+    /// Checks that the log directory belongs to this broker by reading `meta.properties`, or creates that file if it is
+    /// missing. If `cluster_id` is `None`, uses the stored id or generates a new one.
     ///
     /// # Errors
-    /// [`StorageError::Foreign`] if the log dir belongs to another cluster or node.
+    /// [`StorageError::Foreign`] if the log directory belongs to another cluster or node.
     pub fn claim(&self, cluster_id: Option<&str>, node_id: NodeId) -> Result<MetaProperties, StorageError> {
         let Some(meta) = MetaProperties::read(self.fs(), &self.root)? else {
             let cluster_id = cluster_id.map_or_else(|| Uuid::random().to_string(), str::to_owned);
@@ -218,7 +219,7 @@ impl LogDir {
         Ok(meta)
     }
 
-    /// Returns the partitions that have a log, in order.
+    /// Returns the partitions that have a log, sorted.
     ///
     /// # Errors
     /// File system errors.
@@ -244,7 +245,7 @@ impl LogDir {
         Ok(partitions)
     }
 
-    /// Returns the logs that were set aside.
+    /// Returns the paths of stray logs, which are renamed with a `-stray` suffix and otherwise ignored.
     ///
     /// # Errors
     /// File system errors.
@@ -258,19 +259,19 @@ impl LogDir {
     /// Deletes a log that is not open.
     ///
     /// # Errors
-    /// Remaining files are removed when the log dir is opened next.
+    /// File system errors. Any remaining files are removed when the log directory is next opened.
     pub fn remove_folder(&self, path: &Path) -> Result<(), StorageError> {
         let deleted = self.root.join(format!("deleted-0.{:032x}-delete", u128::from_be_bytes(Uuid::random().0)));
         ownership::move_log(self.fs(), path, &deleted).map_err(StorageError::io("renaming", path))?;
         ownership::remove_log(self.fs(), &deleted).map_err(StorageError::io("removing", &deleted))
     }
 
-    /// Returns the path of a partition's folder.
+    /// Returns the path of a partition's directory.
     pub fn path_of(&self, partition: &TopicPartition) -> PathBuf {
         self.root.join(partition.to_string())
     }
 
-    /// Returns whether a partition's folder contains a segment besides the active one.
+    /// Returns whether a partition's directory contains any segment besides the active one.
     ///
     /// # Errors
     /// File system errors.
@@ -280,7 +281,7 @@ impl LogDir {
         Ok(entries.iter().filter_map(|entry| segment_base(&entry.name)).nth(1).is_some())
     }
 
-    /// Returns whether a partition's folder contains a segment with records.
+    /// Returns whether a partition's directory contains a non-empty segment.
     ///
     /// # Errors
     /// File system errors.
@@ -298,14 +299,14 @@ impl LogDir {
         Ok(false)
     }
 
-    /// Returns how the end of a cleanly closed log differs from its checkpoints; `None` if it does not. Reads only the
-    /// end of the last segment, and changes no file.
+    /// Checks whether a cleanly closed log has lost its tail, by comparing its end offset with the checkpoints. Returns
+    /// a description of the mismatch, if any. Reads only the end of the last segment and modifies no files.
     ///
     /// # Errors
     /// File system errors.
     pub fn lost_end(&self, partition: &TopicPartition) -> Result<Option<String>, StorageError> {
         let saved = |offsets: &CheckpointOffsets| offsets.get(partition).copied().unwrap_or(0);
-        // A follower's high watermark may lag. The recovery point of a closed log is its end.
+        // A follower's high watermark may lag, but the recovery point of a closed log equals its end offset.
         let expected = saved(&self.high_watermarks).max(saved(&self.recovery_points));
         if expected <= 0 {
             return Ok(None);
@@ -332,7 +333,8 @@ impl LogDir {
         }
     }
 
-    /// Returns the topic id in a partition's folder. `partition.metadata` has no checksum, so the manifest overrides it.
+    /// Returns the topic id stored in a partition's directory. `partition.metadata` has no checksum, so the manifest
+    /// takes precedence.
     ///
     /// # Errors
     /// File system errors.
@@ -343,10 +345,10 @@ impl LogDir {
         Ok(Some(if manifest.is_empty() { topic_id } else { manifest.topic_id }))
     }
 
-    /// Opens a partition's log as the last broker left it, or creates it.
+    /// Opens a partition's existing log, or creates a new one.
     ///
     /// # Errors
-    /// As [`Log::open`].
+    /// Same as [`Log::open`].
     pub fn open_log(
         &self,
         partition: TopicPartition,
@@ -356,10 +358,10 @@ impl LogDir {
         Log::open(self.options(partition, config, now))
     }
 
-    /// As [`LogDir::open_log`], for a log in another folder than that of its name.
+    /// Like [`LogDir::open_log`], but opens the log in `dir` instead of the partition's usual directory.
     ///
     /// # Errors
-    /// As [`Log::open`].
+    /// Same as [`Log::open`].
     pub fn open_log_in(
         &self,
         dir: PathBuf,
@@ -370,11 +372,11 @@ impl LogDir {
         Log::open(LogOptions { dir, ..self.options(partition, config, now) })
     }
 
-    /// As [`LogDir::open_log`], but scans the last segment even after a clean shutdown, and truncates it at the first
-    /// damaged batch.
+    /// Like [`LogDir::open_log`], but scans the last segment even after a clean shutdown, and truncates it at the first
+    /// corrupt batch.
     ///
     /// # Errors
-    /// As [`Log::open`].
+    /// Same as [`Log::open`].
     pub fn recover_log(
         &self,
         partition: TopicPartition,
@@ -400,11 +402,12 @@ impl LogDir {
         }
     }
 
-    /// Creates the log of a new partition. Nothing is synced: if it is lost, it is created again from the cluster
+    /// Creates the log for a new partition. Nothing is fsynced, because a lost log is recreated from the cluster
     /// metadata.
     ///
     /// # Errors
-    /// As [`Log::open`], and [`StorageError::Foreign`] if the user has a file or directory with the partition's name.
+    /// Same as [`Log::open`], plus [`StorageError::Foreign`] if the user has a file or directory with the partition's
+    /// name.
     pub fn create_log(
         &self,
         partition: TopicPartition,
@@ -429,14 +432,14 @@ impl LogDir {
         Ok(log)
     }
 
-    /// Deletes a log: renames its folder to mark it as deleted. Existing readers can finish.
+    /// Marks a log as deleted by renaming its directory. Existing readers can finish.
     ///
     /// # Errors
-    /// As [`Log::rename_dir`].
+    /// Same as [`Log::rename_dir`].
     pub fn delete_log(&self, log: &mut Log) -> Result<LogPendingDeletion, StorageError> {
         let unique = format!("{:032x}", u128::from_be_bytes(Uuid::random().0));
         let mut name = format!("{}.{unique}-delete", log.partition());
-        // A folder's name has at most 255 bytes. The end of the name is the part that matters.
+        // Directory names are limited to 255 bytes. Keep the end of the name, which holds the unique id and the suffix.
         let excess = name.len().saturating_sub(255);
         name.drain(..excess);
         let dir = self.root.join(name);
@@ -446,10 +449,10 @@ impl LogDir {
         Ok(LogPendingDeletion { dir, file_cache: self.file_cache.clone(), segments })
     }
 
-    /// Ends an open log and renames its folder to `to`, where it stays.
+    /// Closes an open log and moves its directory to `to` without deleting it.
     ///
     /// # Errors
-    /// As [`Log::rename_dir`].
+    /// Same as [`Log::rename_dir`].
     pub fn move_log(&self, log: &mut Log, to: PathBuf) -> Result<(), StorageError> {
         match log.rename_dir(to) {
             // The directory has been deleted from under the broker.
@@ -460,19 +463,19 @@ impl LogDir {
         Ok(())
     }
 
-    /// Syncs everything that was written into the log dir, with one call for any number of logs.
-    /// [`Log::close_unsynced`] requires this call.
+    /// Syncs all writes in the log directory with a single call, regardless of the number of logs. Must be called after
+    /// [`Log::close_unsynced`].
     ///
     /// # Errors
-    /// If it fails, some of the data may be lost.
+    /// On failure, some of the data may be lost.
     pub fn sync(&self) -> Result<(), StorageError> {
         self.lock.sync_volume().map_err(|source| StorageError::SyncFailed { path: self.root.clone(), source })
     }
 
-    /// Replaces one of the checkpoints ([`checkpoint::RECOVERY_POINT`] and the others) and syncs it.
+    /// Replaces and fsyncs the checkpoint `name`, such as [`checkpoint::RECOVERY_POINT`].
     ///
     /// # Errors
-    /// If it fails, the old checkpoint is kept.
+    /// On failure, the old checkpoint is kept.
     pub fn write_checkpoint(&self, name: &str, offsets: &CheckpointOffsets) -> Result<(), StorageError> {
         checkpoint::write(self.fs(), &self.root, name, offsets)
     }
@@ -480,7 +483,7 @@ impl LogDir {
     /// Records that all logs were closed and the checkpoints written. This is the last step of a broker's shutdown.
     ///
     /// # Errors
-    /// If it fails, the next start scans the logs.
+    /// On failure, the logs are scanned at the next startup.
     pub fn mark_clean(&self, broker_epoch: i64) -> Result<(), StorageError> {
         let path = self.root.join(CLEAN_SHUTDOWN);
         let text = format!("{{\"version\":0,\"brokerEpoch\":{broker_epoch}}}");
@@ -488,8 +491,8 @@ impl LogDir {
     }
 }
 
-/// Creates the log dir if it is missing, and syncs its name. Otherwise a crash could lose it with all synced files in
-/// it.
+/// Creates the log directory if it is missing, and fsyncs the parent of each new directory. Otherwise, a crash could
+/// lose the directory along with the fsynced files inside it.
 pub fn make_root(fs: &dyn FileSystem, root: &Path) -> io::Result<()> {
     let mut missing = Vec::new();
     for dir in root.ancestors().filter(|dir| !dir.as_os_str().is_empty()) {
@@ -513,7 +516,7 @@ fn is_foreign(fs: &dyn FileSystem, dir: &Path) -> Result<bool, StorageError> {
     Ok(ownership::inspect(fs, dir).map_err(StorageError::io("reading", dir))? == LogDirContents::Foreign)
 }
 
-/// Returns the partitions that have a log among these entries of `root`, in order.
+/// Returns the sorted partitions that have a log, given the directory entries of `root`.
 pub(super) fn find_partitions(
     fs: &dyn FileSystem,
     root: &Path,
@@ -565,7 +568,7 @@ mod tests {
         fs.create_dir_all(Path::new("/var")).unwrap();
         let dir = LogDir::open(FileCache::new(Arc::new(fs.clone()), 64), Path::new("/var/lib/data"), "1").unwrap();
         let meta = dir.claim(None, 1).unwrap();
-        // Only the synced names of each folder are kept.
+        // Simulate a crash that loses all unsynced directory entries.
         let image: SharedFs = Arc::new(fs.crash(fs.operations(), &mut |_| 0));
         assert!(image.stat(Path::new("/var/lib")).unwrap().is_none(), "/var itself was never synced");
         fs.sync_dir(Path::new("/")).unwrap();

@@ -1,17 +1,18 @@
-//! The free space of a log dir, and the reserve that keeps a node working when its disk is full.
+//! Tracks the free space of a log directory, and the reserve that keeps a node running when its disk is full.
 //!
 //! ```text
-//! free space            what may be written
-//! above the reserve     everything
-//! up to the reserve     the disk is full: no records of producers. It has room again at 1.25 times the reserve
-//! up to half of it      no records at all, and no copies of segments: only metadata, internal topics and small files
+//! free space               allowed writes
+//! above the reserve        everything
+//! up to the reserve        no produced records: the disk is full until free space exceeds 1.25 times the reserve
+//! up to half the reserve   only metadata, internal topics and small files: no user records or segment copies
 //! ```
-//! Followers may use the upper half, so that they can copy what their leaders have already appended.
+//! Followers may use the upper half of the reserve, so that they can replicate what their leaders have already
+//! appended.
 //!
-//! Other programs take no notice of the reserve. So a part of it is a file, which counts as free space. If a write that may
-//! use the whole reserve finds no space, the file is halved, and the write is repeated.
+//! Other processes do not respect the reserve, so part of it is held in a placeholder file that counts as free space.
+//! If a write that may use the whole reserve runs out of space, the file is halved and the write is retried.
 //!
-//! Crash: the file has no content that matters, and any length is valid.
+//! Crash: the reserve file's contents are irrelevant, and any length is valid.
 
 use std::io::{self, IoSlice};
 use std::path::{Path, PathBuf};
@@ -21,58 +22,58 @@ use parking_lot::Mutex;
 
 use super::fs::{OpenMode, SharedFs};
 
-/// The name of the file that holds a part of the reserve.
+/// The name of the placeholder file that holds part of the reserve.
 pub const RESERVE_FILE: &str = ".disk-reserve";
-/// The largest size of that file.
+/// The maximum size of the reserve file.
 const MAX_RESERVE_FILE_BYTES: u64 = 4 << 20;
-/// The free space is measured again after this many bytes of records at the latest.
+/// The maximum number of record bytes written between two free space measurements.
 const MAX_UNMEASURED: u64 = 8 << 20;
-/// A default reserve is at most this part of the volume.
+/// The default reserve is capped at the volume's size divided by this value.
 const DEFAULT_RESERVE_DIVISOR: u64 = 16;
-/// The folders of the internal topics begin with these names.
+/// The directory name prefixes of internal topics.
 const INTERNAL_TOPIC_PREFIXES: [&str; 3] = ["__consumer_offsets-", "__transaction_state-", "__share_group_state-"];
 
 /// The configured size of the reserve (`log.dir.reserve.bytes`).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct DiskSpaceReserve {
-    /// The number of bytes.
+    /// The size in bytes.
     pub bytes: u64,
-    /// Whether it is the default, which is less on a small volume.
+    /// Whether the size is the default, in which case it is reduced on small volumes.
     pub is_default: bool,
 }
 
-/// The result of a measurement, in bytes.
+/// A free space measurement, in bytes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct DiskSpaceMeasurement {
-    /// The free space of the volume, with the file of the reserve.
+    /// The volume's free space, including the reserve file.
     pub free: u64,
-    /// The reserve on this volume.
+    /// The effective reserve for this volume.
     pub reserve: u64,
 }
 
-/// The free space of one log dir.
+/// The free space tracker of one log directory.
 #[derive(Debug)]
 pub struct DiskSpace {
     fs: SharedFs,
     root: PathBuf,
-    /// Whether a part of the reserve is a file.
+    /// Whether part of the reserve is held in a file.
     has_file: bool,
-    /// Also locked while the space is measured, or the file is changed.
+    /// This lock also serializes measurements and changes to the reserve file.
     reserve: Mutex<DiskSpaceReserve>,
     measured: Mutex<Option<DiskSpaceMeasurement>>,
     is_full: AtomicBool,
-    /// Whether the file system itself has refused a write since the last call of [`DiskSpace::take_exhaustion`].
+    /// Whether a write has failed for lack of space since the last call to [`DiskSpace::take_exhaustion`].
     was_exhausted: AtomicBool,
     /// How many bytes of records may be written before the next measurement.
     unmeasured: AtomicI64,
 }
 
-/// Returns whether an error means that the volume, or the user's quota of it, is used up.
+/// Returns whether an error means that the volume is full or the user's quota is exceeded.
 pub fn is_out_of_space(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
 }
 
-/// Returns whether a file has the records of users or is a copy of a segment, and so may not use the whole reserve.
+/// Returns whether a file contains user records or a copy of a segment. Such files may use only half of the reserve.
 pub(crate) fn is_bulk(path: &Path) -> bool {
     let name = path.file_name().and_then(|name| name.to_str()).unwrap_or_default();
     let is_metadata =
@@ -84,7 +85,7 @@ pub(crate) fn is_bulk(path: &Path) -> bool {
 }
 
 impl DiskSpace {
-    /// Creates the room of the log dir `root`, which need not exist yet.
+    /// Creates a tracker for the log directory `root`, which does not have to exist yet.
     pub fn new(fs: SharedFs, root: PathBuf, reserve: DiskSpaceReserve, has_file: bool) -> DiskSpace {
         let (measured, is_full, was_exhausted, unmeasured) = Default::default();
         DiskSpace { fs, root, has_file, reserve: Mutex::new(reserve), measured, is_full, was_exhausted, unmeasured }
@@ -95,7 +96,7 @@ impl DiskSpace {
         *self.measured.lock()
     }
 
-    /// Returns the log dir.
+    /// Returns the path of the log directory.
     pub fn root(&self) -> &Path {
         &self.root
     }
@@ -112,7 +113,8 @@ impl DiskSpace {
         self.is_full.load(Ordering::Relaxed)
     }
 
-    /// Returns whether the disk is full. If it was, this measures again, so that writing resumes at once.
+    /// Returns whether the disk is full. While the disk is full, each call measures again, so that writes resume as
+    /// soon as space is freed.
     pub fn is_full(&self) -> bool {
         if self.was_full() {
             self.measure();
@@ -120,12 +122,13 @@ impl DiskSpace {
         self.was_full()
     }
 
-    /// Returns whether the file system has refused a write since the last call.
+    /// Returns whether a write has failed for lack of space since the last call.
     pub fn take_exhaustion(&self) -> bool {
         self.was_exhausted.swap(false, Ordering::Relaxed)
     }
 
-    /// Measures the free space, and decides whether the disk is full. Returns `None` if the file system does not report it.
+    /// Measures the free space and updates whether the disk is full. Returns `None` if the file system does not report
+    /// free space.
     pub fn measure(&self) -> Option<DiskSpaceMeasurement> {
         let configured = self.reserve.lock();
         let held = self.reserve_file_len();
@@ -141,7 +144,8 @@ impl DiskSpace {
         let was_full = self.was_full();
         let limit = reserve.saturating_add(if was_full { reserve / 4 } else { 0 });
         let len = if self.has_file { MAX_RESERVE_FILE_BYTES.min(reserve / 4) } else { 0 };
-        // A quota does not show in the free space. So a full disk must prove that it takes more than the file.
+        // Free space does not reflect quotas, so a full disk only recovers once a trial write of twice the reserve
+        // file's size succeeds.
         let is_full = free <= limit || self.grow_file(held, if was_full { 2 * len } else { len }, len).is_err();
         self.is_full.store(is_full, Ordering::Relaxed);
         *self.measured.lock() = space;
@@ -150,10 +154,10 @@ impl DiskSpace {
         space
     }
 
-    /// Counts bytes that are about to be written to a file for which [`is_bulk`] is true.
+    /// Accounts for `bytes` that are about to be written to a file for which [`is_bulk`] is true.
     ///
     /// # Errors
-    /// They would leave less than half of the reserve.
+    /// Fails if the write would leave less than half of the reserve free.
     pub(crate) fn admit(&self, bytes: u64) -> io::Result<()> {
         if self.unmeasured.fetch_sub(bytes.cast_signed(), Ordering::Relaxed) >= bytes.cast_signed() {
             return Ok(());
@@ -166,8 +170,8 @@ impl DiskSpace {
         Ok(())
     }
 
-    /// Runs an operation that needs space. If it finds none, the disk is full, and with `may_use_reserve` it is repeated as
-    /// long as the file of the reserve can give some.
+    /// Runs an operation that needs space, and marks the disk full if space runs out. With `may_use_reserve`, halves
+    /// the reserve file and retries until the operation succeeds or the file is empty.
     pub(crate) fn provide<T>(&self, may_use_reserve: bool, mut work: impl FnMut() -> io::Result<T>) -> io::Result<T> {
         loop {
             match work() {
@@ -183,28 +187,28 @@ impl DiskSpace {
         }
     }
 
-    /// Returns the length of the file.
+    /// Returns the size of the reserve file.
     fn reserve_file_len(&self) -> u64 {
         self.fs.stat(&self.root.join(RESERVE_FILE)).ok().flatten().map_or(0, |stat| stat.len)
     }
 
-    /// Frees half of the file. Returns whether it had any bytes.
+    /// Halves the reserve file. Returns whether any space was freed.
     fn halve_file(&self) -> bool {
         let _locked = self.reserve.lock();
         let (held, path) = (self.reserve_file_len(), self.root.join(RESERVE_FILE));
         held > 0 && self.fs.open(&path, OpenMode::Create).and_then(|file| file.set_len(held / 2)).is_ok()
     }
 
-    /// Writes the file from its length `reserve_file_len` up to `end`, and leaves `len` bytes of it.
+    /// Extends the reserve file from its current size, `held`, to `end`, and then truncates it to `len`.
     ///
     /// # Errors
-    /// Only a lack of space. Other failures of the disk are noticed by the writes that matter.
+    /// Fails only when out of space. Other disk errors are left for real writes to detect.
     fn grow_file(&self, held: u64, end: u64, len: u64) -> io::Result<()> {
         if held >= end {
             return Ok(());
         }
         let grown = self.fs.open(&self.root.join(RESERVE_FILE), OpenMode::Create).and_then(|file| {
-            // Zeros would take no space on a volume that compresses.
+            // Write incompressible data, because zeros would take no space on a compressed volume.
             let block: Vec<u8> = (0..1u32 << 14).flat_map(|n| crc32c::crc32c(&n.to_le_bytes()).to_le_bytes()).collect();
             let written = (held..end).step_by(block.len()).try_for_each(|at| {
                 let count = usize::try_from(end - at).map_or(block.len(), |left| left.min(block.len()));

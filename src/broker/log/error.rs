@@ -1,4 +1,4 @@
-//! The errors of the log, by operation.
+//! Log errors, with one type for each kind of operation.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -7,13 +7,13 @@ use strandline_common::ids::{Offset, ProducerId, Timestamp};
 
 use super::producer_state::SequenceError;
 
-/// A file's content is inconsistent; the text says how. The text may quote a long line of the file, so only its start
-/// is shown.
+/// Describes why a file's contents are invalid. The message is truncated for display, because it may quote a long line
+/// from the file.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{}", shortened(.0))]
 pub struct FileCorruption(pub String);
 
-/// How many characters of the text are shown.
+/// The maximum number of characters of a message to display.
 const MAX_DISPLAY_CHARS: usize = 300;
 
 fn shortened(text: &str) -> String {
@@ -23,7 +23,7 @@ fn shortened(text: &str) -> String {
     }
 }
 
-/// An error of the disk or of the files on it.
+/// An I/O error, or a problem with the files on disk.
 #[derive(Debug, thiserror::Error)]
 pub enum StorageError {
     /// A call to the file system failed.
@@ -33,119 +33,120 @@ pub enum StorageError {
         what: &'static str,
         /// The file's path.
         path: PathBuf,
-        /// Why it failed.
+        /// The underlying error.
         source: io::Error,
     },
-    /// A sync failed. It is then unknown how much of the file is on the disk.
+    /// An fsync failed, so it is unknown how much of the file is durable.
     #[error("syncing {path}: {source}; data that was written since the last sync may be lost")]
     SyncFailed {
-        /// Which file.
+        /// The file's path.
         path: PathBuf,
-        /// Why it failed.
+        /// The underlying error.
         source: io::Error,
     },
     /// A file's content is invalid.
     #[error("{path}: {damage}")]
     Damaged {
-        /// Which file.
+        /// The file's path.
         path: PathBuf,
-        /// What is wrong with it.
+        /// A description of the corruption.
         damage: FileCorruption,
     },
     /// An earlier write failed and could not be undone. The log can be read, and accepts writes again after it is
     /// reopened.
     #[error("the log in {0} accepts no writes, because an earlier write failed and could not be undone")]
     Failed(PathBuf),
-    /// The log was closed, so a write during the broker's shutdown came too late.
+    /// The log is closed. This happens when a write races with broker shutdown.
     #[error("the log in {0} is closed")]
     Closed(PathBuf),
-    /// Another process has locked the folder.
+    /// Another process has locked the data directory.
     #[error("{path} is in use by process {holder}: only one broker can use a data directory at a time")]
     Locked {
-        /// The folder.
+        /// The data directory.
         path: PathBuf,
-        /// The process, as its lock file names it.
+        /// The process id stored in the lock file.
         holder: String,
     },
-    /// A running broker has locked the folder that was to be read without it.
+    /// The data directory cannot be read directly, because a running broker has locked it.
     #[error(
         "{path} is in use by the broker of process {holder}, which may truncate its files at any moment: read the \
          topics through the broker, or stop it first"
     )]
     InUse {
-        /// The folder.
+        /// The data directory.
         path: PathBuf,
-        /// The broker's process, as far as it is known.
+        /// The broker's process id, if known.
         holder: String,
     },
-    /// The folder is not a data dir.
+    /// The directory is not a data directory.
     #[error("{path} is not a data directory: {text}")]
     NoDataDir {
-        /// The folder.
+        /// The directory's path.
         path: PathBuf,
-        /// Why not.
+        /// The reason that the directory was rejected.
         text: String,
     },
-    /// The folder belongs to another broker or cluster.
+    /// The directory belongs to another broker or cluster.
     #[error("{path}: {text}")]
     Foreign {
-        /// The file that names the owner.
+        /// The file that identifies the owner.
         path: PathBuf,
-        /// What is wrong with it.
+        /// A description of the mismatch.
         text: String,
     },
 }
 
 impl StorageError {
-    /// Returns whether an operation found no space on the disk, and may succeed later.
+    /// Returns whether the operation failed because the disk is full, and so may succeed later.
     pub fn is_out_of_space(&self) -> bool {
         matches!(self, StorageError::Io { source, .. } if super::disk_space::is_out_of_space(source))
     }
 
-    /// An I/O error while trying `what` on `path`.
+    /// Returns a closure for `map_err` that wraps an I/O error with the operation `what` and `path`.
     pub fn io<'a>(what: &'static str, path: &'a Path) -> impl FnOnce(io::Error) -> StorageError + use<'a> {
         move |source| StorageError::Io { what, path: path.to_owned(), source }
     }
 }
 
-/// A record that is rejected. The other records of its batch are valid.
+/// An error for a single record that caused its batch to be rejected.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RecordValidationError {
-    /// The record's index in its request's partition, from 0.
+    /// The record's zero-based index within its batch.
     pub batch_index: i32,
-    /// What is wrong with it.
+    /// The reason that the record is invalid.
     pub message: String,
 }
 
-/// Why batches were not appended; none of them was.
+/// The reason that an append failed. No batches were appended.
 #[derive(Debug, thiserror::Error)]
 pub enum AppendError {
-    /// CORRUPT_MESSAGE: length, CRC or structure are wrong.
+    /// CORRUPT_MESSAGE: the batch has an invalid length, CRC or structure.
     #[error("a corrupt batch: {0}")]
     CorruptMessage(String),
-    /// A batch of another format than magic 2. UNSUPPORTED_FOR_MESSAGE_FORMAT; to Produce, Kafka says INVALID_RECORD.
+    /// UNSUPPORTED_FOR_MESSAGE_FORMAT: the batch's magic byte is not 2. For Produce requests, Kafka returns
+    /// INVALID_RECORD instead.
     #[error("the batch has magic {0}: it must be 2")]
     UnsupportedMagic(i8),
-    /// INVALID_RECORD: whole, but not allowed here.
+    /// INVALID_RECORD: the batch is intact but fails validation.
     #[error("{message}")]
     InvalidRecord {
         /// The invalid records; empty if the batch itself is invalid.
         record_errors: Vec<RecordValidationError>,
-        /// What is wrong.
+        /// The error message.
         message: String,
     },
-    /// INVALID_TIMESTAMP: further from the current time than the topic allows.
+    /// INVALID_TIMESTAMP: a timestamp is further from the current time than the topic allows.
     #[error("{message}")]
     InvalidTimestamp {
         /// The invalid records.
         record_errors: Vec<RecordValidationError>,
-        /// What is wrong.
+        /// The error message.
         message: String,
     },
     /// MESSAGE_TOO_LARGE.
     #[error("the batch has {size} bytes: max.message.bytes allows {limit}")]
     MessageTooLarge {
-        /// Its size.
+        /// The batch's size in bytes.
         size: usize,
         /// The topic's limit.
         limit: usize,
@@ -153,9 +154,9 @@ pub enum AppendError {
     /// RECORD_LIST_TOO_LARGE: all batches of an append must fit into one segment.
     #[error("the batches have {size} bytes: segment.bytes allows {limit}")]
     RecordListTooLarge {
-        /// Their size.
+        /// The total size of the batches in bytes.
         size: usize,
-        /// The size of a segment.
+        /// The maximum segment size.
         limit: u64,
     },
     /// UNSUPPORTED_COMPRESSION_TYPE.
@@ -188,7 +189,7 @@ pub enum AppendError {
     /// TRANSACTION_COORDINATOR_FENCED.
     #[error("{0}")]
     CoordinatorFenced(SequenceError),
-    /// A follower's batch does not begin at the log's end.
+    /// A replicated batch overlaps the end of the log or has an invalid offset range.
     #[error("the batch begins at offset {offset}: it must begin at {expected}, where the log ends")]
     UnexpectedOffset {
         /// The batch's base offset.
@@ -229,12 +230,12 @@ pub enum ReadError {
         /// The log end offset.
         log_end_offset: Offset,
     },
-    /// CORRUPT_MESSAGE: the log itself is damaged there.
+    /// CORRUPT_MESSAGE: the log is corrupt at the requested offset.
     #[error("the log is damaged at offset {offset}: {text}")]
     Corrupt {
         /// An offset near the damage.
         offset: Offset,
-        /// What was found.
+        /// A description of the corruption.
         text: String,
     },
     /// KAFKA_STORAGE_ERROR.
@@ -242,18 +243,18 @@ pub enum ReadError {
     Storage(#[from] StorageError),
 }
 
-/// What opening a log scanned, repaired and dropped. The caller logs it.
+/// A summary of what recovery scanned, repaired and dropped while opening a log, for the caller to log.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct RecoveryReport {
     /// How many segments were scanned.
     pub segments_scanned: usize,
     /// How many bytes of log were scanned.
     pub bytes_scanned: u64,
-    /// Where the log was truncated, if it was.
+    /// The offset at which the log was truncated, if any.
     pub truncated_at: Option<Offset>,
     /// How many bytes were dropped.
     pub dropped_bytes: u64,
-    /// What else was repaired, and why bytes were dropped, in sentences.
+    /// Messages that describe other repairs and explain why bytes were dropped.
     pub notes: Vec<String>,
 }
 

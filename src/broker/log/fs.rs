@@ -1,19 +1,19 @@
-//! The file system: the log accesses the disk only through this module.
+//! The file system abstraction. All of the log's disk access goes through this module.
 //!
-//! [`FileSystem`] and [`File`] define the operations that the log needs, one call for each batch. They are implemented
-//! by the machine's file system ([`RealFs`]), by a simulated disk that loses unsynced data, tears writes and fails on
-//! purpose (`memory::MemoryFs`, only in tests), and by wrappers that inject faults ([`faulty`]) or report failures ([`watched`]).
-//! [`pinned`] detects that a data directory has moved.
-//! On Windows, [`windows`] wraps the machine's file system; [`strict`] imitates that one for tests.
-//! All calls block, so async code must call them from a thread of its own.
+//! [`FileSystem`] and [`File`] define the operations that the log needs, at a granularity of one call per batch. They
+//! are implemented by the local file system ([`RealFs`]), by a simulated disk for tests that loses unsynced data, tears
+//! writes and injects errors (`memory::MemoryFs`), and by wrappers that inject faults ([`faulty`]), report failures
+//! ([`watched`]) or detect a moved data directory ([`pinned`]). On Windows, [`windows`] wraps the local file system,
+//! and [`strict`] emulates Windows semantics for tests. All calls block, so async code must make them from a separate
+//! thread.
 //!
-//! What a crash preserves, and so what callers may rely on:
-//! - The bytes of a file are durable after [`File::sync`] has returned. Until then, any prefix of the writes may be on the
-//!   disk, and the last one may be torn or zeroed.
-//! - Names (a new file, a rename, a removal) are durable after [`FileSystem::sync_dir`] of their directory has returned.
-//!   Until then they are applied in order, and the last ones may be missing.
+//! Callers may rely on these crash guarantees:
+//! - A file's contents are durable once [`File::sync`] returns. Until then, any prefix of the writes may be on disk,
+//!   and the last write may be torn or zeroed.
+//! - Directory changes (creations, renames and removals) are durable once [`FileSystem::sync_dir`] returns for that
+//!   directory. Until then, they are applied in order, and the most recent changes may be lost.
 //!
-//! It handles paths and bytes and does not know about segments.
+//! This module deals only in paths and bytes, and is independent of the segment format.
 
 mod copying_map;
 pub mod faulty;
@@ -60,7 +60,7 @@ pub enum OpenMode {
     Fresh,
 }
 
-/// One name in a directory.
+/// A directory entry.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct DirEntry {
     /// The name without its directory. Names that are not UTF-8 are omitted, because the log never uses them.
@@ -78,22 +78,23 @@ pub struct FileStat {
     pub len: u64,
     /// When it was last written.
     pub modified: Timestamp,
-    /// Whether the file has another name too ([`FileSystem::link`]), so that writing to it would change both.
+    /// Whether the file has another hard link ([`FileSystem::link`]), so that a write would be visible through both
+    /// names.
     pub is_linked: bool,
-    /// The volume and the number of the file on it. Two names with the same id are the same file.
+    /// The device and inode numbers. Two paths with the same id refer to the same file.
     pub id: (u64, u64),
 }
 
-/// The space of a volume, in bytes.
+/// A volume's capacity and free space, in bytes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct VolumeSpace {
     /// The total space.
     pub total: u64,
-    /// The space that can still be written.
+    /// The space available for writing.
     pub usable: u64,
 }
 
-/// Files and directories. Paths are used as given.
+/// File and directory operations. Paths are used as given.
 pub trait FileSystem: fmt::Debug + Send + Sync + 'static {
     /// Opens a file.
     fn open(&self, path: &Path, mode: OpenMode) -> io::Result<Arc<dyn File>>;
@@ -122,24 +123,24 @@ pub trait FileSystem: fmt::Debug + Send + Sync + 'static {
     }
     /// Unlinks a file. Handles and maps of the file stay valid.
     fn remove_file(&self, path: &Path) -> io::Result<()>;
-    /// Removes a directory with its content.
+    /// Recursively removes a directory.
     fn remove_dir_all(&self, dir: &Path) -> io::Result<()>;
-    /// Syncs the names in a directory.
+    /// Fsyncs a directory's entries.
     fn sync_dir(&self, dir: &Path) -> io::Result<()>;
-    /// Returns the space of the volume that contains `dir`.
+    /// Returns the capacity and free space of the volume that contains `dir`.
     fn volume(&self, dir: &Path) -> io::Result<VolumeSpace>;
     /// Takes a lock that is held until the guard is dropped or the process ends. Fails with `WouldBlock` if another
     /// process holds it.
     fn lock(&self, path: &Path) -> io::Result<Box<dyn FileLock>>;
-    /// Returns the holder of the lock at `path`, as far as it is known, or `None` if the lock is free. The file is
-    /// neither created nor written, and the lock is not kept.
+    /// Returns the holder of the lock at `path`, or `None` if the lock is free. Does not create or modify the lock
+    /// file, and does not keep the lock.
     fn lock_holder(&self, path: &Path) -> io::Result<Option<String>>;
     /// Returns the target of a symbolic link, or `None` if `path` is not a link.
     fn read_link(&self, _path: &Path) -> io::Result<Option<PathBuf>> {
         Ok(None)
     }
-    /// Gives a file or directory the permissions of `like`, and its owner and group as far as this process may. Without
-    /// `like`, only its owner keeps access.
+    /// Copies the permissions of `like` to a file or directory, along with the owner and group if this process is
+    /// allowed to. If `like` is `None`, restricts access to the owner.
     fn set_access(&self, _path: &Path, _like: Option<&Path>) -> io::Result<()> {
         Ok(())
     }
@@ -149,12 +150,12 @@ pub trait FileSystem: fmt::Debug + Send + Sync + 'static {
     }
 }
 
-/// A file system that uploads its changes in rounds, and for which a sync is a no-op. A crash restores all files to the
-/// start of the last confirmed round, so only the last segment of a log can be incomplete.
+/// A file system that uploads its changes to an object store in rounds, and whose syncs are no-ops. A crash restores
+/// all files to their state at the start of the last confirmed round, so only a log's last segment can be incomplete.
 pub trait RemoteFs: Send + Sync {
     /// Schedules the next round early, because a request is waiting for it.
     fn request_round(&self);
-    /// Waits until all changes before this call are stored. Fails if they never will be.
+    /// Waits until all changes made before this call are uploaded. Fails if they can no longer be uploaded.
     fn stored(&self) -> Pin<Box<dyn Future<Output = io::Result<()>> + Send>>;
     /// Sets the function that is called before each round.
     fn before_each_round(&self, before: PreUploadHook);
@@ -162,7 +163,8 @@ pub trait RemoteFs: Send + Sync {
     fn is_behind(&self) -> bool;
 }
 
-/// Runs before a round captures the files, and must not block. Its result is called when the round is confirmed.
+/// A hook that runs before each upload round captures the files, and must not block. It returns a callback that runs
+/// when the round is confirmed.
 pub type PreUploadHook = Box<dyn Fn() -> Box<dyn FnOnce() + Send> + Send + Sync>;
 
 /// A file system that several modules share.
@@ -172,27 +174,28 @@ pub type SharedFs = Arc<dyn FileSystem>;
 pub trait FileLock: fmt::Debug + Send + Sync {
     /// Writes the holder's name into the lock file, so that other processes can report it.
     fn set_holder(&self, text: &str) -> io::Result<()>;
-    /// Syncs everything that was written on the volume of the lock file, with one call for thousands of files. Fails if
-    /// any of it could not be written since the lock was taken.
+    /// Syncs the whole volume that contains the lock file, which replaces thousands of individual fsyncs. Fails if any
+    /// writeback has failed since the lock was acquired.
     fn sync_volume(&self) -> io::Result<()>;
 }
 
-/// An open file. Each call gives the position; the file has no current position.
+/// An open file with positional I/O and no cursor.
 #[allow(clippy::len_without_is_empty)]
 pub trait File: fmt::Debug + Send + Sync {
-    /// Writes all of `parts`, one after the other, from `position` on. An error may leave any prefix of them written.
+    /// Writes all of `parts` contiguously, starting at `position`. After an error, any prefix of the data may have been
+    /// written.
     fn write_at(&self, position: u64, parts: &mut [IoSlice<'_>]) -> io::Result<()>;
-    /// Reads into `buffer` from `position` on until the buffer is full or the file ends. Returns the number of bytes
-    /// read.
+    /// Reads into `buffer`, starting at `position`, until the buffer is full or the file ends. Returns the number of
+    /// bytes read.
     fn read_at(&self, position: u64, buffer: &mut [u8]) -> io::Result<usize>;
     /// Returns the length in bytes.
     fn len(&self) -> io::Result<u64>;
-    /// Truncates or zero-fills the file to `len`. Must not truncate bytes that a reader of a map was given.
+    /// Truncates or zero-extends the file to `len`. The caller must not truncate bytes that a mapped slice refers to.
     fn set_len(&self, len: u64) -> io::Result<()>;
     /// Preallocates `len` bytes without changing the file's length, where supported and unless disk space is low.
     /// [`File::set_len`] releases the unused space.
     fn reserve(&self, _len: u64) {}
-    /// Syncs the bytes and the length.
+    /// Fsyncs the file's contents and length.
     fn sync(&self) -> io::Result<()>;
     /// Maps the first `len` bytes for reading. `len` may be more than the file's current length.
     fn map(&self, len: u64) -> io::Result<Arc<dyn MappedFile>>;
@@ -201,7 +204,7 @@ pub trait File: fmt::Debug + Send + Sync {
 /// A mapped file. It stays valid after the file is closed or unlinked.
 #[allow(clippy::len_without_is_empty, unsafe_code)]
 pub trait MappedFile: fmt::Debug + Send + Sync {
-    /// Returns how many bytes are mapped, whether or not the file has them yet.
+    /// Returns the length of the map, which may exceed the file's current length.
     fn len(&self) -> u64;
     /// Returns the bytes `start..start + len`, zero-copy where possible. A range outside the map is an error.
     ///
@@ -210,10 +213,10 @@ pub trait MappedFile: fmt::Debug + Send + Sync {
     /// bytes or their clones are in use. Reading past the end of a mapped file raises SIGBUS.
     // SAFETY: a map cannot detect changes to its file, so only the caller can rule them out.
     unsafe fn slice(&self, start: u64, len: usize) -> io::Result<Bytes>;
-    /// As [`MappedFile::slice`], for a reader that touches only a few bytes of a long range.
+    /// Like [`MappedFile::slice`], but for a reader that touches only a few bytes of a long range.
     ///
     /// # Safety
-    /// As for [`MappedFile::slice`].
+    /// Same as [`MappedFile::slice`].
     // SAFETY: the caller upholds the contract of `MappedFile::slice` for the same bytes.
     unsafe fn sparse_slice(&self, start: u64, len: usize) -> io::Result<Bytes> {
         unsafe { self.slice(start, len) }
@@ -228,7 +231,7 @@ pub trait MappedFile: fmt::Debug + Send + Sync {
 /// A weak reference that shows whether a map is still in use.
 pub type WeakMmapRef = Weak<dyn Any + Send + Sync>;
 
-/// Reads a small file as a whole, `None` if it does not exist. A file of more than `limit` bytes is an error.
+/// Reads an entire small file, or returns `None` if it does not exist. Fails if the file is larger than `limit` bytes.
 pub fn read_file(fs: &dyn FileSystem, path: &Path, limit: usize) -> io::Result<Option<Vec<u8>>> {
     let file = match fs.open(path, OpenMode::Read) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
@@ -247,10 +250,10 @@ pub fn read_file(fs: &dyn FileSystem, path: &Path, limit: usize) -> io::Result<O
     Ok(Some(bytes))
 }
 
-/// How many bytes [`copy_file`] holds in memory.
+/// The buffer size of [`copy_file`].
 const COPY_BUFFER_BYTES: usize = 1 << 20;
 
-/// Copies the first `len` bytes of a file to a new one. Returns an error if it is shorter.
+/// Copies the first `len` bytes of a file to a new file. Fails if the source is shorter than `len`.
 pub fn copy_file(fs: &dyn FileSystem, from: &Path, to: &Path, len: u64) -> io::Result<()> {
     let source = fs.open(from, OpenMode::Read)?;
     let target = fs.open(to, OpenMode::Fresh)?;
@@ -271,7 +274,7 @@ pub fn copy_file(fs: &dyn FileSystem, from: &Path, to: &Path, len: u64) -> io::R
     Ok(())
 }
 
-/// How many bytes at the start and the end of two files of the same size are compared.
+/// The number of bytes that [`is_same_segment`] compares at each end of the files.
 const COMPARED_BYTES: u64 = 4096;
 
 /// Duplicates a closed file without using more space. Prefers a reflink, which needs no [`unshare`] before a write.
@@ -298,8 +301,8 @@ pub fn share_or_copy(fs: &dyn FileSystem, from: &Path, to: &Path, existing_copy:
     }
 }
 
-/// Returns whether two segments of the same name are equal. Comparing the size and both ends is enough, because
-/// compaction changes at least one of them.
+/// Returns whether two segment files with the same name are identical. Comparing the size and both ends is enough,
+/// because compaction changes at least one of these.
 fn is_same_segment(fs: &dyn FileSystem, left: &Path, right: &Path, len: u64) -> io::Result<bool> {
     if fs.stat(right)?.is_none_or(|stat| stat.len != len) {
         return Ok(false);
@@ -321,7 +324,7 @@ fn is_same_segment(fs: &dyn FileSystem, left: &Path, right: &Path, len: u64) -> 
 
 /// Replaces a hard-linked file with a private copy, so that writes do not affect its other names.
 ///
-/// Crash: the copy is renamed over the name when it is complete and synced.
+/// Crash: the copy replaces the original only after it is complete and fsynced.
 pub fn unshare(fs: &dyn FileSystem, path: &Path) -> io::Result<()> {
     let Some(FileStat { len, is_linked: true, .. }) = fs.stat(path)? else { return Ok(()) };
 
@@ -345,9 +348,9 @@ pub(super) fn read_lock_holder(fs: &dyn FileSystem, path: &Path) -> String {
 /// Whether a small file is synced before the call returns.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum FsyncMode {
-    /// Bytes and name are synced.
+    /// The file's contents and directory entry are fsynced.
     Synced,
-    /// Readers find the complete file or none, but a crash may lose it or leave it empty.
+    /// The replacement is atomic for readers, but a crash may lose the file or leave it empty.
     Lazy,
 }
 

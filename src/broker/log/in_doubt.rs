@@ -1,4 +1,4 @@
-//! Transactions whose outcome is lost.
+//! Handles in-doubt transactions, whose commit or abort marker may have been lost to corruption.
 //!
 //! If an abort marker is lost together with its index entry, the aborted records look committed. The manifest shows that an
 //! entry is missing, but not which. The batches of every transaction that is open where damage begins therefore count as
@@ -13,7 +13,7 @@ use strandline_common::ids::{Offset, ProducerId};
 use super::damage::CorruptSegmentRange;
 use super::segment::Segment;
 
-/// Marks the batches that have no marker before the next damaged range.
+/// Marks as damaged the transactional batches that have no marker before the next damaged range.
 pub(super) fn mark_transactions(segments: &[Arc<Segment>]) -> io::Result<()> {
     let mut offsets = undecided_batches(segments)?;
     offsets.sort_unstable();
@@ -27,7 +27,7 @@ pub(super) fn mark_transactions(segments: &[Arc<Segment>]) -> io::Result<()> {
     Ok(())
 }
 
-/// Returns the base offsets of the batches to mark.
+/// Returns the base offsets of the in-doubt batches.
 fn undecided_batches(segments: &[Arc<Segment>]) -> io::Result<Vec<Offset>> {
     let damage: Vec<_> = segments.iter().flat_map(|segment| segment.damage()).collect();
     let mut damage = damage.iter().peekable();

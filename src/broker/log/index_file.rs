@@ -19,9 +19,9 @@ use super::fs::{FsyncMode, remove_if_exists, replace_file, unshare};
 
 /// The size at which the tail is written out. Unit tests use tiny limits, so that they all exceed them.
 const MAX_TAIL_BYTES: usize = if cfg!(test) { 48 } else { 2_000 };
-/// How many entries stay in memory after that, for readers that are slightly behind.
+/// The number of entries kept in memory after the tail is written out, for readers that are slightly behind.
 const RETAINED_ENTRIES: usize = if cfg!(test) { 2 } else { 32 };
-/// A binary search reads this many remaining entries with one call.
+/// Once a binary search has narrowed to this many entries, it reads them all in one call.
 const ENTRIES_PER_READ: usize = if cfg!(test) { 2 } else { 512 };
 
 /// An index with entries of `N` bytes.
@@ -35,7 +35,7 @@ pub(crate) struct IndexFile<const N: usize> {
     is_unsynced: AtomicBool,
     /// Held during a sync, which must not block appends and lookups.
     sync_lock: DiskMutex<()>,
-    /// Whether the file was removed, or belongs to another segment.
+    /// Whether the file has been removed or taken over by another segment.
     is_retired: AtomicBool,
 }
 
@@ -54,10 +54,10 @@ impl FilePrefixChecksum {
 
 #[derive(Debug)]
 struct IndexEntries<const N: usize> {
-    /// The entries that are only in the file.
+    /// The length and checksum of the entries that are only in the file.
     evicted: FilePrefixChecksum,
     tail: Vec<u8>,
-    /// How many bytes are in the file. `None` if the file must be replaced, in which case nothing is evicted.
+    /// The number of bytes written to the file. `None` if the file must be rewritten, in which case nothing is evicted.
     written: Option<usize>,
 }
 
@@ -208,7 +208,8 @@ impl<const N: usize> IndexFile<N> {
         self.entries.read().as_ref().map(|entries| entries.evicted.extended(&entries.tail))
     }
 
-    /// Truncates the index to `prefix`. Returns `false`, and changes nothing, if the file does not begin with it.
+    /// Truncates the index to `prefix`. Returns `false` and changes nothing if the file does not start with that
+    /// prefix.
     pub(crate) fn restore(&self, prefix: FilePrefixChecksum) -> io::Result<bool> {
         let Some(mut bytes) = self.read_file()? else { return Ok(false) };
         let is_longer = bytes.len() > prefix.len;
@@ -272,7 +273,7 @@ impl<const N: usize> IndexFile<N> {
                 unshare(fs, &path)?;
                 let missing = &entries.tail[written - entries.evicted.len..];
                 self.file.file()?.write_at(written as u64, &mut [IoSlice::new(missing)])?;
-                // Index writes are rare, so leave the file cache to the segments.
+                // Index writes are rare, so close the file to leave room in the file cache for segments.
                 self.file.close();
             }
             None => replace_file(fs, &path, &entries.tail, FsyncMode::Lazy)?,
@@ -283,7 +284,8 @@ impl<const N: usize> IndexFile<N> {
         Ok(())
     }
 
-    /// Releases the memory and the file, unless entries are unwritten. The next use validates the file again.
+    /// Releases the file handle, and the in-memory entries unless some are unwritten. Released entries are reloaded and
+    /// validated on next use.
     pub(crate) fn close(&self) {
         self.entries.write().take_if(|entries| entries.is_written());
         self.file.close();

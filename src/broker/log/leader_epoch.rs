@@ -1,4 +1,4 @@
-//! The start offset of each leader epoch: `leader-epoch-checkpoint` in the partition's folder.
+//! The `leader-epoch-checkpoint` file in a partition's directory, which stores the start offset of each leader epoch.
 //!
 //! ```text
 //! 0          version
@@ -6,13 +6,13 @@
 //! 0 0        leader epoch, its first offset; both ascending
 //! 3 1234
 //! ```
-//! A follower uses it to find the offset where its log diverges from the leader's. A client uses it to detect that the
-//! records it read were truncated.
+//! Followers use the epochs to find where their log diverges from the leader's. Clients use them to detect that records
+//! they have read were truncated.
 //!
-//! Crash: each batch carries its leader epoch, so the file has no information that the batches lack. It is written
-//! (beside, then renamed) with the first batch of an epoch, and synced when the log is flushed or closed. After a
-//! crash, the epochs after the recovery point are read again from the batches, which take precedence over the file. A
-//! damaged file is rebuilt the same way.
+//! Crash: each batch carries its leader epoch, so the file can always be rebuilt from the batches. It is replaced
+//! atomically with the first batch of an epoch, and fsynced when the log is flushed or closed. After a crash, the
+//! epochs beyond the recovery point are reread from the batches, which take precedence over the file. A corrupt file is
+//! rebuilt the same way.
 
 use std::fmt::Write;
 use std::io;
@@ -42,7 +42,7 @@ pub struct LeaderEpochs {
     entries: Vec<LeaderEpochEntry>,
     /// Whether the entries differ from the file.
     dirty: bool,
-    /// Whether a power loss may lose the file.
+    /// Whether the file has been written but not fsynced.
     unsynced: bool,
 }
 
@@ -52,27 +52,27 @@ impl LeaderEpochs {
         LeaderEpochs::default()
     }
 
-    /// Creates a list with these entries.
+    /// Creates a list from existing entries.
     pub fn of(entries: &[LeaderEpochEntry]) -> LeaderEpochs {
         let mut epochs = LeaderEpochs::new();
         entries.iter().for_each(|entry| epochs.assign(entry.epoch, entry.start_offset));
         epochs
     }
 
-    /// Records that `epoch` begins at `start_offset`. An epoch that is not newer than the latest one, or is unknown
-    /// (-1), changes nothing.
+    /// Records that `epoch` starts at `start_offset`. Ignores an epoch that is unknown (-1) or not newer than the
+    /// latest epoch.
     pub fn assign(&mut self, epoch: LeaderEpoch, start_offset: Offset) {
         if epoch < 0 || self.latest().is_some_and(|latest| epoch <= latest) {
             return;
         }
-        // An epoch without records is removed.
+        // Drop epochs that ended without any records.
         self.entries.retain(|entry| entry.start_offset < start_offset);
         self.entries.push(LeaderEpochEntry { epoch, start_offset });
         self.dirty = true;
     }
 
-    /// Records the epoch of a batch that recovery found. Removes later epochs that begin at or before this batch: their
-    /// records were truncated after the file was written.
+    /// Records the epoch of a batch read during recovery. Removes newer epochs that start at or before this batch,
+    /// because their records were truncated after the file was written.
     pub(crate) fn found(&mut self, epoch: LeaderEpoch, offset: Offset) {
         if self.epoch_for(offset).is_some_and(|known| epoch >= 0 && known > epoch) {
             self.entries.retain(|entry| entry.epoch <= epoch || entry.start_offset > offset);
@@ -108,22 +108,22 @@ impl LeaderEpochs {
         }
         let after = self.entries.partition_point(|entry| entry.epoch <= epoch);
         match (self.entries.get(after), self.entries.get(after.wrapping_sub(1))) {
-            // `epoch` is newer than all known ones.
+            // `epoch` is newer than all known epochs.
             (None, _) => (-1, -1),
-            // `epoch` is older than all known ones: it ended where the first known one begins.
+            // `epoch` is older than all known epochs, so it ended where the first known epoch starts.
             (Some(higher), None) => (epoch, higher.start_offset),
             (Some(higher), Some(floor)) => (floor.epoch, higher.start_offset),
         }
     }
 
-    /// Removes the epochs that begin at or after `offset`.
+    /// Removes the epochs that start at or after `offset`.
     pub fn truncate_from_end(&mut self, offset: Offset) {
         let before = self.entries.len();
         self.entries.retain(|entry| entry.start_offset < offset);
         self.dirty |= self.entries.len() != before;
     }
 
-    /// Removes the epochs that ended before `offset`. The epoch that contains `offset` now begins there.
+    /// Removes the epochs that ended before `offset`, and moves the start of the epoch that contains `offset` up to it.
     pub fn truncate_from_start(&mut self, offset: Offset) {
         let after = self.entries.partition_point(|entry| entry.start_offset <= offset);
         if let Some(last) = after.checked_sub(1) {
@@ -139,7 +139,7 @@ impl LeaderEpochs {
         self.entries.clear();
     }
 
-    /// Returns the file's text.
+    /// Serializes the epochs in the checkpoint file format.
     pub fn encode(&self) -> String {
         let mut text = format!("0\n{}\n", self.entries.len());
         for entry in &self.entries {
@@ -167,7 +167,7 @@ impl LeaderEpochs {
         Ok(epochs)
     }
 
-    /// Reads the file in the partition's folder `dir`. Returns `None` if it does not exist.
+    /// Reads the file in the partition directory `dir`. Returns `None` if it does not exist.
     pub(crate) fn load(fs: &dyn FileSystem, dir: &Path) -> Result<Option<LeaderEpochs>, StorageError> {
         let path = path(dir);
         match read_file(fs, &path, checkpoint::MAX_LEN).map_err(StorageError::io("reading", &path))? {
@@ -178,12 +178,12 @@ impl LeaderEpochs {
         }
     }
 
-    /// Records that the last broker may have ended before the file was synced.
+    /// Marks the file as unsynced, because the previous broker may have stopped before syncing it.
     pub(crate) fn not_known_to_be_safe(&mut self) {
         self.unsynced = true;
     }
 
-    /// Writes the file if the entries differ from it, or if it must be synced and is not known to be.
+    /// Writes the file if the entries have changed, or if `sync` requires an fsync and the file may be unsynced.
     pub(crate) fn flush(&mut self, fs: &dyn FileSystem, dir: &Path, sync: FsyncMode) -> Result<(), StorageError> {
         let must_sync = sync == FsyncMode::Synced;
         if self.dirty || must_sync && self.unsynced {
@@ -194,18 +194,19 @@ impl LeaderEpochs {
         Ok(())
     }
 
-    /// Returns whether the file has these entries, but a power loss may lose it.
+    /// Returns whether the file is up to date but not yet fsynced.
     pub(crate) fn is_only_unsynced(&self) -> bool {
         self.unsynced && !self.dirty
     }
 
-    /// Records that the file was synced ([`sync`]) when it had the entries of `synced`.
+    /// Records that [`sync`] ran while the file contained `synced`. The file stays unsynced if the entries have changed
+    /// since.
     pub(crate) fn are_synced_as(&mut self, synced: &LeaderEpochs) {
         self.unsynced &= self.dirty || self.entries != synced.entries;
     }
 }
 
-/// Syncs the file in the partition's folder `dir`. Returns whether it exists.
+/// Fsyncs the file in the partition directory `dir`. Returns whether the file exists.
 pub(crate) fn sync(fs: &dyn FileSystem, dir: &Path) -> Result<bool, StorageError> {
     let path = path(dir);
     let file = match fs.open(&path, OpenMode::Read) {

@@ -1,30 +1,31 @@
-//! One partition on disk, in Kafka's own layout and formats.
+//! On-disk storage for a partition, using Kafka's directory layout and file formats.
 //!
 //! ```text
 //! root/                                    LogDir: dir.rs
 //!   .lock  meta.properties  *-checkpoint  .kafka_cleanshutdown
 //!   .disk-reserve                          disk_space.rs
-//!   flights-0/                             Log: log.rs and the files named after what they do
+//!   flights-0/                             Log: log.rs, plus one file per operation
 //!     00000000000000000000.log             segment.rs
-//!     00000000000000000000.index           offset_index.rs, kept by index_file.rs
+//!     00000000000000000000.index           offset_index.rs, stored by index_file.rs
 //!     00000000000000000000.timeindex       time_index.rs
 //!     00000000000000000000.txnindex        transaction_index.rs
-//!     00000000000000001234.snapshot        producer_snapshot.rs, of producer_state.rs
+//!     00000000000000001234.snapshot        producer_snapshot.rs, which serializes producer_state.rs
 //!     00000000000000001234.producers       producer_history.rs; producer_recovery.rs reads both
 //!     leader-epoch-checkpoint              leader_epoch.rs
 //!     manifest.valid-until.deleted         manifest.rs
 //!     partition.metadata                   partition_metadata.rs
 //!     segment-checkpoint                   segment_checkpoint.rs
 //! ```
-//! A [`Log`] has one writer and any number of [`LogReader`]s. Reads return slices of the mapped segment. All disk
-//! access goes through a [`FileSystem`](fs::FileSystem), and each format documents in its own file what a crash leaves.
-//! A [`ReadOnlyDataDir`] reads the files that a broker left behind, and does not change them. [`ownership`] tells the
-//! broker's files from the user's.
+//! A [`Log`] has one writer and any number of [`LogReader`]s. Reads return slices of the memory-mapped segment. All
+//! disk access goes through a [`FileSystem`](fs::FileSystem), and each file format's module documents its crash
+//! behavior. A [`ReadOnlyDataDir`] reads a stopped broker's files without modifying them. [`ownership`] distinguishes
+//! the broker's files from the user's.
 //!
-//! Reads are verified (`segment/reads.rs`). What cannot be read is [`CorruptSegmentRange`], which `scanner.rs` locates, a [`LogScrubber`]
-//! searches for, and `salvage.rs` removes.
+//! Reads are verified (`segment/reads.rs`). Unreadable data is reported as a [`CorruptSegmentRange`]. A [`LogScrubber`]
+//! searches for corruption, `scanner.rs` determines its extent, and `salvage.rs` removes it.
 //!
-//! This module does not know about sockets, tasks or messages, and does not read a clock: callers pass the time.
+//! This crate is independent of sockets, tasks and protocol messages. It never reads the clock: callers pass in the
+//! time.
 
 #![cfg_attr(not(test), deny(clippy::disallowed_methods))]
 

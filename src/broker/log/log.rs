@@ -1,9 +1,9 @@
 //! [`Log`]: one partition's batches, from its log start offset to its log end offset.
 //!
-//! There is one writer ([`Log`], `&mut self`) and any number of concurrent [`LogReader`]s. They share a view: the list
-//! of segments and the published size. The view is replaced as a whole, under a lock that is held only to copy a few
-//! words. Data that a reader took from a view stays valid whatever the writer does next: published bytes of a segment
-//! never change, and a removed segment exists as long as a reader uses it.
+//! A log has one writer ([`Log`], `&mut self`) and any number of concurrent [`LogReader`]s. They share a view that
+//! contains the list of segments and the published size. The view is replaced atomically, under a lock that is held
+//! only to copy a few words. Data read through a view stays valid regardless of later writes, because a segment's
+//! published bytes never change and a removed segment stays alive while a reader uses it.
 //!
 //! The methods are grouped by operation: [`append`](super::append), [`read`](super::read), [`roll`](super::roll)
 //! (segments, flushing, closing), [`retention`](super::retention), [`truncate`](super::truncate),
@@ -27,7 +27,7 @@ use super::segment::{Segment, SegmentConfig};
 use super::transaction_index::AbortedTxn;
 use super::verification::TxnVerifications;
 
-/// One partition's log on disk, for writing.
+/// The writer of one partition's on-disk log.
 #[derive(Debug)]
 pub struct Log {
     pub(super) partition: TopicPartition,
@@ -39,7 +39,7 @@ pub struct Log {
     pub(super) active: ActiveSegment,
     pub(super) producers: ProducerStates,
     pub(super) gap_retries: GapRetryWindow,
-    /// The first batches of transactions that wait for an answer of the coordinator.
+    /// The first batches of transactions that are awaiting verification by the coordinator.
     pub(super) verifications: TxnVerifications,
     pub(super) epochs: LeaderEpochs,
     /// The first offset that can be read.
@@ -51,19 +51,19 @@ pub struct Log {
     pub(super) copied_to: Offset,
     /// Everything before this offset is synced.
     pub(super) recovery_point: Offset,
-    /// Whether a removed name or a truncated end of a file may come back after a power loss. The next broker would not
-    /// notice, because it trusts a log that was closed.
+    /// Whether a file removal or truncation is unsynced and could be undone by a power loss. The next broker would not
+    /// detect that, because it trusts a cleanly closed log.
     pub(super) unsynced_removal: bool,
-    /// How often the log was truncated since it was opened.
+    /// The number of truncations since the log was opened.
     pub(super) cuts: u64,
     pub(super) last_flush: Timestamp,
     pub(super) failed: bool,
     /// The offset of the last producer snapshot; -1 if there is no valid one.
     pub(super) snapshot_at: Offset,
-    /// Whether the log was closed. Later writes would be missing in its snapshot and indexes, and the next broker
-    /// trusts those.
+    /// Whether the log is closed. Writes are then rejected, because they would be missing from the producer snapshot
+    /// and the indexes, which the next broker trusts.
     pub(super) closed: bool,
-    /// Whether a failed write left bytes after the published ones that could not be truncated yet.
+    /// Whether a failed write left a torn tail, beyond the published bytes, that has not been truncated yet.
     pub(super) torn: bool,
     /// The log is compacted up to this offset. The part after it is dirty.
     pub(super) cleaned_to: Offset,
@@ -76,7 +76,7 @@ impl Drop for Log {
     }
 }
 
-/// The writer's state of the active segment.
+/// The writer's bookkeeping for the active segment.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct ActiveSegment {
     /// Bytes appended since the last index entry.
@@ -85,7 +85,7 @@ pub(super) struct ActiveSegment {
     pub(super) first_timestamp: Option<Timestamp>,
     /// When the segment was created.
     pub(super) created: Timestamp,
-    /// Whether the space of the next segment was reserved.
+    /// Whether preallocation of the next segment has been requested.
     pub(super) reserved: bool,
     /// The segment's size at its last checkpoint.
     pub(super) checkpointed_size: u64,
@@ -106,7 +106,8 @@ impl ActiveSegment {
         }
     }
 
-    /// Returns the state of an existing segment. The distance to its last index entry is unknown, so the next batch gets one.
+    /// Returns the state of an existing segment. The distance to its last index entry is unknown, so the next batch is
+    /// always indexed.
     pub(super) fn reopened(created: Timestamp) -> ActiveSegment {
         ActiveSegment { since_index: usize::MAX / 2, ..ActiveSegment::new(created) }
     }
@@ -116,7 +117,7 @@ impl ActiveSegment {
 #[derive(Debug)]
 pub(super) struct SharedLogState {
     pub(super) view: RwLock<LogReadSnapshot>,
-    /// Aborted transactions, by the offset of their marker.
+    /// Aborted transactions, sorted by marker offset.
     pub(super) aborted: RwLock<Vec<AbortedTxn>>,
     pub(super) readers: Arc<LogReaderPositions>,
 }
@@ -131,13 +132,13 @@ pub(super) struct LogReadSnapshot {
     pub(super) log_end: Offset,
     /// The start of the first open transaction, or the log end offset.
     pub(super) last_stable: Offset,
-    /// The ended transactions whose marker may not be replicated yet, by the first offset and that of the marker.
+    /// The first offset and marker offset of each completed transaction whose marker may not be replicated yet.
     pub(super) ended: Option<Arc<[(Offset, Offset)]>>,
 }
 
 impl LogReadSnapshot {
-    /// Returns the last stable offset: every transaction that begins before it has its marker below `high_watermark`. If
-    /// the marker were not replicated, the next leader might decide otherwise.
+    /// Returns the last stable offset: every transaction that starts before it has its marker below `high_watermark`.
+    /// An unreplicated marker does not count, because it could be lost in a leader change.
     pub(super) fn last_stable_below(&self, high_watermark: Offset) -> Offset {
         let undecided =
             self.ended.iter().flat_map(|ended| ended.iter()).filter(|(_, marker)| *marker >= high_watermark);
@@ -156,13 +157,13 @@ pub struct LogReader {
 /// The options for opening a log.
 #[derive(Debug, Clone)]
 pub struct LogOptions {
-    /// The partition of the log.
+    /// The partition that the log stores.
     pub partition: TopicPartition,
-    /// The log's folder; created if it is missing.
+    /// The log's directory, which is created if it is missing.
     pub dir: PathBuf,
     /// The log's configuration.
     pub config: LogConfig,
-    /// The pool of open files.
+    /// The cache of open files.
     pub file_cache: FileCache,
     /// From `recovery-point-offset-checkpoint`: everything before this offset is synced. 0 if unknown.
     pub recovery_point: Offset,
@@ -170,19 +171,19 @@ pub struct LogOptions {
     pub log_start_offset: Offset,
     /// From `cleaner-offset-checkpoint`: the log is compacted up to this offset. 0 if unknown.
     pub cleaned_to: Offset,
-    /// Whether the last broker closed the log. If so, its files are trusted.
+    /// Whether the previous broker closed the log cleanly, in which case its files are trusted.
     pub clean: bool,
     /// The current time.
     pub now: Timestamp,
 }
 
 impl Log {
-    /// The partition of the log.
+    /// The partition that the log stores.
     pub fn partition(&self) -> &TopicPartition {
         &self.partition
     }
 
-    /// The log's folder.
+    /// The log's directory.
     pub fn dir(&self) -> &Path {
         &self.dir
     }
@@ -197,9 +198,9 @@ impl Log {
         &self.config
     }
 
-    /// Replaces the configuration. The active segment keeps the maximum size that it is mapped at.
+    /// Replaces the configuration. The active segment's memory map keeps its current length.
     ///
-    /// If the log is no longer tiered, it begins where the part on this disk begins.
+    /// If tiering is disabled, the log start offset advances to the local log start offset.
     pub fn set_config(&mut self, config: LogConfig) {
         self.config = config;
         if self.config.tiered.is_none() && self.log_start < self.local_log_start {
@@ -217,25 +218,26 @@ impl Log {
         self.log_end
     }
 
-    /// Returns the start of the first open transaction, or the log end offset. Consumers with read_committed read up to
-    /// here.
+    /// Returns the start of the first open transaction, or the log end offset. `read_committed` consumers read up to
+    /// this offset.
     pub fn last_stable_offset(&self) -> Offset {
         self.producers.first_open_txn().unwrap_or(self.log_end).max(self.log_start)
     }
 
-    /// Forgets the ended transactions whose marker is replicated. Before that, readers with read_committed must wait.
+    /// Stops tracking completed transactions whose markers are below `high_watermark`. Until then, they hold back
+    /// `read_committed` consumers.
     pub fn replicated(&mut self, high_watermark: Offset) {
         if !self.producers.ended_txns().is_empty() {
             self.producers.replicated(high_watermark);
         }
     }
 
-    /// Everything before this offset is synced. It goes into `recovery-point-offset-checkpoint`.
+    /// The offset before which everything is fsynced. It is saved in `recovery-point-offset-checkpoint`.
     pub fn recovery_point(&self) -> Offset {
         self.recovery_point
     }
 
-    /// The log is compacted up to this offset. It goes into `cleaner-offset-checkpoint`.
+    /// The offset up to which the log is compacted. It is saved in `cleaner-offset-checkpoint`.
     pub fn cleaned_to(&self) -> Offset {
         self.cleaned_to
     }
@@ -260,7 +262,7 @@ impl Log {
         &self.epochs
     }
 
-    /// Records that a new leader epoch begins at the log end offset.
+    /// Records that a new leader epoch starts at the log end offset.
     pub fn assign_leader_epoch(&mut self, epoch: LeaderEpoch) {
         self.epochs.assign(epoch, self.log_end);
     }
@@ -277,24 +279,24 @@ impl Log {
         self.verifications.expire(now, self.config.producer_id_expiration_ms);
     }
 
-    /// Returns the state of the producers, for a test that damages it.
+    /// Returns the producer state mutably, so that tests can corrupt it.
     #[cfg(any(test, feature = "test-util"))]
     pub fn producers_mut(&mut self) -> &mut ProducerStates {
         &mut self.producers
     }
 
-    /// Returns whether an earlier write failed and could not be undone. Reads continue. Appends are refused until the
-    /// disk allows the partial write to be truncated or, after worse failures, until the log is reopened.
+    /// Returns whether an earlier write failed and could not be undone. Reads still work. Appends are rejected until
+    /// the partial write can be truncated or, after more serious failures, until the log is reopened.
     pub fn has_failed(&self) -> bool {
         self.failed || self.torn
     }
 
-    /// Returns whether the log was closed or deleted: reads continue, writes are refused.
+    /// Returns whether the log was closed or deleted. Reads still work, but writes are rejected.
     pub fn is_closed(&self) -> bool {
         self.closed
     }
 
-    /// Returns the topic id in `partition.metadata`, or `None` if there is no readable one.
+    /// Returns the topic id in `partition.metadata`, or `None` if the file is missing or invalid.
     pub fn topic_id(&self) -> Result<Option<Uuid>, StorageError> {
         partition_metadata::read(self.file_cache.fs().as_ref(), &self.dir)
     }
@@ -304,7 +306,7 @@ impl Log {
         partition_metadata::write(self.file_cache.fs().as_ref(), &self.dir, topic_id)
     }
 
-    /// Returns whether a write has failed and could not be undone, so that the log must be opened again.
+    /// Returns whether a failed write could not be undone, so that the log must be reopened.
     pub fn needs_reopening(&self) -> bool {
         self.failed
     }
@@ -312,7 +314,7 @@ impl Log {
     /// Moves the log's files to the new directory `to`. Readers are not affected.
     ///
     /// # Errors
-    /// File system errors. See [`move_log`](crate::ownership::move_log) for what remains.
+    /// File system errors. See [`move_log`](crate::ownership::move_log) for the state of the files after a failure.
     pub fn rename_dir(&mut self, to: PathBuf) -> Result<(), StorageError> {
         let fs = self.file_cache.fs().as_ref();
         crate::ownership::move_log(fs, &self.dir, &to).map_err(StorageError::io("renaming", &self.dir))?;
@@ -361,10 +363,10 @@ impl Log {
         (!ended.is_empty()).then(|| ended.into())
     }
 
-    /// Truncates what a failed write left, so that it does not remain after the bytes of the next write.
+    /// Checks that the log is writable, and truncates any torn tail so that it cannot remain beyond the next write.
     ///
     /// # Errors
-    /// The disk still does not accept writes.
+    /// Fails if the log is closed or has failed, or if the disk still rejects writes.
     pub(super) fn prepare_for_write(&mut self) -> Result<(), StorageError> {
         self.check_writable()?;
         if self.torn {
@@ -381,7 +383,7 @@ impl Log {
         if self.closed { Err(StorageError::Closed(self.dir.clone())) } else { Ok(()) }
     }
 
-    /// Returns an error if a sync has failed: nothing may be reported as synced after that.
+    /// Returns an error if the log has failed. After a failed fsync, nothing may be reported as durable.
     pub(super) fn check_synced(&self) -> Result<(), StorageError> {
         if self.failed { Err(StorageError::Failed(self.dir.clone())) } else { Ok(()) }
     }

@@ -1,4 +1,5 @@
-//! The manifest: what the synced part of a log must contain, so that missing, shortened and altered files are detected.
+//! The manifest, which records the expected contents of a log's synced data to detect missing, truncated and altered
+//! files.
 //!
 //! ```text
 //! file      CRC u32 | version u16 | topic id | replicated u8 | start i64 | end i64 | aborted CRC u32 | epochs
@@ -10,11 +11,12 @@
 //! ```
 //! All numbers are big endian, and the first CRC-32C covers the rest of the file.
 //!
-//! The name ends in `.deleted` on purpose. Apache Kafka and earlier releases remove such files when they open a log, so a
-//! program that does not maintain the manifest cannot leave a stale one behind.
+//! The file name deliberately ends in `.deleted`. Apache Kafka and earlier Strandline releases remove such files when
+//! they open a log, so software that does not maintain the manifest cannot leave a stale one behind.
 //!
-//! Crash: the manifest describes only synced bytes, and is removed before any of them are deleted or replaced. It is never
-//! synced itself. If it is missing or torn, nothing is known about the log, and nothing is reported.
+//! Crash: the manifest describes only synced bytes, and is removed before any of them are deleted or replaced. The
+//! manifest itself is never fsynced. If it is missing or torn, the log has no expected contents and no damage is
+//! reported.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -59,11 +61,11 @@ pub(crate) struct LogManifest {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct ManifestEntry {
     pub(crate) summary: ExpectedSegmentContents,
-    /// Whether damage was found, so that a restart does not forget it.
+    /// Whether the segment is known to be damaged. Persisted so that the finding survives a restart.
     pub(crate) is_damaged: bool,
 }
 
-/// What an open log knows about its manifest.
+/// The manifest bookkeeping of an open log.
 #[derive(Debug, Default)]
 pub(super) struct ManifestState {
     pub(super) is_enabled: bool,
@@ -108,8 +110,8 @@ impl LogManifest {
         self.entry(base_offset).map_or(0, |entry| entry.summary.size)
     }
 
-    /// Returns the listed segments whose files are missing. No crash explains that even for an unsynced segment, which
-    /// therefore counts as having had at least one record.
+    /// Returns the base offsets of listed segments whose files are missing. A crash cannot explain a missing file, even
+    /// for an unsynced segment, so each entry is adjusted to cover at least one record.
     pub(crate) fn mark_missing(&mut self, exists: impl Fn(Offset) -> bool) -> Vec<Offset> {
         let missing = self.segments.iter_mut().filter(|entry| !exists(entry.summary.base_offset));
         let mark = |entry: &mut ManifestEntry| {
@@ -120,8 +122,9 @@ impl LogManifest {
         missing.map(mark).collect()
     }
 
-    /// Returns the segment files that contradict the manifest, given the size of each file by base offset. They remain when
-    /// a directory is copied over an older copy. `clean_end` is the log end offset of a clean shutdown.
+    /// Returns the base offsets of segment files that contradict the manifest. Such files are left over when a
+    /// directory is copied over an older copy. `sizes` maps each file's base offset to its size, and `clean_end` is the
+    /// log end offset after a clean shutdown.
     pub(crate) fn leftovers(&self, sizes: &BTreeMap<Offset, u64>, clean_end: Option<Offset>) -> Vec<Offset> {
         let Some(last) = self.segments.last().map(|entry| &entry.summary) else { return Vec::new() };
         let size_of = |base| sizes.get(&base).copied().unwrap_or(0);
@@ -143,8 +146,8 @@ impl LogManifest {
         leftovers
     }
 
-    /// Tells a segment that was just opened what it must contain, and diagnoses it if it is known to differ. `is_scanned`
-    /// says whether recovery has read all of it.
+    /// Sets the expected contents of a newly opened segment, and locates the damage if the segment is known not to
+    /// match. `is_scanned` indicates that recovery has read the entire segment.
     pub(crate) fn apply(&self, segment: &Segment, next_base: Option<Offset>, is_scanned: bool) -> io::Result<()> {
         let base_offset = segment.base_offset();
         let size = segment.size();
@@ -173,12 +176,12 @@ impl LogManifest {
         if is_damaged { segment.diagnose() } else { Ok(()) }
     }
 
-    /// Returns whether `aborted`, as loaded from the transaction indexes, is what the log had when it was synced.
+    /// Returns whether `aborted`, as loaded from the transaction indexes, matches the checksum in the manifest.
     pub(crate) fn matches_aborted(&self, aborted: &[AbortedTxn]) -> bool {
         aborted_crc(aborted, &self.offsets) == self.aborted_crc
     }
 
-    /// Returns the epochs of the synced offsets, followed by those of the later batches in `segments`.
+    /// Rebuilds the leader epochs, from the manifest for the synced offsets and from `segments` for later batches.
     pub(crate) fn leader_epochs(&self, segments: &[Arc<Segment>]) -> io::Result<LeaderEpochs> {
         let mut epochs = LeaderEpochs::new();
         self.epochs.iter().for_each(|(offset, epoch)| epochs.assign(*epoch, *offset));
@@ -191,8 +194,8 @@ impl LogManifest {
         Ok(epochs)
     }
 
-    /// Returns whether `epochs`, as loaded from their file, agree with the manifest about the synced offsets from
-    /// `log_start` on.
+    /// Returns whether `epochs`, as loaded from the checkpoint file, match the manifest for the synced offsets at or
+    /// after `log_start`.
     pub(crate) fn matches_epochs(&self, epochs: &LeaderEpochs, log_start: Offset) -> bool {
         let offsets = self.offsets.start.max(log_start)..self.offsets.end;
         let expected = |offset| self.epochs.iter().rfind(|(start, _)| *start <= offset).map(|(_, epoch)| *epoch);
@@ -283,8 +286,9 @@ impl LogManifest {
     }
 }
 
-/// Returns whether the manifest and `partition.metadata` in `dir` name different topics. Either the latter is damaged, or a
-/// recreated topic was copied over its predecessor, so neither ID justifies deleting the directory.
+/// Returns whether the manifest and `partition.metadata` in `dir` contain different topic ids. If so, either
+/// `partition.metadata` is corrupt or a recreated topic was copied over its predecessor, so neither id justifies
+/// deleting the directory.
 ///
 /// # Errors
 /// File system errors.
@@ -312,7 +316,8 @@ fn aborted_crc(aborted: &[AbortedTxn], offsets: &Range<Offset>) -> u32 {
 }
 
 impl Log {
-    /// Makes the log maintain a manifest. An object store needs none, because its journal lists and checksums every file.
+    /// Enables the manifest. Has no effect on a log in an object store, whose journal already lists and checksums every
+    /// file.
     pub fn enable_manifest(&mut self, topic_id: Uuid) {
         self.manifest.topic_id = topic_id;
         self.manifest.is_enabled = self.file_cache.fs().remote().is_none();
@@ -342,7 +347,8 @@ impl Log {
         Ok(())
     }
 
-    /// Returns the log start offset for `log-start-offset-checkpoint`, once the manifest no longer contradicts it.
+    /// Returns the log start offset to save in `log-start-offset-checkpoint`, first updating the manifest if it would
+    /// contradict that offset.
     ///
     /// # Errors
     /// File system errors.
@@ -400,7 +406,8 @@ impl Log {
         LogManifest {
             is_replicated: self.manifest.is_replicated,
             topic_id: self.manifest.topic_id,
-            // While an entry is missing, the CRC must keep failing, so that a restart does not forget the loss.
+            // While a transaction is in doubt, store a mismatching CRC so that the missing index entry is detected
+            // again after a restart.
             aborted_crc: aborted_crc(&self.shared.aborted.read(), &offsets) ^ u32::from(is_in_doubt),
             epochs: epochs.map(|entry| (entry.start_offset, entry.epoch)).collect(),
             offsets,

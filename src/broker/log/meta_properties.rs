@@ -1,4 +1,4 @@
-//! `meta.properties`: the cluster and the broker that a log dir belongs to.
+//! The `meta.properties` file, which identifies the cluster and broker that own a log directory.
 //!
 //! ```text
 //! #
@@ -7,9 +7,9 @@
 //! node.id=1
 //! directory.id=q5uy1G2zShGvkXYTjmdMJw
 //! ```
-//! A log dir of another cluster or broker is refused before anything in it is changed.
+//! A log directory that belongs to another cluster or broker is rejected before it is modified.
 //!
-//! Crash: the file is written once, when the log dir is first used: beside, synced and renamed.
+//! Crash: the file is written once, when the directory is first used, by fsyncing a temporary file and renaming it.
 
 use std::path::Path;
 
@@ -20,22 +20,22 @@ use super::fs::{FileSystem, FsyncMode, read_file, replace_file};
 
 /// The file's name.
 pub const FILE: &str = "meta.properties";
-/// The file that a data dir has until a restore or a fork has written all of it.
+/// The name of the marker file that exists while a restore or fork is still writing a data directory.
 pub const INCOMPLETE: &str = ".strandline-incomplete";
 
-/// The cluster and the broker that a log dir belongs to.
+/// The cluster and broker that own a log directory.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct MetaProperties {
-    /// The cluster id, an opaque text.
+    /// The cluster id, an opaque string.
     pub cluster_id: String,
     /// The broker's id.
     pub node_id: NodeId,
-    /// The id of the log dir itself; zero if an old file lacks one.
+    /// The id of the log directory, or zero if the file predates directory ids.
     pub directory_id: Uuid,
 }
 
 impl MetaProperties {
-    /// Returns the file's text.
+    /// Serializes the properties.
     pub fn encode(&self) -> String {
         let MetaProperties { cluster_id, node_id, directory_id } = self;
         format!("#\nversion=1\ncluster.id={cluster_id}\nnode.id={node_id}\ndirectory.id={directory_id}\n")
@@ -64,14 +64,15 @@ impl MetaProperties {
         })
     }
 
-    /// Returns whether the log dir `root` has the file: a node was started with it before.
+    /// Returns whether the log directory `root` contains the file, which means that a node has used it before.
     pub fn is_in(fs: &dyn FileSystem, root: &Path) -> bool {
         fs.stat(&root.join(FILE)).is_ok_and(|found| found.is_some())
     }
 
-    /// Reads the file of the log dir `root`. Returns `None` if it does not exist. A log dir with [`INCOMPLETE`] is refused.
+    /// Reads the file in the log directory `root`, or returns `None` if it does not exist. Fails if the directory is
+    /// marked [`INCOMPLETE`].
     pub fn read(fs: &dyn FileSystem, root: &Path) -> Result<Option<MetaProperties>, StorageError> {
-        // The log dirs of several brokers are written together.
+        // The `broker-*` directories of a cluster are written together, so check their parent for the marker too.
         let is_one_of_several = root.file_name().is_some_and(|name| name.as_encoded_bytes().starts_with(b"broker-"));
         for dir in [root].into_iter().chain(root.parent().filter(|_| is_one_of_several)) {
             if matches!(fs.stat(&dir.join(INCOMPLETE)), Ok(Some(_))) {
@@ -88,7 +89,7 @@ impl MetaProperties {
         }
     }
 
-    /// Writes the file of the log dir `root` and syncs it.
+    /// Writes and fsyncs the file in the log directory `root`.
     pub fn write(&self, fs: &dyn FileSystem, root: &Path) -> Result<(), StorageError> {
         let path = root.join(FILE);
         replace_file(fs, &path, self.encode().as_bytes(), FsyncMode::Synced).map_err(StorageError::io("writing", &path))

@@ -6,27 +6,28 @@
 //! | rel. offset   | position  | ...     u32 + u32, big endian, ascending in both
 //! +---------------+-----------+----
 //! ```
-//! An entry contains the *last* offset of a batch, relative to the segment's base offset, and the position in the file
-//! where that batch begins. The index of `base.log` is `base.index`.
+//! An entry contains the *last* offset of a batch, relative to the segment's base offset, and the batch's position in
+//! the file. The index for `base.log` is `base.index`.
 //!
-//! Crash: the file may lack entries or end in garbage. Entries before the recovery point are synced, and later ones are
-//! rebuilt from the batches. An index that is missing, or not ascending within its segment, is rebuilt on first use.
+//! Crash: the file may be missing entries or end in garbage. Entries before the recovery point are synced, and later
+//! entries are rebuilt from the batches. An index that is missing, out of order or out of bounds is rebuilt on first
+//! use.
 
 use strandline_common::ids::Offset;
 
 /// The size of an entry in bytes.
 pub const ENTRY_LEN: usize = 8;
 
-/// An entry: the last offset of a batch, and the position where the batch begins.
+/// An index entry, which maps a batch's last offset to its position.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct OffsetIndexEntry {
     /// The last offset of the batch.
     pub offset: Offset,
-    /// The position in the segment where the batch begins.
+    /// The batch's position in the segment.
     pub position: u32,
 }
 
-/// Returns the bytes of an entry.
+/// Encodes an entry for the segment with base offset `base`.
 pub fn encode(base: Offset, entry: OffsetIndexEntry) -> [u8; ENTRY_LEN] {
     let mut bytes = [0; ENTRY_LEN];
     bytes[..4].copy_from_slice(&((entry.offset - base) as u32).to_be_bytes());
@@ -34,7 +35,7 @@ pub fn encode(base: Offset, entry: OffsetIndexEntry) -> [u8; ENTRY_LEN] {
     bytes
 }
 
-/// Parses an entry of the segment that begins at offset `base`.
+/// Decodes an entry for the segment with base offset `base`.
 pub(crate) fn decode(base: Offset, bytes: &[u8; ENTRY_LEN]) -> OffsetIndexEntry {
     let [o0, o1, o2, o3, p0, p1, p2, p3] = *bytes;
     let offset = base + i64::from(u32::from_be_bytes([o0, o1, o2, o3]));
@@ -51,7 +52,7 @@ pub struct OffsetIndex<'a> {
 }
 
 impl<'a> OffsetIndex<'a> {
-    /// Creates a view of the complete entries in `bytes`. The segment begins at offset `base`.
+    /// Creates a view of the complete entries in `bytes`, for the segment with base offset `base`.
     pub fn new(base: Offset, bytes: &'a [u8]) -> OffsetIndex<'a> {
         let (entries, rest) = bytes.as_chunks();
         OffsetIndex { base, entries, whole: rest.is_empty() }
@@ -76,8 +77,8 @@ impl<'a> OffsetIndex<'a> {
         decode(self.base, bytes)
     }
 
-    /// Returns the position from which to search for `offset`: the batch of the last entry at or before it, or the
-    /// segment's start.
+    /// Returns the position at which to start searching for `offset`: the position in the last entry at or before
+    /// `offset`, or 0.
     pub fn floor(&self, offset: Offset) -> u32 {
         let after = self.entries.partition_point(|entry| self.decode(entry).offset <= offset);
         self.get(after.wrapping_sub(1)).map_or(0, |entry| entry.position)
@@ -117,7 +118,7 @@ mod tests {
     fn index_with_unordered_or_out_of_bounds_entries_is_unsound() {
         let sound = |entries: &[(Offset, u32)]| OffsetIndex::new(100, &index(entries)).is_sound(6000);
         assert!(sound(&[]) && sound(&[(104, 10), (105, 5999)]));
-        // An entry that is appended after half an entry would be read at the wrong position.
+        // A partial entry would misalign any entry appended after it.
         assert!(!OffsetIndex::new(100, &[0]).is_sound(6000));
         assert!(
             !sound(&[(104, 10), (105, 6000)]) && !sound(&[(104, 10), (104, 20)]) && !sound(&[(104, 10), (105, 10)])

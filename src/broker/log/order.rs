@@ -1,14 +1,14 @@
-//! The order of the batches in a segment: each batch begins after the previous one, and its last offset is within the
-//! range that the segment's indexes can express.
+//! Validates the order of batches in a segment: each batch must start after the previous batch, and its last offset
+//! must be representable in the segment's indexes.
 //!
-//! A log's own appends follow this order, and a scan during recovery checks it. A trusted segment (before the recovery
-//! point, or closed cleanly) is not scanned. So every walk over such a segment checks the order as far as it goes.
-//! Invalid files that other software wrote are then reported as damaged, instead of sending a reader back and forth.
+//! Appends maintain this order, and recovery checks it while scanning. Trusted segments (those before the recovery
+//! point, or closed cleanly) are not scanned, so every traversal of such a segment validates the batches that it
+//! visits. An invalid file written by other software is then reported as corrupt, instead of making a reader loop.
 
 use strandline_common::ids::Offset;
 use strandline_record::Batch;
 
-/// The state of a walk over a segment.
+/// Validates batch offsets during a traversal of a segment.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct OffsetOrderValidator {
     base: Offset,
@@ -16,12 +16,12 @@ pub(super) struct OffsetOrderValidator {
 }
 
 impl OffsetOrderValidator {
-    /// Starts a walk over a segment that begins at offset `base`.
+    /// Starts validating a segment with base offset `base`.
     pub(super) fn new(base: Offset) -> OffsetOrderValidator {
         OffsetOrderValidator { base, next: base }
     }
 
-    /// Resumes a walk at the batch that begins at or after offset `next`.
+    /// Resumes validation at the batch that starts at or after offset `next`.
     pub(super) fn resume(base: Offset, next: Offset) -> OffsetOrderValidator {
         OffsetOrderValidator { base, next }
     }
@@ -34,7 +34,7 @@ impl OffsetOrderValidator {
     /// Checks and accepts the next batch.
     ///
     /// # Errors
-    /// If its offsets are invalid, the text says how, and the batch is not accepted.
+    /// Returns an error message, without advancing, if the batch's offsets are invalid.
     pub(super) fn take(&mut self, batch: &Batch<'_>) -> Result<(), String> {
         let (first, last) = (batch.base_offset(), batch.last_offset());
         if first < self.next {

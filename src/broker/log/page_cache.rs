@@ -1,17 +1,18 @@
-//! A broker's budget for the pages that it has written and that the system keeps cached.
+//! Limits how much of a broker's written data stays in the page cache.
 //!
-//! The system keeps each written page until memory is short, so each append needs new pages. In a virtual machine a new
-//! page comes from the host, and costs several times the append itself. Pages that are dropped are used again.
+//! The kernel keeps written pages cached until memory runs low, so each append allocates new pages. In a virtual
+//! machine, new pages come from the host and cost several times as much as the append itself. Evicting old pages lets
+//! the kernel reuse them.
 //!
-//! The bytes that were written last stay cached, up to the budget. Earlier ones are dropped once the readers of their log
-//! have passed them. Followers are readers too. A reader counts until the broker has written a quarter to a half of
-//! the budget since its last read.
+//! The most recently written bytes stay cached, up to the budget. Older bytes are evicted once their log's readers,
+//! including followers, have passed them. A reader is considered active until the broker has written a quarter to a
+//! half of the budget since its last read.
 //!
-//! A follower's log that has no reader keeps only its last [`FOLLOWER_WINDOW`] bytes. If the follower becomes the leader,
-//! the consumers that had caught up find their records there.
+//! A follower's log with no readers keeps only its last [`FOLLOWER_WINDOW`] bytes cached. If the follower becomes the
+//! leader, caught-up consumers find their records there.
 //!
-//! Dropping is advice to the system, which keeps pages that are mapped or not yet on the disk. It changes no byte of any
-//! file, and another thread does it.
+//! Eviction is only a hint to the kernel, which keeps pages that are mapped or dirty. It runs on a background thread
+//! and never changes file contents.
 
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -25,21 +26,22 @@ use strandline_common::ids::Offset;
 use super::log::Log;
 use super::segment::Segment;
 
-/// How many bytes of a segment are counted and dropped at a time. It is a multiple of the largest page.
+/// The granularity of accounting and eviction. It is a multiple of the largest page size.
 const CHUNK_BYTES: u64 = 4 << 20;
-/// The least number of bytes in a period, so that readers count also with a small budget.
+/// The minimum length of a reader tracking period, in bytes written, so that readers stay active even with a small
+/// budget.
 const MIN_PERIOD: u64 = 16 * CHUNK_BYTES;
 /// How many bytes of a follower's log stay cached while it has no reader.
 const FOLLOWER_WINDOW: u64 = 8 * CHUNK_BYTES;
-/// How many parts that wait for a reader are checked again at each step.
+/// The number of ranges waiting for a reader that are rechecked each time a chunk is added.
 const RECHECK_COUNT: usize = 16;
 
-/// Where the readers of one log are.
+/// Tracks the position of a log's slowest reader.
 #[derive(Debug)]
 pub(crate) struct LogReaderPositions {
     /// The lowest offset that was read in the current period.
     lowest: AtomicI64,
-    /// The current period, and the lowest offset that was read in the one before it.
+    /// The current period's number, and the lowest offset read in the previous period.
     before: Mutex<(u64, Offset)>,
 }
 
@@ -50,12 +52,12 @@ impl Default for LogReaderPositions {
 }
 
 impl LogReaderPositions {
-    /// Records a read that begins at `offset`.
+    /// Records a read that starts at `offset`.
     pub(crate) fn read_at(&self, offset: Offset) {
         self.lowest.fetch_min(offset, Ordering::Relaxed);
     }
 
-    /// Returns the offset of the slowest reader that still counts in `period`.
+    /// Returns the offset of the slowest reader that is still active in `period`.
     fn slowest(&self, period: u64) -> Offset {
         let mut before = self.before.lock();
         if before.0 != period {
@@ -65,12 +67,12 @@ impl LogReaderPositions {
     }
 }
 
-/// A written part of a segment.
+/// A written byte range of a segment.
 #[derive(Debug)]
 struct PageCacheSegmentRange {
     path: PathBuf,
     bytes: Range<u64>,
-    /// An offset after its last record.
+    /// An exclusive upper bound on the offsets in the range.
     end: Offset,
     readers: Arc<LogReaderPositions>,
 }
@@ -81,22 +83,22 @@ impl PageCacheSegmentRange {
     }
 }
 
-/// Decides which written parts are dropped. A state machine without I/O.
+/// Decides which written ranges to evict. Performs no I/O.
 #[derive(Debug, Default)]
 pub(crate) struct PageCacheBudget {
-    /// How many bytes stay cached; `None` for all.
+    /// The number of bytes to keep cached, or `None` for no limit.
     pub(crate) limit: Option<u64>,
-    /// How many bytes were ever counted.
+    /// The total number of bytes added so far.
     written: u64,
-    /// The parts within the budget, the oldest first, and their size.
+    /// The ranges within the budget, oldest first. Their total size is `fresh_bytes`.
     fresh: VecDeque<PageCacheSegmentRange>,
     fresh_bytes: u64,
-    /// Older parts that a reader has not passed yet.
+    /// Ranges beyond the budget that a reader has not passed yet.
     waiting: VecDeque<PageCacheSegmentRange>,
 }
 
 impl PageCacheBudget {
-    /// Counts a part, and returns those that are to be dropped.
+    /// Adds a written range, and returns the ranges to evict.
     fn add(&mut self, part: PageCacheSegmentRange) -> Vec<PageCacheSegmentRange> {
         let Some(limit) = self.limit else { return Vec::new() };
         let size = part.size();
@@ -114,7 +116,8 @@ impl PageCacheBudget {
         due
     }
 
-    /// Returns the oldest parts before the window of a follower's log, unless the log has a reader.
+    /// Returns ranges to evict so that a follower's log shrinks toward [`FOLLOWER_WINDOW`]. Returns none if the log has
+    /// an active reader.
     fn trim_follower(&mut self, log: &Arc<LogReaderPositions>) -> Vec<PageCacheSegmentRange> {
         if self.limit.is_none_or(|limit| log.slowest(self.period(limit)) < Offset::MAX) {
             return Vec::new();
@@ -123,7 +126,7 @@ impl PageCacheBudget {
         let mut kept: u64 =
             self.fresh.iter().filter(|part| belongs_to_log(part)).map(PageCacheSegmentRange::size).sum();
         let mut due = Vec::new();
-        // Only a few at a time, because the queue of the thread that drops them is short.
+        // Evict only a few ranges at a time, because the eviction thread's queue is short.
         while kept > FOLLOWER_WINDOW
             && due.len() < RECHECK_COUNT
             && let Some(oldest) = self.fresh.iter().position(belongs_to_log).and_then(|at| self.fresh.remove(at))
@@ -140,17 +143,17 @@ impl PageCacheBudget {
 }
 
 impl Log {
-    /// Counts the steps that an append to `segment` has completed. The append began at the position `start`.
+    /// Adds the chunks completed by an append to the budget. `start` is the append's position in `segment`.
     pub(super) fn count_appended(&self, segment: &Segment, start: u64) {
         self.count(segment, start / CHUNK_BYTES * CHUNK_BYTES..segment.size() / CHUNK_BYTES * CHUNK_BYTES);
     }
 
-    /// Counts the last, incomplete step of a segment that is closed.
+    /// Adds the final, partial chunk of a closed segment to the budget.
     pub(super) fn count_rest(&self, segment: &Segment) {
         self.count(segment, segment.size() / CHUNK_BYTES * CHUNK_BYTES..segment.size());
     }
 
-    /// Drops the pages before the window of a follower, if its last append of `size` bytes has completed a step.
+    /// Evicts a follower's pages beyond [`FOLLOWER_WINDOW`], if the last append, of `size` bytes, completed a chunk.
     pub(super) fn keep_to_follower_window(&self, size: usize) {
         if self.active_segment().size() % CHUNK_BYTES < size as u64 {
             let due = self.file_cache.budget().lock().trim_follower(&self.shared.readers);
@@ -183,7 +186,7 @@ mod tests {
 
     const LIMIT: u64 = 64 * CHUNK_BYTES;
 
-    /// A log whose step `n` has the one offset `n`.
+    /// A fake log in which chunk `n` contains only offset `n`.
     #[derive(Default)]
     struct Writer {
         readers: Arc<LogReaderPositions>,
@@ -191,7 +194,7 @@ mod tests {
     }
 
     impl Writer {
-        /// Writes a step, and returns the offsets that are dropped.
+        /// Writes a chunk, and returns the evicted offsets.
         fn write(&mut self, budget: &mut PageCacheBudget) -> Vec<Offset> {
             self.end += 1;
             let part = PageCacheSegmentRange {
@@ -203,7 +206,7 @@ mod tests {
             budget.add(part).iter().map(|part| part.end - 1).collect()
         }
 
-        /// Does the same as a follower.
+        /// Writes a chunk as a follower, and returns the evicted offsets.
         fn follow(&mut self, budget: &mut PageCacheBudget) -> Vec<Offset> {
             let mut dropped = self.write(budget);
             dropped.extend(budget.trim_follower(&self.readers).iter().map(|part| part.end - 1));

@@ -1,14 +1,14 @@
-//! `partition.metadata`: the id of the topic that a partition's folder belongs to.
+//! The `partition.metadata` file, which stores the id of the topic that owns a partition's directory.
 //!
 //! ```text
 //! version: 0
 //! topic_id: MkU3OEVBNTcwNTJENDM2Qg
 //! ```
-//! If the folder's topic id differs from the cluster's id for that name, the folder belongs to a topic that was deleted
-//! and created again.
+//! If the stored id differs from the cluster's id for that topic name, the directory belongs to a topic that has since
+//! been deleted and recreated.
 //!
-//! Crash: the file is written beside and renamed, but not synced, because that would slow down the creation of topics.
-//! It is synced with the first records. If it is empty or missing, the records beside it may belong to a deleted topic.
+//! Crash: the file is replaced atomically, but is only fsynced along with the first records, to keep topic creation
+//! fast. If it is empty or missing, the records in the directory may belong to a deleted topic.
 
 use std::io;
 use std::path::Path;
@@ -21,7 +21,7 @@ use super::fs::{FileSystem, FsyncMode, OpenMode, read_file, replace_file};
 /// The file's name.
 pub const FILE: &str = "partition.metadata";
 
-/// Returns the file's text.
+/// Serializes a topic id in the file's format.
 pub fn encode(topic_id: Uuid) -> String {
     format!("version: 0\ntopic_id: {topic_id}")
 }
@@ -36,20 +36,20 @@ pub fn decode(text: &[u8]) -> Result<Uuid, FileCorruption> {
     }
 }
 
-/// Reads the id in the partition's folder `dir`. Returns `None` if there is no readable one.
+/// Reads the topic id in the partition directory `dir`. Returns `None` if the file is missing or invalid.
 pub fn read(fs: &dyn FileSystem, dir: &Path) -> Result<Option<Uuid>, StorageError> {
     let path = dir.join(FILE);
     let text = read_file(fs, &path, 4096).map_err(StorageError::io("reading", &path))?;
     Ok(text.and_then(|text| decode(&text).ok()))
 }
 
-/// Writes the id into the partition's folder `dir`.
+/// Writes the topic id to the partition directory `dir`.
 pub fn write(fs: &dyn FileSystem, dir: &Path, topic_id: Uuid) -> Result<(), StorageError> {
     let path = dir.join(FILE);
     replace_file(fs, &path, encode(topic_id).as_bytes(), FsyncMode::Lazy).map_err(StorageError::io("writing", &path))
 }
 
-/// Syncs the file in the partition's folder `dir`, if there is one.
+/// Fsyncs the file in the partition directory `dir`, if it exists.
 pub(crate) fn sync(fs: &dyn FileSystem, dir: &Path) -> Result<(), StorageError> {
     let path = dir.join(FILE);
     match fs.open(&path, OpenMode::Read).and_then(|file| file.sync()) {

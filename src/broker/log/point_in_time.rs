@@ -1,8 +1,8 @@
-//! Cutting a log at a moment: what was written later is removed.
+//! Point-in-time truncation, which removes everything written to a log after a given time.
 //!
-//! Clients choose the timestamps of their records, and brokers those of the markers that end transactions. So a record with a
-//! later timestamp stays if a marker that is older than the moment follows it. Otherwise a transaction that was committed by
-//! then would lose records.
+//! Clients set record timestamps, but brokers set the timestamps of transaction markers. A record with a timestamp
+//! after the target time is therefore kept if it is followed by a marker from before that time. Otherwise, a
+//! transaction that had already committed would lose records.
 
 use strandline_common::ids::{Offset, Timestamp};
 use strandline_record::{Batch, BatchBuilder, BatchError, BatchOptions, RecordView};
@@ -11,10 +11,10 @@ use super::append::DECOMPRESSED_LIMIT;
 use super::error::AppendError;
 use super::log::{Log, LogReader};
 
-/// Why a log cannot be cut.
+/// An error from point-in-time truncation.
 #[derive(Debug, thiserror::Error)]
 pub enum TruncateToTimeError {
-    /// Its records cannot be read.
+    /// The log cannot be read.
     #[error(transparent)]
     Read(#[from] super::ReadError),
     /// A batch cannot be read.
@@ -23,13 +23,13 @@ pub enum TruncateToTimeError {
     /// The log cannot be truncated.
     #[error(transparent)]
     Storage(#[from] super::StorageError),
-    /// What is left of a batch cannot be written.
+    /// The retained part of a split batch cannot be appended.
     #[error(transparent)]
     Append(#[from] AppendError),
 }
 
 impl LogReader {
-    /// Returns the offset of the first record that was written at `timestamp` or later; `None` if there is none.
+    /// Returns the offset of the first record written at or after `timestamp`, if any.
     ///
     /// # Errors
     /// The log cannot be read.
@@ -52,14 +52,14 @@ impl LogReader {
 }
 
 impl Log {
-    /// Removes the record at `end` and all that follow it.
+    /// Removes all records at or after offset `end`, splitting a batch if necessary.
     ///
     /// # Errors
-    /// The log must be opened again.
+    /// After an error, the log must be reopened.
     pub fn cut_to(&mut self, end: Offset, now: Timestamp) -> Result<(), TruncateToTimeError> {
         let records = self.reader().read(end, 1, Offset::MAX, true)?.records;
         let batch = Batch::parse(&records)?;
-        // The first records of the batch may be older.
+        // If `end` falls inside a batch, keep the records before it.
         let kept = match batch.base_offset() < end {
             true => batch.retaining(DECOMPRESSED_LIMIT, None, |record| record.offset < end)?,
             false => None,
@@ -71,11 +71,11 @@ impl Log {
         Ok(())
     }
 
-    /// Moves the log end offset up to `end` with a batch without records, as compaction leaves them. The offsets before it
-    /// are then not assigned again.
+    /// Advances the log end offset to `end` by appending an empty batch, like those that compaction leaves, so that the
+    /// skipped offsets are never reused.
     ///
     /// # Errors
-    /// The log must be opened again.
+    /// After an error, the log must be reopened.
     pub fn skip_to(&mut self, end: Offset, timestamp: Timestamp, now: Timestamp) -> Result<(), TruncateToTimeError> {
         if self.log_end_offset() >= end {
             return Ok(());

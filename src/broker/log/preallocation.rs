@@ -1,13 +1,13 @@
-//! Reserving the space of segments, so that a fast log does not wait for it.
+//! Preallocates segment files, so that a high-throughput log does not stall on block allocation.
 //!
-//! While a file grows, the file system looks for free blocks, and reads its lists of them from a disk that is busy with the
-//! records. Appends to that file wait meanwhile: on ext4, at 150 MB/s, for up to 0.4 s. So a log that fills half of its
-//! segment within a minute gets a file that has all its space already, made in the background. It becomes the next
-//! segment. A segment that began without such a file gets its space in one call, if it fills its first sixteenth at that rate.
-//! Other logs take no space in advance. A log that slows down returns the space.
+//! As a file grows, the file system searches for free blocks, reading its allocation maps from a disk that is busy
+//! writing records. Appends to the file stall during that search: for up to 0.4 s on ext4 at 150 MB/s. When a log fills
+//! half a segment within a minute, the next segment's file is therefore preallocated in the background. A segment that
+//! started without such a file is preallocated in one call if its first sixteenth fills at that rate. Slower logs
+//! preallocate nothing, and a log that slows down releases its preallocated space.
 //!
-//! Crash: the name of a reserved file ends in `.tmp`, so opening the log removes it. The space that a segment does not use
-//! is freed when the segment is closed before it is full, also if that happens only after a crash.
+//! Crash: the preallocated file's name ends in `.tmp`, so it is removed when the log is opened. A segment's unused
+//! space is released when the segment is closed before it is full, even if that only happens after a crash.
 
 use std::path::PathBuf;
 
@@ -18,20 +18,22 @@ use super::fs::remove_if_exists;
 use super::log::Log;
 use super::segment::Segment;
 
-/// The name of a reserved file.
+/// The name of the preallocated file for the next segment.
 const NAME: &str = "next-segment.tmp";
-/// Smaller segments are not worth it.
+/// The minimum segment size for which preallocation is worthwhile.
 const MIN_SEGMENT_BYTES: u64 = 64 << 20;
 /// A log is fast if it fills half of a segment within this time.
 const FAST_MS: i64 = 60_000;
 
-/// The active segment gets its space when this part of it is filled.
+/// The active segment is preallocated once it reaches its maximum size divided by this value.
 const THRESHOLD_DIVISOR: u64 = 16;
 
 impl Log {
-    /// Reserves the rest of the active segment, if the append at the position `start` has quickly filled its first part.
+    /// Preallocates the rest of the active segment if the append at position `start` reached the size threshold quickly
+    /// enough.
     ///
-    /// Appends to the file wait during that call, so another thread would gain nothing, and might outlast the segment.
+    /// This runs inline because the call blocks appends to the file anyway, and a background thread might outlive the
+    /// segment.
     pub(super) fn reserve_active_segment(&self, start: u64, now: Timestamp) {
         let (segment, limit) = (self.active_segment(), self.config.segment_bytes);
         let is_filled =
@@ -41,7 +43,7 @@ impl Log {
         }
     }
 
-    /// Reserves the space of the next segment, if this one fills quickly.
+    /// Preallocates the next segment if the active segment is filling quickly.
     pub(super) fn reserve_next_segment(&mut self, now: Timestamp) {
         let (size, limit) = (self.active_segment().size(), self.config.segment_bytes);
         let is_half_full = limit >= MIN_SEGMENT_BYTES && size >= limit / 2;
@@ -51,7 +53,7 @@ impl Log {
         }
     }
 
-    /// Returns preallocated space if the active segment is older than a fast log's would be at `now`.
+    /// Releases preallocated space if the log has slowed down, judging by the age of the active segment at `now`.
     ///
     /// # Errors
     /// The segment cannot be truncated to its size.
@@ -67,14 +69,14 @@ impl Log {
         segment.release_preallocation().map_err(StorageError::io("releasing the unused space of", &segment.path()))
     }
 
-    /// Gives a segment that has no file yet the reserved one, if it is ready.
+    /// Uses the preallocated file, if it is ready, for a new segment that has no file yet.
     pub(super) fn use_reserved_file(&self, segment: &Segment) {
         if self.active.reserved && self.file_cache.fs().rename(&self.reserved_file(), &segment.path()).is_ok() {
             segment.mark_preallocated();
         }
     }
 
-    /// Removes the reserved file of a log that is being closed. If that fails, opening the log removes it.
+    /// Removes the preallocated file. If this fails, the file is removed when the log is next opened.
     pub(super) fn free_reserved_file(&self) {
         if self.active.reserved {
             let _ = remove_if_exists(self.file_cache.fs().as_ref(), &self.reserved_file());
@@ -101,7 +103,7 @@ mod tests {
     use crate::tests::{NOW, all, batch, options};
     use crate::{LogConfig, LogOptions};
 
-    /// The space of a file on the disk.
+    /// Returns the disk space allocated to a file.
     fn space(path: &Path) -> u64 {
         std::fs::metadata(path).map_or(0, |data| data.blocks() * 512)
     }
@@ -131,7 +133,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("flights-0");
         let config = LogConfig { segment_bytes: MIN_SEGMENT_BYTES, ..LogConfig::default() };
-        // The brokers of a Python cluster have this wrapper.
+        // Brokers started from Python use this wrapper.
         let fs = DiskFaults::default().of(RealFs::shared());
         let (options, progress) = (options(&fs, path.to_str().unwrap(), config), fs.progress());
         let (mut log, _) = Log::open(options.clone()).unwrap();
@@ -150,11 +152,11 @@ mod tests {
         let active = log.active_segment().path();
         assert_eq!((log.segment_count(), reserved.exists()), (2, false));
         assert!(space(&active) >= MIN_SEGMENT_BYTES, "{}", space(&active));
-        // The roll has not waited for the disk to free the last bytes of the first segment.
+        // Rolling did not block to release the first segment's unused space.
         let is_ext4 = rustix::fs::statfs(dir.path()).unwrap().f_type == 0xEF53;
         assert!(!is_ext4 || space(&log.segments[0].path()) >= MIN_SEGMENT_BYTES);
 
-        // A killed broker leaves the space behind; the next one frees it when it closes the log.
+        // A killed broker leaves the space allocated. The next broker releases it when it closes the log.
         drop(log);
         let (mut log, report) = Log::open(options.clone()).unwrap();
         assert_eq!((report.is_clean(), log.log_end_offset()), (true, 70));

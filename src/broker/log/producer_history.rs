@@ -1,20 +1,20 @@
-//! The producer history: what a [producer snapshot](super::producer_snapshot) lacks, in `offset.producers`.
+//! The producer history file, `offset.producers`, which supplements a [producer snapshot](super::producer_snapshot).
 //!
-//! Kafka's snapshot has the last batch of each producer. That is enough for Kafka, which appends a request only after
-//! it has answered the previous one. This broker appends all five batches that a producer has in flight, and must know
-//! each of them as a duplicate after a restart or a truncation. The history is a file of its own, so that Kafka and
-//! its tools can read the snapshot.
+//! Kafka's snapshot stores only the last batch of each producer. That is enough for Kafka, which appends a request only
+//! after responding to the previous request. This broker appends all five of a producer's in-flight batches, and must
+//! detect a retry of any of them after a restart or a truncation. The history is a separate file so that Kafka and its
+//! tools can still read the snapshot.
 //!
 //! ```text
 //! header: as in the snapshot
 //! entry:  i64 producer id, i16 epoch, i32 last sequence, i64 last offset, i32 offset delta, i64 timestamp,
-//!         i64 time of the producer's last append (-1: that of its records)                              42 bytes
+//!         i64 time of the producer's last append (-1: use the record timestamp)                         42 bytes
 //! ```
-//! There is an entry for each batch, oldest first. Those before a producer's last five precede a leader change.
-//! Producers of which the snapshot has everything are left out.
+//! The file has one entry per batch, oldest first. Entries before a producer's last five are batches retained from
+//! before a leader change. Producers that the snapshot fully describes are omitted.
 //!
-//! Crash: it is written before its snapshot, and in the same way. The batches of a producer count only if the last one
-//! is that in the snapshot. If the file is missing or damaged, the batches are read from the log.
+//! Crash: the history is written before its snapshot, in the same way. A producer's history is used only if its last
+//! batch matches the snapshot. If the file is missing or corrupt, the batches are read from the log.
 
 use std::path::{Path, PathBuf};
 
@@ -26,7 +26,7 @@ use super::producer_state::{MAX_KNOWN_BATCHES, ProducerBatch, ProducerStates};
 
 const ENTRY_LEN: usize = 42;
 
-/// The size limit of the file, in bytes: all known batches for each producer of the largest snapshot.
+/// The maximum file size in bytes, which allows every producer in the largest snapshot a full history.
 pub(super) const MAX_LEN: usize = producer_snapshot::MAX_LEN.saturating_mul(MAX_KNOWN_BATCHES);
 
 /// Returns the path of the history at `offset`.
@@ -34,7 +34,7 @@ pub(super) fn path(dir: &Path, offset: Offset) -> PathBuf {
     dir.join(format!("{offset:020}.producers"))
 }
 
-/// Returns the bytes of the history of `states`; `None` if the snapshot has everything.
+/// Encodes the history of `states`. Returns `None` if the snapshot already contains everything.
 pub(super) fn encode(states: &ProducerStates) -> Option<Vec<u8>> {
     let mut all = states.describe();
     all.retain(|(id, entry)| entry.batches.len() > 1 || states.late_append(*id).is_some());
@@ -57,10 +57,10 @@ pub(super) fn encode(states: &ProducerStates) -> Option<Vec<u8>> {
     Some(producer_snapshot::seal(bytes))
 }
 
-/// Parses a history. The result has only the batches of the producers.
+/// Parses a history. The result contains each producer's batches, but no transaction state.
 ///
 /// # Errors
-/// Any inconsistency.
+/// Fails if the file is inconsistent in any way.
 pub fn decode(bytes: &[u8]) -> Result<ProducerStates, FileCorruption> {
     let mut states = ProducerStates::new();
     for entry in producer_snapshot::entries::<ENTRY_LEN>(bytes)? {
@@ -80,7 +80,7 @@ pub fn decode(bytes: &[u8]) -> Result<ProducerStates, FileCorruption> {
             last_offset,
             timestamp: i64_at(entry, 26),
             transactional: false,
-            // An unknown leader epoch retains every batch that leaves the window.
+            // With an unknown leader epoch, every batch that leaves the five-batch window is retained.
             leader_epoch: -1,
         };
         states.update(&batch);

@@ -1,5 +1,5 @@
-//! Restores the state of the producers and the aborted transactions from a log's files: from the last valid snapshot,
-//! its history, and the batches after it.
+//! Restores producer state and aborted transactions from a log's latest valid snapshot, the snapshot's history file,
+//! and the batches after the snapshot.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -19,11 +19,12 @@ use super::segment_checkpoint::SegmentCheckpoint;
 use super::transaction_index::{self, AbortedTxn};
 use super::{in_doubt, producer_history, producer_snapshot};
 
-/// About how many bytes before a snapshot are read if it has no history. Batches in flight are close to each other.
+/// The approximate number of bytes to replay before a snapshot that has no history. In-flight batches are close
+/// together in the log.
 const READ_BACK: u64 = 16 << 20;
 
-/// Restores the producer state at `log_end`, and repairs the files that disagree with it. Damage is reported in
-/// `notes`. The last value is the offset of the snapshot, or -1 if there was none.
+/// Restores the producer state at `log_end`, and repairs any files that disagree with it. Corruption is reported in
+/// `notes`. Returns the state, the aborted transactions, and the snapshot's offset (-1 if there was none).
 pub(super) fn load_producers(
     file_cache: &FileCache,
     dir: &Path,
@@ -37,7 +38,7 @@ pub(super) fn load_producers(
     for path in &found.bad {
         remove_if_exists(file_cache.fs().as_ref(), path).map_err(StorageError::io("removing", path))?;
     }
-    // Entries that the indexes have and the markers do not were truncated or never completely written.
+    // An index entry without a marker belongs to a marker that was truncated or never fully written.
     if found.aborted != found.indexed {
         write_transaction_indexes(file_cache, dir, segments, &found.aborted)?;
     }
@@ -59,7 +60,8 @@ pub(super) fn write_transaction_indexes(
     Ok(())
 }
 
-/// Rebuilds the entries of `aborted` that the manifest does not vouch for, from the markers. Returns whether any changed.
+/// Rebuilds from the transaction markers the entries of `aborted` that the manifest cannot confirm. Returns whether any
+/// entry changed.
 pub(super) fn repair_aborted(
     file_cache: &FileCache,
     dir: &Path,
@@ -93,24 +95,24 @@ pub(super) fn repair_aborted(
     Ok(has_changed)
 }
 
-/// The producer state that was found in a folder.
+/// The producer state recovered from a partition's directory.
 #[derive(Debug)]
 pub(super) struct RecoveredProducers {
     /// The state of the producers.
     pub(super) states: ProducerStates,
-    /// The aborted transactions, by the offset of their marker.
+    /// The aborted transactions, sorted by marker offset.
     pub(super) aborted: Vec<AbortedTxn>,
     /// The aborted transactions according to the transaction indexes.
     indexed: Vec<AbortedTxn>,
     /// The offset of the snapshot, or -1 if there was none.
     snapshot_at: Offset,
-    /// Snapshots that are damaged, or that are outside the log.
+    /// Snapshot files that are corrupt or outside the log's offset range.
     bad: Vec<PathBuf>,
 }
 
-/// Restores the producer state at `log_end` from the last valid snapshot and the batches after it. With
-/// `trust_absence`, a log without a snapshot had no producers, because the broker that closed it would have written
-/// one. Changes no file. Damage is reported in `notes`.
+/// Restores the producer state at `log_end` from the latest valid snapshot and the batches after it. With
+/// `trust_absence`, a missing snapshot means that the log has no producers, because a clean close would otherwise have
+/// written a snapshot. Modifies no files. Corruption is reported in `notes`.
 pub(super) fn find_producers(
     file_cache: &FileCache,
     dir: &Path,
@@ -122,7 +124,7 @@ pub(super) fn find_producers(
     find_producers_from(file_cache, dir, segments, log_end, trust_absence, None, notes)
 }
 
-/// As [`find_producers`], but starts from `checkpoint` if there is one.
+/// Like [`find_producers`], but starts from `checkpoint` if it is set.
 fn find_producers_from(
     file_cache: &FileCache,
     dir: &Path,
@@ -143,14 +145,16 @@ fn find_producers_from(
         && let Some(offset) = snapshots.pop()
     {
         let path = producer_snapshot::path(dir, offset);
-        // The batches between an older snapshot and the first segment are gone, so it cannot be brought up to date.
+        // A snapshot from before the first segment cannot be brought up to date, because the batches in between are
+        // gone.
         if offset > log_end || segments.first().is_some_and(|first| offset < first.base_offset()) {
             bad.extend(producer_snapshot::files(dir, offset));
             continue;
         }
         let bytes = read_file(fs, &path, producer_snapshot::MAX_LEN).map_err(StorageError::io("reading", &path))?;
         let decoded = producer_snapshot::decode(&bytes.unwrap_or_default()).and_then(|states| match states.end() {
-            // An open transaction beyond the snapshot's offset would hold the last stable offset after the log's end.
+            // An open transaction beyond the snapshot's offset could put the last stable offset past the end of the
+            // log.
             end if end > offset => Err(FileCorruption(format!("it has offset {}, which is after its own", end - 1))),
             _ => Ok(states),
         });
@@ -195,7 +199,8 @@ fn find_producers_from(
     Ok(RecoveredProducers { states, aborted, indexed: known, snapshot_at, bad })
 }
 
-/// A replay cannot see the transactions that begin or end in a damaged range, so the indexes then take precedence.
+/// Merges `indexed` into `replayed` if any segment is damaged. Replay cannot see transactions that start or end in a
+/// damaged range, so the indexes take precedence.
 fn keep_indexed_if_damaged(segments: &[Arc<Segment>], indexed: &[AbortedTxn], replayed: &mut Vec<AbortedTxn>) {
     if segments.iter().any(|segment| segment.is_damaged()) {
         *replayed = [indexed, replayed].concat();
@@ -219,14 +224,14 @@ fn add_history(
     let bytes = read_file(file_cache.fs().as_ref(), &path, producer_history::MAX_LEN);
     match bytes.map_err(StorageError::io("reading", &path))?.map(|bytes| producer_history::decode(&bytes)) {
         Some(Ok(history)) => states.add_history(history),
-        // The snapshot is Kafka's or an earlier release's, or a power loss has damaged its history.
+        // The snapshot was written by Kafka or an earlier release, or a power loss corrupted its history file.
         _ if states.may_lack_history() => states.add_history(read_back(segments, offset)?),
         _ => {}
     }
     Ok(())
 }
 
-/// Returns the producers of the last [`READ_BACK`] bytes before `end`.
+/// Rebuilds producer state from the last [`READ_BACK`] bytes before offset `end`.
 fn read_back(segments: &[Arc<Segment>], end: Offset) -> Result<ProducerStates, StorageError> {
     let before = &segments[..segments.partition_point(|segment| segment.base_offset() < end)];
     let (mut first, mut from, mut left) = (before.len(), end, READ_BACK);
@@ -246,7 +251,7 @@ fn read_back(segments: &[Arc<Segment>], end: Offset) -> Result<ProducerStates, S
     Ok(states)
 }
 
-/// Updates the producer state with a segment's batches, beginning at `from`.
+/// Applies a segment's batches to the producer state, starting at offset `from`.
 fn replay(
     segment: &Segment,
     from: Offset,
@@ -260,8 +265,8 @@ fn replay(
 
     let written = segment.modified()?.unwrap_or(-1);
     segment.visit_intact(from, |batch| {
-        // A segment before the recovery point is not scanned. Batches with offsets that the log does not have are
-        // ignored.
+        // Segments before the recovery point have not been validated, so ignore batches outside the expected offset
+        // range.
         let known = from <= batch.base_offset() && batch.last_offset() < log_end;
         let producer = producer_batch(batch, batch.base_offset()).filter(|_| known);
         let marker = producer.filter(|_| batch.is_control()).and_then(|_| EndTxnMarker::read(batch).ok().flatten());

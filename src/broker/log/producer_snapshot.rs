@@ -8,11 +8,11 @@
 //! entry: i64 producer id, i16 epoch, i32 last sequence, i64 last offset, i32 offset delta, i64 timestamp,
 //!        i32 coordinator epoch, i64 first offset of the open transaction (-1: none)                    46 bytes
 //! ```
-//! Only the last batch of each producer is kept, as in Kafka. The batches before it are in a file of their own:
-//! [`producer_history`].
+//! As in Kafka, only the last batch of each producer is stored. Earlier batches are in a separate file (see
+//! [`producer_history`]).
 //!
-//! Crash: a snapshot is written beside and renamed, at each roll and at a clean close. If one is missing or does not
-//! match its CRC, the previous one is used, and the batches after it are replayed.
+//! Crash: a snapshot is written atomically at each roll and on a clean close. If a snapshot is missing or fails its CRC
+//! check, the previous snapshot is used, and the batches after it are replayed.
 
 use std::collections::VecDeque;
 use std::path::{Path, PathBuf};
@@ -28,7 +28,8 @@ const HEADER_LEN: usize = 10;
 const ENTRY_LEN: usize = 46;
 const CRC_FROM: usize = 6;
 
-/// The size limit of a snapshot, in bytes. More than a million producers point to another problem.
+/// The maximum size of a snapshot, in bytes. This allows over a million producers, and more than that indicates a
+/// different problem.
 pub(crate) const MAX_LEN: usize = 64 << 20;
 
 /// Returns the path of the snapshot at `offset`.
@@ -46,7 +47,7 @@ pub(crate) fn offset_of(name: &str) -> Option<Offset> {
     name.strip_suffix(".snapshot").filter(|digits| digits.len() == 20)?.parse().ok()
 }
 
-/// Returns the bytes of a snapshot of `states`.
+/// Encodes a snapshot of `states`.
 pub fn encode(states: &ProducerStates) -> Vec<u8> {
     let all = states.describe();
     let mut bytes = begin(all.len(), ENTRY_LEN);
@@ -64,7 +65,7 @@ pub fn encode(states: &ProducerStates) -> Vec<u8> {
     seal(bytes)
 }
 
-/// Returns the header of a file with `count` entries of `len` bytes. It lacks the CRC.
+/// Returns the header for a file with `count` entries of `len` bytes each. [`seal`] fills in the CRC.
 pub(super) fn begin(count: usize, len: usize) -> Vec<u8> {
     let mut bytes = Vec::with_capacity(HEADER_LEN + count * len);
     bytes.extend_from_slice(&VERSION.to_be_bytes());

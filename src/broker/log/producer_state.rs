@@ -1,16 +1,16 @@
 //! The state of a partition's producers, so that a retried batch is not appended twice.
 //!
-//! For each producer id it keeps the epoch, the last five batches (the maximum that a producer has in flight), and the
-//! start of the open transaction. A batch must follow the last one without a gap, or repeat one of the five, or begin
-//! at sequence 0 with a higher epoch. Sequences wrap from `i32::MAX` to 0. The five batches that precede a leader change
-//! are remembered for longer ([`PreFailoverProducerBatches`]).
+//! For each producer id, the state contains the epoch, the last five batches (the maximum that a producer can have in
+//! flight), and the start of the open transaction. A batch must continue the sequence without a gap, duplicate one of
+//! the last five batches, or start at sequence 0 with a higher epoch. Sequences wrap from `i32::MAX` to 0. The five
+//! batches that precede a leader change are retained for longer ([`PreFailoverProducerBatches`]).
 //!
-//! A batch of a transaction needs more: either the transaction is open here, or its first batch was
-//! [verified](super::verification). A transaction marker must not have an older epoch than the producer, nor come from an
-//! older coordinator.
+//! A transactional batch is only accepted if its transaction is already open in this partition, or has been
+//! [verified](super::verification). A transaction marker must not have an older producer epoch or coordinator epoch
+//! than the current state.
 //!
-//! It is a plain state machine without file access: batches and the time go in, verdicts come out. It is saved as a
-//! [snapshot](super::producer_snapshot), and restored from the snapshot and the batches after it.
+//! This is a pure state machine with no file access. It is saved as a [snapshot](super::producer_snapshot), and
+//! restored from that snapshot and the batches after it.
 
 mod gaps;
 mod retained;
@@ -26,56 +26,58 @@ use super::verification::TxnVerificationStatus;
 
 /// How many batches are kept for each producer.
 const BATCHES: usize = 5;
-/// How many batches of one producer can be recognized, including those that precede leader changes.
+/// The maximum number of batches per producer that can be detected as duplicates, including those retained across
+/// leader changes.
 pub(super) const MAX_KNOWN_BATCHES: usize = BATCHES + retained::CAPACITY;
 
-/// How much older than their append the records of a batch must be for the producer to expire by the time of the append.
+/// If a batch's timestamps lag its append time by more than this, producer expiration is based on the append time
+/// instead.
 const LATE_MS: i64 = 60_000;
 
-/// The producer's fields of a batch.
+/// The fields of a batch that affect producer state.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ProducerBatch {
     /// The producer id.
     pub producer_id: ProducerId,
     /// The producer epoch.
     pub epoch: ProducerEpoch,
-    /// The sequence of its first record.
+    /// The sequence number of the first record.
     pub first_sequence: i32,
-    /// The sequence of its last record.
+    /// The sequence number of the last record.
     pub last_sequence: i32,
-    /// The offset of its first record.
+    /// The offset of the first record.
     pub first_offset: Offset,
-    /// The offset of its last record.
+    /// The offset of the last record.
     pub last_offset: Offset,
-    /// The largest timestamp of its records.
+    /// The maximum record timestamp.
     pub timestamp: Timestamp,
-    /// Whether it is part of a transaction.
+    /// Whether the batch is part of a transaction.
     pub transactional: bool,
-    /// The epoch of the leader that appended it; -1 if unknown.
+    /// The epoch of the leader that appended the batch, or -1 if unknown.
     pub leader_epoch: LeaderEpoch,
 }
 
 /// A batch in the producer's history.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct BatchMetadata {
-    /// The sequence of its last record.
+    /// The sequence number of the last record.
     pub last_sequence: i32,
-    /// The offset of its last record.
+    /// The offset of the last record.
     pub last_offset: Offset,
-    /// The difference between its last and its first offset.
+    /// The last offset minus the first offset.
     pub offset_delta: i32,
-    /// The largest timestamp of its records.
+    /// The maximum record timestamp.
     pub timestamp: Timestamp,
 }
 
 impl BatchMetadata {
-    /// The sequence of its first record.
+    /// The sequence number of the first record.
     pub fn first_sequence(&self) -> i32 {
         // Sequences are in 0..=i32::MAX.
         self.last_sequence.wrapping_sub(self.offset_delta) & i32::MAX
     }
 
-    /// The offset of its first record.
+    /// The offset of the first record.
     pub fn first_offset(&self) -> Offset {
         self.last_offset - i64::from(self.offset_delta)
     }
@@ -84,17 +86,17 @@ impl BatchMetadata {
 /// The state of one producer.
 #[derive(Debug, Clone, Eq)]
 pub struct ProducerStateEntry {
-    /// Its highest epoch; -1 if unknown.
+    /// The producer's highest epoch, or -1 if unknown.
     pub epoch: ProducerEpoch,
-    /// Its last batches in that epoch, oldest first; at most five.
+    /// Up to five of the most recent batches in the current epoch, oldest first.
     pub batches: VecDeque<BatchMetadata>,
-    /// Older batches in that epoch, whose responses a leader change may have lost.
+    /// Older batches in the current epoch, whose responses may have been lost in a leader change.
     pub retained: PreFailoverProducerBatches,
-    /// The largest timestamp of its last batch, used for expiration; -1 if it never wrote.
+    /// The maximum timestamp of the last batch, used for expiration, or -1 if the producer has not written.
     pub last_timestamp: Timestamp,
-    /// The epoch of the transaction coordinator that ended its last transaction; -1 if there was none.
+    /// The epoch of the coordinator that ended the producer's last transaction, or -1 if there was none.
     pub coordinator_epoch: i32,
-    /// The first offset of its open transaction.
+    /// The first offset of the producer's open transaction.
     pub current_txn_first_offset: Option<Offset>,
 }
 
@@ -123,12 +125,12 @@ impl Default for ProducerStateEntry {
 }
 
 impl ProducerStateEntry {
-    /// Returns the sequence of its last record, or -1 if unknown.
+    /// Returns the sequence number of the producer's last record, or -1 if unknown.
     pub fn last_sequence(&self) -> i32 {
         self.batches.back().map_or(-1, |batch| batch.last_sequence)
     }
 
-    /// Returns every batch whose retry is recognized, oldest first.
+    /// Returns every batch that can be detected as a duplicate, oldest first.
     pub fn known_batches(&self) -> impl Iterator<Item = &BatchMetadata> {
         self.retained.batches().chain(&self.batches)
     }
@@ -146,7 +148,7 @@ impl ProducerStateEntry {
         if epoch < current { Err(SequenceError::InvalidProducerEpoch { producer_id, epoch, current }) } else { Ok(()) }
     }
 
-    /// Checks the epoch of a batch, and whether the batch may be part of a transaction here.
+    /// Validates a batch's producer epoch, and checks the batch against the producer's transaction state.
     fn check_transaction(
         &self,
         batch: &ProducerBatch,
@@ -192,16 +194,16 @@ impl ProducerStateEntry {
 /// The result of checking a producer's batch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum SequenceCheckResult {
-    /// It is the expected next batch.
+    /// The batch is next in sequence and should be appended.
     Append,
-    /// It was already appended as this batch.
+    /// The batch is a retry of the contained batch.
     Duplicate(BatchMetadata),
 }
 
 /// Why a producer's batch is rejected.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum SequenceError {
-    /// A newer epoch of the producer has written.
+    /// The producer has been fenced by a newer epoch.
     #[error("the batch has epoch {epoch} of producer {producer_id}: a newer producer has written with epoch {current}")]
     InvalidProducerEpoch {
         /// The producer id.
@@ -211,7 +213,7 @@ pub enum SequenceError {
         /// The current epoch.
         current: ProducerEpoch,
     },
-    /// A batch before this one is missing, or this one repeats a batch that is no longer in the history.
+    /// There is a sequence gap, or the batch duplicates one that is too old to be in the history.
     #[error("the batch has sequence {sequence} of producer {producer_id}: it must be {expected}")]
     OutOfOrderSequence {
         /// The producer id.
@@ -230,13 +232,13 @@ pub enum SequenceError {
         /// The producer id.
         producer_id: ProducerId,
     },
-    /// The batch belongs to no transaction, and the producer has an open one here.
+    /// The batch is not transactional, but the producer has an open transaction in this partition.
     #[error("the batch is not part of the transaction that producer {producer_id} has open in this partition")]
     OutsideTransaction {
         /// The producer id.
         producer_id: ProducerId,
     },
-    /// A newer coordinator has ended a transaction of the producer.
+    /// The marker comes from a coordinator that has been fenced by a newer coordinator epoch.
     #[error("the marker for producer {producer_id} has coordinator epoch {epoch}: the current one is {current}")]
     CoordinatorFenced {
         /// The producer id.
@@ -248,16 +250,16 @@ pub enum SequenceError {
     },
 }
 
-/// A transaction that ended.
+/// A committed or aborted transaction.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct CompletedTxn {
     /// The producer id.
     pub producer_id: ProducerId,
-    /// Its first offset.
+    /// The transaction's first offset.
     pub first_offset: Offset,
-    /// The offset of its marker.
+    /// The offset of the transaction marker.
     pub last_offset: Offset,
-    /// Whether it was aborted.
+    /// Whether the transaction was aborted.
     pub aborted: bool,
 }
 
@@ -266,14 +268,14 @@ pub struct CompletedTxn {
 pub struct ProducerStates {
     producers: HashMap<ProducerId, ProducerStateEntry>,
     open_txns: BTreeSet<(Offset, ProducerId)>,
-    /// The transactions whose marker may not be replicated yet, by the first offset and that of the marker.
+    /// The first offset and marker offset of each completed transaction whose marker may not be replicated yet.
     ended_txns: Vec<(Offset, Offset)>,
-    /// When each producer last appended, if its records are much older than that. Otherwise a producer that loads
-    /// historical records would expire while it works, and its retries would be appended twice.
+    /// The time of each producer's last append, if its record timestamps are much older. Without this, a producer that
+    /// backfills historical records would expire while still active, and its retries would be appended twice.
     late_appends: HashMap<ProducerId, Timestamp>,
 }
 
-/// Compares what a snapshot stores.
+/// Compares only the fields that a snapshot stores.
 impl PartialEq for ProducerStates {
     fn eq(&self, other: &ProducerStates) -> bool {
         (&self.producers, &self.open_txns) == (&other.producers, &other.open_txns)
@@ -288,8 +290,8 @@ impl ProducerStates {
         ProducerStates::default()
     }
 
-    /// Checks whether a client's batch may be appended. `earlier` are the preceding batches of the same append, and
-    /// `verified` is set if the batch may begin its transaction here.
+    /// Checks whether a client's batch may be appended. `earlier` contains the preceding batches of the same append,
+    /// and `verified` is set if the batch may start a transaction in this partition.
     ///
     /// # Errors
     /// [`SequenceError`].
@@ -307,8 +309,8 @@ impl ProducerStates {
             return Ok(SequenceCheckResult::Duplicate(*known));
         }
         entry.check_transaction(batch, verified)?;
-        // An unknown producer may begin at any sequence, because retention may have removed its records. But a transaction
-        // begins at 0 if its epoch is its own.
+        // An unknown producer may start at any sequence, because retention may have removed its records. However, if
+        // every transaction bumps the producer epoch, a transaction must start at sequence 0.
         let (must_start_at_zero, max_sequence) =
             verified.map_or((false, i32::MAX), |status| (status.raises_epoch, status.lowest_sequence));
         let expected = match entry.last_sequence() {
@@ -326,10 +328,10 @@ impl ProducerStates {
         Ok(SequenceCheckResult::Append)
     }
 
-    /// Checks whether a coordinator may append a batch for a producer. Such a batch has no sequence.
+    /// Checks whether a coordinator may append a batch on a producer's behalf. Such batches have no sequence numbers.
     ///
     /// # Errors
-    /// [`SequenceError`], but never for its sequence.
+    /// Any [`SequenceError`] except an out-of-order sequence.
     pub fn check_unnumbered(
         &self,
         batch: &ProducerBatch,
@@ -341,8 +343,9 @@ impl ProducerStates {
         }
     }
 
-    /// Checks whether a marker may be appended. With `transaction.version` 2 its epoch must be higher than that of the
-    /// transaction. An equal one is accepted if no transaction is open: the marker is then a repeat.
+    /// Checks whether a transaction marker may be appended. With `transaction.version` 2, the marker's epoch must be
+    /// higher than the transaction's. An equal epoch is accepted if no transaction is open, because the marker is then
+    /// a retry.
     ///
     /// # Errors
     /// [`SequenceError::InvalidProducerEpoch`] and [`SequenceError::CoordinatorFenced`].
@@ -385,19 +388,20 @@ impl ProducerStates {
         }
     }
 
-    /// Records when a batch was appended.
+    /// Records a batch's append time if its timestamps are at least [`LATE_MS`] older.
     pub(super) fn note_append_time(&mut self, batch: &ProducerBatch, time: Timestamp) {
         if time.saturating_sub(batch.timestamp) >= LATE_MS {
             self.late_appends.insert(batch.producer_id, time);
         }
     }
 
-    /// Returns when a producer last appended records that were much older than that.
+    /// Returns the last time that a producer appended records with much older timestamps.
     pub(super) fn late_append(&self, producer_id: ProducerId) -> Option<Timestamp> {
         self.late_appends.get(&producer_id).copied()
     }
 
-    /// Keeps only the last batch of each producer, as Kafka's snapshot does. A simulation must detect this.
+    /// Keeps only the last batch of each producer, as Kafka's snapshot does. This is an injected bug that simulation
+    /// tests must detect.
     #[cfg(any(test, feature = "test-util"))]
     pub fn forget_history(&mut self) {
         for entry in self.producers.values_mut() {
@@ -406,12 +410,13 @@ impl ProducerStates {
         }
     }
 
-    /// Returns whether a producer may have written earlier batches than the known ones.
+    /// Returns whether any producer may have written batches that precede its oldest known batch.
     pub(super) fn may_lack_history(&self) -> bool {
         self.producers.values().any(|entry| entry.batches.front().is_some_and(|batch| batch.first_sequence() > 0))
     }
 
-    /// Takes the batches of each producer in `history` whose last batch is the same there.
+    /// Adopts each producer's batches from `history`, provided that the producer's last batch matches the current
+    /// state.
     pub(super) fn add_history(&mut self, history: ProducerStates) {
         let last = |entry: &ProducerStateEntry| {
             entry.batches.back().map(|batch| (entry.epoch, batch.last_sequence, batch.last_offset))
@@ -450,17 +455,17 @@ impl ProducerStates {
         self.open_txns.first().map(|(offset, _)| *offset)
     }
 
-    /// Returns the transactions whose marker may not be replicated yet, by the first offset and that of the marker.
+    /// Returns the first offset and marker offset of each completed transaction whose marker may not be replicated yet.
     pub(crate) fn ended_txns(&self) -> &[(Offset, Offset)] {
         &self.ended_txns
     }
 
-    /// Forgets the ended transactions whose marker is below the high watermark.
+    /// Stops tracking completed transactions whose markers are below the high watermark.
     pub(crate) fn replicated(&mut self, high_watermark: Offset) {
         self.ended_txns.retain(|(_, marker)| *marker >= high_watermark);
     }
 
-    /// Returns the offset after the last one in this state.
+    /// Returns one past the highest offset that this state refers to.
     pub(crate) fn end(&self) -> Offset {
         let last = |entry: &ProducerStateEntry| {
             let batch = entry.batches.back().map_or(-1, |batch| batch.last_offset);
@@ -473,7 +478,7 @@ impl ProducerStates {
     pub fn expire(&mut self, now: Timestamp, expiration_ms: i64) {
         let is_recent = |time: Timestamp| now.saturating_sub(time) < expiration_ms;
         self.late_appends.retain(|_, time| {
-            // The time of a file may come from another clock.
+            // A time taken from a file's modification time may come from a different clock, so cap it at `now`.
             *time = now.min(*time);
             is_recent(*time)
         });
@@ -501,11 +506,11 @@ impl ProducerStates {
         self.producers.get(&producer_id)
     }
 
-    /// Replaces the state of a producer with one from a snapshot.
+    /// Replaces a producer's state with an entry from a snapshot.
     pub fn restore(&mut self, producer_id: ProducerId, entry: ProducerStateEntry) {
         let opened = entry.current_txn_first_offset;
         let before = self.producers.insert(producer_id, entry).and_then(|before| before.current_txn_first_offset);
-        // If the replaced transaction stayed in the list, it would hold back the last stable offset for ever.
+        // Remove the replaced entry's open transaction, which would otherwise hold back the last stable offset forever.
         if let Some(first) = before {
             self.open_txns.remove(&(first, producer_id));
         }

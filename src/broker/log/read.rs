@@ -1,7 +1,7 @@
-//! Reading: returns complete batches as slices of the mapped segment, without waiting for the writer.
+//! The read path, which returns complete batches as slices of the mapped segment without waiting for the writer.
 //!
-//! A reader copies the view and works on the copy. The index gives the position to start from, and the batch headers
-//! give the end. Every returned batch is verified, so a read never returns or skips damaged records.
+//! A reader works on its own copy of the view. It finds the start position in the index and the end position from the
+//! batch headers. Every returned batch is verified, so a read never returns or silently skips damaged records.
 
 use std::io;
 
@@ -18,10 +18,10 @@ use super::transaction_index::AbortedTxn;
 /// The result of a read.
 #[derive(Debug, Clone)]
 pub struct LogReadResult {
-    /// Complete batches, beginning with the one that contains the requested offset; empty if there is none yet. A slice
-    /// of the map.
+    /// Complete batches, starting with the batch that contains the requested offset, as a slice of the map. Empty if no
+    /// such batch exists yet.
     pub records: Bytes,
-    /// Whether more batches can be read. They did not fit, or are in the next segment.
+    /// Whether more batches are available, either beyond the size limit or in the next segment.
     pub has_more: bool,
     /// The log start offset at the time of the read.
     pub log_start_offset: Offset,
@@ -31,14 +31,14 @@ pub struct LogReadResult {
     pub last_stable_offset: Offset,
 }
 
-/// A record found by its timestamp.
+/// The result of a timestamp lookup.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct TimestampAndOffset {
-    /// Its timestamp.
+    /// The record's timestamp.
     pub timestamp: Timestamp,
-    /// Its offset.
+    /// The record's offset.
     pub offset: Offset,
-    /// The epoch of the leader that appended it.
+    /// The epoch of the leader that appended the record.
     pub leader_epoch: LeaderEpoch,
 }
 
@@ -73,7 +73,7 @@ impl LogReader {
         self.shared.view.read().last_stable
     }
 
-    /// Returns the last stable offset: every transaction that begins before it has a marker below `high_watermark`.
+    /// Returns the last stable offset: every transaction that starts before it has a marker below `high_watermark`.
     pub fn last_stable_below(&self, high_watermark: Offset) -> Offset {
         self.shared.view.read().last_stable_below(high_watermark)
     }
@@ -88,9 +88,9 @@ impl LogReader {
         self.shared.view.read().segments.len()
     }
 
-    /// Returns batches of one segment, at most `max_bytes` of them, beginning with the one that contains `offset`.
-    /// Batches that reach `upper_bound` are left out. With `min_one`, the first batch is returned even if it is larger
-    /// than `max_bytes`.
+    /// Reads up to `max_bytes` of batches from a single segment, starting with the batch that contains `offset`.
+    /// Batches with offsets at or above `upper_bound` are excluded. With `min_one`, the first batch is returned even if
+    /// it exceeds `max_bytes`.
     ///
     /// # Errors
     /// [`ReadError::OffsetOutOfRange`] if the offset is before the log's start or after its end. [`ReadError::Corrupt`] if
@@ -166,7 +166,7 @@ impl LogReader {
     /// Returns the first record with the log's largest timestamp, or `None` if the log is empty.
     ///
     /// # Errors
-    /// As [`LogReader::offset_for_timestamp`].
+    /// Same as [`LogReader::offset_for_timestamp`].
     pub fn max_timestamp_offset(&self) -> Result<Option<TimestampAndOffset>, ReadError> {
         let view = self.view();
         let mut greatest: Option<(Timestamp, &Segment)> = None;
@@ -187,8 +187,7 @@ impl LogReader {
         find_timestamp(segment, timestamp, 0).map_err(|error| read_error(segment, segment.base_offset(), error))
     }
 
-    /// Returns the aborted transactions with records in `from..to`. Consumers with read_committed must drop these
-    /// records.
+    /// Returns the aborted transactions with records in `from..to`, which `read_committed` consumers must drop.
     pub fn aborted_transactions(&self, from: Offset, to: Offset) -> Vec<AbortedTxn> {
         let aborted = self.shared.aborted.read();
         let first = aborted.partition_point(|txn| txn.last_offset < from);
@@ -197,7 +196,8 @@ impl LogReader {
             if txn.first_offset < to {
                 found.push(*txn);
             }
-            // All later ones were open when this one ended, or began after it.
+            // Every later transaction starts at or after this entry's last stable offset, so none can overlap the
+            // range.
             if txn.last_stable_offset >= to {
                 break;
             }
@@ -205,7 +205,8 @@ impl LogReader {
         found
     }
 
-    /// Returns the aborted transactions that a consumer must know to read `records`, which were read from `offset`.
+    /// Returns the aborted transactions that a consumer needs in order to filter `records`, which were read at
+    /// `offset`.
     pub fn aborted_in(&self, offset: Offset, records: &[u8]) -> Vec<AbortedTxn> {
         if self.shared.aborted.read().last().is_none_or(|last| last.last_offset < offset) {
             return Vec::new();

@@ -1,19 +1,22 @@
-//! Reads a data dir of a stopped broker, Strandline's or Apache Kafka's, without changing it.
+//! Reads the data directory of a stopped Strandline or Apache Kafka broker without modifying it.
 //!
-//! It finds what a broker would serve after opening the data dir. After a clean shutdown, the files are trusted.
-//! Otherwise the segments after the recovery point are checked batch by batch. Everything after the first bad batch is
-//! left out and reported, unless the manifest lists it as synced: reading it then fails. But
-//! nothing is repaired: no byte changes, no file is created, no lock is taken. Missing or
-//! invalid indexes are built in memory. The type system ensures this: the reader only has a [`ReadOnlyFs`]. A log's
-//! records are returned up to its end, including those that a cluster of several brokers had not replicated yet.
+//! The reader returns what a broker would serve after opening the directory. After a clean shutdown, the files are
+//! trusted. Otherwise, the segments beyond the recovery point are validated batch by batch. Everything from the first
+//! invalid batch onward is skipped and reported, unless the manifest lists it as synced, in which case reading it
+//! fails. Records are returned up to the log end offset, including any that a multi-broker cluster had not yet
+//! replicated.
 //!
-//! A data dir that a running broker has locked is refused ([`StorageError::InUse`]), for three reasons: only the
-//! broker's process knows how far its batches are published, it truncates a write that fails half-way, and Apache Kafka
-//! truncates files in place. A process that had mapped such a file would be killed by SIGBUS. The lock is checked
-//! whenever a topic is opened. A broker can still start *later*, and existing readers are not affected. They only got
-//! complete valid batches before the end that was found, and recovery truncates after those. One case remains: a
-//! follower in a cluster of Apache Kafka brokers is started on a data dir that is being read, and must truncate valid
-//! batches to match its leader.
+//! Nothing is repaired: no files are modified or created, and no lock is taken. Missing or invalid indexes are rebuilt
+//! in memory. This is enforced by giving the reader only a [`ReadOnlyFs`].
+//!
+//! A directory that is locked by a running broker is rejected ([`StorageError::InUse`]), for three reasons: only the
+//! broker knows which batches are published, the broker truncates partially failed writes, and Apache Kafka truncates
+//! files in place. Truncating a mapped file would kill the reading process with SIGBUS.
+//!
+//! The lock is checked whenever a topic is opened. A broker that starts *later* does not affect existing readers,
+//! because they only see complete, valid batches, and recovery only truncates beyond those. The one exception is an
+//! Apache Kafka follower that starts on a directory while it is being read, and truncates valid batches to match its
+//! leader.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -39,39 +42,39 @@ use super::recovery::{DirectoryListing, SegmentCheckResult, base_of, check_in_or
 use super::segment::{self, LOG, Segment, SegmentConfig};
 use super::set_aside;
 
-/// A data dir that is only read; see the module.
+/// A data directory opened for reading only.
 #[derive(Debug, Clone)]
 pub struct ReadOnlyDataDir {
     root: PathBuf,
     file_cache: FileCache,
     meta: Option<MetaProperties>,
-    /// A sentence for the report of each log.
+    /// A message to include in each log's recovery report.
     note: Option<String>,
     /// See [`ReadOnlyDataDir::strict`].
     is_strict: bool,
 }
 
-/// A log that was found in a data dir.
+/// A log opened from a [`ReadOnlyDataDir`].
 #[derive(Debug)]
 pub struct ReadOnlyLog {
-    /// The reader of the log.
+    /// The log's reader.
     pub reader: LogReader,
     /// The checkpointed log start offset. In a tiered log it may precede the first local segment.
     pub saved_start: Offset,
     /// Whether the partition is known to have other replicas.
     pub is_replicated: bool,
-    /// The offset from which recovery would set records aside instead of serving them.
+    /// The first offset, if any, whose records recovery would set aside instead of serving.
     pub unserved_from: Option<Offset>,
-    /// What was checked, and what is left out.
+    /// A summary of what was scanned and what was skipped.
     pub report: RecoveryReport,
 }
 
 impl ReadOnlyDataDir {
-    /// Opens the data dir `root`.
+    /// Opens the data directory `root`.
     ///
     /// # Errors
-    /// [`StorageError::InUse`] if a broker has locked it, [`StorageError::NoDataDir`] if it contains no broker's files,
-    /// and file system errors.
+    /// [`StorageError::InUse`] if a broker has locked the directory, [`StorageError::NoDataDir`] if it contains no
+    /// broker files, and file system errors.
     pub fn open(fs: SharedFs, root: &Path) -> Result<ReadOnlyDataDir, StorageError> {
         let file_cache = FileCache::of_process(ReadOnlyFs::over(fs), DEFAULT_LIMIT);
         let mut dir = ReadOnlyDataDir { root: root.to_owned(), file_cache, meta: None, note: None, is_strict: false };
@@ -88,14 +91,14 @@ impl ReadOnlyDataDir {
         Ok(dir)
     }
 
-    /// Adds a sentence to the report of each log.
+    /// Adds a message to each log's recovery report.
     #[must_use]
     pub fn with_note(self, note: Option<String>) -> ReadOnlyDataDir {
         ReadOnlyDataDir { note, ..self }
     }
 
-    /// Also counts as damage what a reader skips with a note: missing oldest segments, and a torn tail after a clean
-    /// shutdown of a log without a manifest.
+    /// Enables strict mode, which treats two conditions as damage instead of skipping them with a note: missing leading
+    /// segments, and a torn tail in a cleanly closed log that has no manifest.
     #[must_use]
     pub fn strict(self) -> ReadOnlyDataDir {
         ReadOnlyDataDir { is_strict: true, ..self }
@@ -112,7 +115,8 @@ impl ReadOnlyDataDir {
         Ok(expected.into_keys().collect())
     }
 
-    /// Returns the high watermarks of a clean shutdown, which each log must reach. Returns none after a crash.
+    /// Returns the high watermarks saved by a clean shutdown, which each log must reach. The result is empty after a
+    /// crash.
     ///
     /// # Errors
     /// File system errors.
@@ -123,7 +127,7 @@ impl ReadOnlyDataDir {
         self.checkpoint(checkpoint::HIGH_WATERMARK, &mut Vec::new())
     }
 
-    /// Returns its file system, which rejects writes.
+    /// Returns the directory's read-only file system.
     pub fn fs(&self) -> &dyn FileSystem {
         self.file_cache.fs().as_ref()
     }
@@ -136,17 +140,17 @@ impl ReadOnlyDataDir {
         }
     }
 
-    /// The folder.
+    /// The path of the data directory.
     pub fn root(&self) -> &Path {
         &self.root
     }
 
-    /// The cluster and the broker that it belongs to; `None` if it has no `meta.properties`.
+    /// The cluster and broker that own the directory, or `None` if `meta.properties` is missing.
     pub fn meta(&self) -> Option<&MetaProperties> {
         self.meta.as_ref()
     }
 
-    /// Returns whether the last broker closed all logs.
+    /// Returns whether the previous broker shut down cleanly.
     ///
     /// # Errors
     /// File system errors.
@@ -155,7 +159,7 @@ impl ReadOnlyDataDir {
         Ok(self.fs().stat(&path).map_err(StorageError::io("reading", &path))?.is_some())
     }
 
-    /// Returns the partitions that have a folder, in order. Folders that were being deleted or moved are left out.
+    /// Returns the partitions that have a directory, sorted. Directories that were being deleted or moved are excluded.
     ///
     /// # Errors
     /// File system errors.
@@ -164,10 +168,10 @@ impl ReadOnlyDataDir {
         find_partitions(self.fs(), &self.root, &entries)
     }
 
-    /// Opens the logs of a topic, by partition. The result is empty if the topic has no folder.
+    /// Opens a topic's logs, keyed by partition. The result is empty if the topic has no partition directories.
     ///
     /// # Errors
-    /// [`StorageError::InUse`] if a broker has locked the data dir in the meantime, and file system errors.
+    /// [`StorageError::InUse`] if a broker has locked the data directory since it was opened, and file system errors.
     pub fn open_topic(&self, topic: &str) -> Result<BTreeMap<i32, ReadOnlyLog>, StorageError> {
         self.check_unlocked()?;
         let clean = self.is_clean()?;
@@ -209,7 +213,7 @@ impl ReadOnlyDataDir {
     }
 }
 
-/// The state while one partition's folder is read.
+/// Loads the log in one partition's directory.
 struct ReadOnlyLogLoader<'a> {
     file_cache: &'a FileCache,
     manifest: LogManifest,
@@ -354,8 +358,8 @@ impl ReadOnlyLogLoader<'_> {
         Ok(segments)
     }
 
-    /// Opens a segment whose batches and indexes are trusted. Returns `None` if the last segment does not end with a
-    /// complete batch, because a copy of it may have been cut short.
+    /// Opens a segment without validating its batches or indexes. Returns `None` if the last segment ends in a partial
+    /// batch, which can happen with an incomplete copy.
     fn open_trusted(&self, base: Offset, size: u64, next: Option<Offset>) -> Result<Option<Segment>, StorageError> {
         let segment = Segment::open(self.file_cache, &self.dir, base, size, segment_config(size));
         match self.manifest.apply(&segment, next, false) {
@@ -387,6 +391,6 @@ impl ReadOnlyLogLoader<'_> {
 }
 
 fn segment_config(size: u64) -> SegmentConfig {
-    // The map is not longer than the file.
+    // Map only the file's actual length, because the file will not grow.
     SegmentConfig { map_len: size, index_interval: LogConfig::default().index_interval_bytes }
 }

@@ -1,15 +1,18 @@
-//! Opening a log: checks and repairs the files that the last broker left.
+//! Log recovery, which validates and repairs a log's files when the log is opened.
 //!
-//! After a clean shutdown the files are trusted, and little is read: names, the last index entry and the batches after
-//! it. Otherwise the segments that reach past the recovery point are scanned, and each batch's length and CRC is
-//! checked. At the first bad batch the log is truncated, and any records after it are [`set_aside`]. The indexes of scanned
-//! segments are rebuilt. The producer state is restored from the last snapshot and the batches after it, and the leader
-//! epochs from their file and the batches. A [`SegmentCheckpoint`] lets all of this begin in the middle of a segment.
+//! After a clean shutdown, the files are trusted, and only the file names, the last index entry and the batches after
+//! it are read. Otherwise, the segments that extend past the recovery point are scanned, and each batch's length and
+//! CRC are checked. The log is truncated at the first invalid batch, and any records after it are [`set_aside`]. The
+//! indexes of scanned segments are rebuilt. Producer state is restored from the last snapshot and the batches after it,
+//! and leader epochs from their checkpoint and the batches. A [`SegmentCheckpoint`] lets recovery start in the middle
+//! of a segment.
 //!
-//! No crash explains a defect in the part that the [`LogManifest`] lists. That is damage, and is never truncated.
+//! A crash cannot corrupt the synced data that the [`LogManifest`] lists, so corruption there is reported as damage and
+//! never truncated.
 //!
-//! Leftover files have Kafka's names. `.deleted` (a removed segment), `.cleaned` and `.tmp` (unfinished files) are
-//! removed. A `.swap` file (a complete compacted segment) replaces the segments that it was made of.
+//! Leftover files follow Kafka's naming. `.deleted` files (removed segments) and `.cleaned` and `.tmp` files
+//! (unfinished writes) are removed. A `.swap` file (a complete compacted segment) replaces the segments that it was
+//! compacted from.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -41,10 +44,10 @@ use super::transaction_index::AbortedTxn;
 use super::verification::TxnVerifications;
 
 impl Log {
-    /// Opens the log in a folder, or creates an empty one. The report says what was scanned, and what was dropped.
+    /// Opens the log in a directory, or creates an empty log. The report describes what was scanned and dropped.
     ///
     /// # Errors
-    /// File system errors. A damaged log opens, and reports its damage ([`Log::damage`]).
+    /// File system errors. A damaged log opens successfully and reports the damage through [`Log::damage`].
     pub fn open(options: LogOptions) -> Result<(Log, RecoveryReport), StorageError> {
         LogLoader {
             report: RecoveryReport::default(),
@@ -80,7 +83,8 @@ impl LogLoader {
         if files.iter().any(|name| name == manifest::FILE) {
             self.manifest = LogManifest::read(self.fs(), &dir)?;
             self.options.recovery_point = self.options.recovery_point.max(self.manifest.offsets.end);
-            // The checkpoint has no checksum, and as a leader this replica would make the others delete the same records.
+            // Trust the manifest over the checkpoint, which has no checksum. As leader, this replica would propagate a
+            // corrupt log start offset and make the other replicas delete records.
             if self.manifest.is_replicated {
                 self.options.log_start_offset = self.options.log_start_offset.min(self.manifest.offsets.start);
             }
@@ -90,7 +94,7 @@ impl LogLoader {
         let mut epochs = stored.unwrap_or_default();
         let mut segments = self.load_segments(&files, clean_end, &mut epochs, is_missing)?;
         let first = segments.first().map_or(0, |segment| segment.base_offset());
-        // The records of a tiered log before its first segment are in the object store.
+        // In a tiered log, the records before the first local segment are in the object store.
         let is_tiered = self.options.config.tiered.is_some();
         let mut log_start =
             if is_tiered { self.options.log_start_offset } else { self.options.log_start_offset.max(first) };
@@ -104,7 +108,7 @@ impl LogLoader {
             }
             log_end = log_start;
         }
-        // Appends cannot continue in a file that has lost its end.
+        // Start a new segment if there is none, or if the last one has lost its tail and so cannot be appended to.
         if segments.last().is_none_or(|last| last.size() < last.summary().size) {
             let segment_config = segment_config(&self.options.config);
             segments.push(Arc::new(Segment::create(&self.options.file_cache, &dir, log_end, segment_config)));
@@ -113,10 +117,11 @@ impl LogLoader {
         epochs.truncate_from_end(log_end);
         epochs.truncate_from_start(log_start);
         let clean = self.options.clean;
-        // A later segment begins with a newer producer snapshot.
+        // Use the checkpoint only for the active segment, because any later segment starts with a newer producer
+        // snapshot.
         let active_base = segments.last().map(|segment| segment.base_offset());
         let checkpoint = self.checkpoint.take().filter(|checkpoint| Some(checkpoint.base_offset) == active_base);
-        // A log with a manifest was closed with a producer snapshot, so a missing one has been lost.
+        // A log with a manifest always writes a producer snapshot on close, so a missing snapshot must have been lost.
         let trust_absence = clean && self.manifest.is_empty();
         let (mut producers, mut aborted, snapshot_at) = load_producers(
             &self.options.file_cache,
@@ -131,7 +136,7 @@ impl LogLoader {
             write_transaction_indexes(&self.options.file_cache, &dir, &segments, &aborted)?;
             self.note("the transaction indexes did not match the log; rebuilt".to_owned());
         }
-        // The newest files are certain to be synced only after a clean shutdown.
+        // The most recent files are only known to be synced after a clean shutdown.
         if clean {
             self.snapshot_at = snapshot_at;
         } else {
@@ -197,7 +202,7 @@ impl LogLoader {
             log_end,
             copied_to: 0,
             recovery_point: if clean { log_end } else { recovery_point.min(log_end) },
-            // Before an unclean shutdown, removals and truncations may have happened in memory only.
+            // After an unclean shutdown, earlier removals and truncations may still be unsynced.
             unsynced_removal: !clean && !self.is_new,
             cuts: 0,
             last_flush: now,
@@ -214,10 +219,10 @@ impl LogLoader {
         self.report.notes.push(text);
     }
 
-    /// Removes leftover files and puts complete swap files in place. Returns the remaining names.
+    /// Removes leftover files and completes pending swaps. Returns the names of the remaining files.
     fn clean_up_files(&mut self, dir: &Path) -> Result<Vec<String>, StorageError> {
         let entries = self.fs().list(dir);
-        // After the listing, because another topic's folder may have been created just before it.
+        // Check after listing, because a colliding topic's directory may have been created just before.
         check_folder(self.fs(), dir).map_err(StorageError::io("opening", dir))?;
         let entries = match entries {
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
@@ -235,8 +240,8 @@ impl LogLoader {
         if swaps.is_empty() { Ok(kept) } else { self.finish_swap(dir, kept, &swaps) }
     }
 
-    /// Removes the segments that the swap files replace, then renames the swap files. The transaction index of a swap
-    /// file is in place already.
+    /// Removes the segments that the swap files replace, then renames the swap files. A swap file's transaction index
+    /// is already in place.
     fn finish_swap(&mut self, dir: &Path, kept: Vec<String>, swaps: &[String]) -> Result<Vec<String>, StorageError> {
         let range = swapped_range(&self.options.file_cache, dir, swaps)?;
         let mut names = Vec::new();
@@ -252,7 +257,7 @@ impl LogLoader {
         }
         for name in swaps {
             let target = name.trim_end_matches(".swap");
-            // Only the batches are renamed. Indexes are rebuilt.
+            // Only segment files are swapped in. Their indexes are rebuilt.
             if target.ends_with(LOG) {
                 self.fs()
                     .rename(&dir.join(name), &dir.join(target))
@@ -268,7 +273,7 @@ impl LogLoader {
         Ok(names)
     }
 
-    /// Reads the leader epoch file. Returns `None` if there is no readable one.
+    /// Reads the leader epoch checkpoint. Returns `None` if it is missing or corrupt.
     fn load_epochs(&mut self, dir: &Path) -> Result<Option<LeaderEpochs>, StorageError> {
         match LeaderEpochs::load(self.fs(), dir) {
             Err(StorageError::Damaged { path, damage }) => {
@@ -314,7 +319,8 @@ impl LogLoader {
         let mut segments = Vec::with_capacity(bases.len());
         let mut is_truncated = false;
         let has_checkpoint = !self.options.clean && names.iter().any(|name| name == segment_checkpoint::FILE);
-        // Without their file, the leader epochs must be read from all batches.
+        // If the leader epoch file is missing, ignore the segment checkpoint, because the epochs must be rebuilt from
+        // all batches.
         let mut checkpoint =
             if has_checkpoint && !is_missing { SegmentCheckpoint::read(self.fs(), &dir)? } else { None };
         for (index, (base, size)) in bases.iter().copied().enumerate() {
@@ -337,9 +343,9 @@ impl LogLoader {
                 let (segment, end, is_intact) = self.scan(base, size, checkpoint, epochs)?;
                 is_truncated = !is_intact;
                 segments.push(Arc::new(segment));
-                // A segment begins where the previous one ends, so a gap is data lost in a power loss. Compaction
-                // creates gaps too. A compacted log syncs a segment before it begins the next, so it has no gaps from a
-                // power loss. The same holds for the compacted part of a log that is no longer compacted.
+                // Each segment starts where the previous one ends, so a gap means that data was lost in a power
+                // failure. Compacted logs are exempt: compaction creates gaps, and each segment is synced before the
+                // next one starts. So is the compacted prefix of a log whose compaction has since been disabled.
                 if let Some((next, _)) = bases.get(index + 1).filter(|(next, _)| *next > end && !is_truncated)
                     && !self.options.config.compact
                     && *next > self.options.cleaned_to
@@ -357,7 +363,7 @@ impl LogLoader {
             self.unshare_file(last)?;
         }
         if is_truncated {
-            // Otherwise the next power loss could bring back what was dropped.
+            // Sync the removals, or the next power loss could bring the dropped data back.
             self.fs().sync_dir(&dir).map_err(StorageError::io("syncing", &dir))?;
         }
         self.repair_epochs(&segments, epochs, is_missing).map_err(StorageError::io("reading", &dir))?;
@@ -382,7 +388,7 @@ impl LogLoader {
         Ok(())
     }
 
-    /// Gives the active segment a file of its own. If a copy of the log shares it, that must not see later appends.
+    /// Breaks any hard link to the active segment's file, so that a linked copy of the log does not see later appends.
     fn unshare_file(&self, active: &Segment) -> Result<(), StorageError> {
         let log = active.path();
         if self.fs().stat(&log).map_err(StorageError::io("reading", &log))?.is_some_and(|stat| stat.is_linked) {
@@ -392,8 +398,8 @@ impl LogLoader {
         Ok(())
     }
 
-    /// Checks and indexes each batch of a segment after `checkpoint`, and truncates the segment at the first bad one. Returns
-    /// the segment, its end offset, and whether it was complete.
+    /// Validates and indexes a segment's batches after `checkpoint`, and truncates the segment at the first invalid
+    /// batch. Returns the segment, its end offset, and whether it was intact.
     fn scan(
         &mut self,
         base: Offset,
@@ -417,7 +423,7 @@ impl LogLoader {
             self.checkpoint = Some(checkpoint);
         }
 
-        // Only bytes that were never synced can be torn. Reads verify the others.
+        // Only unsynced bytes can be torn, so skip the synced prefix, which is verified when it is read.
         let indexed_size = start;
         if let Some(entry) = self.manifest.entry(base).filter(|entry| entry.summary.size > u64::from(start)) {
             start = entry.summary.size as u32;
@@ -440,12 +446,12 @@ impl LogLoader {
             self.report.dropped_bytes += size - good;
             self.note(format!("segment {base} was truncated at byte {good}, offset {next}: {text}"));
             kept.iter().for_each(|kept| self.note_set_aside(kept));
-            // There are no readers yet, so the file itself may shrink once it is no longer mapped.
+            // There are no readers yet, so the file can be truncated in place once it is unmapped.
             segment.close();
             unshare(self.fs(), &path).map_err(StorageError::io("copying", &path))?;
             let file = self.fs().open(&path, OpenMode::Create).map_err(StorageError::io("opening", &path))?;
-            // The truncation is synced here. The recovery point may already be at the new end, and then no later flush
-            // would sync it.
+            // Sync the truncation immediately. If the recovery point is already at the new end, no later flush would
+            // sync it.
             file.set_len(good).and_then(|()| file.sync()).map_err(StorageError::io("cutting", &path))?;
             epochs.truncate_from_end(next);
         }
@@ -479,25 +485,25 @@ impl LogLoader {
     }
 }
 
-/// The names in a partition's folder by what happens to them; each list is in order.
+/// The file names in a partition's directory, grouped by how recovery handles them. Each list is sorted.
 #[derive(Debug, Default)]
 pub(super) struct DirectoryListing {
     /// Files that are kept.
     pub(super) kept: Vec<String>,
-    /// Complete segments that replace the ones they were made of.
+    /// Complete compacted segments that have not replaced their source segments yet.
     pub(super) swaps: Vec<String>,
     /// Leftover files to remove.
     pub(super) dead: Vec<String>,
 }
 
-/// Sorts the log's files into the lists of [`DirectoryListing`]. Omits the user's files.
+/// Classifies the log's files into a [`DirectoryListing`], ignoring the user's files.
 pub(super) fn sort_out(entries: Vec<DirEntry>) -> DirectoryListing {
     let mut names: Vec<String> = entries.into_iter().filter(is_log_file).map(|entry| entry.name).collect();
     names.sort_unstable();
     let dead = |name: &str| {
         name != manifest::FILE && [".deleted", ".cleaned", ".tmp"].iter().any(|suffix| name.ends_with(suffix))
     };
-    // An interrupted split of a segment: the part that is already swapped is removed with the unfinished one.
+    // After an interrupted segment split, remove the `.swap` parts along with the unfinished `.cleaned` part.
     let cleaned = names.iter().filter(|name| name.ends_with(".cleaned")).filter_map(|name| base_of(name)).min();
     let mut sorted = DirectoryListing::default();
     for name in names {
@@ -514,7 +520,7 @@ pub(super) fn sort_out(entries: Vec<DirEntry>) -> DirectoryListing {
     sorted
 }
 
-/// Returns the offset range of the swap files. Segments that begin in it are the ones that they replace.
+/// Returns the offset range that the swap files cover. They replace the segments whose base offsets are in this range.
 pub(super) fn swapped_range(
     file_cache: &FileCache,
     dir: &Path,
@@ -539,17 +545,17 @@ pub(super) struct SegmentCheckResult {
     pub(super) good: u64,
     /// The offset after the last valid batch.
     pub(super) next: Offset,
-    /// What is wrong with the next batch, if there is one.
+    /// The error for the first invalid batch, if any.
     pub(super) bad: Option<String>,
 }
 
-/// Checks the batches in `bytes`, a segment that begins at `base`, and calls `visit` for each one before the first bad
-/// one.
+/// Validates the batches in `bytes`, a segment with base offset `base`, and calls `visit` for each batch before the
+/// first invalid one.
 pub(super) fn check(bytes: &[u8], base: Offset, visit: impl FnMut(&Batch<'_>)) -> SegmentCheckResult {
     check_in_order(bytes, OffsetOrderValidator::new(base), visit)
 }
 
-/// As [`check`], from the middle of a segment.
+/// Like [`check`], but can start in the middle of a segment.
 pub(super) fn check_in_order(
     bytes: &[u8],
     mut order: OffsetOrderValidator,
@@ -573,7 +579,8 @@ pub(super) fn check_in_order(
     SegmentCheckResult { good, next: order.next(), bad: None }
 }
 
-/// Checks all batches in the file of a segment. Returns where the first damaged one is, and what is wrong with it.
+/// Validates all batches in a segment file. Returns a message with the location and cause of the first corruption, if
+/// any.
 ///
 /// # Errors
 /// File system errors.

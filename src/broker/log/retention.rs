@@ -1,17 +1,20 @@
-//! Removal of records from the start of a log: by delete-records, by age and by size.
+//! Removes records from the start of a log, by age, by size or through DeleteRecords.
 //!
-//! Delete-records only moves the log start offset. Bytes are removed by whole segments, oldest first. The files of a
-//! removed segment are renamed to `.deleted`. The owner of the [`RemovedSegments`] unlinks them after
-//! `file.delete.delay.ms`. A reader that is using the segment can finish.
+//! DeleteRecords only advances the log start offset. Data is removed in whole segments, oldest first. A removed
+//! segment's files are renamed to `.deleted`, and the owner of the [`RemovedSegments`] unlinks them after
+//! `file.delete.delay.ms`. Readers that are using the segment can finish.
 //!
-//! Crash: files are renamed oldest first, so the remaining log is one without its start. Opening the log removes the
-//! `.deleted` files. The log start offset may go back to the last checkpointed one, as far as segments exist, and
-//! deleted records then exist again. In a tiered log, a segment is only removed if its records are in the object store or
-//! before the log start offset, and the limits are those of the part on this disk. So leader epochs are removed together with the segments that contain them.
-//! Otherwise a leader without these epochs would accept its followers' logs as correct up to the start of its own first
-//! epoch. If all segments are too old, the name of an empty file preserves the log end offset; it is synced before any
-//! other file is renamed. If unsynced segments are removed, the recovery point stays at them until a flush has synced
-//! the removal.
+//! In a tiered log, the local retention limits apply, and a segment is only removed once its records are in the object
+//! store or below the log start offset.
+//!
+//! Crash: files are renamed oldest first, so a crash leaves a suffix of the log. Opening the log removes the `.deleted`
+//! files.
+//! - The log start offset may revert to its last checkpoint, which makes deleted records readable again if their
+//!   segments still exist. Leader epochs are therefore only removed along with the segments that contain them. A leader
+//!   without these epochs would accept its followers' logs as correct up to the start of its own first epoch.
+//! - If all segments have expired, the name of a new empty segment preserves the log end offset. That name is synced
+//!   before any other file is renamed.
+//! - If unsynced segments are removed, the recovery point does not pass them until a flush has synced the removal.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -50,12 +53,12 @@ impl RemovedSegments {
         self.segments.len()
     }
 
-    /// Returns how many of them were removed because their records are older than `retention.ms`.
+    /// Returns the number of segments that were removed because of `retention.ms`.
     pub fn expired(&self) -> usize {
         self.expired
     }
 
-    /// Returns the size of their batches in bytes.
+    /// Returns the total size of the removed segments, in bytes.
     pub fn bytes(&self) -> u64 {
         self.segments.iter().map(|segment| segment.size()).sum()
     }
@@ -63,7 +66,7 @@ impl RemovedSegments {
     /// Unlinks the files.
     ///
     /// # Errors
-    /// Some files may remain. They are removed when the log is opened next.
+    /// File system errors. Any remaining files are removed when the log is next opened.
     pub fn delete(&self) -> Result<(), StorageError> {
         for segment in &self.segments {
             segment.remove().map_err(StorageError::io("removing", &segment.path()))?;
@@ -75,22 +78,22 @@ impl RemovedSegments {
     }
 }
 
-/// The offsets that retention must not pass.
+/// Upper bounds on the offsets that retention may remove.
 #[derive(Debug, Clone, Copy)]
 pub struct RetentionLimits {
-    /// No segment that reaches it is removed.
+    /// Segments with records at or above the high watermark are never removed.
     pub high_watermark: Offset,
-    /// Records from this offset on are not deleted by their age.
+    /// Records at or after this offset are exempt from time-based retention.
     pub expirable_to: Offset,
-    /// The log start offset that the log has after a crash. A tiered log keeps later records that the object store lacks,
-    /// because a gap between the store and the disk must mean that the store is wrong.
+    /// The checkpointed log start offset, which applies after a crash. A tiered log keeps any later records that have
+    /// not been uploaded, so that a gap between remote and local data always indicates a problem in the object store.
     pub saved_start: Offset,
 }
 
 impl Log {
-    /// Moves the log start offset to `to`, so that earlier records cannot be read. The next [`Log::enforce_retention`]
-    /// removes the bytes. Returns `false` if the log already starts at or after `to`. Callers should check `to` against
-    /// the high watermark. Here it is only limited to the log end offset.
+    /// Advances the log start offset to `to`, making earlier records unreadable. The next [`Log::enforce_retention`]
+    /// frees their space. Returns `false` if the log already starts at or after `to`. This method only caps `to` at the
+    /// log end offset, so callers should check it against the high watermark.
     pub fn delete_records(&mut self, to: Offset) -> bool {
         let to = to.min(self.log_end);
         if to <= self.log_start {
@@ -104,10 +107,10 @@ impl Log {
         true
     }
 
-    /// Removes the oldest segments that are before the log start offset, are older than `retention.ms`, or exceed
-    /// `retention.bytes`. Segments that reach `high_watermark` are kept. If all segments are too old, the active one is
-    /// closed and removed too. A tiered log keeps the segments that are not in the object store yet, but closes an
-    /// active one that is too old, so that it can be copied.
+    /// Removes the oldest segments that are below the log start offset, are older than `retention.ms`, or exceed
+    /// `retention.bytes`. Segments with records at or above `high_watermark` are kept. If all segments have expired,
+    /// the active segment is rolled and removed too. A tiered log keeps segments that have not been uploaded, but rolls
+    /// an expired active segment so that it can be uploaded.
     ///
     /// # Errors
     /// File system errors. Segments that were removed before the failure stay removed.
@@ -120,7 +123,8 @@ impl Log {
         self.enforce_retention_within(now, limits)
     }
 
-    /// Like [`Log::enforce_retention`], with further limits. An active segment that they keep is closed.
+    /// Like [`Log::enforce_retention`], but with additional limits. If the limits keep an expired active segment, that
+    /// segment is rolled.
     ///
     /// # Errors
     /// File system errors. Segments that were removed before the failure stay removed.
@@ -171,15 +175,17 @@ impl Log {
             excess = excess.saturating_sub(segment.size());
             if self.segments.len() == 1 {
                 self.roll(now)?;
-                // Syncs the name that gives the log end offset, before the files that gave it so far are removed.
+                // Sync the new segment's name, which preserves the log end offset, before removing the last segment
+                // with records.
                 self.sync_names()?;
             }
             self.remove_first(&mut removed)?;
         }
     }
 
-    /// Deletes the records before `offset` if it lies inside the first segment, and that segment has expired. The segment
-    /// is closed, so that later appends cannot keep its bytes from being removed. Returns whether records were deleted.
+    /// Deletes the records before `offset` if that offset is inside the first segment and the segment has expired. An
+    /// active segment is rolled first, so that later appends cannot delay its removal. Returns whether any records were
+    /// deleted.
     ///
     /// # Errors
     /// File system errors.
@@ -195,8 +201,8 @@ impl Log {
         Ok(self.delete_records(offset))
     }
 
-    /// Returns whether the first segment can be removed whatever its age, because its records were deleted or the log
-    /// is too large. The last segment is only removed by age.
+    /// Returns whether the first segment can be removed regardless of its age, because its records were deleted or the
+    /// log is too large. The active segment is only removed by age.
     fn is_removable_at_any_age(&self, segment: &Segment, end: Offset, excess: u64) -> bool {
         self.segments.len() > 1 && (end <= self.log_start || excess >= segment.summary().size)
     }
@@ -219,7 +225,7 @@ impl Log {
         let first = self.segments[0].base_offset();
         self.local_log_start = self.local_log_start.max(first);
         if self.config.tiered.is_none() {
-            // Records that are removed here are in no other storage.
+            // Without tiered storage, the removed records exist nowhere else.
             self.log_start = self.log_start.max(self.local_log_start);
         }
         self.cleaned_to = self.cleaned_to.max(self.local_log_start);
@@ -230,12 +236,12 @@ impl Log {
     }
 }
 
-/// Returns the largest timestamp of a segment's records, or if they have none, the time when it was last written.
+/// Returns a segment's maximum record timestamp, or its modification time if the records have no timestamps.
 pub(super) fn newest(segment: &Segment, now: Timestamp) -> Result<Timestamp, StorageError> {
     let error = || |source| StorageError::Io { what: "reading", path: segment.path(), source };
     let newest = segment.max_timestamp().map_err(error())?.map(|max| max.timestamp).filter(|max| *max >= 0);
     if segment.is_damaged() {
-        // The newest record may be a damaged one, which other replicas must keep for its full retention time.
+        // The newest record may be in the damaged range, and other replicas must keep it for its full retention time.
         return Ok(segment.summary().digest.map(|digest| digest.max_timestamp).filter(|max| *max >= 0).unwrap_or(now));
     }
     match newest {

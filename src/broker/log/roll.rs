@@ -1,12 +1,13 @@
 //! Rolling, flushing and closing segments.
 //!
-//! A new segment begins when the active one would grow past `segment.bytes`, is older than `segment.ms` (in a compacted
-//! log also `max.compaction.lag.ms`), has a full index, or cannot express the next offset. On a disk that is nearly full,
-//! it also begins when the active one exceeds `retention.bytes`. The old segment gets its last time index entry. The producer state is saved as a snapshot at the offset where the new segment begins.
+//! The log rolls when the active segment would grow past `segment.bytes`, is older than `segment.ms` (or
+//! `max.compaction.lag.ms` in a compacted log), has a full index, or cannot represent the next offset. On a nearly full
+//! disk, the log also rolls when the active segment exceeds `retention.bytes`. Rolling adds a final time index entry to
+//! the old segment, and writes a producer snapshot at the new segment's base offset.
 //!
-//! Crash: a roll syncs nothing. The recovery point moves only after a flush has synced batches, indexes, epochs and
-//! names up to it, in that order. Opening the log scans everything after the recovery point. To keep this part small,
-//! the replica manager regularly runs a [`Log::checkpoint_job`].
+//! Crash: a roll does not sync records, except in a compacted log. The recovery point advances only after a flush has
+//! synced the batches, indexes, epochs and directory entries before it, in that order. Opening the log scans everything
+//! after the recovery point. To keep that scan short, the replica manager periodically runs a [`Log::checkpoint_job`].
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -24,20 +25,23 @@ use super::segment_checkpoint::SegmentCheckpoint;
 use super::{producer_history, producer_snapshot};
 
 const MIB: u64 = 1 << 20;
-/// A volume is nearly full if less than this part of it is free.
+/// A volume is nearly full when its free space is below its capacity divided by this value.
 const NEARLY_FULL_DIVISOR: u64 = 5;
-/// Within this many checkpoints, even a slowly growing log is synced. Until then, recovery cannot tell damage from a torn write.
+/// Even a slowly growing log is synced after this many checkpoints. Until then, recovery cannot distinguish corruption
+/// from a torn write.
 const MAX_UNSYNCED_CHECKPOINTS: u32 = 3;
 
-/// The files that must be synced before the recovery point may move to `up_to`. It runs without access to the log.
+/// A job that syncs the files needed to advance the recovery point. It runs without access to the log.
 #[derive(Debug)]
 pub struct FlushJob {
     segments: Vec<Arc<Segment>>,
     file_cache: FileCache,
     dir: PathBuf,
-    /// Whether unsynced segments were removed. After a crash they must not come back and count as synced.
+    /// Whether unsynced segments were removed. The removal must be synced, or a crash could restore them below the
+    /// recovery point.
     removed: bool,
-    /// Whether no record of the log is synced yet. Synced records are not trusted without the topic id.
+    /// Whether this is the log's first sync. If so, the topic id is synced too, because records are not trusted without
+    /// it.
     is_first: bool,
     synced: FlushResult,
 }
@@ -46,7 +50,7 @@ pub struct FlushJob {
 #[derive(Debug, Clone)]
 pub struct FlushResult {
     up_to: Offset,
-    /// How often the log had been truncated.
+    /// The log's truncation count when the job was created.
     cuts: u64,
     /// The leader epochs, if their file had been written but not synced.
     epochs: Option<LeaderEpochs>,
@@ -56,14 +60,14 @@ pub struct FlushResult {
     tail: Option<ExpectedSegmentContents>,
 }
 
-/// Syncs the names in a log's folder, and the name of the folder itself, which may be just as new.
+/// Syncs a log's directory and its parent, because the directory itself may also be new.
 fn sync_names(fs: &dyn FileSystem, dir: &Path) -> Result<(), StorageError> {
     let mut dirs = [Some(dir), dir.parent()].into_iter().flatten();
     dirs.try_for_each(|dir| fs.sync_dir(dir).map_err(StorageError::io("syncing", dir)))
 }
 
 impl FlushJob {
-    /// Syncs the files, which may take long. Pass the result to [`Log::flushed`].
+    /// Syncs the files, which may be slow. Pass the result to [`Log::flushed`].
     ///
     /// # Errors
     /// [`StorageError::SyncFailed`] if batches may be lost. After other errors, the batches can be synced again.
@@ -84,27 +88,28 @@ impl FlushJob {
         Ok(self.synced)
     }
 
-    /// Reports success without syncing. A test must detect this.
+    /// Reports success without syncing. This is an injected bug that tests must detect.
     #[cfg(any(test, feature = "test-util"))]
     pub fn skip(self) -> Result<FlushResult, StorageError> {
         Ok(self.synced)
     }
 }
 
-/// The work that lets a log close its active segment without waiting for the disk. It runs without access to the log.
+/// A job that does the disk I/O for a roll in advance, so that the roll itself does not block. It runs without access
+/// to the log.
 #[derive(Debug)]
 pub struct SegmentRollJob {
     segment: Arc<Segment>,
-    /// A compacted log syncs everything before it begins a segment.
+    /// Set for a compacted log, which must be fully synced before it rolls.
     flush: Option<FlushJob>,
     durability: FsyncMode,
 }
 
 impl SegmentRollJob {
-    /// Writes the indexes, and syncs what must be synced. Pass the result to [`Log::roll_prepared`].
+    /// Writes the indexes and performs any required syncs. Pass the result to [`Log::roll_prepared`].
     ///
     /// # Errors
-    /// As [`FlushJob::run`].
+    /// Same as [`FlushJob::run`].
     pub fn run(self) -> Result<Option<FlushResult>, StorageError> {
         let synced = self.flush.map(FlushJob::run).transpose()?;
         let written = self.segment.flush_indexes(self.durability);
@@ -131,11 +136,11 @@ impl Log {
         Ok(Some(SegmentRollJob { segment: segment.clone(), flush, durability }))
     }
 
-    /// Begins a new segment after a [`SegmentRollJob`]. Returns `false` if that would have to wait for the disk, because of what
-    /// was appended to a compacted log meanwhile.
+    /// Rolls the log after a [`SegmentRollJob`]. Returns `false` without rolling if a compacted log has unsynced
+    /// appends since the job, because the roll would block on the disk.
     ///
     /// # Errors
-    /// The error of the job. If it fails, the log continues with the old segment.
+    /// The job's error, or an error from rolling. On failure, the old segment stays active.
     pub fn roll_prepared(
         &mut self,
         job_result: Result<Option<FlushResult>, StorageError>,
@@ -150,7 +155,7 @@ impl Log {
         self.roll(now).map(|()| true)
     }
 
-    /// Begins a new segment if `size` more bytes up to `last_offset` should not go into the active one.
+    /// Rolls the log if the active segment cannot accept `size` more bytes that end at `last_offset`.
     pub(super) fn roll_if_due(
         &mut self,
         size: u64,
@@ -161,13 +166,14 @@ impl Log {
         let segment = Arc::clone(self.active_segment());
         let relative_fits = last_offset - segment.base_offset() <= i64::from(i32::MAX);
         let due = !relative_fits || (segment.size() > 0 && self.is_complete(&segment, size, 1, newest, now)?);
-        // The next segment begins where this one ends, even if offsets skip ahead. Recovery detects lost data by gaps
-        // between segments.
+        // The new segment starts where this one ends, even if the batch's offsets skip ahead, because recovery treats
+        // gaps between segments as data loss.
         let base_offset = self.log_end.max(last_offset - i64::from(i32::MAX));
         if due { self.roll_at(base_offset, now) } else { Ok(()) }
     }
 
-    /// Returns whether the active segment is too full or too old for so many bytes and entries of its index.
+    /// Returns whether the active segment is too old, or too full for `size` more bytes and `entries` more index
+    /// entries.
     pub(super) fn is_complete(
         &mut self,
         segment: &Segment,
@@ -182,8 +188,9 @@ impl Log {
             || segment.index_len() + 12 * entries > self.config.segment_index_bytes)
     }
 
-    /// Returns whether the active segment exceeds `retention.bytes` on a volume that is nearly full. Retention can remove it
-    /// only after that many bytes have followed, for which there must be room. The volume is asked once for each MiB.
+    /// Returns whether the active segment exceeds `retention.bytes` on a nearly full volume. Retention can only remove
+    /// the segment after another `retention.bytes` have been appended, which needs free space. Free space is checked
+    /// once per MiB.
     fn outgrows_retention(&self, segment: &Segment, size: u64) -> bool {
         let Some(limit) = self.config.retention_bytes.filter(|_| self.config.delete) else { return false };
         let begins_next_mib = segment.size() / MIB != (segment.size() + size) / MIB;
@@ -205,7 +212,7 @@ impl Log {
         Ok(waited > self.config.max_segment_ms().saturating_sub(self.jitter(segment.base_offset())))
     }
 
-    /// Returns a part of `segment.jitter.ms` that is always the same for the same segment.
+    /// Returns a segment's deterministic jitter, which is less than `segment.jitter.ms`.
     fn jitter(&self, base_offset: Offset) -> i64 {
         let limit = self.config.segment_jitter_ms;
         if limit <= 0 {
@@ -215,10 +222,10 @@ impl Log {
         i64::from(crc32c::crc32c(text.as_bytes())) % limit
     }
 
-    /// Begins a new segment at the log end offset, unless the last one is empty.
+    /// Starts a new segment at the log end offset, unless the active segment is empty.
     ///
     /// # Errors
-    /// If it fails, the log continues with the old segment.
+    /// On failure, the old segment stays active.
     pub fn roll(&mut self, now: Timestamp) -> Result<(), StorageError> {
         match self.active_segment().size() {
             0 => Ok(()),
@@ -227,14 +234,14 @@ impl Log {
         self.make_active_file()
     }
 
-    /// Creates the active segment's file. While that segment is empty, all earlier ones may be removed or compacted to
-    /// nothing.
+    /// Creates the active segment's file. Its name preserves the log end offset if all earlier segments are removed or
+    /// compacted away while it is empty.
     pub(super) fn make_active_file(&self) -> Result<(), StorageError> {
         let active = self.active_segment();
         active.create_file().map_err(StorageError::io("making", &active.path()))
     }
 
-    /// Syncs the names of the segments.
+    /// Syncs the log's directory entries.
     pub(super) fn sync_names(&self) -> Result<(), StorageError> {
         sync_names(self.file_cache.fs().as_ref(), &self.dir)
     }
@@ -245,18 +252,20 @@ impl Log {
         self.use_reserved_file(&segment);
         if old.size() == 0 {
             self.invalidate_manifest()?;
-            // Only its name is wrong. At any time, a file with the log end offset exists.
+            // The old segment is empty and only has the wrong name. Create the new file first, so that a file always
+            // records the log end offset.
             segment.create_file().map_err(StorageError::io("making", &segment.path()))?;
             old.remove().map_err(StorageError::io("removing", &old.path()))?;
             self.segments.pop();
         } else {
             if self.config.compact {
-                // Compaction creates gaps too, so recovery could not detect a gap from a power loss.
+                // Sync before rolling, because recovery cannot distinguish a gap caused by a power loss from one caused
+                // by compaction.
                 self.flush(now)?;
             }
             self.write_snapshot(base_offset, FsyncMode::Lazy)?;
-            // If the recovery point is at the end of this segment, the next broker checks neither its batches nor its
-            // indexes.
+            // If the recovery point has reached the end of this segment, recovery trusts its batches and indexes, so
+            // the indexes must be synced.
             let is_safe = self.recovery_point >= base_offset;
             let durability = if is_safe { FsyncMode::Synced } else { FsyncMode::Lazy };
             old.seal(durability).map_err(StorageError::io("closing", &old.path()))?;
@@ -281,21 +290,21 @@ impl Log {
         write(producer_snapshot::path(&self.dir, offset), producer_snapshot::encode(&self.producers))
     }
 
-    /// Returns the job that must run before the recovery point can move to the log end offset, or `None` if it is
-    /// already there. Run the job without locking the log, then call [`Log::flushed`].
+    /// Returns a job that advances the recovery point to the log end offset, or `None` if the log is fully synced. Run
+    /// the job without locking the log, then call [`Log::flushed`].
     pub fn flush_job(&self) -> Option<FlushJob> {
         self.flush_job_up_to(self.log_end)
     }
 
-    /// As [`Log::flush_job`], but only up to the start of the active segment. Also returns `None` if an earlier sync
-    /// has failed.
+    /// Like [`Log::flush_job`], but only covers the closed segments. Also returns `None` if an earlier sync has failed.
     pub fn flush_closed_job(&self) -> Option<FlushJob> {
         let grows_from = self.active_segment().base_offset();
         if self.failed { None } else { self.flush_job_up_to(grows_from) }
     }
 
-    /// Returns the job that bounds the work of crash recovery. It syncs the closed segments, and also syncs and checkpoints the
-    /// active segment if that has grown enough. Otherwise it syncs the active segment by age.
+    /// Returns a job that bounds the work of crash recovery. The job syncs the closed segments. It also syncs and
+    /// checkpoints the active segment if that has grown enough, or just syncs it after [`MAX_UNSYNCED_CHECKPOINTS`]
+    /// calls.
     ///
     /// # Errors
     /// The active segment cannot be read.
@@ -338,15 +347,15 @@ impl Log {
         }
     }
 
-    /// Moves the recovery point to the offset that [`FlushJob::run`] returned. If the log was truncated in the
-    /// meantime, the recovery point stays, because the current records may have been written after the sync.
+    /// Advances the recovery point to the offset that [`FlushJob::run`] returned. Has no effect if the log has been
+    /// truncated since the job was created, because the current records may have been written after the sync.
     ///
-    /// After a failed sync, the kernel forgets the data that it could not write, and a second sync would report
-    /// success. So the log then accepts no more writes until it is reopened and scanned.
+    /// After a failed fsync, the kernel discards the data that it could not write, and a second fsync would report
+    /// success. The log therefore rejects writes until it is reopened and scanned.
     ///
     /// # Errors
-    /// The error of the job, a failure to write the epochs, or another sync that failed in the meantime. The recovery
-    /// point stays.
+    /// The job's error, a failure to write the epochs, or the failure of a concurrent sync. The recovery point does not
+    /// advance.
     pub fn flushed(
         &mut self,
         job_result: Result<FlushResult, StorageError>,
@@ -366,7 +375,7 @@ impl Log {
             self.recovery_point = up_to;
             self.manifest.synced_tail = tail;
         }
-        // Only if the active segment was synced too.
+        // Reset the `flush.ms` timer only if the active segment was synced too.
         if up_to > self.active_segment().base_offset() || up_to == self.log_end {
             self.last_flush = now;
         }
@@ -376,7 +385,8 @@ impl Log {
     /// Syncs everything that was appended.
     ///
     /// # Errors
-    /// A crash may lose some of it, and the recovery point stays. After a failed sync, every later flush fails too.
+    /// On failure, the recovery point does not advance, and a crash may lose records. After a failed fsync, every later
+    /// flush fails too.
     pub fn flush(&mut self, now: Timestamp) -> Result<(), StorageError> {
         self.check_synced()?;
         match self.flush_job() {
@@ -385,35 +395,35 @@ impl Log {
         }
     }
 
-    /// Flushes if the last flush is longer ago than `flush.ms`.
+    /// Flushes if at least `flush.ms` has passed since the last flush.
     ///
     /// # Errors
-    /// As [`Log::flush`].
+    /// Same as [`Log::flush`].
     pub fn flush_if_due(&mut self, now: Timestamp) -> Result<(), StorageError> {
         let due = now.saturating_sub(self.last_flush) >= self.config.flush_ms;
         if due { self.flush(now) } else { Ok(()) }
     }
 
-    /// Returns whether closing the log must sync something.
+    /// Returns whether the log has unsynced changes that closing it must sync.
     pub fn is_unsynced(&self) -> bool {
         self.recovery_point < self.log_end || self.unsynced_removal
     }
 
     /// Closes the log: syncs everything, writes the indexes and the producer snapshot, and closes the files. The caller
-    /// writes the checkpoints and, once all logs are closed, the clean-shutdown file. Reads continue, writes are
-    /// refused.
+    /// writes the checkpoints and, once all logs are closed, the clean-shutdown file. Reads still work, but writes are
+    /// rejected.
     ///
     /// # Errors
-    /// If it fails, the shutdown is not clean.
+    /// On failure, the shutdown must not be marked as clean.
     pub fn close(&mut self, now: Timestamp) -> Result<(), StorageError> {
         self.close_as(now, FsyncMode::Synced)
     }
 
-    /// As [`Log::close`], but syncs nothing, because syncing ten thousand logs one by one takes minutes. The caller
-    /// syncs them all at once ([`LogDir::sync`](super::LogDir::sync)) and then calls [`Log::closed_safely`].
+    /// Like [`Log::close`], but does not sync, because syncing ten thousand logs individually takes minutes. The caller
+    /// syncs them together with [`LogDir::sync`](super::LogDir::sync), and then calls [`Log::closed_safely`].
     ///
     /// # Errors
-    /// As [`Log::close`].
+    /// Same as [`Log::close`].
     pub fn close_unsynced(&mut self, now: Timestamp) -> Result<(), StorageError> {
         self.close_as(now, FsyncMode::Lazy)
     }
@@ -440,7 +450,7 @@ impl Log {
                 self.unsynced_removal = false;
             }
         }
-        // A log that never had a record has nothing to save. So ten thousand of them close quickly.
+        // Skip these files for a log that has never had a record, so that thousands of empty logs close quickly.
         if self.log_end > 0 {
             if self.snapshot_at != self.log_end {
                 self.write_snapshot(self.log_end, durability)?;
@@ -454,7 +464,7 @@ impl Log {
         Ok(())
     }
 
-    /// Ends a deleted log: reads continue, writes are refused, nothing is synced.
+    /// Closes a deleted log without syncing. Reads still work, but writes are rejected.
     pub(super) fn end(&mut self) {
         self.segments.iter().for_each(|segment| segment.detach());
         self.manifest.is_enabled = false;

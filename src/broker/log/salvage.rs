@@ -1,10 +1,11 @@
 //! Salvage: rewrites the damaged segments of a stopped broker without their damaged batches.
 //!
-//! Every other record keeps its offset. A batch without records ends each dropped range, so that readers and followers pass
-//! it and no offset is assigned twice. Dropped abort markers are recreated from the transaction index.
+//! All other records keep their offsets. An empty batch is written at the end of each dropped range, so that readers
+//! and followers advance past the range and no offset is reused. Dropped abort markers are recreated from the
+//! transaction index.
 //!
-//! Crash: the original is kept as `BASE.log.damaged` before its replacement is renamed into place. The manifest first
-//! forgets the segment's content, so a crash leaves either the old or the new file, and both open.
+//! Crash: the original is preserved as `BASE.log.damaged` before its replacement is renamed into place. The segment's
+//! manifest entry is cleared first, so the log opens whether a crash leaves the old or the new file.
 
 use std::io::{self, IoSlice};
 use std::ops::Range;
@@ -24,7 +25,7 @@ use super::read_only::ReadOnlyLog;
 use super::segment::Segment;
 use super::segment_checkpoint::SegmentCheckpoint;
 
-/// How many bytes are copied at a time.
+/// The number of bytes to copy at a time.
 const COPY_BYTES: u64 = 1 << 20;
 /// The timestamp of the batches that replace a dropped range.
 const SUBSTITUTE_TIMESTAMP: i64 = -1;
@@ -33,7 +34,7 @@ impl LogReader {
     /// Returns whether a salvage has dropped records before `end`. Reads the header of every batch.
     ///
     /// # Errors
-    /// As [`LogReader::read`].
+    /// Same as [`LogReader::read`].
     pub fn was_salvaged(&self, end: Offset) -> Result<bool, ReadError> {
         let mut batches = self.clone().without_crc_checks().batches(self.local_log_start_offset()..end);
         while let Some(batch) = batches.next_batch()? {
@@ -96,7 +97,8 @@ impl ReadOnlyLog {
         Ok(originals)
     }
 
-    /// Writes the intact batches of `segment`, and substitutes for the others. Returns the size of the synced file.
+    /// Writes the intact batches of `segment` to `file`, with substitutes for the damaged ranges. Syncs the file and
+    /// returns its size.
     fn write_intact(&self, segment: &Segment, epochs: &LeaderEpochs, file: &dyn File) -> io::Result<u64> {
         let mut size = 0;
         let mut write = |bytes: &[u8]| {
@@ -126,7 +128,7 @@ impl ReadOnlyLog {
         Ok(size)
     }
 
-    /// Returns the batches that replace `offsets`, each with its offset.
+    /// Returns the substitute batches for `offsets`, as pairs of offset and encoded batch.
     fn substitutes(&self, offsets: &Range<Offset>) -> Result<Vec<(Offset, Bytes)>, strandline_record::BatchError> {
         let mut substitutes = Vec::new();
         // Without its marker, an aborted transaction would also hide the producer's later records.

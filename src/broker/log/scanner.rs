@@ -1,7 +1,7 @@
 //! Verifies a whole segment, and locates its damage.
 //!
-//! The scanner uses positioned reads, so a shortened file or a bad sector is an error instead of a SIGBUS. After a bad
-//! batch, it searches for the next valid one, so damage costs only the batches that it touches.
+//! The scanner uses positional reads, so a truncated file or a bad sector causes an error instead of a SIGBUS. After a
+//! corrupt batch, it searches for the next valid batch, so only the affected batches are lost.
 
 use std::io;
 use std::path::PathBuf;
@@ -16,7 +16,7 @@ use super::digest::{BatchHeadersDigest, ExpectedSegmentContents, check_gap, peek
 use super::fs::File;
 use super::segment::BatchInfo;
 
-/// How many bytes are read at a time, unless a batch is larger.
+/// The number of bytes to read at a time, unless a batch is larger.
 const READ_BYTES: u64 = 256 << 10;
 
 /// A scan of one segment, which can be paused between batches.
@@ -94,12 +94,13 @@ impl SegmentScanner {
         Ok(Some(batch))
     }
 
-    /// Ends a complete scan. Returns the summary of an intact segment, including its digest, or else the damage.
+    /// Finishes a complete scan. Returns the segment's summary and digest if it is intact, or the damaged ranges
+    /// otherwise.
     pub(crate) fn finish(mut self) -> Result<ExpectedSegmentContents, Vec<CorruptSegmentRange>> {
         debug_assert!(self.position >= self.expected.size, "the scan is complete");
 
         if self.damage.is_empty() && self.expected.digest.as_ref().is_some_and(|digest| *digest != self.digest) {
-            // The hash cannot tell which batch has moved.
+            // The hash does not identify the batch whose offset changed, so mark the whole segment as damaged.
             self.position = 0;
             self.next_offset = self.expected.base_offset;
             self.skip_to(None, "the offset of a batch has changed since it was written".to_owned());
@@ -126,7 +127,7 @@ impl SegmentScanner {
         self.position = end;
     }
 
-    /// Returns the batch at `position`, or what is wrong with it.
+    /// Validates the batch at `position`. The inner error describes any corruption.
     fn check_batch(&mut self, position: u64, expected_offset: Offset) -> io::Result<Result<BatchInfo, String>> {
         let size = self.declared_size(position)?;
         if position + size > self.available {
@@ -158,7 +159,8 @@ impl SegmentScanner {
 
     /// Returns the first valid batch after the damaged one at the current position.
     fn find_next_valid(&mut self) -> io::Result<Option<BatchInfo>> {
-        // If the length is intact, this avoids mistaking a batch inside a record's value for the next batch.
+        // Try the declared length first. If it is intact, this avoids mistaking a batch embedded in a record's value
+        // for the next batch.
         let declared_end = self.position + self.declared_size(self.position)?;
         if let Some(batch) = self.candidate_at(declared_end)? {
             return Ok(Some(batch));
@@ -187,7 +189,7 @@ impl SegmentScanner {
         }
     }
 
-    /// Buffers `len` bytes from `position` on, as far as they exist. Returns their start in the buffer.
+    /// Buffers up to `len` bytes starting at `position`. Returns their index in the buffer.
     fn fill(&mut self, position: u64, len: u64) -> io::Result<usize> {
         let position = position.min(self.available);
         let end = (position + len).min(self.available);

@@ -11,11 +11,12 @@ use super::log::LogReader;
 use super::scanner::SegmentScanner;
 use super::segment::Segment;
 
-/// One pass over the segments that a log had when the pass began. Its findings appear in [`LogReader::damage`].
+/// One verification pass over the segments that a log had when the pass started. Results appear in
+/// [`LogReader::damage`].
 #[derive(Debug)]
 pub struct LogScrubber {
     reader: LogReader,
-    /// The base offsets of the segments that remain, last one first.
+    /// The base offsets of the remaining segments, in reverse scan order.
     remaining: Vec<Offset>,
     current: Option<(Arc<Segment>, SegmentScanner)>,
 }
@@ -30,7 +31,8 @@ impl LogScrubber {
         LogScrubber { reader, remaining, current: None }
     }
 
-    /// Verifies about `max_bytes` of one segment. Returns how many bytes that was, or `None` once the pass is complete.
+    /// Verifies about `max_bytes` of one segment. Returns the number of bytes verified, or `None` once the pass is
+    /// complete.
     ///
     /// # Errors
     /// File system errors. The next step continues with the next segment.

@@ -5,14 +5,14 @@
 //! 00000000000000001234.index        offset index, 00000000000000001234.timeindex: time index
 //! 00000000000000001234.snapshot     the producer state at the offset where the segment begins
 //! ```
-//! Only the last segment grows. The writer appends bytes after the published ones, and publishes them when they are
-//! complete. Readers take slices of published bytes only. So a write that fails half-way can be truncated before any
-//! reader sees it, and published bytes never change.
+//! Only the last segment grows. The writer appends after the published bytes, and publishes the new bytes once the
+//! write is complete. Readers only take slices of published bytes, which never change, so a partial write can be
+//! truncated before any reader sees it.
 //!
-//! Crash: the file may end in a torn batch, or in zeros. Opening truncates it at the first batch with a wrong length or
-//! CRC.
+//! Crash: the file may end in a torn batch or in zeros. Recovery truncates it at the first batch with an invalid length
+//! or CRC.
 //!
-//! This module does not know about producers, leader epochs and retention.
+//! This module is independent of producer state, leader epochs and retention.
 
 mod indexes;
 mod integrity;
@@ -50,10 +50,11 @@ pub(crate) const TIME_INDEX: &str = ".timeindex";
 /// The index of aborted transactions.
 pub(crate) const TXN_INDEX: &str = ".txnindex";
 
-/// How many bytes a walk reads first, and at most, if the segment is not mapped.
+/// The initial size of the read window for walking a segment that is not memory-mapped. It doubles up to
+/// [`MAX_WINDOW_BYTES`].
 const INITIAL_WINDOW_BYTES: u64 = 16 << 10;
 const MAX_WINDOW_BYTES: u64 = 1 << 20;
-/// A segment counts as full if at most its maximum size divided by this is unused.
+/// A segment counts as full when its unused space is at most its maximum size divided by this value.
 const FULL_SLACK_DIVISOR: u64 = 32;
 
 /// Returns the path of a segment's file.
@@ -76,9 +77,9 @@ pub(crate) struct Segment {
     /// The maximum size of the file.
     map_len: u64,
     index_interval: usize,
-    /// Whether the file's name may still be unsynced.
+    /// Whether the file's directory entry may still be unsynced.
     unsynced_name: AtomicBool,
-    /// Whether the segment contains markers of aborted transactions, and so has an index of them.
+    /// Whether the segment contains abort markers, and so has a transaction index.
     has_aborted: AtomicBool,
     /// Whether disk space may be preallocated past the end of the file.
     is_preallocated: AtomicBool,
@@ -113,7 +114,7 @@ impl Segment {
         fresh: bool,
     ) -> Segment {
         let file = |suffix| file_cache.handle(path(dir, base_offset, suffix));
-        // The index files of an empty segment may be those from before a truncation.
+        // An empty segment's index files may be left over from before a truncation, so ignore them.
         let is_unindexed = fresh || size == 0;
 
         Segment {
@@ -126,7 +127,7 @@ impl Segment {
             max_timestamp: Mutex::new(None),
             map_len: segment_config.map_len,
             index_interval: segment_config.index_interval,
-            // The name of an empty segment may not have been synced when it was closed.
+            // An empty segment's directory entry may not have been synced when the log was closed.
             unsynced_name: AtomicBool::new(fresh || size == 0),
             has_aborted: AtomicBool::new(false),
             is_preallocated: AtomicBool::new(false),
@@ -134,7 +135,7 @@ impl Segment {
         }
     }
 
-    /// Creates a segment without batches. The first append creates its file.
+    /// Creates an empty segment. Its file is created by the first append.
     pub(crate) fn create(
         file_cache: &FileCache,
         dir: &Path,
@@ -144,12 +145,12 @@ impl Segment {
         Segment::new(file_cache, dir, base_offset, 0, segment_config, true)
     }
 
-    /// Creates the empty file. If all batches before it are removed, only its name preserves the log end offset.
+    /// Creates the segment's empty file, whose name preserves the log end offset if all earlier batches are removed.
     pub(crate) fn create_file(&self) -> io::Result<()> {
         self.log.file().map(drop)
     }
 
-    /// Opens the segment in a file of `size` bytes, all of them valid batches.
+    /// Opens an existing segment whose file contains `size` bytes of valid batches.
     pub(crate) fn open(
         file_cache: &FileCache,
         dir: &Path,
@@ -160,7 +161,7 @@ impl Segment {
         Segment::new(file_cache, dir, base_offset, size, segment_config, false)
     }
 
-    /// Opens the segment in the file at `log`, whatever its name, without indexes.
+    /// Opens a segment from the file at an arbitrary path, `log`, ignoring any index files.
     pub(crate) fn open_at(
         file_cache: &FileCache,
         log: PathBuf,
@@ -195,12 +196,12 @@ impl Segment {
         self.size.load(Ordering::Acquire)
     }
 
-    /// The path of the file with the batches.
+    /// The path of the `.log` file.
     pub(crate) fn path(&self) -> PathBuf {
         self.log.path()
     }
 
-    /// The paths of the batches, the offset index and the time index.
+    /// The paths of the `.log`, `.index` and `.timeindex` files.
     pub(crate) fn paths(&self) -> [PathBuf; 3] {
         [&self.log, self.offset_index.handle(), self.time_index.handle()].map(|handle| handle.path())
     }
@@ -225,8 +226,8 @@ impl Segment {
         self.log.map(end, self.map_len)
     }
 
-    /// As [`Segment::slice`], for a reader that reads only a few batches of a long range. If slices are copies, it
-    /// returns only `window` bytes, or the first batch if that is longer.
+    /// Like [`Segment::slice`], but for a reader that needs only a few batches of a long range. If the file is not
+    /// memory-mapped, reads only `window` bytes, or the first batch if that is longer.
     #[allow(unsafe_code)]
     fn sparse_slice(&self, start: u64, end: u64, window: u64) -> io::Result<Bytes> {
         if end <= start {
@@ -242,19 +243,20 @@ impl Segment {
         }
 
         let bytes = read(window)?;
-        // A batch begins with an 8-byte offset and the 4-byte length of the remainder.
+        // A batch starts with an 8-byte offset and the 4-byte length of the remainder.
         let first_batch_size = 12 + u64::from(bytes.get(8..12).map_or(0, |mut length| length.get_u32()));
         if first_batch_size <= window { Ok(bytes) } else { read(first_batch_size) }
     }
 
-    /// Writes batches after the published ones, all or none of them. [`Segment::publish`] makes them visible.
+    /// Writes batches after the published bytes, rolling back a partial write. [`Segment::publish`] makes the batches
+    /// visible.
     pub(crate) fn write(&self, parts: &mut [IoSlice<'_>]) -> Result<(), SegmentWriteFailure> {
         let failure = |source| SegmentWriteFailure { source, has_torn_tail: false };
         let file = self.log.file().map_err(failure)?;
 
         let position = self.size();
         file.write_at(position, parts).map_err(|source| {
-            // No reader has the bytes after `position`, so the file may shrink to it.
+            // Truncating is safe, because no reader can reference the bytes after `position`.
             let has_torn_tail = file.set_len(position).is_err();
             SegmentWriteFailure { source, has_torn_tail }
         })
@@ -270,17 +272,18 @@ impl Segment {
         self.size.store(size, Ordering::Release);
     }
 
-    /// Calls `visit` for each batch from `position` on, until it returns `false`. A batch must begin at `position`.
+    /// Calls `visit` for each batch, starting at `position`, until it returns `false`. `position` must be a batch
+    /// boundary.
     pub(crate) fn walk(&self, position: u32, mut visit: impl FnMut(BatchInfo) -> bool) -> io::Result<()> {
         self.walk_batches(position, |batch_position, batch| visit(BatchInfo::new(batch, batch_position)))
     }
 
-    /// As [`Segment::walk`], but passes the batch itself.
+    /// Like [`Segment::walk`], but passes the batch itself.
     pub(crate) fn walk_batches(&self, position: u32, visit: impl FnMut(u32, &Batch<'_>) -> bool) -> io::Result<()> {
         self.walk_range(position, self.size(), visit)
     }
 
-    /// As [`Segment::walk_batches`], within the first `size` bytes.
+    /// Like [`Segment::walk_batches`], but limited to the first `size` bytes.
     fn walk_range(&self, position: u32, size: u64, mut visit: impl FnMut(u32, &Batch<'_>) -> bool) -> io::Result<()> {
         let mut batch_position = position;
         let mut window = INITIAL_WINDOW_BYTES;
@@ -293,7 +296,7 @@ impl Segment {
 
             for batch in batches(&bytes) {
                 let batch = match batch {
-                    // The next window begins with this batch.
+                    // The batch is cut off by the end of the window, so start the next window with it.
                     Err(_) if is_partial && batch_position > window_start => break,
                     batch => batch.map_err(|error| self.corruption_error(batch_position, &error.to_string()))?,
                 };
@@ -326,8 +329,8 @@ impl Segment {
         Ok(next_offset)
     }
 
-    /// Returns the largest timestamp, and the last offset of the first batch that has it, or `None` if the segment is
-    /// empty.
+    /// Returns the maximum timestamp and the last offset of the first batch with that timestamp, or `None` if the
+    /// segment is empty.
     pub(crate) fn max_timestamp(&self) -> io::Result<Option<time_index::TimeIndexEntry>> {
         if let Some(max) = *self.max_timestamp.lock() {
             return Ok(Some(max));
@@ -427,7 +430,7 @@ impl Segment {
         self.time_index.close();
     }
 
-    /// Renames the segment's files to `name.log` + `suffix`. Readers that use them are not affected.
+    /// Appends `suffix` to the names of the segment's files. Existing readers are not affected.
     pub(crate) fn add_suffix(&self, suffix: &str) -> io::Result<()> {
         self.detach();
         for handle in [&self.log, self.offset_index.handle(), self.time_index.handle()] {
@@ -440,7 +443,7 @@ impl Segment {
         Ok(())
     }
 
-    /// Makes a flush that still has this segment ignore its files, because another segment has taken its name.
+    /// Stops pending flushes from writing this segment's index files, because another segment has taken over its name.
     pub(crate) fn retire(&self) {
         self.detach();
         self.offset_index.retire();
@@ -456,7 +459,7 @@ impl Segment {
         remove_if_exists(self.file_cache.fs().as_ref(), &self.log.path())
     }
 
-    /// Records that the segment's directory is being removed with its content.
+    /// Records that the segment is being removed along with its directory.
     pub(crate) fn mark_removed(&self) {
         self.log.close_removed(self.size());
     }
@@ -490,25 +493,25 @@ impl Segment {
     }
 }
 
-/// The fields of a batch in a segment that the log needs.
+/// A batch's header fields and its position in a segment.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct BatchInfo {
-    /// Its position in the segment.
+    /// The byte position in the segment.
     pub(crate) position: u32,
-    /// Its length in bytes.
+    /// The size in bytes.
     pub(crate) size: usize,
-    /// Its first offset.
+    /// The first offset.
     pub(crate) base_offset: Offset,
-    /// Its last offset.
+    /// The last offset.
     pub(crate) last_offset: Offset,
-    /// Its largest timestamp.
+    /// The maximum record timestamp.
     pub(crate) max_timestamp: Timestamp,
-    /// The epoch of the leader that appended it.
+    /// The epoch of the leader that appended the batch.
     pub(crate) leader_epoch: LeaderEpoch,
 }
 
 impl BatchInfo {
-    /// Returns the fields of `batch`, which begins at `position`.
+    /// Extracts the fields of `batch`, which is stored at `position`.
     pub(crate) fn new(batch: &Batch<'_>, position: u32) -> BatchInfo {
         BatchInfo {
             position,
@@ -520,7 +523,7 @@ impl BatchInfo {
         }
     }
 
-    /// Returns the position where the next batch begins.
+    /// Returns the position of the next batch.
     pub(crate) fn end(&self) -> u64 {
         u64::from(self.position) + self.size as u64
     }

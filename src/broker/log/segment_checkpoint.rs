@@ -10,9 +10,10 @@
 //! length and a CRC, and the transaction index has a length. `producers` is the length of a producer snapshot, the
 //! snapshot, and its history.
 //!
-//! Crash: the file is written only after everything that it describes is synced, and a truncation removes it first. It is
-//! not synced itself, because it only saves time: if it is missing, damaged or disagrees with the segment's files, the
-//! whole segment is scanned. That also covers a log that Kafka or an earlier release has changed since.
+//! Crash: the file is written only after everything that it describes is synced, and is removed before a truncation.
+//! The file itself is not fsynced, because it is only an optimization: if it is missing, corrupt or inconsistent with
+//! the segment's files, the whole segment is scanned. This also handles a log that Kafka or an earlier release has
+//! since modified.
 
 use std::io;
 use std::path::Path;
@@ -32,9 +33,9 @@ use super::{producer_history, producer_snapshot, transaction_index};
 /// The file's name.
 pub(super) const FILE: &str = "segment-checkpoint";
 const VERSION: u16 = 0;
-/// Scanning less than this after a crash is cheaper than syncing it.
+/// The minimum growth between checkpoints. For less data, scanning after a crash is cheaper than syncing.
 const MIN_GROWTH_BYTES: u64 = 1 << 20;
-/// How many of the segment's last bytes identify its content.
+/// The number of trailing bytes that are checksummed to identify the segment's contents.
 const TAIL_BYTES: u64 = 4096;
 
 /// A synced prefix of a segment, and the producer state at its end.
@@ -58,7 +59,7 @@ impl SegmentCheckpoint {
         Ok(bytes.and_then(|bytes| SegmentCheckpoint::decode(&bytes)))
     }
 
-    /// Durably removes the checkpoint of the log in `dir`, so that it cannot vouch for records that are written later.
+    /// Durably removes the checkpoint of the log in `dir`, so that it is never applied to records written later.
     pub(super) fn remove(fs: &dyn FileSystem, dir: &Path) -> Result<(), StorageError> {
         let path = dir.join(FILE);
         if fs.stat(&path).map_err(StorageError::io("reading", &path))?.is_none() {
@@ -67,7 +68,8 @@ impl SegmentCheckpoint {
         remove_if_exists(fs, &path).and_then(|()| fs.sync_dir(dir)).map_err(StorageError::io("removing", &path))
     }
 
-    /// Resets the indexes of `segment` to the checkpoint. Returns `false` if any of its files disagrees.
+    /// Resets the indexes of `segment` to the checkpoint. Returns `false` if any of the segment's files does not match
+    /// the checkpoint.
     pub(super) fn restore(&self, cache: &FileCache, dir: &Path, segment: &Segment) -> io::Result<bool> {
         let size = u64::from(self.size);
         let is_intact = size <= segment.size()

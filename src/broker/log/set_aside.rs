@@ -11,7 +11,8 @@ use strandline_record::Batch;
 use super::digest::peek_base_offset;
 use super::fs::{FileSystem, OpenMode, with_suffix};
 
-/// Returns whether the bytes after a segment's last valid batch contain more than an interrupted write.
+/// Returns whether the bytes after a segment's last valid batch contain a complete batch, rather than just a torn
+/// write.
 pub(super) fn contains_records(tail: &[u8], next_offset: Offset) -> bool {
     let plausible_offsets = next_offset..next_offset.saturating_add(i32::MAX.into());
     let starts_with_valid_batch = |bytes: &[u8]| {
@@ -37,7 +38,7 @@ pub(super) fn copy_tail(fs: &dyn FileSystem, segment_path: &Path, tail: &[u8]) -
     Ok(path)
 }
 
-/// Renames a whole segment, and returns its new path.
+/// Sets a whole segment aside by renaming it, and returns its new path.
 pub(super) fn move_segment(fs: &dyn FileSystem, segment_path: &Path) -> io::Result<PathBuf> {
     let path = unused_path(fs, segment_path)?;
     fs.rename(segment_path, &path)?;

@@ -1,8 +1,8 @@
-//! The records that the folders of two logs share: those of closed segments in the same files.
+//! Finds the offset ranges that two logs have in common because their closed segments are the same files.
 //!
-//! A copy of a log shares its closed segments, and they never change. Whether readers see a record also depends on the end
-//! of its transaction, which may be in a later segment and differ. So a segment counts only if both logs have aborted the
-//! same transactions in it.
+//! A copy of a log hard-links its closed segments, which are immutable. However, a record's visibility also depends on
+//! its transaction's outcome, which may be in a later segment and differ between the logs. A segment therefore only
+//! counts as shared if both logs have aborted the same transactions in it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -16,10 +16,10 @@ use super::fs::{FileSystem, SharedFs};
 use super::segment::{self, LOG};
 use super::transaction_index::{self, AbortedTxn};
 
-/// How many files stay open.
+/// The size of the file cache for reading transaction indexes.
 const MAX_OPEN_FILES: usize = 16;
 
-/// Returns the offsets whose records are the same in both logs without reading them, in ascending order.
+/// Returns the offset ranges that are identical in both logs, in ascending order, without reading any records.
 ///
 /// # Errors
 /// File system errors.
@@ -43,7 +43,7 @@ pub fn shared_offsets(fs: &SharedFs, here: &Path, there: &Path) -> Result<Vec<Ra
     Ok(shared)
 }
 
-/// Returns the base offset of each closed segment, and that of the next one.
+/// Maps the base offset of each closed segment to the base offset of the next segment.
 fn closed_segments(fs: &dyn FileSystem, dir: &Path) -> Result<BTreeMap<Offset, Offset>, StorageError> {
     let bases = bases(fs, dir)?;
     Ok(bases.iter().copied().zip(bases.iter().copied().skip(1)).collect())
@@ -58,7 +58,7 @@ fn is_same_file(fs: &dyn FileSystem, one: &Path, other: &Path) -> Result<bool, S
     let id = |path: &Path| -> Result<_, StorageError> {
         Ok(fs.stat(path).map_err(StorageError::io("reading", path))?.map(|stat| stat.id))
     };
-    // A segment may be removed meanwhile.
+    // Either segment may be removed concurrently.
     Ok(id(one)?.is_some_and(|one| id(other).is_ok_and(|other| other == Some(one))))
 }
 

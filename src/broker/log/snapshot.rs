@@ -1,17 +1,18 @@
-//! A cut: the state of a log at one moment, from which a copy is written while the log goes on.
+//! Point-in-time snapshots of a log, from which a copy can be written while the log keeps accepting appends.
 //!
 //! ```text
-//! of the log                     in the copy
-//! closed segments, indexes       files with the same blocks, or a second name: closed segments never change
-//! the active segment             a file of its own, with the bytes that were published at the cut
-//! producers, epochs, aborted     files of their own, as a clean shutdown at that moment would have written them
-//! transactions
+//! in the log                     in the copy
+//! closed segments and indexes    reflinks or hard links, because closed segments are immutable
+//! the active segment             a new file with the bytes that were published at the time of the snapshot
+//! producers, leader epochs and   new files, as a clean shutdown at that time would have written them
+//! aborted transactions
 //! ```
-//! Taking a cut copies a few words. Retention, compaction and the deletion of the topic may remove segments while the copy
-//! is written: their files exist for another `file.delete.delay.ms` under a new name, which the segment knows.
+//! Taking a snapshot copies only in-memory metadata. Retention, compaction and topic deletion may remove segments while
+//! the copy is being written, but their files remain for `file.delete.delay.ms` under a new name, which the segment
+//! tracks.
 //!
-//! A file with two names is never changed: truncation and compaction write new files, opening a log gives its last
-//! segment a file of its own ([`unshare`](super::fs::unshare)), and so does each write to an index.
+//! A hard-linked file is never modified. Truncation and compaction write new files. The active segment is unshared when
+//! the log is opened ([`unshare`](super::fs::unshare)), and an index is unshared before each write.
 
 use std::io::{self, IoSlice};
 use std::path::Path;
@@ -28,23 +29,23 @@ use super::segment::{self, INDEX, LOG, SUFFIXES, Segment, TIME_INDEX, TXN_INDEX}
 use super::transaction_index::AbortedTxn;
 use super::{partition_metadata, producer_snapshot};
 
-/// How often a segment's path is read again after its files were renamed.
+/// The number of attempts to link a segment whose files are being renamed concurrently.
 const ATTEMPTS: usize = 3;
 
-/// The state of a log at one moment.
+/// The state of a log at a point in time.
 #[derive(Debug)]
 pub struct LogSnapshot {
     view: LogReadSnapshot,
     epochs: LeaderEpochs,
     /// A producer snapshot; `None` if the log has no producers.
     producers: Option<Vec<u8>>,
-    /// The aborted transactions, by the offset of their marker.
+    /// The aborted transactions, sorted by marker offset.
     aborted: Vec<AbortedTxn>,
     cleaned_to: Offset,
 }
 
 impl Log {
-    /// Returns the state of the log at this moment.
+    /// Takes a snapshot of the log's current state.
     pub fn take_cut(&self) -> LogSnapshot {
         let view = self.shared.view.read().clone();
         LogSnapshot {
@@ -68,7 +69,7 @@ impl LogSnapshot {
         self.view.log_end
     }
 
-    /// The log is compacted up to this offset.
+    /// The offset up to which the log is compacted.
     pub fn cleaned_to(&self) -> Offset {
         self.cleaned_to
     }
@@ -96,12 +97,12 @@ impl LogSnapshot {
         self.view.segments.iter().filter(|segment| segment.summary().end_offset > self.view.log_start)
     }
 
-    /// Writes the log into the new folder `dir`. It opens as after a clean shutdown. Nothing is synced. If closed segments
-    /// cannot be shared, because `dir` is on another volume, those that the earlier copy in `earlier` has are shared with
-    /// it. Returns how many bytes of segments were copied.
+    /// Writes a copy of the log to the new directory `dir`, as if after a clean shutdown. Nothing is synced. If `dir`
+    /// is on another volume, so that closed segments cannot be shared with the log, they are shared with the previous
+    /// copy in `earlier` where possible. Returns the number of segment bytes copied.
     ///
     /// # Errors
-    /// File system errors, and known damage in the log. The folder may then be incomplete.
+    /// File system errors, and known damage in the log. The directory may then be incomplete.
     pub fn write(
         &self,
         fs: &dyn FileSystem,
@@ -114,7 +115,8 @@ impl LogSnapshot {
         }
 
         create_folder(fs, dir).map_err(StorageError::io("making", dir))?;
-        // A topic that was created again has other records at the same offsets.
+        // Ignore an earlier copy with another topic id, because a recreated topic has different records at the same
+        // offsets.
         let earlier =
             earlier.filter(|earlier| matches!(partition_metadata::read(fs, earlier), Ok(Some(id)) if id == topic_id));
         let Some((active, closed)) = self.view.segments.split_last() else { return Ok(0) };
@@ -155,11 +157,11 @@ impl LogSnapshot {
     }
 }
 
-/// Copies the folder of a closed log to the new folder `to`. Closed segments get a second name. Returns how many bytes of
-/// segments were copied.
+/// Copies a closed log's directory to the new directory `to`, sharing closed segments where possible. Returns the
+/// number of bytes copied.
 ///
 /// # Errors
-/// File system errors. The folder may then be incomplete.
+/// File system errors. The directory may then be incomplete.
 pub fn copy_log(fs: &dyn FileSystem, from: &Path, to: &Path) -> Result<u64, StorageError> {
     create_folder(fs, to).map_err(StorageError::io("making", to))?;
     let entries = fs.list(from).map_err(StorageError::io("listing", from))?;
@@ -182,7 +184,7 @@ pub fn copy_log(fs: &dyn FileSystem, from: &Path, to: &Path) -> Result<u64, Stor
     Ok(copied)
 }
 
-/// Shares the files of a closed segment with the folder `dir`. Returns how many bytes had to be copied.
+/// Links or copies a closed segment's files into `dir`. Returns the number of bytes copied.
 fn write_closed(fs: &dyn FileSystem, segment: &Arc<Segment>, dir: &Path, earlier: Option<&Path>) -> io::Result<u64> {
     let targets = [LOG, INDEX, TIME_INDEX].map(|suffix| segment::path(dir, segment.base_offset(), suffix));
     for _ in 0..ATTEMPTS {
@@ -191,12 +193,12 @@ fn write_closed(fs: &dyn FileSystem, segment: &Arc<Segment>, dir: &Path, earlier
         for (source, target) in sources.iter().zip(&targets) {
             let existing_copy = earlier.zip(target.file_name()).map(|(earlier, name)| earlier.join(name));
             match share_or_copy(fs, source, target, existing_copy.as_deref()) {
-                // A missing index is built when it is needed.
+                // A missing index is fine, because it is rebuilt on demand.
                 Err(error) if error.kind() == io::ErrorKind::NotFound => is_missing |= target == &targets[0],
                 done => copied += done?,
             }
         }
-        // If the segment was renamed meanwhile, another one may have had its name.
+        // If the segment was renamed concurrently, the old path may have referred to a different segment.
         let has_expected_size =
             || Ok::<_, io::Error>(fs.stat(&targets[0])?.is_some_and(|stat| stat.len == segment.size()));
         if !is_missing && segment.paths() == sources && has_expected_size()? {

@@ -1,4 +1,4 @@
-//! What a consumer of committed records does with the response to a fetch. For tests.
+//! Test helpers that process fetch responses as a `read_committed` consumer does.
 #![allow(clippy::unwrap_used)]
 
 use std::collections::BTreeSet;
@@ -8,7 +8,7 @@ use strandline_record::{EndTxnMarker, batches};
 
 use super::transaction_index::AbortedTxn;
 
-/// The part of a response that a consumer of committed records uses.
+/// The contents of a fetch response, as seen by a `read_committed` consumer.
 #[derive(Debug, Default)]
 pub struct CommittedRecords {
     /// The key and value of each record that is not aborted.

@@ -1,15 +1,17 @@
-//! The part of a log that is in an object store: what can be copied next, and how a log begins after what was copied.
+//! The log's interface to tiered storage: selecting segments to upload, and restarting a log after its uploaded
+//! records.
 //!
 //! ```text
 //!   log start         local start          copied to              log end
 //!   |-- object store --|-- both ------------|-- this disk ---------|
 //! ```
-//! A closed segment is copied when its records are synced. So the object store never has records that this disk may
-//! lose. Another replica may have segments with other borders. Therefore a copy begins where the last one ended, in the
-//! middle of a segment if necessary. Replicas have the same batches, so this is always between two batches.
+//! A closed segment is uploaded only once its records are synced, so the object store never contains records that this
+//! disk could lose. Replicas may have different segment boundaries, so each upload starts where the previous upload
+//! ended, in the middle of a segment if necessary. That is always a batch boundary, because all replicas have the same
+//! batches.
 //!
-//! Crash: the offset up to which records are copied is not saved. It is read from the object store again, and until then
-//! no copied segment is deleted from this disk.
+//! Crash: the uploaded offset is not persisted. It is reloaded from the object store, and no uploaded segment is
+//! deleted locally until then.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -32,22 +34,22 @@ use super::segment::Segment;
 use super::transaction_index::AbortedTxn;
 use super::verification::TxnVerificationGuard;
 
-/// The size and the age of a segment on this disk.
+/// The offset range, size and age of a local segment.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct SegmentInfo {
-    /// Its first offset.
+    /// The base offset.
     pub start: Offset,
-    /// The offset after its last record.
+    /// The offset after the last record.
     pub end: Offset,
-    /// The size of its batches in bytes.
+    /// The size in bytes.
     pub bytes: u64,
-    /// Its largest timestamp.
+    /// The maximum record timestamp.
     pub max_timestamp: Timestamp,
-    /// Whether it is closed, and everything in it is synced.
+    /// Whether the segment is closed and fully synced.
     pub is_closed: bool,
 }
 
-/// A closed segment that can be read without access to the log.
+/// A job that reads a closed segment for upload, without access to the log.
 #[derive(Debug)]
 pub struct SegmentUploadJob {
     segments: Vec<Arc<Segment>>,
@@ -59,7 +61,7 @@ pub struct SegmentUploadJob {
     aborted: Vec<AbortedTxn>,
 }
 
-/// The content of a closed segment, for the object store.
+/// The contents of a closed segment, ready to upload.
 #[derive(Debug, Clone)]
 pub struct ClosedSegment {
     /// The first offset.
@@ -70,25 +72,25 @@ pub struct ClosedSegment {
     pub batches: Bytes,
     /// The leader epochs from the log start offset to the segment's end.
     pub epochs: Vec<LeaderEpochEntry>,
-    /// The aborted transactions with records or markers in the segment. All of them have ended.
+    /// The aborted transactions that overlap the segment. All of them are complete.
     pub aborted: Vec<AbortedTxn>,
-    /// The state of the producers at the segment's end, as in a producer snapshot.
+    /// The producer state at the end of the segment, encoded as a producer snapshot.
     pub producers: Vec<u8>,
 }
 
-/// How a log begins if its earlier records are in the object store.
+/// The initial state of a local log whose earlier records are in the object store.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TieredLogStart {
     /// The first offset that can be read.
     pub log_start: Offset,
     /// The first offset on this disk.
     pub offset: Offset,
-    /// The leader epochs between them.
+    /// The leader epochs from `log_start` to `offset`.
     pub epochs: Vec<LeaderEpochEntry>,
-    /// The state of the producers at `offset`, as in a producer snapshot.
+    /// The producer state at `offset`, encoded as a producer snapshot.
     pub producers: Vec<u8>,
-    /// For a leader: its epoch, and the aborted transactions of the last segment. A segment is copied when its transactions
-    /// have ended, but their markers may have been lost with the disk. The leader writes them again.
+    /// For a leader, its epoch and the last uploaded segment's aborted transactions. A segment is only uploaded once
+    /// its transactions are complete, but their markers may have been lost with the disk, so the leader rewrites them.
     pub markers: Option<(LeaderEpoch, Vec<AbortedTxn>)>,
 }
 
@@ -99,11 +101,11 @@ impl TieredLogStart {
         TieredLogStart { log_start: offset, offset, epochs: Vec::new(), producers, markers: None }
     }
 
-    /// Forgets the epochs and sequences of the producers, and keeps only their open transactions. The records are of another
-    /// life of the topic, whose producer ids this cluster may assign again.
+    /// Discards producer epochs and sequence numbers, keeping only open transactions. Used when the records come from
+    /// another incarnation of the topic, whose producer ids this cluster may reuse.
     ///
     /// # Errors
-    /// The state of the producers is damaged.
+    /// Fails if the producer snapshot is corrupt.
     pub fn forget_producers(&mut self) -> Result<(), FileCorruption> {
         let mut open = ProducerStates::new();
         for (id, entry) in producer_snapshot::decode(&self.producers)?.describe() {
@@ -124,7 +126,7 @@ impl SegmentUploadJob {
     /// Reads the segment. Blocks on disk I/O.
     ///
     /// # Errors
-    /// File system errors, also if the segment was deleted in the meantime.
+    /// File system errors, including when the segment has been deleted since the job was created.
     pub fn read(self) -> Result<ClosedSegment, StorageError> {
         let SegmentUploadJob { segments, file_cache, dir, from, end, epochs, aborted } = self;
         let found = find_producers(&file_cache, &dir, &segments, end, false, &mut Vec::new())?;
@@ -139,12 +141,13 @@ impl SegmentUploadJob {
 }
 
 impl Log {
-    /// Records that the records before `offset` are in the object store. Their segments may then be deleted here.
+    /// Records that everything before `offset` has been uploaded, which allows those segments to be deleted locally.
     pub fn set_copied_to(&mut self, offset: Offset) {
         self.copied_to = offset;
     }
 
-    /// Returns the end of the oldest segment if it would be deleted from this disk, but is not known to be copied.
+    /// Returns the oldest segment's end offset if local retention would delete that segment, but it is not known to be
+    /// uploaded.
     pub fn needs_copied_to(&self, now: Timestamp) -> Option<Offset> {
         let (first, next) = (&self.segments[0], self.segments.get(1)?);
         let (bytes, ms) = self.config.local_retention();
@@ -154,10 +157,10 @@ impl Log {
         (next.base_offset() > self.copied_to && (is_large || is_old())).then(|| next.base_offset())
     }
 
-    /// Returns the segments on this disk that have records, the oldest first.
+    /// Returns the non-empty local segments, oldest first.
     ///
     /// # Errors
-    /// File system errors, and damage: the object store must not inherit it.
+    /// File system errors, and known damage, which must not be uploaded.
     pub fn segment_infos(&self, now: Timestamp) -> Result<Vec<SegmentInfo>, StorageError> {
         if let Some(damage) = self.damage() {
             return Err(StorageError::Io { what: "uploading", path: self.dir.clone(), source: damage.into() });
@@ -178,12 +181,13 @@ impl Log {
         infos.collect()
     }
 
-    /// Returns the job that reads the closed segment with the records from `from` on; `None` if there is none.
+    /// Returns a job that reads the closed segment containing offset `from`, starting at that offset. Returns `None` if
+    /// there is no such segment.
     pub fn copy_job(&self, from: Offset) -> Option<SegmentUploadJob> {
         let index = self.segments.partition_point(|segment| segment.base_offset() <= from).checked_sub(1)?;
         let end = self.segments.get(index + 1)?.base_offset();
         let aborted = self.shared.aborted.read();
-        // The marker of a transaction may be in a later segment, which the object store does not have yet.
+        // Include transactions whose marker is in a later segment, which has not been uploaded yet.
         let overlaps = |txn: &&AbortedTxn| txn.first_offset < end && txn.last_offset >= from;
         let aborted = aborted.iter().filter(overlaps).copied().collect();
         let mut epochs = self.epochs.clone();
@@ -199,10 +203,10 @@ impl Log {
         })
     }
 
-    /// Removes all records, and continues after those in the object store.
+    /// Removes all local records, and restarts the log after the records in the object store.
     ///
     /// # Errors
-    /// If it fails, the log accepts no more writes and must be reopened.
+    /// After an error, the log rejects writes and must be reopened.
     pub fn begin_behind(&mut self, start: &TieredLogStart, now: Timestamp) -> Result<(), StorageError> {
         let TieredLogStart { log_start, offset, epochs, producers, markers } = start;
         self.restart(*offset, *log_start, now)?;
@@ -217,7 +221,7 @@ impl Log {
         markers.as_ref().map_or(Ok(()), |(epoch, aborted)| self.end_transactions(*epoch, aborted, now))
     }
 
-    /// Writes a marker for each open transaction: it aborts those in `aborted`, and commits the others.
+    /// Writes a marker for each open transaction, aborting the transactions in `aborted` and committing the rest.
     fn end_transactions(
         &mut self,
         epoch: LeaderEpoch,

@@ -6,27 +6,26 @@
 //! | timestamp (ms)         | rel. offset   | ...     i64 + u32, big endian, ascending timestamps
 //! +------------------------+---------------+----
 //! ```
-//! An entry contains the largest timestamp up to the end of a batch, and the last offset of the batch that has it. The
-//! last entry of a closed segment has the largest timestamp of the whole segment. The index of `base.log` is
-//! `base.timeindex`.
+//! An entry contains the maximum timestamp so far, and the last offset of the batch with that timestamp. The last entry
+//! of a closed segment holds the segment's maximum timestamp. The index for `base.log` is `base.timeindex`.
 //!
-//! Crash: as for the offset index. Both are rebuilt together.
+//! Crash: recovery is the same as for the offset index. Both indexes are rebuilt together.
 
 use strandline_common::ids::{Offset, Timestamp};
 
 /// The size of an entry in bytes.
 pub const ENTRY_LEN: usize = 12;
 
-/// An entry: the largest timestamp so far, and the last offset of the batch that has it.
+/// A time index entry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct TimeIndexEntry {
     /// The largest timestamp so far.
     pub timestamp: Timestamp,
-    /// The last offset of the batch that has it.
+    /// The last offset of the batch with that timestamp.
     pub offset: Offset,
 }
 
-/// Returns the bytes of an entry.
+/// Encodes an entry for the segment with base offset `base`.
 pub fn encode(base: Offset, entry: TimeIndexEntry) -> [u8; ENTRY_LEN] {
     let mut bytes = [0; ENTRY_LEN];
     bytes[..8].copy_from_slice(&entry.timestamp.to_be_bytes());
@@ -34,7 +33,7 @@ pub fn encode(base: Offset, entry: TimeIndexEntry) -> [u8; ENTRY_LEN] {
     bytes
 }
 
-/// Parses an entry of the segment that begins at offset `base`.
+/// Decodes an entry for the segment with base offset `base`.
 pub(crate) fn decode(base: Offset, bytes: &[u8; ENTRY_LEN]) -> TimeIndexEntry {
     let [t0, t1, t2, t3, t4, t5, t6, t7, o0, o1, o2, o3] = *bytes;
     let offset = base + i64::from(u32::from_be_bytes([o0, o1, o2, o3]));
@@ -51,7 +50,7 @@ pub struct TimeIndex<'a> {
 }
 
 impl<'a> TimeIndex<'a> {
-    /// Creates a view of the complete entries in `bytes`. The segment begins at offset `base`.
+    /// Creates a view of the complete entries in `bytes`, for the segment with base offset `base`.
     pub fn new(base: Offset, bytes: &'a [u8]) -> TimeIndex<'a> {
         let (entries, rest) = bytes.as_chunks();
         TimeIndex { base, entries, whole: rest.is_empty() }
@@ -67,8 +66,8 @@ impl<'a> TimeIndex<'a> {
         self.entries.last().map(|bytes| self.decode(bytes))
     }
 
-    /// Returns the offset from which to search for the first record at or after `timestamp`. It is the offset of the
-    /// last earlier entry, because all records up to the end of that batch are earlier too.
+    /// Returns the offset at which to start searching for the first record at or after `timestamp`. This is the offset
+    /// in the last entry with an earlier timestamp, because all records up to that offset are also earlier.
     pub fn floor(&self, timestamp: Timestamp) -> Offset {
         let after = self.entries.partition_point(|entry| self.decode(entry).timestamp < timestamp);
         self.entries.get(after.wrapping_sub(1)).map_or(self.base, |entry| self.decode(entry).offset)

@@ -6,10 +6,10 @@
 //! | i16 = 0 | producer id  | first offset | last offset | last stable offset  | ...    big endian
 //! +---------+--------------+--------------+-------------+---------------------+
 //! ```
-//! The last offset is that of the abort marker. The last stable offset is its value after the marker was appended.
-//! Entries are ordered by last offset. A segment without an aborted transaction has no file.
+//! The last offset is the abort marker's offset. The last stable offset is the log's last stable offset just after the
+//! marker was appended. Entries are sorted by last offset. A segment with no aborted transactions has no index file.
 //!
-//! Crash: an entry is written with its marker. After the recovery point, the file is rebuilt from the markers.
+//! Crash: an entry is written along with its marker. Entries beyond the recovery point are rebuilt from the markers.
 
 use std::io::IoSlice;
 use std::path::Path;
@@ -31,7 +31,7 @@ const MAX_LEN: usize = 256 << 20;
 pub struct AbortedTxn {
     /// The producer id.
     pub producer_id: ProducerId,
-    /// Its first offset.
+    /// The transaction's first offset.
     pub first_offset: Offset,
     /// The offset of the abort marker.
     pub last_offset: Offset,
@@ -46,7 +46,7 @@ impl AbortedTxn {
         AbortedTxn { producer_id, first_offset, last_offset, last_stable_offset }
     }
 
-    /// Returns the bytes of the entry.
+    /// Encodes the entry.
     pub fn encode(&self) -> [u8; ENTRY_LEN] {
         let mut bytes = [0; ENTRY_LEN];
         bytes[..2].copy_from_slice(&VERSION.to_be_bytes());
@@ -98,7 +98,7 @@ pub(crate) fn append(
     write().map_err(StorageError::io("appending to", &path))
 }
 
-/// Replaces the file of the segment at `base` with one that has these entries. Removes it if there are none.
+/// Rewrites the index of the segment at `base` with `entries`, or removes the file if `entries` is empty.
 pub(crate) fn replace(
     file_cache: &FileCache,
     dir: &Path,
@@ -113,7 +113,7 @@ pub(crate) fn replace(
     }
 }
 
-/// Reads the entries of the segment at `base`. Returns none if the file does not exist.
+/// Reads the index of the segment at `base`. A missing file is treated as empty.
 pub(crate) fn load(file_cache: &FileCache, dir: &Path, base: Offset) -> Result<Vec<AbortedTxn>, StorageError> {
     let path = segment::path(dir, base, TXN_INDEX);
     match read_file(file_cache.fs().as_ref(), &path, MAX_LEN).map_err(StorageError::io("reading", &path))? {

@@ -1,10 +1,12 @@
-//! Truncation: removes records from the end of a follower's log that its leader does not have.
+//! Truncation, which removes the records at the end of a follower's log that diverge from the leader's log.
 //!
-//! Removed records may still be mapped by a reader. So the segment that contains the new end is copied up to there, and
-//! the copy is renamed over the old file. The old file exists as long as readers use it. Later segments are unlinked.
+//! A reader may still have the removed records mapped, so files are never truncated in place. Instead, the retained
+//! prefix of the segment that contains the new end is copied and renamed over the old file, which stays alive while
+//! readers use it. Later segments are unlinked.
 //!
-//! Crash: the copy is made first, so that a full disk leaves the log as it was. Then segments are removed from the last one
-//! backwards, and the truncated one is replaced atomically. A crash at any step leaves a prefix of the old log, and the follower truncates again.
+//! Crash: the copy is made first, so that a full disk leaves the log unchanged. Segments are then removed from newest
+//! to oldest, and the truncated segment is replaced atomically. A crash at any step leaves a prefix of the old log, and
+//! the follower truncates again.
 
 use std::io::IoSlice;
 use std::path::{Path, PathBuf};
@@ -22,27 +24,28 @@ use super::segment::{self, LOG, Segment};
 use super::segment_checkpoint::SegmentCheckpoint;
 
 impl Log {
-    /// Truncates the log so that it ends at `offset`. Returns `false` if it already ended there or before. A batch that
-    /// contains the offset is removed as a whole, and the log ends before it.
+    /// Truncates the log so that it ends at `offset`. If `offset` is inside a batch, the entire batch is removed.
+    /// Returns `false` if the log already ends at or before `offset`.
     ///
     /// # Errors
-    /// If the copy fails, nothing has changed. After a later failure the log accepts no more writes, and must be reopened.
+    /// If the copy fails, the log is unchanged. After a later failure, the log rejects writes and must be reopened.
     pub fn truncate_to(&mut self, offset: Offset, now: Timestamp) -> Result<bool, StorageError> {
         self.prepare_for_write()?;
         if offset >= self.log_end {
-            // A leader records its epoch even if it writes nothing. No other replica may know that epoch.
+            // A leader records its epoch even if it writes nothing. Drop such an epoch, because other replicas may not
+            // have it.
             self.epochs.truncate_from_end(self.log_end);
             return Ok(false);
         }
-        // If a segment begins at the offset, its snapshot is removed with it. The records before it may not replace the
-        // snapshot, because they may be deleted or compacted.
+        // If a segment starts at `offset`, its producer snapshot is removed with it, so load the state first. It cannot
+        // be rebuilt from earlier records, which may have been deleted or compacted.
         let is_first = offset <= self.segments[0].base_offset() || offset <= self.local_log_start;
         let producers = match is_first || self.segments.iter().any(|segment| segment.base_offset() == offset) {
             true => find_producers(&self.file_cache, &self.dir, &self.segments, offset, false, &mut Vec::new())?.states,
             false => ProducerStates::new(),
         };
         if is_first {
-            // The records of a tiered log in the object store remain.
+            // A tiered log keeps its records in the object store, and so keeps its log start offset.
             let log_start = if self.config.tiered.is_some() { self.log_start.min(offset) } else { offset };
             self.restart(offset, log_start, now)?;
         } else {
@@ -56,20 +59,21 @@ impl Log {
         Ok(true)
     }
 
-    /// Saves the state of the producers at the log's end, and continues with it.
+    /// Installs `producers` as the producer state at the log end offset, and writes a snapshot.
     fn restore_producers(&mut self, producers: ProducerStates, now: Timestamp) -> Result<(), StorageError> {
         self.producers = producers;
         self.write_snapshot(self.log_end, FsyncMode::Lazy)?;
         self.reload_producers(now)
     }
 
-    /// Copies the batches before `offset` of the segment that will be the last one. Returns the new file and its length.
+    /// Copies the batches before `offset` from the segment that will become the active segment. Returns the copy's path
+    /// and length.
     fn copy_before(&self, offset: Offset) -> Result<(PathBuf, u64), StorageError> {
         let old = &self.segments[self.segments.partition_point(|segment| segment.base_offset() < offset).max(1) - 1];
         let (fs, copy_path) =
             (self.file_cache.fs(), with_suffix(&segment::path(&self.dir, old.base_offset(), LOG), ".cleaned"));
         let copy = || {
-            // The copy gets a new digest, which must not vouch for damage.
+            // Verify first, because the copy gets a new digest that would hide existing corruption.
             old.verify(Offset::MAX)?;
             if let Some(damage) = old.damage().into_iter().find(|damage| damage.offsets.start <= offset) {
                 return Err(damage.into());
@@ -83,7 +87,7 @@ impl Log {
         match copy() {
             Ok(keep) => Ok((copy_path, keep)),
             Err(source) => {
-                // Opening the log removes a file that stays.
+                // If this fails, the file is removed when the log is next opened.
                 let _ = remove_if_exists(fs.as_ref(), &copy_path);
                 Err(StorageError::Io { what: "cutting", path: old.path(), source })
             }
@@ -116,7 +120,7 @@ impl Log {
         self.roll_back_state(end, now)
     }
 
-    /// Gives the name of a segment to the copy of its first `keep` bytes.
+    /// Replaces a segment's file with `copy`, which contains its first `keep` bytes.
     fn replace(&self, old: &Segment, copy: &Path, keep: u64) -> std::io::Result<Segment> {
         let fs = self.file_cache.fs();
         old.detach();
@@ -133,15 +137,15 @@ impl Log {
     /// Removes all records and sets the log's start and end to `offset`.
     ///
     /// # Errors
-    /// If it fails, the log accepts no more writes and must be reopened.
+    /// After an error, the log rejects writes and must be reopened.
     pub fn truncate_fully_and_start_at(&mut self, offset: Offset, now: Timestamp) -> Result<(), StorageError> {
         self.restart(offset, offset, now)
     }
 
-    /// Removes all records and continues at the log's end. The state of the producers remains.
+    /// Removes all records, keeping the log end offset and the producer state.
     ///
     /// # Errors
-    /// If it fails, the log accepts no more writes and must be reopened.
+    /// After an error, the log rejects writes and must be reopened.
     pub fn remove_all_records(&mut self, now: Timestamp) -> Result<(), StorageError> {
         let producers = self.producers.clone();
         self.truncate_fully_and_start_at(self.log_end, now)?;
@@ -151,7 +155,8 @@ impl Log {
         self.restore_producers(producers, now).inspect_err(|_| self.failed = true)
     }
 
-    /// Removes all segments and continues at `offset`. Earlier records, from `log_start` on, are in the object store.
+    /// Removes all segments and restarts the log at `offset`. Records from `log_start` up to `offset` are in the object
+    /// store.
     pub(super) fn restart(&mut self, offset: Offset, log_start: Offset, now: Timestamp) -> Result<(), StorageError> {
         self.prepare_for_write()?;
         SegmentCheckpoint::remove(self.file_cache.fs().as_ref(), &self.dir)?;
@@ -175,8 +180,8 @@ impl Log {
         self.roll_back_state(offset, now).inspect_err(|_| self.failed = true)
     }
 
-    /// Resets the producers, epochs, recovery point and compaction point to their state at `offset`, the log's end, and
-    /// publishes the result to readers.
+    /// Rolls the producer state, epochs, recovery point and compaction point back to the new log end offset, `offset`,
+    /// and publishes the result to readers.
     fn roll_back_state(&mut self, offset: Offset, now: Timestamp) -> Result<(), StorageError> {
         self.epochs.truncate_from_end(offset);
         self.cuts += 1;
@@ -189,7 +194,7 @@ impl Log {
         Ok(())
     }
 
-    /// Reads the state of the producers at the log's end from the files, and publishes the result to readers.
+    /// Reloads the producer state at the log end offset from disk, and publishes the result to readers.
     pub(super) fn reload_producers(&mut self, now: Timestamp) -> Result<(), StorageError> {
         self.snapshot_at = -1;
         let (mut notes, end) = (Vec::new(), self.log_end);

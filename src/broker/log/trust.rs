@@ -6,11 +6,11 @@
 use std::ops::Range;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-/// For how many ticks a verified range is trusted.
+/// The number of ticks for which a verified range is trusted.
 const VERIFIED_TICKS: u64 = 10;
-/// Shorter ranges are cheap enough to verify for every reader.
+/// The minimum length of a trusted range. Shorter ranges are cheap enough to verify on every read.
 const MIN_VERIFIED_BYTES: u64 = 8 << 20;
-/// The most verified ranges per segment. Readers at different positions each start their own.
+/// The maximum number of verified ranges per segment. Readers at different positions each start their own range.
 const MAX_VERIFIED_RANGES: usize = 4;
 
 /// The verification state that all logs of a broker share.
@@ -21,12 +21,12 @@ pub struct LogIntegrityMonitor {
 }
 
 impl LogIntegrityMonitor {
-    /// Ages all trusted ranges. Call it once a second. Nothing is trusted before the first call.
+    /// Ages all trusted ranges. Call this once per second. Nothing is trusted before the first call.
     pub fn tick(&self) {
         self.ticks.fetch_add(1, Ordering::Relaxed);
     }
 
-    /// Returns whether any log has found damage since startup. Until then, nobody needs to search for damaged logs.
+    /// Returns whether any log has found damage since startup. If not, callers can skip searching for damaged logs.
     pub fn has_found_damage(&self) -> bool {
         self.has_found_damage.load(Ordering::Acquire)
     }
@@ -40,7 +40,7 @@ impl LogIntegrityMonitor {
     }
 }
 
-/// Bytes that readers have verified, none of them before the tick `since`. A tick of 0 marks an unused entry.
+/// A byte range that readers have verified at or after tick `since`. A `since` of 0 marks an unused entry.
 #[derive(Debug, Clone, Default)]
 struct VerifiedRange {
     bytes: Range<u64>,
@@ -48,7 +48,7 @@ struct VerifiedRange {
 }
 
 impl VerifiedRange {
-    /// Returns the range's bytes, or none if it has expired.
+    /// Returns the byte range, or an empty range if it has expired.
     fn current(&self, now: u64) -> Range<u64> {
         let is_current = self.since > 0 && now < self.since + VERIFIED_TICKS;
         if is_current { self.bytes.clone() } else { 0..0 }
@@ -67,7 +67,8 @@ impl VerifiedRange {
 /// The trusted byte ranges of one segment.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct VerifiedSegmentRanges {
-    /// The tick and position of the first append in each of the last two ticks with appends. Tick 0 is unused.
+    /// The tick and position of the first append in each of the last two ticks that had appends. Tick 0 marks an unused
+    /// entry.
     appends: [(u64, u64); 2],
     verified: [VerifiedRange; MAX_VERIFIED_RANGES],
 }
@@ -79,7 +80,8 @@ impl VerifiedSegmentRanges {
         }
     }
 
-    /// Extends the range that `bytes` continue. Otherwise replaces the shortest range, unless all of them are trusted.
+    /// Records verified bytes by extending a range that they continue, or else by replacing the shortest untrusted
+    /// range, if any.
     pub(crate) fn record_verified(&mut self, bytes: Range<u64>, now: u64) {
         for range in &mut self.verified {
             let current = range.current(now);
@@ -110,7 +112,8 @@ mod tests {
     const SEGMENT_FETCHES: u64 = 400;
     const PERIODS: u64 = 6;
 
-    /// Lets evenly spaced readers read a segment in a loop, and returns how many fetches they verified.
+    /// Simulates evenly spaced readers looping over a segment, and returns the number of fetches that needed
+    /// verification.
     fn count_verifications(readers: u64, fetches_per_tick: u64) -> u64 {
         let mut trusted = VerifiedSegmentRanges::default();
         let mut verified_at = [None; SEGMENT_FETCHES as usize];

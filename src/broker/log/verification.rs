@@ -1,60 +1,60 @@
-//! Verification: the first batch of a transaction in a partition is appended only if the transaction's coordinator knows
-//! that the partition belongs to it. Otherwise the transaction would never get a marker here, and readers with
-//! read_committed would wait for it forever.
+//! Transaction verification. A transaction's first batch in a partition is only appended once the coordinator confirms
+//! that the partition is part of the transaction. Otherwise, the partition would never get a marker, and
+//! `read_committed` consumers would wait forever.
 //!
 //! ```text
-//! leader        notes a guard for the producer             Log::begin_verification
+//! leader        registers a guard for the producer           Log::begin_verification
 //! coordinator   confirms the partition, or adds it
-//! leader        appends the batch if the guard is there    a marker that arrived in between has removed it
+//! leader        appends the batch if the guard still exists  a marker that arrives in between removes the guard
 //! ```
-//! After the first batch, the open transaction in the log is the proof. The guards exist only in memory: after a restart
-//! the producer's next attempt is verified again.
+//! Later batches need no verification, because the transaction is then open in the log. Guards exist only in memory, so
+//! after a restart the producer's next attempt is verified again.
 
 use std::collections::HashMap;
 
 use strandline_common::ids::{ProducerEpoch, ProducerId, Timestamp};
 
-/// What proves that a transaction contains the partition.
+/// Proof that a partition is part of a transaction.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum TxnVerificationGuard {
-    /// The transaction must be open in the partition already.
+    /// No guard was registered, so the transaction must already be open in the partition.
     #[default]
     Open,
-    /// The coordinator was asked after this guard had been noted.
+    /// The id of a guard that was registered before the verification request to the coordinator.
     Noted(u64),
     /// No proof is needed.
     Unchecked,
 }
 
-/// The result of a verification that still holds.
+/// The sequence constraints of a verification that is still valid.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct TxnVerificationStatus {
-    /// Whether the epoch is raised with each transaction, so that its first sequence is 0.
+    /// Whether every transaction bumps the producer epoch, in which case the first sequence must be 0.
     pub raises_epoch: bool,
-    /// The lowest sequence that was sent. A later batch must not be appended before it.
+    /// The lowest sequence seen during verification. Batches with higher sequences must not be appended before it.
     pub lowest_sequence: i32,
 }
 
 impl TxnVerificationStatus {
-    /// Any batch may begin the transaction.
+    /// A status that lets any batch start the transaction.
     pub const UNCHECKED: TxnVerificationStatus =
         TxnVerificationStatus { raises_epoch: false, lowest_sequence: i32::MAX };
 }
 
-/// The first batch of a transaction, as its leader notes it.
+/// The fields of a transaction's first batch that the leader records for verification.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct FirstTxnBatch {
     /// The producer id.
     pub producer_id: ProducerId,
     /// The epoch of the batch.
     pub epoch: ProducerEpoch,
-    /// The sequence of its first record; -1 if it has none.
+    /// The sequence number of the first record, or -1 if there is none.
     pub sequence: i32,
-    /// Whether the client's epoch is raised with each transaction.
+    /// Whether every transaction bumps the producer epoch.
     pub raises_epoch: bool,
 }
 
-/// The guards of a partition, by producer.
+/// A partition's verification guards, keyed by producer id.
 #[derive(Debug, Default)]
 pub(super) struct TxnVerifications {
     next: u64,
@@ -70,7 +70,7 @@ struct TxnVerificationEntry {
 }
 
 impl TxnVerifications {
-    /// Notes a guard for a producer, or returns the one that it has.
+    /// Registers a guard for a producer, or returns the producer's existing guard.
     pub(super) fn note(&mut self, batch: FirstTxnBatch, now: Timestamp) -> TxnVerificationGuard {
         let FirstTxnBatch { producer_id, epoch, sequence, raises_epoch } = batch;
         let next = &mut self.next;
@@ -87,7 +87,7 @@ impl TxnVerifications {
         TxnVerificationGuard::Noted(noted.guard)
     }
 
-    /// Returns the verification of a producer if it still has this guard.
+    /// Returns a producer's verification status if `guard` is still valid.
     pub(super) fn verified(
         &self,
         producer_id: ProducerId,
@@ -102,8 +102,8 @@ impl TxnVerifications {
         }
     }
 
-    /// Removes the guard of a producer, because a batch of its transaction or a marker was appended. If the epoch is
-    /// raised with each transaction, a marker with the epoch of the guard belongs to the transaction before.
+    /// Removes a producer's guard after a transactional batch or marker is appended. If every transaction bumps the
+    /// epoch, a marker with the guard's epoch ends the previous transaction, so the guard is kept.
     pub(super) fn appended(&mut self, producer_id: ProducerId, epoch: ProducerEpoch, is_marker: bool) {
         if self.noted.is_empty() {
             return;
@@ -114,7 +114,7 @@ impl TxnVerifications {
         }
     }
 
-    /// Removes the guards of producers that never wrote.
+    /// Removes expired guards, which belong to producers that never completed their append.
     pub(super) fn expire(&mut self, now: Timestamp, expiration_ms: i64) {
         self.noted.retain(|_, noted| now.saturating_sub(noted.since) < expiration_ms);
     }

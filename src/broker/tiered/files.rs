@@ -1,7 +1,7 @@
-//! The files of one cluster in a store: state files, segments, and the topics that have any.
+//! Object store access for tiered storage: reading and writing state files and segments, and listing topics.
 //!
-//! All names are relative to the store's folder. A request that fails is repeated by the store's client. A write whose
-//! answer was lost counts as failed here; the caller reads the state again.
+//! All names are relative to the store's root. The store's client retries failed requests. A write whose response was
+//! lost is reported as failed, and the caller then reloads the state.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -23,43 +23,44 @@ use super::names::{self, RemotePartitionDir};
 use super::object::{CorruptSegment, SegmentFooter, SegmentUploadPayload};
 use super::state::{RemoteLogState, RemoteSegment};
 
-/// How many bytes of a segment are uploaded at once. Stores allow 10,000 parts of at least 5 MiB.
+/// The part size for multipart uploads. Object stores allow up to 10,000 parts of at least 5 MiB each.
 const PART_BYTES: usize = 16 << 20;
-/// How many bytes of unused buffers are kept: enough for the requests that one reader has in flight.
+/// The maximum total size of idle pooled buffers, which covers one reader's in-flight requests.
 const BUFFER_POOL_BYTES: usize = 32 << 20;
-/// The longest name of a folder on a disk. A topic's folder with a longer name is two, of which the first ends in [`MORE`].
+/// The maximum length of a local directory name. A longer name is split into two nested directories, and the first ends
+/// in [`SPLIT_MARKER`].
 const MAX_NAME_LEN: usize = 255;
-/// Neither a topic's name nor its id has this letter.
+/// Marks the first half of a split directory name. This character never occurs in a topic name or id.
 pub(super) const MORE: char = '+';
-/// How many old state files are kept. A late leader then finds its number taken.
+/// The number of state files to retain, so that a stale leader finds its next state number already taken.
 const KEPT_STATES: u64 = 8;
 
-/// Why the store could not be used.
+/// An error from tiered storage.
 #[derive(Debug, thiserror::Error)]
 pub enum RemoteStorageError {
     /// A request failed.
     #[error("{0}")]
     Request(#[from] Error),
-    /// The disk that caches the store failed.
+    /// The local disk cache failed.
     #[error("the cache of the object store: {0}")]
     Disk(#[from] std::io::Error),
-    /// A request that others waited for too failed.
+    /// The failure of a request that was shared by several callers.
     #[error("{0}")]
     Shared(Arc<RemoteStorageError>),
-    /// An object has other bytes than were written.
+    /// An object's contents differ from what was written.
     #[error("{0}")]
     Damaged(#[from] CorruptSegment),
-    /// A batch has a wrong CRC or offset.
+    /// A batch has an invalid CRC or offset.
     #[error("{object} is damaged at offset {offset}: {reason}")]
     CorruptBatch {
-        /// The segment's object.
+        /// The name of the segment's object.
         object: String,
         /// The offset that was requested.
         offset: i64,
-        /// What is wrong.
+        /// A description of the corruption.
         reason: String,
     },
-    /// The store lacks what it had: it is another store, or an older copy.
+    /// The store is missing data that it previously contained, so it must be a different store or an older copy.
     #[error("{0}")]
     Behind(String),
 }
@@ -78,7 +79,7 @@ impl RemoteStorageError {
     }
 }
 
-/// Accesses the files of remote segments in a store. Clones share it.
+/// A client for the remote segments in an object store. Clones share the underlying store.
 #[derive(Debug, Clone)]
 pub struct RemoteSegmentStore {
     store: Store,
@@ -87,17 +88,17 @@ pub struct RemoteSegmentStore {
 }
 
 impl RemoteSegmentStore {
-    /// Creates the access to a store.
+    /// Creates a client for `store`.
     pub fn new(store: Store) -> RemoteSegmentStore {
         RemoteSegmentStore { store, part: PART_BYTES, buffers: BufferPool::new(BUFFER_POOL_BYTES) }
     }
 
-    /// Returns the same access with buffers of its own, of which it keeps this many unused bytes.
+    /// Returns a clone with its own buffer pool, which retains up to `kept` idle bytes.
     pub fn with_buffers(&self, kept: usize) -> RemoteSegmentStore {
         RemoteSegmentStore { buffers: BufferPool::new(kept), ..self.clone() }
     }
 
-    /// Returns the same access with parts of this size, so that small segments have several.
+    /// Sets the upload part size, so that tests can split small segments into several parts.
     #[cfg(any(test, feature = "test-util"))]
     pub fn in_parts_of(self, part: usize) -> RemoteSegmentStore {
         RemoteSegmentStore { part, ..self }
@@ -108,7 +109,7 @@ impl RemoteSegmentStore {
         self.store.url.clone()
     }
 
-    /// Returns whether the store is a folder.
+    /// Returns whether the store is a local directory.
     pub fn is_folder(&self) -> bool {
         self.store.is_folder()
     }
@@ -147,17 +148,17 @@ impl RemoteSegmentStore {
         name
     }
 
-    /// Returns whether a folder has only the first half of a long name.
+    /// Returns whether a directory name is the first half of a split name.
     fn is_first_half(&self, dir_name: &str) -> bool {
         self.is_folder() && dir_name.len() == MAX_NAME_LEN && dir_name.ends_with(MORE)
     }
 
-    /// Removes what is left of a folder without objects, if the store is on a disk.
+    /// Removes the empty directories under a prefix, if the store is a local directory.
     pub(super) async fn remove_empty_folders(&self, prefix: &str) {
         self.store.remove_empty_folders(&self.path(prefix)).await;
     }
 
-    /// Returns the names of all objects in a folder, in order.
+    /// Returns the sorted names of all objects under a prefix.
     ///
     /// # Errors
     /// [`RemoteStorageError`].
@@ -166,7 +167,7 @@ impl RemoteSegmentStore {
             let path = self.path(prefix);
             let found = self.objects().list(Some(&path)).map_ok(|meta| self.name(&meta.location));
             let mut names: Vec<String> = match found.try_collect().await {
-                // A folder on a disk may lose a file while it is listed.
+                // Listing a local directory fails if a file is deleted concurrently, so retry once.
                 Err(Error::NotFound { .. }) => {
                     self.objects().list(Some(&path)).map_ok(|meta| self.name(&meta.location)).try_collect().await?
                 }
@@ -177,7 +178,7 @@ impl RemoteSegmentStore {
         })
     }
 
-    /// Returns the folders in a folder.
+    /// Returns the subdirectories of a prefix, or of the root if the prefix is `None`.
     async fn list_dirs(&self, prefix: Option<&str>) -> Result<Vec<String>, RemoteStorageError> {
         let path = prefix.map_or_else(|| self.root(), |prefix| self.path(prefix));
         let found = self.objects().list_with_delimiter(Some(&path)).await?;
@@ -199,7 +200,7 @@ impl RemoteSegmentStore {
         Ok(states.filter_map(|name| name.rsplit('/').next()?.parse().ok()).collect())
     }
 
-    /// Returns the newest state of a partition with its number; `None` if there is none.
+    /// Returns a partition's latest state and its state number, if any.
     ///
     /// # Errors
     /// [`RemoteStorageError`].
@@ -212,7 +213,7 @@ impl RemoteSegmentStore {
                 let Some(number) = self.state_numbers(partition).await?.into_iter().max() else { return Ok(None) };
                 let name = partition.state(number);
                 let bytes = match self.objects().get(&self.path(&name)).await {
-                    // It was replaced by a newer one in the meantime.
+                    // The file was superseded and deleted after the listing.
                     Err(Error::NotFound { .. }) => continue,
                     found => found?.bytes().await?,
                 };
@@ -222,10 +223,11 @@ impl RemoteSegmentStore {
         })
     }
 
-    /// Creates a state file. Returns whether it did, and the file follows the one that had the highest number.
+    /// Creates state file `number`. Returns `true` only if the file was created and directly follows the previous
+    /// latest state.
     ///
     /// # Errors
-    /// [`RemoteStorageError`]. The file may exist.
+    /// [`RemoteStorageError`]. The file may have been created anyway.
     pub fn create_state<'a>(
         &'a self,
         partition: &'a RemotePartitionDir,
@@ -239,17 +241,18 @@ impl RemoteSegmentStore {
                 Err(Error::AlreadyExists { .. } | Error::Precondition { .. }) => return Ok(false),
                 created => created?,
             };
-            // A later leader may have written this number, and deleted the file since.
+            // Check that this is the latest state, because a newer leader may have already used this number and deleted
+            // the file.
             let numbers = self.state_numbers(partition).await?;
             if numbers.iter().max() != Some(&number) {
                 return Ok(false);
             }
             if number > 1 && !numbers.contains(&(number - 1)) {
-                // The volume of the store is gone, or the topic was deleted.
+                // The previous state is missing, so either the store's volume is gone or the topic was deleted.
                 return self.delete(vec![partition.state(number)]).await.map(|()| false);
             }
             let old = numbers.into_iter().filter(|old| old + KEPT_STATES <= number);
-            // What remains is deleted after the next write.
+            // If this fails, the next write deletes the remaining files.
             let _ = self.delete(old.map(|old| partition.state(old)).collect()).await;
             Ok(true)
         })
@@ -258,7 +261,7 @@ impl RemoteSegmentStore {
     /// Deletes objects. Succeeds if they do not exist.
     ///
     /// # Errors
-    /// [`RemoteStorageError`]. Some may remain.
+    /// [`RemoteStorageError`]. Some of the objects may remain.
     pub fn delete(&self, names: Vec<String>) -> BoxFuture<'_, Result<(), RemoteStorageError>> {
         Box::pin(async move {
             let paths: Vec<Path> = names.iter().map(|name| self.path(name)).collect();
@@ -276,7 +279,7 @@ impl RemoteSegmentStore {
     /// Uploads a segment in parts. `pace` is called before each part with its size.
     ///
     /// # Errors
-    /// [`RemoteStorageError`]. The parts are removed, but the object may exist.
+    /// [`RemoteStorageError`]. Uploaded parts are cleaned up, but the object may have been created.
     pub async fn upload<F: Future<Output = ()>>(
         &self,
         object: &SegmentUploadPayload,
@@ -286,18 +289,18 @@ impl RemoteSegmentStore {
         Ok(self.store.upload(&self.path(&object.segment.object), parts, pace).await?)
     }
 
-    /// Reads a segment back, and compares it with what was uploaded.
+    /// Reads an uploaded segment back and verifies its checksum and size.
     ///
     /// # Errors
-    /// [`RemoteStorageError`]: [`RemoteStorageError::Damaged`] if they differ.
+    /// [`RemoteStorageError::Damaged`] on a mismatch, and other [`RemoteStorageError`]s if a request fails.
     pub fn compare<'a>(&'a self, object: &'a SegmentUploadPayload) -> BoxFuture<'a, Result<(), RemoteStorageError>> {
         Box::pin(async move { self.check(&object.segment).await })
     }
 
-    /// Reads a segment, and compares it with the checksum in its footer.
+    /// Reads a segment and verifies it against the checksum in its footer.
     ///
     /// # Errors
-    /// [`RemoteStorageError`]: [`RemoteStorageError::Damaged`] if they differ.
+    /// [`RemoteStorageError::Damaged`] on a mismatch, and other [`RemoteStorageError`]s if a request fails.
     pub fn check<'a>(&'a self, segment: &'a RemoteSegment) -> BoxFuture<'a, Result<(), RemoteStorageError>> {
         Box::pin(async move {
             let crc = self.store.checksum(&self.path(&segment.object), segment.bytes, &self.buffers).await?;
@@ -315,7 +318,7 @@ impl RemoteSegmentStore {
         Ok(self.objects().head(&self.path(object)).await?.size)
     }
 
-    /// Reads bytes of an object.
+    /// Reads a byte range of an object.
     ///
     /// # Errors
     /// [`RemoteStorageError`].
@@ -332,7 +335,7 @@ impl RemoteSegmentStore {
         })
     }
 
-    /// Reads the part of a segment's object after the batches.
+    /// Reads and parses the indexes and metadata that follow a segment's batches.
     ///
     /// # Errors
     /// [`RemoteStorageError`].
@@ -363,7 +366,7 @@ impl RemoteSegmentStore {
         Ok(known.map(|(topic, id)| (topic.to_owned(), id)).collect())
     }
 
-    /// Returns the partitions that have a folder in the topic of `topic_dir`.
+    /// Returns the partitions of a topic that have a directory. The partition index in `topic_dir` is ignored.
     pub(super) async fn partition_indexes(
         &self,
         topic_dir: &RemotePartitionDir,
@@ -372,7 +375,7 @@ impl RemoteSegmentStore {
         Ok(dirs.iter().filter_map(|dir| dir.rsplit('/').next()?.parse().ok()).collect())
     }
 
-    /// Returns the newest state of one partition in the topic of `topic_dir`; `None` if none has a state.
+    /// Returns the latest state of the first partition of a topic that has a state file, if any.
     pub(super) async fn any_state(
         &self,
         topic_dir: &RemotePartitionDir,
@@ -385,7 +388,7 @@ impl RemoteSegmentStore {
         Ok(None)
     }
 
-    /// Returns the newest state of each partition in the topic of `topic_dir`.
+    /// Returns the latest state of each partition of a topic. The partition index in `topic_dir` is ignored.
     ///
     /// # Errors
     /// [`RemoteStorageError`].
@@ -395,7 +398,7 @@ impl RemoteSegmentStore {
     ) -> Result<BTreeMap<i32, VersionedRemoteLogState>, RemoteStorageError> {
         let indexes = self.partition_indexes(topic_dir).await?.into_iter();
         let names: Vec<_> = indexes.map(|partition| RemotePartitionDir { partition, ..topic_dir.clone() }).collect();
-        // A closure that borrows its argument would make the future useless for other threads.
+        // Use a loop, because a closure that borrows its argument would prevent the future from being `Send`.
         let mut reading = FuturesUnordered::new();
         for name in names {
             let files = self.clone();
@@ -409,7 +412,8 @@ impl RemoteSegmentStore {
     }
 }
 
-/// Splits an object into parts of `size` bytes, and a last one that is not larger. Cloudflare's R2 requires that.
+/// Splits an object into parts of exactly `size` bytes, except that the last may be smaller. Cloudflare R2 requires
+/// this.
 fn parts(pieces: [Bytes; 2], size: usize) -> Vec<PutPayload> {
     let (mut parts, mut part, mut free) = (Vec::new(), Vec::new(), size);
     for mut piece in pieces {

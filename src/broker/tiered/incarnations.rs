@@ -1,20 +1,23 @@
-//! The lives of a topic in a store: how one continues another, and when an object that they share is deleted.
+//! Topic incarnations in an object store: how one continues another, and when their shared objects are deleted.
 //!
-//! A life is a topic in one cluster, with a folder of its own. A fork or a restore begins a new life, whose first state
-//! names its origin and may list the origin's objects. No life writes into the folder of another one.
+//! An incarnation is one instance of a topic in one cluster, with its own directory. A fork or a restore starts a new
+//! incarnation, whose first state identifies its origin and may reference the origin's objects. An incarnation never
+//! writes to another incarnation's directory.
 //!
 //! ```text
-//! adopt      1. read the origin's state    2. write the own state with its objects    3. read the origin's state again
-//! release    1. write the own state without the objects    2. read the states of all other lives    3. delete the unused
+//! adopt    1. read the origin's state   2. write a state with its objects   3. reread the origin's state
+//! release  1. write a state without the objects   2. read all incarnations' states   3. delete unreferenced objects
 //! ```
-//! Both write before they read. So if they run at the same time, either the release finds the new user, or the adoption finds
-//! that the objects were released and leaves them out. If two lives release the same object, at least one deletes it.
+//! Both operations write before their final read. If they run concurrently, either the release sees the new reference,
+//! or the adoption sees that the objects were released and omits them. If two incarnations release the same object, at
+//! least one of them deletes it.
 //!
-//! A life that was *replaced* does not count as a user: a later one continues it under the same cluster id, and it has
-//! written nothing since. Its cluster lost its disks, so it would never release anything.
+//! The references of a *replaced* incarnation are ignored. An incarnation is replaced if a later one continues it under
+//! the same cluster id, and it has written nothing since. Its cluster lost its disks, so it would never release
+//! anything.
 //!
-//! Crash: a release is repeated, because its objects are the `garbage` of a state. The states of a deleted topic are marked
-//! first and deleted last.
+//! Crash: an interrupted release is retried, because its objects are listed in a state's `garbage`. When a topic is
+//! deleted, its state is marked as deleted first, and the state files are removed last.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -27,21 +30,23 @@ use super::files::{RemoteSegmentStore, RemoteStorageError};
 use super::names::{self, RemotePartitionDir};
 use super::state::{ParentTopicIncarnation, RemoteLogState};
 
-/// A state file with its number.
+/// A state file's number and contents.
 pub type VersionedRemoteLogState = (u64, RemoteLogState);
 
-/// How many origins are followed for a partition without a state. Only a damaged store has a cycle.
+/// The maximum number of ancestors to follow for a partition without a state. This guards against cycles in a corrupt
+/// store.
 const MAX_ANCESTORS: usize = 64;
 
-/// Returns whether `later` continues the life in `topic_dir`, whose newest state has `number`, and that life has not gone on.
+/// Returns whether `later` continues the incarnation in `topic_dir`, and that incarnation has written nothing since.
+/// `number` is the incarnation's latest state number.
 pub(super) fn is_continued_by(topic_dir: &str, number: Option<u64>, later: &RemoteLogState) -> bool {
     later.ancestor().is_some_and(|ancestor| {
-        // A state of an earlier release does not have the number.
+        // States from earlier releases do not record the origin's state number.
         ancestor.folder == topic_dir && !ancestor.is_fork && (later.origin.is_none() || ancestor.state == number)
     })
 }
 
-/// Returns the lives that were replaced by another one of `incarnations`, each with that successor.
+/// Maps each replaced incarnation to its successor.
 fn replaced(
     incarnations: &BTreeMap<RemotePartitionDir, VersionedRemoteLogState>,
 ) -> BTreeMap<&RemotePartitionDir, &RemotePartitionDir> {
@@ -55,7 +60,7 @@ fn replaced(
 }
 
 impl RemoteSegmentStore {
-    /// Returns the folders of all lives of a partition's topic in these clusters, each with the same partition index.
+    /// Returns a partition's directory in every incarnation of its topic in `clusters`.
     async fn incarnation_dirs(
         &self,
         name: &RemotePartitionDir,
@@ -73,7 +78,7 @@ impl RemoteSegmentStore {
         Ok(found)
     }
 
-    /// Returns the newest state of a partition in each life of its topic.
+    /// Returns a partition's latest state in each incarnation of its topic.
     async fn incarnation_states(
         &self,
         name: &RemotePartitionDir,
@@ -87,7 +92,8 @@ impl RemoteSegmentStore {
         Ok(lives)
     }
 
-    /// Returns the generation of a new life: one more than that of all earlier topics with its name in its cluster.
+    /// Returns the generation for a new incarnation: one more than the highest generation of any other topic with the
+    /// same name in the cluster.
     ///
     /// # Errors
     /// [`RemoteStorageError`].
@@ -107,8 +113,8 @@ impl RemoteSegmentStore {
         })
     }
 
-    /// Returns the newest state of each partition of a life. A partition without one has that of the life's origin, if the
-    /// life was restored from the store.
+    /// Returns the latest state of each of an incarnation's partitions. If the incarnation was restored from the store,
+    /// a partition without its own state inherits the origin's state.
     ///
     /// # Errors
     /// [`RemoteStorageError`].
@@ -137,8 +143,8 @@ impl RemoteSegmentStore {
         })
     }
 
-    /// Returns the first state of a new life of a partition, and writes nothing. With `whole_segments`, a segment that has
-    /// records after the origin's end offset is left out, otherwise it is cut there.
+    /// Computes a partition's initial state in a new incarnation, without writing it. A segment that extends past the
+    /// origin's end offset is omitted if `whole_segments` is set, and is otherwise truncated at that offset.
     ///
     /// # Errors
     /// [`RemoteStorageError`].
@@ -181,7 +187,8 @@ impl RemoteSegmentStore {
         })
     }
 
-    /// Returns the newest state of a partition that continues `origin`. If it has none yet, writes its first one.
+    /// Returns the latest state of a partition that continues `origin`, first writing the initial state if there is
+    /// none.
     ///
     /// # Errors
     /// [`RemoteStorageError`].
@@ -209,7 +216,8 @@ impl RemoteSegmentStore {
                 if state.segments.iter().all(|segment| again.segments.contains(segment)) {
                     return Ok((number, state));
                 }
-                // The origin has released objects meanwhile, and may have deleted them.
+                // The origin released some of the objects concurrently and may have deleted them, so write a state
+                // without them.
                 let garbage = state.segments.into_iter().filter(|segment| !again.segments.contains(segment));
                 state =
                     RemoteLogState { generation, garbage: garbage.map(|segment| segment.object).collect(), ..again };
@@ -218,10 +226,11 @@ impl RemoteSegmentStore {
         })
     }
 
-    /// Deletes those of a partition's objects that no other life uses. Its own newest state must not list them.
+    /// Deletes the given objects, except for those that another incarnation references. The partition's own latest
+    /// state must not reference them. Returns the number of objects deleted.
     ///
     /// # Errors
-    /// [`RemoteStorageError`]. Some may remain.
+    /// [`RemoteStorageError`]. Some of the objects may remain.
     pub fn release<'a>(
         &'a self,
         name: &'a RemotePartitionDir,
@@ -233,7 +242,8 @@ impl RemoteSegmentStore {
             let users = lives.iter().filter(|(incarnation, _)| !replaced.contains_key(incarnation));
             let used: BTreeSet<&String> =
                 users.flat_map(|(_, (_, state))| &state.segments).map(|segment| &segment.object).collect();
-            // Only topics with the same name share ownership, because `incarnation_states` finds no other users.
+            // Only delete objects owned by a topic with the same name, because references from other topics have not
+            // been checked.
             let owned = objects.iter().filter(|object| names::owner_of(object) == Some(&name.topic));
             let unused: Vec<String> = owned.filter(|object| !used.contains(object)).cloned().collect();
             let count = unused.len();
@@ -241,8 +251,9 @@ impl RemoteSegmentStore {
         })
     }
 
-    /// Ends the life in a topic's folder, with the lives that it replaced. Objects that another life uses stay. Returns how
-    /// many files it has changed; call it again until that is 0, because an upload may end meanwhile.
+    /// Deletes the incarnation in a topic directory, along with the incarnations that it replaced. Objects that another
+    /// incarnation references are kept. Returns the number of files changed. Call this repeatedly until it returns 0,
+    /// because an upload may finish concurrently.
     ///
     /// # Errors
     /// [`RemoteStorageError`].
@@ -267,7 +278,7 @@ impl RemoteSegmentStore {
         }
         let lives = self.incarnation_states(name).await?;
         let replaced = replaced(&lives);
-        // The oldest life comes last.
+        // Collect the chain of replaced incarnations, from newest to oldest.
         let mut ended = vec![name];
         while let Some((earlier, _)) =
             replaced.iter().find(|(earlier, later)| ended.contains(later) && !ended.contains(earlier))
@@ -283,7 +294,7 @@ impl RemoteSegmentStore {
                 objects.extend(state.segments.iter().map(|segment| &segment.object).chain(&state.garbage).cloned());
             }
             changed += self.release(name, &objects).await? + states.len();
-            // The newest file goes last, because an earlier one would be valid again.
+            // Delete the latest state file last, or an older state would become current again.
             for state in states {
                 self.delete(vec![state]).await?;
             }
@@ -297,7 +308,7 @@ impl RemoteSegmentStore {
         Ok(changed)
     }
 
-    /// Ends the lives of all topics of a cluster that has stopped for good, and deletes its tables.
+    /// Deletes all topics and tables of a cluster that has been permanently shut down.
     ///
     /// # Errors
     /// [`RemoteStorageError`].

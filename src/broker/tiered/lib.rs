@@ -1,25 +1,27 @@
-//! Remote segments of topics in an object store: their format, their names, and who may copy and delete them.
+//! Tiered storage: the format and naming of remote segments in an object store, and the protocol for uploading and
+//! deleting them.
 //!
 //! ```text
 //! <cluster id>/<topic>-<topic id>/<partition>/
 //!   <first offset>-<last offset>-<leader epoch>-<random id>      a segment: object.rs
-//!   state/00000000000000000007                                   which segments there are: state.rs
+//!   state/00000000000000000007                                   the list of segments: state.rs
 //! ```
-//! | to know | read |
+//! | topic | module |
 //! |---|---|
-//! | what the names mean | [`names`] |
-//! | how a segment is stored | [`object`] |
-//! | which segments belong to a partition | [`state`] |
-//! | what is copied and deleted next | [`manager`], a state machine without I/O |
-//! | how the store is accessed | [`files`] |
-//! | how a fork or a restored topic shares objects | [`incarnations`] |
-//! | which topics a store has | [`topics`] |
-//! | how records are found in the store | [`remote_log`] |
+//! | object naming | [`names`] |
+//! | the segment format | [`object`] |
+//! | a partition's list of segments | [`state`] |
+//! | scheduling uploads and deletions | [`manager`], a state machine without I/O |
+//! | object store access | [`files`] |
+//! | sharing objects with forks and restored topics | [`incarnations`] |
+//! | discovering the topics in a store | [`topics`] |
+//! | reading remote records | [`remote_log`] |
 //!
-//! The only condition that a store must support is "create if absent". The broker that creates the next numbered state file has
-//! decided what the partition's segments are. So two brokers that both consider themselves leader cannot both decide.
+//! The only conditional operation that a store must support is create-if-absent. A broker commits a partition's list of
+//! segments by creating the next numbered state file, so if two brokers both consider themselves the leader, only one
+//! can succeed.
 //!
-//! This module does not know about brokers and their disks.
+//! This crate is independent of the broker and its local disks.
 
 #![cfg_attr(not(test), deny(clippy::disallowed_methods))]
 

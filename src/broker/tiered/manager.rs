@@ -1,22 +1,23 @@
-//! Decides what is copied to the store and deleted there, for one partition and its leader. A state machine without I/O.
+//! A state machine, without I/O, that schedules a partition leader's uploads to and deletions from the object store.
 //!
-//! [`RemoteLogManager::next`] returns the next [`TieringTask`], and [`RemoteLogManager::done`] takes its [`TieringTaskOutcome`].
-//! There is one task at a time:
+//! [`RemoteLogManager::next`] returns the next [`TieringTask`], and [`RemoteLogManager::done`] accepts its
+//! [`TieringTaskOutcome`]. Only one task runs at a time:
 //!
 //! | task | when |
 //! |---|---|
-//! | load | the newest state file is not known: at first, and whenever a write was not confirmed |
-//! | write | the state changes: a segment was copied, the log start offset moved, another leader's records are not in this log, the topic's configs changed |
-//! | sweep | once per leader epoch, after the first write: find what earlier leaders left |
-//! | delete | a written state has objects that this life of the topic does not need |
+//! | load | the latest state is unknown: initially, and after an unconfirmed write |
+//! | write | a segment was uploaded, the log start offset advanced, the remote log diverged, or the topic's configs changed |
+//! | sweep | once per leader epoch, after the first write, to find objects orphaned by earlier leaders |
+//! | delete | the written state lists objects that this incarnation of the topic does not need |
 //! | copy | a closed segment is stable and old enough |
 //!
-//! An object is deleted only after a state file without it was written, and this broker deletes a copied segment from its
-//! disk only after a state file with it was written ([`RemoteLogManager::copied_to`]). So a store that ends before the disk
-//! begins is not the right one, and gets no task ([`RemoteLogManager::lacking`]).
+//! An object is deleted only after a state file that omits it has been written. Likewise, a local segment is deleted
+//! only after a state file that includes it has been written ([`RemoteLogManager::copied_to`]). If the remote log ends
+//! before the local log starts, the store must therefore be the wrong one, and no tasks are issued
+//! ([`RemoteLogManager::lacking`]).
 //!
-//! Crash: after any step, the next leader loads the newest state file and continues. An object that no state names is
-//! found by its sweep.
+//! Crash: after a crash at any step, the next leader loads the latest state file and resumes. Its sweep finds any
+//! objects that no state references.
 
 use std::ops::Range;
 
@@ -27,92 +28,92 @@ use strandline_log::{SegmentInfo, TieringConfig};
 use super::names;
 use super::state::{RemoteLogState, RemoteSegment, RemoteTopicMetadata};
 
-/// The partition on this broker's disk, and its configuration.
+/// The state and configuration of a partition's local log.
 #[derive(Debug, Clone)]
 pub struct LocalLogState {
     /// The first offset that can be read.
     pub log_start: Offset,
-    /// The first offset on the disk.
+    /// The first offset on the local disk.
     pub local_start: Offset,
     /// The log end offset.
     pub log_end: Offset,
-    /// All records before it are committed, and their transactions are complete.
+    /// The last stable offset. All earlier records are committed, and their transactions are complete.
     pub last_stable: Offset,
     /// The leader epochs of the log.
     pub epochs: Vec<LeaderEpochEntry>,
-    /// The segments with records, the oldest first.
+    /// The non-empty segments, oldest first.
     pub segments: Vec<SegmentInfo>,
-    /// `None` if the topic is no longer tiered: its objects are deleted.
+    /// The tiering settings. `None` means that tiering has been disabled, and the topic's objects should be deleted.
     pub tiering: Option<TieringConfig>,
-    /// `retention.ms`, if old records are deleted.
+    /// `retention.ms`, if time-based retention applies.
     pub retention_ms: Option<i64>,
-    /// Records from this offset on are not deleted by their age.
+    /// Records at or after this offset are exempt from time-based retention.
     pub expirable_to: Offset,
-    /// `retention.bytes`, if old records are deleted.
+    /// `retention.bytes`, if size-based retention applies.
     pub retention_bytes: Option<u64>,
-    /// The topic.
+    /// The topic's metadata, to store in the state file.
     pub topic: RemoteTopicMetadata,
 }
 
-/// The next step.
+/// An object store operation for the caller to perform.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum TieringTask {
-    /// Read the newest state file.
+    /// Read the latest state file.
     Load,
-    /// Create a state file with this number, if there is none and no higher one.
+    /// Create a state file, unless one with the same or a higher number exists.
     Write {
-        /// Its number.
+        /// The state number.
         number: u64,
-        /// Its content.
+        /// The state to write.
         state: RemoteLogState,
     },
     /// List all objects of the partition.
     Sweep,
-    /// Delete these objects, except those that another life of the topic uses.
+    /// Delete these objects, except those that another incarnation of the topic references.
     Delete(Vec<String>),
-    /// Copy the closed segment with the records from this offset on.
+    /// Upload the closed segment that contains this offset, starting at the offset.
     Copy(Offset),
 }
 
 /// The result of a task.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum TieringTaskOutcome {
-    /// The newest state file with its number; `None` if there is none.
+    /// The latest state and its number, or `None` if there is no state file.
     Loaded(Option<(u64, RemoteLogState)>),
     /// The state file was created, and its number is the highest.
     Written,
-    /// The state file does not follow the newest one in the store.
+    /// The state file was rejected because it does not directly follow the latest state.
     Rejected,
-    /// The objects of the partition.
+    /// The names of all of the partition's objects.
     Swept(Vec<String>),
-    /// The objects do not exist any more, or another life of the topic uses them.
+    /// The objects were deleted, or are still referenced by another incarnation of the topic.
     Deleted,
-    /// The segment is in the store, and was compared.
+    /// The segment was uploaded and verified.
     Copied(RemoteSegment),
-    /// The task failed, or its result is not known. An object with this name may exist.
+    /// The task failed or its outcome is unknown. Contains the name of an object that may have been created.
     Failed(Option<String>),
 }
 
-/// The state of one partition for its leader.
+/// A partition leader's tiered storage state machine.
 #[derive(Debug)]
 pub struct RemoteLogManager {
     epoch: LeaderEpoch,
-    /// The newest state file with its number; `None` if it is not known.
+    /// The latest state and its number, or `None` if they must be loaded.
     known: Option<(u64, RemoteLogState)>,
-    /// A segment that is in the store, but not in its state yet.
+    /// A segment that has been uploaded but is not yet listed in a state file.
     uploaded: Option<RemoteSegment>,
-    /// Objects of failed uploads.
+    /// Orphaned objects, from failed uploads or found by the sweep.
     left: Vec<String>,
-    /// Whether the objects of earlier leaders were looked for.
+    /// Whether the sweep for objects orphaned by earlier leaders has run.
     has_swept: bool,
-    /// Whether a later leader has written.
+    /// Whether a leader with a newer epoch has written a state.
     is_fenced: bool,
-    /// Whether the store has other records than this log.
+    /// Whether the remote log has diverged from the local log.
     has_diverged: bool,
 }
 
 impl RemoteLogManager {
-    /// Creates the manager for a leader epoch of this broker.
+    /// Creates a manager for one of this broker's leader epochs.
     pub fn new(epoch: LeaderEpoch) -> RemoteLogManager {
         RemoteLogManager {
             epoch,
@@ -130,26 +131,26 @@ impl RemoteLogManager {
         self.epoch
     }
 
-    /// Returns the newest state in the store; `None` if it is not known.
+    /// Returns the latest remote state, or `None` if it is unknown.
     pub fn state(&self) -> Option<&RemoteLogState> {
         self.known.as_ref().map(|(_, state)| state)
     }
 
-    /// Returns the offset after the last record in the store; `None` if there is none, or it is not known.
+    /// Returns the remote log's end offset, or `None` if the remote log is empty or unknown.
     pub fn stored_end(&self) -> Option<Offset> {
         self.state()?.end()
     }
 
-    /// Returns the offset up to which the records of this log are in the store; `None` if it is not known.
+    /// Returns the offset up to which the local log has been uploaded, or `None` if it is unknown.
     pub fn copied_to(&self) -> Option<Offset> {
-        // A state of an earlier leader may have records that this log lacks.
+        // Ignore a state from an earlier leader, which may contain records that are not in this log.
         let state = self.state().filter(|state| state.leader_epoch == self.epoch && !self.has_diverged)?;
         Some(state.end().unwrap_or(0))
     }
 
-    /// Compares the state that was loaded with the log. Returns `false` if the last segment that was copied in this leader epoch
-    /// is not one of this log: the data dir is a copy, and its original has gone on. Then there is no further task, and no
-    /// record counts as copied.
+    /// Checks the loaded state against the local log. Returns `false` if the last segment uploaded in this leader epoch
+    /// does not match a local segment, which means that the data directory is a copy whose original has kept writing.
+    /// In that case, no further tasks are issued and no records count as uploaded.
     pub fn check(&mut self, local: &LocalLogState) -> bool {
         let last = self.state().and_then(|state| state.segments.last());
         let Some(last) = last.filter(|last| names::epoch_of(&last.object) == Some(self.epoch)) else { return true };
@@ -162,20 +163,21 @@ impl RemoteLogManager {
         !self.has_diverged
     }
 
-    /// Returns the offsets that are neither in the store nor on the disk, although no policy has deleted them.
+    /// Returns the offsets that are missing from both the store and the local disk, even though they were never
+    /// deleted.
     pub fn lacking(&self, local: &LocalLogState) -> Option<Range<Offset>> {
         let state = self.state().filter(|_| local.tiering.is_some())?;
         Some(state.reach().max(local.log_start)..local.local_start).filter(|lacking| !lacking.is_empty())
     }
 
-    /// Returns the next task; `None` if there is nothing to do until the log or the time changes.
+    /// Returns the next task, or `None` if there is nothing to do until the log changes or time passes.
     pub fn next(&self, local: &LocalLogState, now: Timestamp) -> Option<TieringTask> {
         if self.is_fenced || self.has_diverged || self.lacking(local).is_some() {
             return None;
         }
         let Some((number, state)) = &self.known else { return Some(TieringTask::Load) };
         if local.log_end == 0 && state.end().is_some() {
-            // This log never had a record, and will continue after the store.
+            // The local log has never had a record, and will be restarted at the end of the remote log.
             return None;
         }
         let wanted = self.desired_state(state, local, now);
@@ -183,9 +185,9 @@ impl RemoteLogManager {
         let is_new = wanted.segments != state.segments || has_moved;
         let copy = self.next_copy(&wanted, local, now);
         let has_new_garbage = wanted.garbage.len() > state.garbage.len();
-        // The first write of a leader epoch ends the writes of earlier leaders.
+        // The first write in a leader epoch fences earlier leaders.
         let claims = state.leader_epoch != self.epoch && (copy.is_some() || !state.segments.is_empty());
-        // A restore takes the configs from the store.
+        // Keep the stored configs current, because a restore reads them from the store.
         let is_stored = *number > 0 || state.origin.is_some() || !state.segments.is_empty();
         let is_reconfigured = is_stored && wanted.topic != state.topic;
         if is_new || has_new_garbage || claims || is_reconfigured {
@@ -206,7 +208,7 @@ impl RemoteLogManager {
             (TieringTask::Load, TieringTaskOutcome::Loaded(found)) => {
                 let (number, state) = found.unwrap_or_else(|| (0, RemoteLogState::none()));
                 self.is_fenced = state.leader_epoch > self.epoch;
-                // A write may have been made although its answer was lost.
+                // A write may have succeeded even though its response was lost.
                 let has = |object: &str| state.segments.iter().any(|segment| segment.object == object);
                 self.uploaded = self.uploaded.take().filter(|uploaded| !has(&uploaded.object));
                 self.left.retain(|object| !state.garbage.contains(object));
@@ -217,9 +219,10 @@ impl RemoteLogManager {
                 self.left.clear();
                 self.known = Some((*number, state.clone()));
             }
-            // The last upload may have gone to another store. If it is in this one, the next sweep finds it.
+            // Start over, because the last upload may have gone to a different store. If it is in this store, the next
+            // sweep finds it.
             (TieringTask::Write { .. }, TieringTaskOutcome::Rejected) => *self = RemoteLogManager::new(self.epoch),
-            // The file may exist: with this content, or with that of another leader.
+            // The file may exist, written either by this leader or by another, so reload the state.
             (TieringTask::Write { .. }, _) => self.known = None,
             (TieringTask::Sweep, TieringTaskOutcome::Swept(objects)) => {
                 self.has_swept = true;
@@ -232,7 +235,8 @@ impl RemoteLogManager {
             }
             (TieringTask::Delete(objects), TieringTaskOutcome::Deleted) => {
                 if let Some((_, state)) = &mut self.known {
-                    // The next state file leaves them out too. Until then, a new leader deletes them again.
+                    // The next state file omits these objects too. Until it is written, a new leader would delete them
+                    // again.
                     state.garbage.retain(|object| !objects.contains(object));
                 }
             }
@@ -242,7 +246,7 @@ impl RemoteLogManager {
         }
     }
 
-    /// Returns the state as it should be.
+    /// Computes the desired remote state.
     fn desired_state(&self, state: &RemoteLogState, local: &LocalLogState, now: Timestamp) -> RemoteLogState {
         let mut desired = RemoteLogState { leader_epoch: self.epoch, topic: local.topic.clone(), ..state.clone() };
         if desired.topic != state.topic {
@@ -268,7 +272,7 @@ impl RemoteLogManager {
         desired
     }
 
-    /// Returns the offset from which the next segment is copied, if it may be copied now.
+    /// Returns the offset at which the next upload starts, if a segment is due for upload.
     fn next_copy(&self, state: &RemoteLogState, local: &LocalLogState, now: Timestamp) -> Option<Offset> {
         let tiering = local.tiering.filter(|tiering| !tiering.copy_disabled)?;
         let from = state.end().unwrap_or(0).max(local.log_start);
@@ -288,7 +292,7 @@ impl RemoteLogManager {
     }
 }
 
-/// Returns the log start offset after retention: the oldest segments go while they are too old, or the log is too large.
+/// Returns the log start offset after applying time-based and size-based retention to the remote and local segments.
 fn log_start(state: &RemoteLogState, local: &LocalLogState, now: Timestamp) -> Offset {
     let copied = state.end().unwrap_or(0);
     let remote = state.segments.iter().map(|segment| (segment.end, segment.bytes, segment.max_timestamp));
@@ -314,14 +318,14 @@ fn log_start(state: &RemoteLogState, local: &LocalLogState, now: Timestamp) -> O
     start
 }
 
-/// Returns the offset up to which the records in the store are those of this log. They differ after an unclean election,
-/// and the log may be shorter.
+/// Returns the offset up to which the remote log matches the local log. They can diverge after an unclean election, and
+/// the local log may be shorter.
 fn agreed_end(state: &RemoteLogState, local: &LocalLogState) -> Offset {
     let local_epoch_at = |offset: Offset| {
         let after = local.epochs.partition_point(|entry| entry.start_offset <= offset);
         local.epochs.get(after.wrapping_sub(1)).map(|entry| entry.epoch)
     };
-    // The epochs can only change where one begins, here or there.
+    // The logs can only diverge where a local or remote epoch starts.
     let remote_starts = state.segments.iter().flat_map(|segment| segment.epochs.iter().map(|(_, start)| *start));
     let mut starts: Vec<Offset> = remote_starts.chain(local.epochs.iter().map(|entry| entry.start_offset)).collect();
     starts.sort_unstable();

@@ -1,21 +1,21 @@
-//! The names of objects. A list of the store is enough to find every topic with its partitions.
+//! Object naming. The names contain enough information to discover every topic and partition by listing the store.
 
 use std::fmt;
 
 use strandline_common::ids::{LeaderEpoch, Offset, Uuid};
 use strandline_log::ownership::is_number;
 
-/// The file in a data directory that lists the state folders which its broker has seen in the store.
+/// The file in a data directory that lists the state directories that the broker has seen in the store.
 pub const STORE_CHECKPOINT: &str = "object-store-checkpoint";
 
-/// A partition's folder in the store.
+/// A partition's directory (key prefix) in the store.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct RemotePartitionDir {
-    /// The id of the cluster. Only this cluster writes into the folder.
+    /// The id of the only cluster that writes to this directory.
     pub cluster_id: String,
     /// The topic.
     pub topic: String,
-    /// The topic's id. A new topic of the same name has another one.
+    /// The topic id, which changes if the topic is recreated.
     pub topic_id: Uuid,
     /// The partition.
     pub partition: i32,
@@ -28,24 +28,25 @@ impl fmt::Display for RemotePartitionDir {
 }
 
 impl RemotePartitionDir {
-    /// Returns the name of a partition in a topic's folder; `None` if `topic_dir` is not such a name.
+    /// Parses a topic's directory path and returns the directory of one of its partitions, or `None` if the path is
+    /// invalid.
     pub fn in_folder(topic_dir: &str, partition: i32) -> Option<RemotePartitionDir> {
         let (cluster_id, topic_dir) = topic_dir.rsplit_once('/')?;
         let (topic, topic_id) = topic_of(topic_dir)?;
         Some(RemotePartitionDir { cluster_id: cluster_id.to_owned(), topic: topic.to_owned(), topic_id, partition })
     }
 
-    /// Returns the topic's folder.
+    /// Returns the topic's directory.
     pub fn topic_folder(&self) -> String {
         format!("{}/{}-{}", self.cluster_id, self.topic, self.topic_id)
     }
 
-    /// Returns a new name for a segment with these offsets.
+    /// Returns a unique object name for a segment with these offsets.
     pub fn segment(&self, start: Offset, end: Offset, leader_epoch: LeaderEpoch) -> String {
         format!("{self}/{start:020}-{}-{leader_epoch}-{}", end - 1, Uuid::random())
     }
 
-    /// Returns the folder of the state files.
+    /// Returns the directory that contains the state files.
     pub fn states(&self) -> String {
         format!("{self}/state")
     }
@@ -56,7 +57,7 @@ impl RemotePartitionDir {
     }
 }
 
-/// Parses the name of a topic's folder: the topic and its id.
+/// Parses a topic's directory name into the topic name and id.
 pub fn topic_of(dir_name: &str) -> Option<(&str, Uuid)> {
     let (topic, id) = dir_name.split_at_checked(dir_name.len().checked_sub(23)?)?;
     Some((topic, id.strip_prefix('-')?.parse().ok()?)).filter(|(topic, _)| !topic.is_empty())
@@ -93,18 +94,18 @@ pub fn is_table_file(object: &str) -> bool {
     is_commit_file || version.is_some_and(is_number) || name == "version-hint.text"
 }
 
-/// Returns the leader epoch in the name of a segment; `None` for other objects.
+/// Returns the leader epoch in a segment's object name, or `None` for other objects.
 pub fn epoch_of(object: &str) -> Option<LeaderEpoch> {
     segment_of(object).map(|(_, epoch)| epoch)
 }
 
-/// Returns the offset after the last record in the object of a segment; `None` for other objects. The segment in a state
-/// ends earlier if an unclean election lost its last records.
+/// Returns the end offset encoded in a segment's object name, or `None` for other objects. The segment's entry in the
+/// state may end earlier, if an unclean election discarded its last records.
 pub fn end_of(object: &str) -> Option<Offset> {
     segment_of(object)?.0.checked_add(1)
 }
 
-/// Parses the name of a segment: its last offset and its leader epoch.
+/// Parses a segment's object name into its last offset and leader epoch.
 fn segment_of(object: &str) -> Option<(Offset, LeaderEpoch)> {
     let name = object.rsplit('/').next()?;
     // The random id may contain the separator.

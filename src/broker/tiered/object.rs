@@ -1,4 +1,5 @@
-//! The format of a segment in the store. One object has everything, so no part of a copy can be missing.
+//! The format of a remote segment. Batches, indexes and metadata are stored in a single object, so an upload is never
+//! partial.
 //!
 //! ```text
 //! +---------+--------------+------------+------------------+---------------+-----------+--------+
@@ -9,9 +10,10 @@
 //!         | u32 lengths of the five parts after them | u32 CRC-32C of the batches
 //!         | u32 CRC-32C of everything after the batches, without this field                      big endian
 //! ```
-//! The parts have the formats of the log's own files. Index entries are relative to the first offset, and positions to
-//! the start of the object. The producers are those at the segment's end, the leader epochs those from the log start
-//! offset to the segment's end. With them, a replica without records can continue after the segment.
+//! Each section uses the format of the corresponding local log file. Index offsets are relative to the first offset,
+//! and positions to the start of the object. The producer state is as of the end of the segment, and the leader epochs
+//! run from the log start offset to the end of the segment. Together, they let an empty replica start its log after the
+//! segment.
 
 use bytes::{BufMut, Bytes, BytesMut};
 use strandline_common::ids::{Offset, Timestamp};
@@ -26,27 +28,27 @@ use super::state::RemoteSegment;
 const MAGIC: &[u8; 8] = b"strandl1";
 /// The length of the footer in bytes.
 const FOOTER_LEN: usize = 60;
-/// Bytes of batches between two index entries.
+/// The number of batch bytes between index entries.
 const INDEX_INTERVAL: u64 = 64 << 10;
 
-/// Why an object is not a segment.
+/// An error that describes a corrupt remote segment.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
 pub struct CorruptSegment(pub String);
 
-/// A segment as it is uploaded.
+/// An encoded segment, ready to upload.
 #[derive(Debug, Clone)]
 pub struct SegmentUploadPayload {
-    /// Its entry in the state.
+    /// The segment's entry in the state file.
     pub segment: RemoteSegment,
     /// The batches.
     pub batches: Bytes,
-    /// Everything after them.
+    /// The indexes, metadata and footer that follow the batches.
     pub tail: Bytes,
 }
 
 impl SegmentUploadPayload {
-    /// Creates the object with this name. Reads all batches, and checks the CRC of each.
+    /// Encodes a closed segment as an object named `object`, verifying the CRC of every batch.
     ///
     /// # Errors
     /// A batch is damaged.
@@ -59,7 +61,7 @@ impl SegmentUploadPayload {
             let corrupt = |what: String| CorruptSegment(format!("the segment is damaged at byte {position}: {what}"));
             let batch = batch.map_err(|error| corrupt(error.to_string()))?;
             batch.verify_crc().map_err(|error| corrupt(error.to_string()))?;
-            // The batch is still in the processor's cache.
+            // Checksum the batch while it is still in the CPU cache.
             crc = crc32c::crc32c_append(crc, batch.as_bytes());
             if batch.max_timestamp() > max.timestamp {
                 max = time_index::TimeIndexEntry { timestamp: batch.max_timestamp(), offset: batch.last_offset() };
@@ -105,7 +107,7 @@ impl SegmentUploadPayload {
     }
 }
 
-/// The part of an object after its batches.
+/// The indexes and metadata that follow a remote segment's batches.
 #[derive(Debug, Clone)]
 pub struct SegmentFooter {
     start: Offset,
@@ -115,7 +117,7 @@ pub struct SegmentFooter {
     pub aborted: Vec<AbortedTxn>,
     /// The leader epochs up to the segment's end.
     pub epochs: Vec<LeaderEpochEntry>,
-    /// The producers at the segment's end, as in a producer snapshot.
+    /// The producer state at the end of the segment, encoded as a producer snapshot.
     pub producers: Bytes,
     /// The CRC-32C of the batches.
     pub crc: u32,
@@ -125,7 +127,7 @@ impl SegmentFooter {
     /// Parses the bytes after the batches of `segment`.
     ///
     /// # Errors
-    /// They are not what was written.
+    /// Fails if the bytes are corrupt or do not belong to `segment`.
     pub fn parse(segment: &RemoteSegment, bytes: &Bytes) -> Result<SegmentFooter, CorruptSegment> {
         let damaged = |what: &str| CorruptSegment(format!("{} has no valid footer: {what}", segment.object));
         let at = bytes.len().checked_sub(FOOTER_LEN).ok_or_else(|| damaged("it is too short"))?;
@@ -157,10 +159,11 @@ impl SegmentFooter {
         OffsetIndex::new(self.start, &self.offsets).floor(offset).into()
     }
 
-    /// Returns a position after all batches with offsets before `end`; `None` if that is the end of the batches.
+    /// Returns a position past all batches with offsets before `end`, or `None` if reading must continue to the last
+    /// batch.
     pub fn position_after(&self, end: Offset) -> Option<u64> {
         let index = OffsetIndex::new(self.start, &self.offsets);
-        // An entry has the last offset of its batch, so the first one that is left may still be needed.
+        // An entry holds its batch's last offset, so the batch of the first remaining entry may still be needed.
         let later = index.entries().skip_while(|entry| entry.offset < end - 1).nth(1);
         later.map(|entry| entry.position.into())
     }

@@ -1,6 +1,6 @@
-//! Finds records in the segments of a partition's state: by offset, by time, and the transactions that were aborted.
+//! Reads a partition's remote segments: fetches by offset, timestamp lookups and aborted transaction lookups.
 //!
-//! Batches are verified, and returned as they were stored, as slices of what the [`SegmentReader`] returns.
+//! Batches are verified and returned unmodified, as slices of the [`SegmentReader`]'s buffers.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -18,27 +18,26 @@ use super::names::{self, RemotePartitionDir};
 use super::object::{CorruptSegment, SegmentFooter};
 use super::state::{RemoteLogState, RemoteSegment};
 
-/// How many bytes a search by time reads at once.
+/// The read size for timestamp lookups.
 const TIME_SEARCH_READ_BYTES: usize = 1 << 20;
-/// How many bytes are read before the wanted batch at most, because the index has only some batches.
+/// The extra bytes to read to allow for batches before the requested batch, because the index is sparse.
 const INDEX_SLACK_BYTES: usize = 128 << 10;
 
-/// Reads the objects of segments, with or without a cache.
+/// Reads remote segment objects, optionally through a cache.
 pub trait SegmentReader: Send + Sync {
-    /// Returns some bytes of the batches from the start of the range on: as many as are at hand without a copy, and at
-    /// least one.
+    /// Returns a non-empty prefix of a byte range of the segment's batches: as much as is available without copying.
     fn bytes<'a>(
         &'a self,
         segment: &'a RemoteSegment,
         range: Range<u64>,
     ) -> BoxFuture<'a, Result<Bytes, RemoteStorageError>>;
-    /// Returns the part after the batches.
+    /// Returns the indexes and metadata that follow the batches.
     fn tail<'a>(&'a self, segment: &'a RemoteSegment) -> BoxFuture<'a, Result<Arc<SegmentFooter>, RemoteStorageError>>;
     /// Returns the position of the batch with `offset`, if it is known without the index.
     fn position(&self, _segment: &RemoteSegment, _offset: Offset) -> Option<u64> {
         None
     }
-    /// Records where a reader stopped: the batch with `offset` begins at `position`.
+    /// Records where a reader stopped: the batch with `offset` starts at `position`.
     fn stopped(&self, _segment: &RemoteSegment, _offset: Offset, _position: u64) {}
 }
 
@@ -56,19 +55,19 @@ impl SegmentReader for RemoteSegmentStore {
     }
 }
 
-/// The records of a partition in the store.
+/// A view of a partition's records in the object store.
 #[derive(Clone, Copy)]
 pub struct RemoteLog<'a> {
-    /// Its segments.
+    /// The state that lists the partition's segments.
     pub state: &'a RemoteLogState,
-    /// Reads them.
+    /// The reader for the segments' objects.
     pub reader: &'a dyn SegmentReader,
 }
 
 impl RemoteLog<'_> {
-    /// Returns whole batches of one segment, at most `max_bytes` of them, beginning with the one that contains `offset` or
-    /// the next one after it. With `min_one`, the first batch is returned even if it is larger. Returns `None` if the store
-    /// has no record from `offset` on.
+    /// Reads up to `max_bytes` of whole batches from a single segment, starting with the first batch that ends at or
+    /// after `offset`. With `min_one`, the first batch is returned even if it exceeds `max_bytes`. Returns `None` if
+    /// the store has no records at or after `offset`.
     ///
     /// # Errors
     /// [`RemoteStorageError`].
@@ -129,7 +128,7 @@ impl RemoteLog<'_> {
                 RemoteBatchScanResult::Skipped(0) if needs_whole_batch => {
                     return Err(corrupt(format!("it has no valid batch at byte {at}")));
                 }
-                // The first batch is not complete in these bytes.
+                // The first batch extends past these bytes, so read it in full.
                 RemoteBatchScanResult::Skipped(0) => needs_whole_batch = true,
                 RemoteBatchScanResult::Skipped(bytes) => (at, needs_whole_batch) = (at + bytes as u64, false),
             }
@@ -164,7 +163,7 @@ impl RemoteLog<'_> {
     /// # Errors
     /// [`RemoteStorageError`].
     pub async fn aborted(&self, from: Offset, to: Offset) -> Result<Vec<AbortedTxn>, RemoteStorageError> {
-        // A transaction may be in several segments.
+        // Deduplicate, because a transaction may span several segments.
         let mut found = BTreeMap::new();
         for segment in self.state.find(from).map_or(&[][..], |first| &self.state.segments[first..]) {
             if segment.aborted_from.is_some_and(|first| first < to) {
@@ -214,8 +213,9 @@ impl RemoteLog<'_> {
         }
     }
 
-    /// Returns how the log `name` continues after the segment that has the record before `offset`, if it has no records;
-    /// `None` if the store does not have that record. `leader_epoch` is set for a leader.
+    /// Returns the state from which an empty local log can start after the remote segment that contains `offset - 1`,
+    /// or `None` if the store does not reach that offset. `name` is the partition's own directory, and `leader_epoch`
+    /// is set if this replica is the leader.
     ///
     /// # Errors
     /// [`RemoteStorageError`].
@@ -244,13 +244,13 @@ impl RemoteLog<'_> {
     }
 }
 
-/// What some bytes of a segment have for a reader.
+/// The result of scanning part of a segment for the requested batches.
 enum RemoteBatchScanResult {
-    /// Batches for the reader, and the offset after them.
+    /// The byte range of the batches to return, and the offset after them.
     Batches { range: Range<usize>, next: Offset },
-    /// Only earlier batches, of this size in total.
+    /// Only batches before the requested offset were found. Contains their total size.
     Skipped(usize),
-    /// A batch that does not belong to the segment any more.
+    /// The next batch is beyond the segment's end offset, because the segment was truncated after its upload.
     End,
     /// A damaged batch that may contain the requested offset.
     Corrupt(String),
@@ -269,7 +269,7 @@ struct BatchSelector {
 }
 
 impl BatchSelector {
-    /// Returns the wanted batches up to the first damaged one.
+    /// Selects the requested batches in `bytes`, stopping at the first corrupt batch.
     fn select(&mut self, bytes: &[u8]) -> RemoteBatchScanResult {
         let offset = self.offsets.start;
         let mut range = 0..0;
@@ -285,7 +285,8 @@ impl BatchSelector {
             match self.verify(&batch, following) {
                 Ok(()) => self.previous_end = batch.next_offset(),
                 Err(_) if !range.is_empty() => break,
-                // A reader can resume after a bad CRC. After an overlap, either offset may be the wrong one.
+                // A batch with a bad CRC can be skipped if the requested offset is past it. An overlap cannot, because
+                // either offset may be the corrupt one.
                 Err(_) if batch.verify_crc().is_err() && following.is_some_and(|following| following <= offset) => {
                     range = batch_end..batch_end;
                     continue;
@@ -309,7 +310,7 @@ impl BatchSelector {
         RemoteBatchScanResult::Batches { range, next: self.previous_end }
     }
 
-    /// Checks a batch, given the base offset of the following one.
+    /// Validates a batch. `following` is the base offset of the next batch, if known.
     fn verify(&self, batch: &Batch<'_>, following: Option<Offset>) -> Result<(), String> {
         batch.verify_crc().map_err(|error| error.to_string())?;
 

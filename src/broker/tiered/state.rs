@@ -1,10 +1,10 @@
-//! Which segments of a partition are in the store: the content of a state file.
+//! The state file, which lists a partition's segments in the object store.
 //!
-//! A state file is JSON, and has a number. It is never changed. The newest one is valid, and earlier ones are deleted
-//! after a while. So a broker that was the leader once and is late cannot replace anything: its next number is taken, or
-//! it finds a higher one right after it has created its own.
+//! State files are numbered, immutable JSON documents. The highest-numbered file is current, and older files are
+//! eventually deleted. A stale leader therefore cannot overwrite anything: either its next number is already taken, or
+//! it finds a higher number immediately after creating its file.
 //!
-//! Segments are in order, and no two have the same record. Between them may be offsets without records.
+//! Segments are sorted and do not overlap, but there may be offset gaps between them.
 
 use std::collections::BTreeMap;
 
@@ -13,58 +13,59 @@ use strandline_common::ids::{LeaderEpoch, Offset, Timestamp};
 use strandline_config::tiered::TopicOrigin;
 use strandline_config::topic as key;
 
-/// The leader epoch of the last state of a deleted topic. It fences every leader.
+/// The leader epoch in a deleted topic's final state, which fences every leader.
 const DELETED: LeaderEpoch = LeaderEpoch::MAX;
 
 /// A segment in the store.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RemoteSegment {
-    /// The full name of its object, beginning with the id of the cluster that wrote it.
+    /// The object's full name, which starts with the id of the cluster that wrote it.
     pub object: String,
     /// The first offset.
     pub start: Offset,
     /// The offset after the last record.
     pub end: Offset,
-    /// The size of the batches, with which the object begins.
+    /// The size of the batches at the start of the object.
     pub bytes: u64,
-    /// The size of the rest of the object.
+    /// The size of the indexes and metadata that follow the batches.
     pub tail: u64,
     /// The largest timestamp.
     pub max_timestamp: Timestamp,
-    /// The first offset of all aborted transactions with records or markers in the segment, if there are any.
+    /// The lowest first offset of the aborted transactions that overlap the segment, if any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub aborted_from: Option<Offset>,
-    /// The leader epochs in the segment with their first offsets in it.
+    /// Each leader epoch in the segment, with its first offset within the segment.
     pub epochs: Vec<(LeaderEpoch, Offset)>,
 }
 
-/// What is needed to create a topic again.
+/// The metadata needed to recreate a topic.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RemoteTopicMetadata {
     /// The number of partitions.
     pub partitions: i32,
     /// The number of replicas.
     pub replicas: i32,
-    /// The explicit configs.
+    /// The explicitly set configs.
     pub configs: BTreeMap<String, String>,
-    /// `retention.ms` and `retention.bytes` as they applied, also from defaults of the brokers; -1 for no limit. States of
-    /// earlier releases lack them.
+    /// The effective `retention.ms` and `retention.bytes`, including broker defaults, with -1 for no limit. Empty in
+    /// states from earlier releases.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub retention: BTreeMap<String, i64>,
 }
 
-/// The life of a partition that another life continues.
+/// The incarnation from which a partition was forked or restored.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ParentTopicIncarnation {
-    /// Its topic's folder.
+    /// The parent topic's directory.
     pub folder: String,
-    /// The number of its newest state file when the new life began; `None` if it had none.
+    /// The parent's latest state number when the new incarnation started, or `None` if the parent had no state.
     pub state: Option<u64>,
-    /// Both lives have the same records before this offset; `None` for all that it had in the store.
+    /// The offset before which both incarnations have the same records. `None` means all of the parent's remote
+    /// records.
     pub end: Option<Offset>,
-    /// Whether the new life is beside it, and does not take its place.
+    /// Whether the new incarnation is a fork, which coexists with the parent instead of replacing it.
     pub is_fork: bool,
-    /// Whether the new life uses none of its segments.
+    /// Whether the new incarnation is self-contained and references none of the parent's segments.
     pub is_complete: bool,
 }
 
@@ -75,32 +76,32 @@ pub struct RemoteLogState {
     pub leader_epoch: LeaderEpoch,
     /// The first offset that can be read.
     pub log_start: Offset,
-    /// The segments, the oldest first.
+    /// The segments, oldest first.
     pub segments: Vec<RemoteSegment>,
-    /// Objects that no reader needs, and that may not be deleted yet.
+    /// Objects that are no longer referenced by this state and are awaiting deletion.
     #[serde(default)]
     pub garbage: Vec<String>,
-    /// The topic.
+    /// The topic's metadata.
     #[serde(default)]
     pub topic: RemoteTopicMetadata,
-    /// When `topic` was changed last.
+    /// When `topic` last changed.
     #[serde(default)]
     pub configured_at: Timestamp,
-    /// Orders the topics of one name in one cluster: a later one has a higher number.
+    /// Orders the topics with the same name in a cluster. A later topic has a higher generation.
     #[serde(default)]
     pub generation: u32,
-    /// The life that this one continues.
+    /// The incarnation from which this one was forked or restored.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub origin: Option<ParentTopicIncarnation>,
 }
 
 impl RemoteLogState {
-    /// Returns the state of a partition for which no leader has written.
+    /// Returns the state of a partition that has no state file yet.
     pub fn none() -> RemoteLogState {
         RemoteLogState { leader_epoch: -1, ..RemoteLogState::default() }
     }
 
-    /// Returns the life that this one continues. States of earlier releases have it only among the topic's configs.
+    /// Returns the parent incarnation. States from earlier releases only record it in the topic's configs.
     pub fn ancestor(&self) -> Option<ParentTopicIncarnation> {
         self.origin.clone().or_else(|| {
             let origin = TopicOrigin::parse(self.topic.configs.get(key::REMOTE_LOG_RESTORE_FROM.name())?)?;
@@ -119,22 +120,22 @@ impl RemoteLogState {
         self.leader_epoch == DELETED
     }
 
-    /// Makes it the last state of a deleted topic, which uses no object.
+    /// Turns this into a deleted topic's final state, moving all segments to `garbage`.
     pub(super) fn mark_deleted(&mut self) {
         self.leader_epoch = DELETED;
         self.garbage.extend(self.segments.drain(..).map(|segment| segment.object));
     }
 
-    /// Returns the bytes of the file.
+    /// Serializes the state as JSON.
     pub fn encode(&self) -> Vec<u8> {
-        // Numbers, texts and lists are always valid JSON.
+        // Serializing numbers, strings and lists cannot fail.
         serde_json::to_vec(self).unwrap_or_default()
     }
 
-    /// Parses a file.
+    /// Parses a state file.
     ///
     /// # Errors
-    /// A sentence about what is wrong.
+    /// Returns an error message if the JSON is invalid or the segments are out of order.
     pub fn decode(bytes: &[u8]) -> Result<RemoteLogState, String> {
         let state: RemoteLogState = serde_json::from_slice(bytes).map_err(|error| error.to_string())?;
         let is_ordered = state.segments.windows(2).all(|pair| pair[0].end <= pair[1].start);
@@ -171,14 +172,14 @@ impl RemoteLogState {
         segment.epochs.iter().rev().find(|(_, start)| *start <= offset).map_or(-1, |(epoch, _)| *epoch)
     }
 
-    /// Removes the segments that end at or before `log_start`. Returns their objects.
+    /// Advances the log start offset and removes the segments that end at or before it. Returns their object names.
     pub(super) fn begin_at(&mut self, log_start: Offset) -> Vec<String> {
         self.log_start = self.log_start.max(log_start);
         let gone = self.segments.partition_point(|segment| segment.end <= self.log_start);
         self.segments.drain(..gone).map(|segment| segment.object).collect()
     }
 
-    /// Removes the records from `offset` on, which the leader does not have. Returns the objects that no reader needs.
+    /// Truncates the remote log at `offset`. Returns the object names of the segments that were removed entirely.
     pub fn end_at(&mut self, offset: Offset) -> Vec<String> {
         let kept = self.segments.partition_point(|segment| segment.start < offset);
         let gone = self.segments.drain(kept..).map(|segment| segment.object).collect();

@@ -1,5 +1,5 @@
-//! Brokers that copy one partition to a store, under failures: tasks fail before or after their effect, brokers restart at
-//! any step, and a leader that was replaced goes on.
+//! Simulation tests of brokers that upload one partition to a store. Tasks fail before or after taking effect, brokers
+//! restart at any step, and a deposed leader keeps running.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,7 +14,7 @@ use super::state::{RemoteLogState, RemoteSegment, RemoteTopicMetadata};
 
 const NOW: i64 = 1_000_000;
 
-/// A store with the condition "create if absent".
+/// A fake object store that supports create-if-absent.
 #[derive(Default)]
 struct Store {
     states: BTreeMap<u64, RemoteLogState>,
@@ -42,7 +42,7 @@ impl Store {
 struct Broker {
     manager: RemoteLogManager,
     log_start: Offset,
-    /// The ends of its segments on disk, and the start of the first one.
+    /// The start offset of the first local segment. `ends` contains the end offsets of the closed segments.
     start: Offset,
     ends: Vec<Offset>,
 }
@@ -61,7 +61,7 @@ impl Simulation {
     fn new(retention: Option<u64>) -> Simulation {
         let topic_id = Uuid([7; 16]);
         let name = RemotePartitionDir { cluster_id: "c".into(), topic: "flights".into(), topic_id, partition: 0 };
-        // The second broker was the leader before any record was written, and still considers itself leader.
+        // The second broker was the leader before any records were written, and still considers itself the leader.
         let broker = |epoch| Broker { manager: RemoteLogManager::new(epoch), log_start: 0, start: 0, ends: Vec::new() };
         let epochs = vec![LeaderEpochEntry { epoch: 1, start_offset: 0 }];
         let brokers = [1, 0].map(broker).into();
@@ -98,7 +98,8 @@ impl Simulation {
         }
     }
 
-    /// Carries out the next task of a broker: 0 does it, 1 fails before the effect, 2 loses the answer.
+    /// Runs a broker's next task. `fault` is 0 for success, 1 to fail before the task takes effect, or 2 to lose the
+    /// response.
     fn step(&mut self, index: usize, fault: u8) -> bool {
         let local = self.local(index);
         let Some(task) = self.brokers[index].manager.next(&local, NOW) else { return false };
@@ -145,7 +146,7 @@ impl Simulation {
         broker.manager.done(&task, outcome);
         if let (Some(copied), Some(state)) = (broker.manager.copied_to(), broker.manager.state()) {
             broker.log_start = broker.log_start.max(state.log_start);
-            // Its disk keeps nothing that is copied.
+            // Delete uploaded segments from the local disk immediately.
             let gone = broker.ends.iter().copied().filter(|end| *end <= copied.max(broker.log_start)).max();
             broker.start = broker.start.max(gone.unwrap_or(0));
         }
@@ -188,7 +189,7 @@ proptest! {
         for (action, fault, broker) in steps {
             match action {
                 0 | 1 => world.end += 1 + i64::from(fault) * 4,
-                // Each replica closes its segments at other offsets.
+                // Replicas roll their segments at different offsets.
                 2 | 3 => {
                     let end = world.end;
                     world.brokers[broker].ends.push(end);
@@ -204,7 +205,8 @@ proptest! {
             }
             world.check();
         }
-        // An earlier leader may have left an object after the sweep of this one. The next leader finds it.
+        // A deposed leader may have orphaned an object after the current leader's sweep, so start a new epoch to sweep
+        // again.
         let leader = world.leader;
         world.elect(leader);
         for _ in 0..400 {
@@ -228,7 +230,7 @@ fn unclean_election_truncates_the_remote_log() {
     world.brokers[0].ends = vec![4, 8];
     while world.step(0, 0) {}
     assert_eq!(world.store.newest().unwrap().1.end(), Some(8));
-    // The new leader has only the first six records, and writes others after them.
+    // The new leader has only the first six records, and writes different records after them.
     world.epochs.push(LeaderEpochEntry { epoch: 2, start_offset: 6 });
     world.brokers[1].ends = vec![9];
     world.brokers[1].manager = RemoteLogManager::new(2);
@@ -237,7 +239,7 @@ fn unclean_election_truncates_the_remote_log() {
     let ranges: Vec<_> = state.segments.iter().map(|segment| (segment.start, segment.end)).collect();
     assert_eq!(ranges, [(0, 4), (4, 6), (6, 9)]);
     assert_eq!([state.epoch_of(5), state.epoch_of(6)], [1, 2]);
-    // The old leader notices that it was replaced.
+    // The old leader detects that it has been fenced.
     world.brokers[0].ends.push(10);
     world.end = 12;
     while world.step(0, 0) {}

@@ -1,14 +1,14 @@
-//! The topics that a store has, and which life of each is the newest.
+//! Discovers the topics in an object store, and selects the current incarnation of each.
 //!
-//! | the store has | the topic is that of |
+//! | the store contains | selected incarnation |
 //! |---|---|
-//! | several topics of one name in one cluster | the highest generation: the one that wrote its first state last |
-//! | a cluster and its forks | the cluster |
-//! | a cluster and one that was restored from it | the restored one, if the first has written nothing since its start |
-//! | the same, but the restored one has not uploaded all shared records | the cluster whose id is given |
-//! | the same, but only the first has records after the shared ones | the cluster whose id is given |
-//! | the same, and both have such records | the restored one, with a warning |
-//! | anything else | the cluster whose id is given |
+//! | several topics with one name in one cluster | the highest generation, which wrote its first state last |
+//! | a cluster and its forks | the original cluster's |
+//! | an origin and a cluster restored from it | the restored cluster's, if the origin has written nothing since |
+//! | as above, but the restored cluster has not uploaded all shared records | requires an explicit cluster id |
+//! | as above, but only the origin has records after the shared ones | requires an explicit cluster id |
+//! | as above, and both have records after the shared ones | the restored cluster's, with a warning |
+//! | anything else | requires an explicit cluster id |
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -23,7 +23,7 @@ use super::incarnations::{VersionedRemoteLogState, is_continued_by};
 use super::names::{RemotePartitionDir, topic_of};
 use super::state::{RemoteLogState, RemoteTopicMetadata};
 
-/// Why the topics in a store cannot be found.
+/// An error from discovering the topics in an object store.
 #[derive(Debug, thiserror::Error)]
 pub enum RemoteTopicLookupError {
     /// The store cannot be opened.
@@ -34,7 +34,7 @@ pub enum RemoteTopicLookupError {
     Read {
         /// The URL of the store.
         url: String,
-        /// The reason.
+        /// The underlying error.
         source: RemoteStorageError,
     },
     /// The store has no remote segments.
@@ -46,7 +46,7 @@ pub enum RemoteTopicLookupError {
          log.dirs or object.store.url exactly"
     )]
     NoData(String),
-    /// The store has several clusters, or not this one.
+    /// The choice of cluster is ambiguous, or the requested cluster is not in the store.
     #[error(
         "{url} contains segments from these clusters: {}; select one with --cluster-id or cluster_id=",
         .known.join(", ")
@@ -54,12 +54,12 @@ pub enum RemoteTopicLookupError {
     Cluster {
         /// The URL of the store.
         url: String,
-        /// The ids of the clusters, each with its origin.
+        /// The candidate cluster ids, each annotated with its origin.
         known: Vec<String>,
     },
 }
 
-/// Returns whether a folder is a store with remote segments, and not a data dir.
+/// Returns whether a directory is an object store with remote segments, rather than a data directory.
 pub fn is_store(fs: &dyn FileSystem, root: &Path) -> bool {
     let subdirs = |dir: &Path| fs.list(dir).unwrap_or_default().into_iter().filter(|entry| entry.is_dir);
     let is_topic = |name: &str| topic_of(name).is_some() || name.ends_with(MORE);
@@ -81,19 +81,19 @@ impl RemoteTopicLookupError {
 /// A topic in a store.
 #[derive(Debug, Clone)]
 pub struct RemoteStorageTopic {
-    /// The id of its cluster.
+    /// The id of the topic's cluster.
     pub cluster_id: String,
-    /// Its id.
+    /// The topic id.
     pub topic_id: Uuid,
-    /// Its latest configs and numbers.
+    /// The topic's latest configs, partition count and replication factor.
     pub info: RemoteTopicMetadata,
-    /// The newest state of each partition.
+    /// The latest state of each partition.
     pub partitions: BTreeMap<i32, RemoteLogState>,
-    /// A sentence for each origin that has records which this life lacks.
+    /// A warning for each origin that contains records missing from this incarnation.
     pub notes: Vec<String>,
 }
 
-/// A life of a topic with the newest state of each partition.
+/// An incarnation of a topic, with the latest state of each partition.
 struct TopicIncarnation {
     name: RemotePartitionDir,
     states: BTreeMap<i32, VersionedRemoteLogState>,
@@ -104,7 +104,7 @@ impl TopicIncarnation {
         self.states.values().map(|(_, state)| state)
     }
 
-    /// Returns whether `later` continues this life, which has written nothing since.
+    /// Returns whether `later` continues this incarnation, and this incarnation has written nothing since.
     fn is_continued_by(&self, later: &TopicIncarnation) -> bool {
         let topic_dir = self.name.topic_folder();
         later.states.iter().all(|(index, (_, state))| {
@@ -113,8 +113,9 @@ impl TopicIncarnation {
     }
 }
 
-/// Compares a restored life with an origin. `shared` has the offsets before which both had the same records. Returns what
-/// only the origin has in the store, and whether the restored life can be taken all the same.
+/// Finds the remote records that only `origin` has, compared with a restored incarnation whose states are `own`.
+/// `shared` contains the offset at which each partition diverged. Returns a description of those records, if any, and
+/// whether the restored incarnation can be selected regardless.
 fn find_missing_records(
     own: &BTreeMap<i32, RemoteLogState>,
     origin: &TopicIncarnation,
@@ -147,7 +148,7 @@ fn newest_record(state: &RemoteLogState) -> Option<i64> {
 #[derive(Debug, Clone, Default)]
 struct RemoteStorageCluster {
     topics: Vec<(String, Uuid)>,
-    /// The other clusters whose topics it continues.
+    /// The other clusters from which this cluster's topics were forked or restored.
     origins: BTreeSet<String>,
     is_fork: bool,
 }
@@ -157,7 +158,7 @@ impl RemoteStorageCluster {
         let mut cluster = RemoteStorageCluster::default();
         for (topic, topic_id) in files.topics(cluster_id).await? {
             let name = RemotePartitionDir { cluster_id: cluster_id.to_owned(), topic, topic_id, partition: 0 };
-            // The folder of a deleted topic keeps the objects that other lives use.
+            // Skip deleted topics, whose directories remain while other incarnations reference their objects.
             let Some(state) = files.any_state(&name).await?.filter(|state| !state.is_deleted()) else { continue };
             if let Some(ancestor) = state.ancestor()
                 && let Some(origin) = RemotePartitionDir::in_folder(&ancestor.folder, 0)
@@ -166,7 +167,7 @@ impl RemoteStorageCluster {
                 cluster.is_fork |= ancestor.is_fork;
                 cluster.origins.insert(origin.cluster_id);
             }
-            // A fork of an earlier release has no record of its origin, but the same topic id.
+            // A fork made by an earlier release does not record its origin, but shares the origin's topic id.
             let owners = state.segments.iter().filter_map(|segment| segment.object.rsplitn(3, '/').nth(2));
             let mut owners = owners.filter_map(|topic_dir| RemotePartitionDir::in_folder(topic_dir, 0));
             if state.ancestor().is_none()
@@ -180,7 +181,7 @@ impl RemoteStorageCluster {
         Ok(cluster)
     }
 
-    /// Returns its id with its origin.
+    /// Formats the cluster's id along with its origin.
     fn describe(&self, id: &str) -> String {
         let origins = self.origins.iter().map(String::as_str).collect::<Vec<_>>().join(" and ");
         match (origins.is_empty(), self.is_fork) {
@@ -191,22 +192,23 @@ impl RemoteStorageCluster {
     }
 }
 
-/// The topics of one cluster in a store, or of a cluster and those that were restored from it.
+/// The topics of one cluster in a store, or of a cluster and the clusters restored from it.
 #[derive(Debug, Clone)]
 pub struct RemoteTopicCatalog {
     /// The store.
     pub files: RemoteSegmentStore,
-    /// The cluster's id. Of several, it is the one from which none was restored.
+    /// The cluster id. For a chain of restores, this is the last cluster in the chain.
     pub cluster_id: String,
-    /// The ids of the topics, by name. A topic that was created again has several.
+    /// The topic ids for each name. A recreated topic has several ids.
     pub topics: BTreeMap<String, Vec<Uuid>>,
     clusters: BTreeMap<String, RemoteStorageCluster>,
-    /// The forks, whose topics are only taken by their id.
+    /// The forks, whose topics are only selected when the fork's cluster id is given.
     forks: BTreeMap<String, RemoteStorageCluster>,
 }
 
 impl RemoteTopicCatalog {
-    /// Lists the topics of a cluster; `None` for the only one that the store has, with its restored successors.
+    /// Lists the topics of a cluster. If `cluster_id` is `None`, uses the store's only cluster and any clusters
+    /// restored from it.
     ///
     /// # Errors
     /// [`RemoteTopicLookupError`].
@@ -233,7 +235,7 @@ impl RemoteTopicCatalog {
         if clusters.values().any(|cluster| !cluster.is_fork) {
             (forks, clusters) = clusters.into_iter().partition(|(_, cluster)| cluster.is_fork);
         } else if clusters.values().flat_map(|fork| &fork.origins).any(|origin| ids.contains(origin)) {
-            // The origin has deleted its topics. A fork is no substitute, because it has the records of a trial.
+            // The origin has deleted its topics. Do not fall back to a fork, which may contain experimental records.
             return Err(RemoteTopicLookupError::Cluster { url: url.to_owned(), known });
         } else if cluster_id.is_none() && !known.is_empty() {
             tracing::warn!("{url} has only the segments of {}", known.join(", "));
@@ -255,10 +257,12 @@ impl RemoteTopicCatalog {
         Ok(RemoteTopicCatalog { files, cluster_id, topics, clusters, forks })
     }
 
-    /// Reads the state of the newest life of a topic. Returns `None` if there is none, or nothing of it was copied.
+    /// Reads the state of a topic's current incarnation. Returns `None` if the topic does not exist or has uploaded
+    /// nothing.
     ///
     /// # Errors
-    /// [`RemoteTopicLookupError::Read`]; [`RemoteTopicLookupError::Cluster`] if the topic has gone on in several clusters, or only in forks.
+    /// [`RemoteTopicLookupError::Read`] if a request fails, and [`RemoteTopicLookupError::Cluster`] if the topic has
+    /// diverged across several clusters or exists only in forks.
     pub async fn topic(&self, name: &str) -> Result<Option<RemoteStorageTopic>, RemoteTopicLookupError> {
         let failed = |source| RemoteTopicLookupError::Read { url: self.files.url(), source };
         let mut incarnations = Vec::new();
@@ -274,7 +278,7 @@ impl RemoteTopicCatalog {
         }
         let is_continued =
             |incarnation: &TopicIncarnation| incarnations.iter().any(|later| incarnation.is_continued_by(later));
-        // States of earlier releases have no generation.
+        // States from earlier releases have no generation, so break ties by succession and then by the newest record.
         let rank = |incarnation: &TopicIncarnation| {
             let generation = incarnation.partition_states().map(|state| state.generation).max();
             (generation, !is_continued(incarnation), incarnation.partition_states().filter_map(newest_record).max())
@@ -318,7 +322,8 @@ impl RemoteTopicCatalog {
         }))
     }
 
-    /// Checks that a life does not hide records of its origins in other clusters. Returns the warnings.
+    /// Checks that selecting an incarnation does not hide records from its origins in other clusters. Returns any
+    /// warnings.
     fn check_origins(
         &self,
         incarnation: &TopicIncarnation,
@@ -327,7 +332,7 @@ impl RemoteTopicCatalog {
     ) -> Result<Vec<String>, RemoteTopicLookupError> {
         let (own, mut later) = (&incarnation.name.cluster_id, incarnation);
         let (mut shared, mut notes) = (BTreeMap::new(), Vec::new());
-        // Only a damaged store has a cycle.
+        // Bound the loop, because a corrupt store may contain a cycle.
         for _ in 0..incarnations.len() {
             let Some(origin) = incarnations.iter().find(|origin| origin.is_continued_by(later)) else { break };
             for (index, (_, state)) in &later.states {

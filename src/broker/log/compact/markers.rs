@@ -1,14 +1,14 @@
 //! Decides which transaction markers a compaction keeps.
 //!
-//! A marker is needed as long as the log has records of its transaction, and for `delete.retention.ms` after that, because
-//! a consumer may have read the records but not yet the marker. The first run that finds no records stores the end of
-//! this time in the marker's batch, as its delete horizon. A run after the horizon removes the marker.
+//! A marker is kept while the log contains records from its transaction, and for `delete.retention.ms` afterwards,
+//! because a consumer may have read the records but not yet the marker. The first run that finds no such records stores
+//! the expiry time in the marker's batch as its delete horizon. A run after the horizon removes the marker.
 //!
-//! The transaction index names the aborted transactions that still have records. An entry without its marker would make
-//! readers drop all later records of the producer. So the run that removes the entry keeps the marker, and only a later
-//! run removes the marker.
+//! The transaction index lists the aborted transactions that still have records. An index entry without a marker would
+//! make consumers drop all of the producer's later records, so the entry is removed in one run and the marker in a
+//! later run.
 //!
-//! A marker also stays if it is all that the log has of a producer that may still write, because it holds the epoch.
+//! A marker is also kept if it is the only batch that carries an active producer's current epoch.
 
 use std::collections::{HashMap, HashSet};
 
@@ -18,27 +18,27 @@ use strandline_record::Batch;
 use super::LastProducerBatch;
 use crate::transaction_index::AbortedTxn;
 
-/// What happens to a marker.
+/// The action that compaction takes on a transaction marker.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum TxnMarkerRetention {
-    /// It stays as it is.
+    /// Keep the marker unchanged.
     Stays,
-    /// It stays, and its batch gets the delete horizon.
+    /// Keep the marker and set its batch's delete horizon.
     Expires,
-    /// It is removed.
+    /// Remove the marker.
     Goes,
 }
 
-/// The effects of a rewritten segment on the files beside it.
+/// The changes that rewriting a segment requires in the transaction index and the producer snapshots.
 #[derive(Debug, Clone, Default)]
 pub(super) struct SegmentCompactionOutcome {
-    /// The aborted transactions without records, by the offset of their marker.
+    /// The marker offsets of aborted transactions that have no records left.
     pub(super) emptied: HashSet<Offset>,
     /// The offset of the last marker that was removed.
     pub(super) last_removed: Option<Offset>,
 }
 
-/// Follows the transactions while the log is rewritten from its start.
+/// Tracks transactions while the log is rewritten from the start.
 #[derive(Debug, Default)]
 pub(super) struct TxnMarkerTracker {
     /// The producers that have records after their last marker.
@@ -47,13 +47,13 @@ pub(super) struct TxnMarkerTracker {
 }
 
 impl TxnMarkerTracker {
-    /// Notes a batch of a transaction. It counts even if the same run removes all of its records.
+    /// Records that `producer` has a transactional data batch, even if this run removes all of the batch's records.
     pub(super) fn found_records(&mut self, producer: ProducerId) {
         self.with_records.insert(producer);
     }
 
-    /// Decides on a marker. `last_batches` contains the batches that hold the state of the producers, and `aborted` is the
-    /// transaction index.
+    /// Decides whether to keep a marker. `last_batches` contains each active producer's last batch, and `aborted` is
+    /// the transaction index.
     pub(super) fn decide(
         &mut self,
         marker: &Batch<'_>,
@@ -80,7 +80,7 @@ impl TxnMarkerTracker {
         TxnMarkerRetention::Goes
     }
 
-    /// Returns the effects since the last call.
+    /// Returns and resets the outcome accumulated since the previous call.
     pub(super) fn take_effects(&mut self) -> SegmentCompactionOutcome {
         std::mem::take(&mut self.effects)
     }

@@ -1,17 +1,18 @@
-//! The part of a compaction that does not need the log: it reads keys into a map and rewrites segments.
+//! The compaction phases that run without access to the log: building the key map and rewriting segments.
 //!
-//! First, the dirty part is read into a map with the last offset of each key, until the map is full
-//! (`log.cleaner.dedupe.buffer.size`). Then all segments up to that offset are rewritten, and as many as fit are merged
-//! into one. A record is kept if it is the last one with its key. A tombstone is kept for `delete.retention.ms` after
-//! the first run that found it; its batch stores this time as its delete horizon. Records keep their offsets. Records
-//! of aborted transactions are removed. [`markers`](super::markers) decides which transaction markers are kept.
+//! First, the dirty range is scanned into a map from each key to its latest offset, until the map is full
+//! (`log.cleaner.dedupe.buffer.size`). Then all segments up to that point are rewritten, merging adjacent segments that
+//! fit into one. A record is kept if it is the latest for its key. A tombstone is kept for `delete.retention.ms` after
+//! the first run that sees it, and its batch stores that deadline as the delete horizon. Records keep their offsets.
+//! Records from aborted transactions are removed. [`markers`](super::markers) decides which transaction markers are
+//! kept.
 //!
-//! A batch goes with its last record, except for two, which stay without records:
+//! A batch is removed once it has no records left, except in two cases where an empty batch is kept:
 //!
-//! | batch | what would be lost |
+//! | batch | why it is kept |
 //! |---|---|
-//! | the last one of a producer that may still write | a replica that is built from the log would not know its last sequence |
-//! | the last one below the high watermark | such a replica would never reach the end of the log |
+//! | an active producer's last batch | a replica rebuilt from the log needs the producer's last sequence number |
+//! | the last batch below the high watermark | without it, a rebuilt replica would never reach the log end offset |
 
 use std::collections::{HashMap, VecDeque};
 use std::io::{self, IoSlice};
@@ -32,7 +33,7 @@ use crate::segment::{self, LOG, Segment};
 /// The peak memory overhead of a map entry, in bytes. While the table doubles, an entry accounts for 3 × 8/7 slots of 25
 /// bytes. The rest is the allocator's overhead for the key.
 const MAP_ENTRY: usize = 112;
-/// How many bytes are buffered before they are written.
+/// The size of the write buffer, in bytes.
 const WRITE_BYTES: usize = 1 << 20;
 
 /// The last offset of each key.
@@ -41,7 +42,7 @@ type OffsetMap = HashMap<Box<[u8]>, Offset>;
 /// Called for each batch. Returns whether to stop the compaction.
 type CompactionCancelCheck<'a> = &'a dyn Fn() -> bool;
 
-/// A compaction whose keys were read. Its segments are rewritten, one group after another.
+/// A compaction job whose key map is built. Rewrites the segments one group at a time.
 #[derive(Debug)]
 pub struct SegmentRewriter {
     compaction: CompactionJob,
@@ -53,13 +54,13 @@ pub struct SegmentRewriter {
 }
 
 impl CompactionJob {
-    /// Reads the keys of the dirty part, as many as fit into `max_map_bytes` bytes. All keys of the first batch are read in any
-    /// case.
+    /// Builds the key map from the dirty range, using about `max_map_bytes` of memory at most. The first batch is
+    /// always included.
     ///
     /// # Errors
-    /// File system errors, damage in a segment, and [`io::ErrorKind::Interrupted`] if `stop` returned `true`.
+    /// File system errors, segment corruption, and [`io::ErrorKind::Interrupted`] if `stop` returns `true`.
     pub fn read(self, max_map_bytes: usize, stop: CompactionCancelCheck<'_>) -> Result<SegmentRewriter, StorageError> {
-        // A key at a damaged offset could supersede a newer value.
+        // Verify the segments first. With a corrupt offset, an old record could supersede a newer one.
         for segment in self.segments.iter().take_while(|_| !stop()) {
             segment.verify(0).map_err(StorageError::io("reading", &segment.path()))?;
         }
@@ -70,7 +71,7 @@ impl CompactionJob {
         Ok(SegmentRewriter { compaction: self, map, end, groups, markers: TxnMarkerTracker::default() })
     }
 
-    /// Returns the last offset of each key in the dirty part, and the offset up to which keys were read.
+    /// Returns the latest offset of each key in the dirty range, and the offset at which the scan stopped.
     fn map_keys(
         &self,
         max_map_bytes: usize,
@@ -84,7 +85,8 @@ impl CompactionJob {
                 if full || batch.last_offset() < self.dirty.0 {
                     return Ok(());
                 }
-                // The run ends before a batch that does not fit as a whole. The first batch is always read.
+                // Stop only at a batch boundary, once the map exceeds its limit. The first batch is therefore always
+                // read.
                 full = size > max_map_bytes;
                 if full {
                     return Ok(());
@@ -147,15 +149,15 @@ impl CompactionJob {
 }
 
 impl SegmentRewriter {
-    /// The log is compacted up to this offset once all groups are in place.
+    /// Returns the offset up to which the log is compacted once all groups are installed.
     pub fn end(&self) -> Offset {
         self.end
     }
 
-    /// Writes the compacted version of the next group beside its segments. Returns `None` after the last group.
+    /// Writes the compacted version of the next group to a `.cleaned` file. Returns `None` after the last group.
     ///
     /// # Errors
-    /// As [`CompactionJob::read`]. The unfinished file is removed.
+    /// Same as [`CompactionJob::read`]. The partial file is removed.
     pub fn next(&mut self, stop: CompactionCancelCheck<'_>) -> Result<Option<CleanedSegments>, StorageError> {
         let Some(old) = self.groups.pop_front() else { return Ok(None) };
         let path = with_suffix(&segment::path(&self.compaction.dir, old[0].base_offset(), LOG), ".cleaned");
@@ -180,7 +182,7 @@ impl SegmentRewriter {
         let written = write();
         self.markers = markers;
         written.map(Some).map_err(|source| {
-            // If the removal fails, the next opening of the log removes the file.
+            // If this fails, the file is removed when the log is next opened.
             let _ = remove_if_exists(fs.as_ref(), &path);
             StorageError::Io { what: "compacting into", path, source }
         })
@@ -224,7 +226,7 @@ impl SegmentRewriter {
         }
     }
 
-    /// Writes a batch without its records, if it must stay.
+    /// Writes an empty version of a batch if the batch must be preserved, and otherwise drops the batch.
     fn put_empty(&self, batch: &Batch<'_>, out: &mut BufferedWriter<'_>) -> io::Result<()> {
         let CompactionJob { last_batches, high_watermark, .. } = &self.compaction;
         let is_last = last_batches.get(&batch.producer_id()) == Some(&LastProducerBatch::Records(batch.last_offset()));
@@ -286,7 +288,7 @@ fn each_batch(
 ) -> io::Result<()> {
     let mut result = Ok(());
     segment.walk_batches(0, |_, batch| {
-        // A damaged batch must not be rewritten with a valid CRC, because nothing would detect the damage any more.
+        // Verify the CRC first. Rewriting a corrupt batch would give it a valid CRC and hide the corruption.
         result = match stop() {
             true => Err(io::ErrorKind::Interrupted.into()),
             false => batch.verify_crc().map_err(invalid).and_then(|()| visit(batch)),

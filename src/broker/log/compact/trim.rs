@@ -1,9 +1,10 @@
-//! Applies `retention.bytes` inside a segment, for a disk that is full.
+//! Enforces `retention.bytes` within a segment, to free space on a full disk.
 //!
-//! Retention removes whole segments, so a limit below `segment.bytes` may free nothing. Trimming copies the batches that the
-//! limit keeps, and replaces the segment as a compaction does.
+//! Retention removes whole segments, so a limit below `segment.bytes` may free nothing. Trimming copies the retained
+//! batches to a new file and swaps it in, as compaction does.
 //!
-//! Crash: as in a compaction. The log start offset may go back to its checkpoint, and the log then begins with a gap.
+//! Crash: recovery is the same as for compaction. The log start offset may revert to its checkpointed value, in which
+//! case the log starts with an offset gap.
 
 use std::io::{self, IoSlice};
 use std::path::Path;
@@ -20,22 +21,24 @@ use crate::log::Log;
 use crate::retention::RemovedSegments;
 use crate::segment::{BatchInfo, Segment};
 
-/// How many bytes are copied at once.
+/// The number of bytes to copy at a time.
 const COPY_CHUNK_BYTES: u64 = 1 << 20;
 
 impl Log {
-    /// Removes the batches of the first segment that exceed `retention.bytes`, if that frees at least as much as it copies, and
-    /// the copy takes at most `max_copy_bytes` bytes. No batch that reaches `high_watermark` is removed.
+    /// Removes leading batches from the first segment to enforce `retention.bytes`. Does nothing unless trimming frees
+    /// at least as many bytes as it copies, and the copy needs at most `max_copy_bytes`. Never removes offsets at or
+    /// above `high_watermark`.
     ///
     /// # Errors
-    /// File system errors, and those of [`Log::install`].
+    /// File system errors, and any error from [`Log::install`].
     pub fn trim_to_retention(
         &mut self,
         high_watermark: Offset,
         max_copy_bytes: u64,
         now: Timestamp,
     ) -> Result<Option<RemovedSegments>, StorageError> {
-        // The cleaner writes the same files, and the segments of a tiered log must stay as they were uploaded.
+        // Skip compacted logs, because the cleaner writes the same files, and tiered logs, whose segments must match
+        // their uploads.
         let is_plain = self.config.delete && !self.config.compact && self.config.tiered.is_none();
         let Some(limit) = self.config.retention_bytes.filter(|_| is_plain && !self.failed && !self.closed) else {
             return Ok(None);
@@ -54,20 +57,20 @@ impl Log {
         if self.segments.len() == 1 {
             self.roll(now)?;
         }
-        // The copy is synced, and must not outlast what the producer state and the epochs say about it.
+        // The copy is fsynced, so first make the producer state and leader epochs that describe it durable too.
         self.flush(now)?;
         let path = with_suffix(&segment.path(), ".cleaned");
         let cleaned = self.copy_from(segment, kept.position.into(), &path).map_err(|source| {
-            // If the removal fails, the next opening of the log removes the file.
+            // If this fails, the file is removed when the log is next opened.
             let _ = remove_if_exists(self.file_cache.fs().as_ref(), &path);
             StorageError::Io { what: "trimming into", path: path.clone(), source }
         })?;
-        // Readers must get an error for the removed offsets, not a gap.
+        // Advance the log start offset, so that reading a removed offset fails instead of skipping a gap.
         self.delete_records(kept.base_offset);
         self.install(cleaned)
     }
 
-    /// Writes the bytes of a segment from `start` on to `path`.
+    /// Copies a segment to `path`, starting at byte position `start`.
     fn copy_from(&self, segment: Arc<Segment>, start: u64, path: &Path) -> io::Result<CleanedSegments> {
         let file = self.file_cache.fs().open(path, OpenMode::Fresh)?;
         let mut position = start;
@@ -92,7 +95,7 @@ impl Log {
     }
 }
 
-/// Returns the last batch of a segment that begins at or before the position `excess`.
+/// Returns the last batch in a segment that starts at or before byte position `excess`.
 fn first_kept(segment: &Segment, excess: u64) -> io::Result<Option<BatchInfo>> {
     let excess = u32::try_from(excess).unwrap_or(u32::MAX);
     let mut kept = None;

@@ -1,4 +1,5 @@
-//! A [`MappedFile`] that reads its file. Each slice is a copy, so it does not keep the file from being cut or deleted.
+//! Emulates a [`MappedFile`] with ordinary reads. Slices are copies, so they do not prevent truncating or deleting the
+//! file.
 
 use std::io;
 use std::sync::Arc;
@@ -7,7 +8,7 @@ use bytes::Bytes;
 
 use super::{File, MappedFile};
 
-/// The first `len` bytes of a file, which may have fewer so far.
+/// An emulated map of the first `len` bytes of a file, which may currently be shorter.
 #[derive(Debug)]
 pub(super) struct EmulatedMappedFile {
     pub(super) file: Arc<dyn File>,

@@ -1,17 +1,17 @@
-//! Fault injection: a wrapper that makes another file system fail on purpose.
+//! A file system wrapper that injects faults.
 //!
-//! [`DiskFaults`] defines what fails. The test keeps a clone of it to break and repair the disk. While no fault is set,
-//! each call costs one relaxed load.
+//! [`DiskFaults`] defines which operations fail. A test keeps a clone to break and repair the disk. When no fault is
+//! set, the overhead is one relaxed atomic load per call.
 //!
-//! | | writes fail | reads fail | it is full |
+//! | | write fault | read fault | disk full |
 //! |---|---|---|---|
 //! | error | EIO | EIO | ENOSPC |
-//! | writes to files | fail; the first half of a failed write is on the disk | go on | as with failing writes |
-//! | new files and folders | fail | go on | fail |
-//! | syncs, renames, removals | fail | go on | go on |
-//! | cutting a file | fails | goes on | goes on |
-//! | opening to read, reads, slices of a map | go on | fail | go on |
-//! | names, lengths, maps, and existing slices | go on | go on | go on |
+//! | writes to files | fail after writing half of the data | succeed | fail after writing half of the data |
+//! | creating files and directories | fails | succeeds | fails |
+//! | syncs, renames, removals | fail | succeed | succeed |
+//! | truncation | fails | succeeds | succeeds |
+//! | opening for reading, reads, new slices of a map | succeed | fail | succeed |
+//! | listings, lengths, maps, existing slices | succeed | succeed | succeed |
 //!
 //! If a real disk cannot read a mapped page, the process that accesses it is killed by SIGBUS. This module does not
 //! simulate that: taking the slice fails instead, with the error that a read would return.
@@ -29,18 +29,18 @@ use strandline_common::os;
 use super::{DirEntry, File, FileLock, FileStat, FileSystem, MappedFile, OpenMode, SharedFs, VolumeSpace, WeakMmapRef};
 use crate::disk_space::is_bulk;
 
-/// How a disk is broken.
+/// The kind of failure to inject.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum DiskFaultKind {
     /// Writes fail.
     Writes,
     /// Reads fail.
     Reads,
-    /// Both fail.
+    /// Both reads and writes fail.
     All,
     /// The disk is full: operations that need space fail.
     Full,
-    /// The disk is full except for a broker's reserve: it reports no free space, and takes no records of users.
+    /// The disk is full except for the broker's reserve: it reports no free space and rejects writes of user records.
     Filled,
 }
 
@@ -56,15 +56,16 @@ impl DiskFaultKind {
     }
 }
 
-/// A fault of a disk.
+/// A fault to inject into a disk.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DiskFault {
-    /// How the disk is broken.
+    /// The kind of failure.
     pub breakage: DiskFaultKind,
-    /// The affected files: a pattern for their names, in which `*` matches any text and `?` one character. It must
-    /// match the end of the path, beginning at any of its folders: `*.log`, `flights-0/*`. `None` matches all files.
+    /// A glob that selects the affected files, where `*` matches any string and `?` matches one character. The glob
+    /// must match a suffix of the path that starts at a component boundary, as in `*.log` or `flights-0/*`. `None`
+    /// matches all files.
     pub names: Option<String>,
-    /// How many calls fail before the fault ends; `None`: all calls fail.
+    /// The number of calls that fail before the fault clears. `None` means that it never clears.
     pub times: Option<u64>,
 }
 
@@ -97,7 +98,7 @@ fn matches(pattern: &[u8], name: &[u8]) -> bool {
     }
 }
 
-/// The current faults of a disk. Clones belong to the same disk.
+/// The active faults of a disk. Clones share the same faults.
 ///
 /// ```
 /// use std::{path::Path, sync::Arc};
@@ -118,21 +119,21 @@ struct DiskFaultState {
     faults: Mutex<Vec<DiskFault>>,
 }
 
-/// The effect of a call on the disk.
+/// Classifies a file system call, to decide which faults affect it.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum DiskOperation {
-    /// It needs space.
+    /// A write that needs space.
     Grows,
-    /// It needs space for records of users.
+    /// A write of user records, which needs space.
     Appends,
-    /// It changes something, but needs no space.
+    /// A write that needs no space.
     Keeps,
-    /// It changes nothing.
+    /// A read.
     Reads,
 }
 
 impl DiskFaults {
-    /// Returns a disk with these faults on top of `under`.
+    /// Wraps the file system `under` so that it fails with these faults.
     pub fn of(&self, under: SharedFs) -> SharedFs {
         Arc::new(FaultyFs { under, faults: self.clone() })
     }
@@ -289,7 +290,7 @@ impl FaultyFile {
             torn.push(IoSlice::new(&part[..taken]));
             left -= taken;
         }
-        // The caller returns an error in any case.
+        // Ignore the result, because the caller returns an error anyway.
         let _ = self.under.write_at(position, &mut torn);
     }
 }

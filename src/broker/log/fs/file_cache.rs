@@ -1,9 +1,9 @@
-//! A pool that limits the number of open files and maps.
+//! An LRU cache that limits the number of open files and memory maps.
 //!
-//! A broker has more segments than a process may have open files. So a segment has a [`CachedFile`]: a path whose file is
-//! opened and mapped on use, and closed by the pool when too many files are open. Closing loses nothing: slices keep
-//! their map alive, written bytes are in the kernel, and the next use reopens the file. If the file is already open, a
-//! use takes no shared lock.
+//! A broker can have more segments than the process's open file limit. Each segment therefore holds a [`CachedFile`],
+//! which is opened and mapped on demand, and closed by the cache when too many files are open. Closing is safe: slices
+//! keep their map alive, written data is already in the kernel, and the next access reopens the file. Accessing a file
+//! that is already open takes no cache-wide lock.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -19,20 +19,21 @@ use super::{File, MappedFile, OpenMode, SharedFs, WeakMmapRef};
 use crate::page_cache::PageCacheBudget;
 use crate::trust::LogIntegrityMonitor;
 
-/// The limit for readers of a data directory, which use few files at a time.
+/// The cache size for tools that read a data directory, which use few files at a time.
 pub const DEFAULT_LIMIT: usize = 512;
-/// The most files that a process caches, whatever its file limit. Each may be mapped, so this is about half of Linux's
-/// default `vm.max_map_count`.
+/// The maximum number of cached files per process, regardless of the open file limit. Each file may be mapped, so this
+/// is about half of Linux's default `vm.max_map_count`.
 pub const PROCESS_LIMIT: usize = 32_000;
-/// How many closed files may be listed before a nearly empty cache prunes its list.
+/// The number of closed files that a nearly empty cache tolerates in its file list before pruning the list.
 const MAX_STALE_ENTRIES: usize = 64;
-/// How long a pool waits for the lock of [`PROCESS_CACHES`]. In a forked child, a thread that no longer exists may hold it.
+/// How long a cache waits to lock [`PROCESS_CACHES`]. In a forked child, the lock may be held by a thread that no
+/// longer exists.
 const LOCK_TIMEOUT: Duration = Duration::from_millis(20);
 
-/// The pools that share the process's limit of open files.
+/// The caches that share the process's open file limit.
 static PROCESS_CACHES: Mutex<Vec<Weak<FileCacheInner>>> = Mutex::new(Vec::new());
 
-/// The pool of open files. It closes the least recently used files first. Clones share the limit.
+/// A cache of open files that closes the least recently used files first. Clones share the same cache.
 #[derive(Debug, Clone)]
 pub struct FileCache {
     pool: Arc<FileCacheInner>,
@@ -42,11 +43,11 @@ pub struct FileCache {
 struct FileCacheInner {
     fs: SharedFs,
     limit: usize,
-    /// Whether it is one of [`PROCESS_CACHES`].
+    /// Whether this cache is registered in [`PROCESS_CACHES`].
     shares_process_limit: bool,
     open: AtomicUsize,
     tick: AtomicU64,
-    /// Every open file, once. Closed and dropped files stay listed until the next eviction.
+    /// All open files, without duplicates. Closed and dropped files stay listed until the next eviction.
     known: Mutex<Vec<Weak<CachedFile>>>,
     removed: Mutex<Vec<UnlinkedFile>>,
     budget: Mutex<PageCacheBudget>,
@@ -67,13 +68,13 @@ impl UnlinkedFile {
 }
 
 impl FileCache {
-    /// Creates a pool over `fs` that keeps about `limit` files open.
+    /// Creates a cache over `fs` that keeps about `limit` files open.
     pub fn new(fs: SharedFs, limit: usize) -> FileCache {
         FileCache::create(fs, limit, false)
     }
 
-    /// Like [`FileCache::new`]. Together, all pools of this kind keep at most half of the files open that the process may
-    /// have. The other half is left for sockets and for the program.
+    /// Like [`FileCache::new`], but all caches created this way together use at most half of the process's open file
+    /// limit. The other half is left for sockets and the application.
     pub fn of_process(fs: SharedFs, limit: usize) -> FileCache {
         let file_cache = FileCache::create(fs, limit, true);
         if let Some(mut pools) = PROCESS_CACHES.try_lock_for(LOCK_TIMEOUT) {
@@ -102,7 +103,7 @@ impl FileCache {
         }
     }
 
-    /// Limits how many of the bytes that are appended to the logs of this pool stay cached. `None` is no limit.
+    /// Limits how many bytes appended to this cache's logs stay in the page cache. `None` means no limit.
     #[must_use]
     pub fn with_cache_budget(self, bytes: Option<u64>) -> FileCache {
         self.pool.budget.lock().limit = bytes;
@@ -113,12 +114,12 @@ impl FileCache {
         &self.pool.budget
     }
 
-    /// The verification state of the logs that use this pool.
+    /// The verification state of the logs that use this cache.
     pub fn integrity(&self) -> &LogIntegrityMonitor {
         &self.pool.integrity
     }
 
-    /// The file system of the files.
+    /// The underlying file system.
     pub fn fs(&self) -> &SharedFs {
         &self.pool.fs
     }
@@ -144,7 +145,7 @@ impl FileCache {
 }
 
 impl FileCacheInner {
-    /// Records that `handle` is open, and closes the least recently used quarter if too many are open.
+    /// Records that `handle` was opened. If the limit is exceeded, closes the least recently used quarter of the files.
     fn opened(&self, handle: &Arc<CachedFile>, is_listed: bool) {
         let mut known = self.known.lock();
         if !is_listed {
@@ -174,7 +175,7 @@ impl FileCacheInner {
         let open = |cache: &Arc<FileCacheInner>| cache.open.load(Ordering::Relaxed);
         if caches.iter().map(open).sum::<usize>() > limit
             && let Some(fullest) = caches.iter().max_by_key(|cache| open(cache))
-            // A thread that holds this lock makes the same check afterwards.
+            // Skip eviction if the lock is contended, because its holder runs the same check afterwards.
             && let Some(mut known) = fullest.known.try_lock()
         {
             fullest.evict(&mut known, open(fullest) * 3 / 4);
@@ -239,8 +240,8 @@ impl CachedFile {
         self.with_open(false, |open, _| Ok(Arc::clone(&open.file)))
     }
 
-    /// Returns a map of at least the first `len` bytes, which the file must have. `max_len` is the maximum size of the
-    /// file, and so the length of the map.
+    /// Returns a map that covers at least the first `len` bytes, which must exist in the file. `max_len` is the file's
+    /// maximum size, and is used as the length of a new map.
     pub fn map(self: &Arc<Self>, len: u64, max_len: u64) -> io::Result<Arc<dyn MappedFile>> {
         self.with_open(false, |open, maps| match &open.map {
             Some(map) if map.len() >= len => Ok(Arc::clone(map)),
@@ -303,7 +304,7 @@ impl CachedFile {
         Ok(())
     }
 
-    /// Updates the path after the file's folder was renamed.
+    /// Updates the path after the file's directory was renamed.
     pub fn moved(&self, to: PathBuf) {
         self.state.lock().path = to;
     }
@@ -314,8 +315,8 @@ impl CachedFile {
         self.close_locked(&mut state);
     }
 
-    /// As [`CachedFile::close`], for a file of `len` bytes that is being unlinked. If slices of it are still in use, its
-    /// size is counted.
+    /// Like [`CachedFile::close`], but for a file of `len` bytes that is being unlinked. The file counts toward
+    /// [`FileCache::held_bytes`] while slices of it are in use.
     pub fn close_removed(&self, len: u64) {
         let mut state = self.state.lock();
         self.close_locked(&mut state);
@@ -387,7 +388,7 @@ mod tests {
         // SAFETY: these bytes are written, and do not change while the slice is in use.
         let slice = |handle: &Arc<CachedFile>| unsafe { handle.map(4, 100).unwrap().slice(0, 4) }.unwrap();
         let (one, two) = (slice(&held), slice(&twice));
-        // Closed and mapped again, as when too many files are open.
+        // Close and remap the file, as happens after an eviction.
         twice.close();
         let three = slice(&twice);
         drop(slice(&free));
@@ -402,7 +403,7 @@ mod tests {
 
     #[test]
     fn eviction_tolerates_concurrent_use() {
-        // A shorter list would be sorted by insertion, which does not notice changing keys.
+        // Shorter lists use insertion sort, which does not panic when keys change.
         const LIMIT: usize = 48;
         const THREADS: usize = 4;
         let dir = tempfile::tempdir().unwrap();

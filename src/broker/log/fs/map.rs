@@ -79,7 +79,7 @@ impl ReadOnlyMmap {
     }
 }
 
-/// A published range; keeps the map alive.
+/// A published byte range that keeps its map alive.
 struct MappedSlice {
     raw: Arc<MmapRaw>,
     start: usize,

@@ -1,10 +1,10 @@
-//! A simulated disk in memory for tests. It loses unsynced data, tears writes, and fails on purpose.
+//! An in-memory disk simulator for tests. It can lose unsynced data, tear writes and inject errors.
 //!
-//! Every change is an operation in a journal. [`MemoryFs::crash`] replays the first `at` operations onto a new disk, as
-//! a machine might find it after losing power at that point. Of each file, it applies the operations up to the last
-//! sync and any prefix of the later ones; the last of these may be torn at any byte or partly zeroed. The same holds
-//! for the names in each folder. So one run of a test covers a crash at each of its writes. [`MemoryFs::fail_at`] makes
-//! a later operation fail.
+//! Every change is recorded in a journal. [`MemoryFs::crash`] replays the first `at` operations onto a new disk, to
+//! simulate a power loss at that point. For each file, it applies the operations up to the last sync, plus an arbitrary
+//! prefix of the later ones. The final write may be torn at any byte or partly zeroed. Each directory's entries are
+//! treated the same way. A single test run can therefore cover a crash at every write. [`MemoryFs::fail_at`] makes a
+//! future operation fail.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, IoSlice};
@@ -17,24 +17,24 @@ use strandline_common::ids::Timestamp;
 
 use super::{DirEntry, File, FileLock, FileStat, FileSystem, MappedFile, OpenMode, VolumeSpace, read_lock_holder};
 
-/// The size that a disk in memory reports.
+/// The capacity that the simulated disk reports.
 const TOTAL: u64 = 1 << 30;
 
-/// A disk in memory. Clones are the same disk.
+/// An in-memory disk. Clones share the same contents.
 #[derive(Debug, Clone, Default)]
 pub struct MemoryFs {
     state: Arc<Mutex<MemoryFsState>>,
 }
 
-/// What a file system can share between two files.
+/// How the simulated file system can share data between two files.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum FileLinkSupport {
-    /// Blocks, as Btrfs and XFS.
+    /// Reflinks, as on Btrfs and XFS.
     Blocks,
-    /// Whole files with two names, as ext4.
+    /// Hard links only, as on ext4.
     #[default]
     Names,
-    /// Nothing.
+    /// Neither reflinks nor hard links.
     Nothing,
 }
 
@@ -101,14 +101,14 @@ enum MemoryFsJournalOp {
     Failed,
 }
 
-/// How operations fail.
+/// An error to inject into the simulated disk.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct MemoryFsFault {
-    /// The first operation that fails, counted as [`MemoryFs::operations`] counts.
+    /// The index of the first operation that fails, as counted by [`MemoryFs::operations`].
     pub at: usize,
-    /// The error that the caller gets.
+    /// The kind of error to return.
     pub kind: io::ErrorKind,
-    /// Whether all later operations fail too (a disk that is full or read-only) or only this one.
+    /// Whether all later operations fail too, as on a full or read-only disk.
     pub stays: bool,
     /// How many bytes of a failed write are written anyway.
     pub written: usize,
@@ -120,12 +120,12 @@ impl MemoryFs {
         MemoryFs::default()
     }
 
-    /// Returns how many changes were requested so far.
+    /// Returns the number of write operations so far, including failed ones.
     pub fn operations(&self) -> usize {
         self.state.lock().journal.len()
     }
 
-    /// Returns how often a file or a folder was synced.
+    /// Returns the number of file, directory and volume syncs so far.
     pub fn syncs(&self) -> usize {
         let journal = &self.state.lock().journal;
         journal
@@ -139,12 +139,12 @@ impl MemoryFs {
             .count()
     }
 
-    /// Makes a future operation fail. `None`: no operation fails.
+    /// Schedules a fault for a future operation. `None` clears the fault.
     pub fn fail_at(&self, fault: Option<MemoryFsFault>) {
         self.state.lock().fault = fault;
     }
 
-    /// Sets what two files can share.
+    /// Sets which kinds of links the file system supports.
     pub fn set_sharing(&self, sharing: FileLinkSupport) {
         self.state.lock().sharing = sharing;
     }
@@ -154,12 +154,12 @@ impl MemoryFs {
         self.state.lock().now = now;
     }
 
-    /// Returns what the disk may contain if power is lost after the first `at` operations. `choose(n)` picks one of
-    /// `0..n`.
+    /// Returns one possible state of the disk after a power loss that follows the first `at` operations. `choose(n)`
+    /// must return a value in `0..n`.
     pub fn crash(&self, at: usize, choose: &mut dyn FnMut(usize) -> usize) -> MemoryFs {
         let state = self.state.lock();
         let journal = &state.journal[..at.min(state.journal.len())];
-        // Operations that are lost in order: those on the bytes of one file, or on the names in one folder.
+        // Group the operations by the file or directory that they modify. A crash loses a suffix of each group.
         let mut groups: BTreeMap<FsyncTarget, (Vec<usize>, usize)> = BTreeMap::new();
         let mut directories = MemoryFsDirectoryIds::default();
         for (index, op) in journal.iter().enumerate() {
@@ -191,7 +191,8 @@ impl MemoryFs {
                 kept.insert(*index, torn);
             }
         }
-        // If a folder was not created, nothing was created in it. Another folder may have its name.
+        // If a directory's creation was lost, drop the operations inside it, because another directory may have the
+        // same name.
         for (created_at, ops) in inside {
             if !kept.contains_key(&created_at) {
                 ops.iter().for_each(|index| drop(kept.remove(index)));
@@ -201,7 +202,7 @@ impl MemoryFs {
         for op in kept.values() {
             image.apply(op);
         }
-        // If a folder's name was lost, its content is lost too.
+        // If a directory's entry was lost, its contents are lost too.
         let dirs: BTreeSet<PathBuf> = image.names.keys().cloned().collect();
         let exists = |dir: &Path| dir == Path::new("/") || dir == Path::new("") || dirs.contains(dir);
         image.names.retain(|name, _| name.ancestors().skip(1).all(exists));
@@ -223,11 +224,11 @@ impl MemoryFs {
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum FsyncTarget {
     File(usize),
-    /// The index of the operation that created the folder; `None` for folders that always existed.
+    /// A directory, identified by the index of the operation that created it, or `None` if it always existed.
     Folder(Option<usize>),
 }
 
-/// Maps names to folders while a journal is replayed: a folder may be removed and another one get its name.
+/// Maps paths to directory identities during journal replay, because a removed directory's name can be reused.
 #[derive(Debug, Default)]
 struct MemoryFsDirectoryIds(BTreeMap<PathBuf, usize>);
 
@@ -268,13 +269,13 @@ impl MemoryFsDirectoryIds {
     }
 }
 
-/// Returns `path` and the paths in it, which sort directly after it.
+/// Returns `path` and its descendants, which sort directly after it.
 fn at_or_below<T>(names: &BTreeMap<PathBuf, T>, path: &Path) -> Vec<PathBuf> {
     names.range(path.to_owned()..).map(|(name, _)| name).take_while(|name| name.starts_with(path)).cloned().collect()
 }
 
 impl MemoryFsJournalOp {
-    /// Returns a torn write: cut short, or with zeros at its end.
+    /// Returns a torn version of a write, either truncated or with a zeroed tail. Returns `None` for other operations.
     fn torn(&self, choose: &mut dyn FnMut(usize) -> usize) -> Option<MemoryFsJournalOp> {
         let MemoryFsJournalOp::Write { inode, position, data } = self else { return None };
         let intact_len = choose(data.len().max(1));
@@ -325,7 +326,7 @@ impl MemoryFsState {
                 let file = &mut self.inodes[*inode].data;
                 let end = *position as usize + data.len();
                 if file.len() < end {
-                    // Without optimization, `resize` writes each byte on its own.
+                    // Avoid `resize`, which writes one byte at a time in unoptimized builds.
                     file.append(&mut vec![0; end - file.len()]);
                 }
                 file[*position as usize..end].copy_from_slice(data);
@@ -361,7 +362,7 @@ impl MemoryFsState {
         }
     }
 
-    /// Writes the current content to the journal as synced, so that a later crash starts from it.
+    /// Resets the journal to a fully synced snapshot of the current contents, as the baseline for later crashes.
     fn reset_journal(&mut self) {
         let mut journal = Vec::new();
         for (path, node) in &self.names {
@@ -602,7 +603,7 @@ impl MappedFile for MemoryFsMappedFile {
     }
 }
 
-/// Returns a small, seeded source of choices for [`MemoryFs::crash`]. It gives the same choices on each run.
+/// Returns a deterministic, seeded random source for [`MemoryFs::crash`].
 pub fn choices(seed: u64) -> impl FnMut(usize) -> usize {
     let mut state = seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1;
     move |n| {

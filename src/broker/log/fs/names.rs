@@ -1,7 +1,8 @@
-//! The names that a volume cannot tell apart or cannot store.
+//! Detects file names that a volume cannot distinguish or cannot store.
 //!
-//! Windows and macOS usually ignore case, so `Orders-0` and `orders-0` are one folder. Windows 10 also takes `aux` and
-//! `aux.events` for a device. Both depend on the volume and not on the system, so they are found by trying.
+//! Windows and macOS are usually case-insensitive, so `Orders-0` and `orders-0` are the same directory. Windows 10 also
+//! treats `aux` and `aux.events` as device names. Both behaviors depend on the volume rather than the operating system,
+//! so they are detected by probing.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -9,17 +10,17 @@ use std::path::Path;
 
 use super::FileSystem;
 
-/// How a volume treats names.
+/// A volume's file naming rules.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct FileNameRules {
-    /// Whether names that differ only in case are one name.
+    /// Whether the volume is case-insensitive.
     pub ignores_case: bool,
-    /// Whether the names of Windows' devices are reserved.
+    /// Whether Windows device names are reserved.
     pub reserves_devices: bool,
 }
 
 impl FileNameRules {
-    /// Finds the rules in the folder of `existing`, whose name must have a letter. Nothing is written.
+    /// Detects the rules of the directory that contains `existing`, whose name must contain a letter. Writes nothing.
     pub fn beside(fs: &dyn FileSystem, existing: &Path) -> io::Result<FileNameRules> {
         let (dir, name) = split(existing);
         let other = with_other_case(name);
@@ -28,7 +29,8 @@ impl FileNameRules {
         Ok(FileNameRules { ignores_case, reserves_devices: ignores_case && reserves_devices(fs, dir) })
     }
 
-    /// Returns a sentence with the reason if a topic cannot have folders of its own beside those of the `others`.
+    /// Returns an error message if the directories of `topic` would have a reserved name or collide with a topic in
+    /// `others`.
     pub fn refusal<'a>(self, topic: &str, mut others: impl Iterator<Item = &'a str>) -> Option<String> {
         if self.reserves_devices && is_device(topic) {
             return Some(format!("topic '{topic}' {DEVICE}: choose another name"));
@@ -44,7 +46,7 @@ impl FileNameRules {
 const DEVICE: &str = "has the name of a device (CON, PRN, AUX, NUL, COM0 to COM9 or LPT0 to LPT9, alone or before a \
                       dot), which Windows reserves";
 
-/// Returns whether Windows takes a name for a device.
+/// Returns whether Windows treats `name` as a device name.
 pub(super) fn is_device(name: &str) -> bool {
     let stem = name.split('.').next().unwrap_or(name).to_ascii_lowercase();
     matches!(
@@ -53,7 +55,7 @@ pub(super) fn is_device(name: &str) -> bool {
     )
 }
 
-/// Returns whether a device's name in `dir` is something else than a missing file.
+/// Probes whether device names are reserved in `dir`, by checking that such a name does not resolve to a missing file.
 fn reserves_devices(fs: &dyn FileSystem, dir: &Path) -> bool {
     !matches!(fs.stat(&dir.join("nul.strandline")), Ok(None))
 }
@@ -72,14 +74,14 @@ fn split(path: &Path) -> (&Path, &str) {
     (dir, path.file_name().and_then(|name| name.to_str()).unwrap_or_default())
 }
 
-/// Fails with `InvalidFilename` if the path of a partition's folder leads to another topic's folder, or to a device.
+/// Fails with `InvalidFilename` if a partition's directory path resolves to another topic's directory or to a device.
 pub fn check_folder(fs: &dyn FileSystem, partition_dir: &Path) -> io::Result<()> {
     let invalid_name = |text: String| Err(io::Error::new(io::ErrorKind::InvalidFilename, text));
     let (dir, name) = split(partition_dir);
     if is_device(name) && reserves_devices(fs, dir) {
         return invalid_name(format!("the directory {name} {DEVICE}: keep this topic on another system"));
     }
-    // A volume that distinguishes case hardly ever has this name, and so is not listed.
+    // On a case-sensitive volume, the name in the other case almost never exists, so the directory listing is skipped.
     let other = with_other_case(name);
     if other == name || fs.stat(&dir.join(other))?.is_none() || fs.stat(partition_dir)?.is_none() {
         return Ok(());
@@ -95,14 +97,14 @@ pub fn check_folder(fs: &dyn FileSystem, partition_dir: &Path) -> io::Result<()>
     }
 }
 
-/// Creates a partition's folder if it is missing. Fails as [`check_folder`] does.
+/// Creates a partition's directory if it is missing. Fails in the same cases as [`check_folder`].
 pub fn create_folder(fs: &dyn FileSystem, partition_dir: &Path) -> io::Result<()> {
     let created = fs.create_dir_all(partition_dir);
-    // Afterwards, because the other topic's folder may be created at the same time.
+    // Check after creating the directory, because the other topic's directory may be created concurrently.
     check_folder(fs, partition_dir).and(created)
 }
 
-/// Fails with `InvalidFilename` if two of the topics would share their folders in the existing folder `root`.
+/// Fails with `InvalidFilename` if the directories of any two `topics` would collide in the existing directory `root`.
 pub fn check_topics<'a>(fs: &dyn FileSystem, root: &Path, topics: impl Iterator<Item = &'a str>) -> io::Result<()> {
     let mut seen = BTreeMap::new();
     let mut pairs = topics.filter_map(|topic| Some((topic, seen.insert(topic.to_ascii_lowercase(), topic)?)));

@@ -3,8 +3,8 @@
 //! Otherwise a broker would recreate the directory, write to its replacement, or mistake intact segments for missing
 //! ones. The directory is identified by its lock file, which stays open, so that its inode number cannot be reused.
 //!
-//! Each operation on a path costs one extra `stat`. Open files are not wrapped, so appends cost nothing extra: they
-//! follow the directory when it moves.
+//! Each path-based operation costs one extra `stat`. Open files are not wrapped, because they follow the directory when
+//! it moves, so appends have no overhead.
 
 use std::io;
 use std::ops::Range;
@@ -16,16 +16,16 @@ use strandline_common::ids::Timestamp;
 
 use super::{DirEntry, File, FileLock, FileStat, FileSystem, OpenMode, RemoteFs, SharedFs, VolumeSpace, read_file};
 
-/// Part of every [`DirectoryLost`] message, by which it is recognized in the log of a broker process.
+/// A substring of every [`DirectoryLost`] message, used to recognize the error in a broker's log output.
 pub const DIRECTORY_LOST: &str = "was moved, replaced or deleted while in use";
 
-/// A path has stopped referring to the data directory that was opened there.
+/// An error indicating that a path no longer refers to the data directory that was opened there.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum DirectoryLost {
     /// The whole directory is gone.
     #[error("the data directory {} {DIRECTORY_LOST}: open it again at its current location", .0.display())]
     Moved(PathBuf),
-    /// A copy was written over its files.
+    /// The directory's files were overwritten by a copy.
     #[error(
         "the content of {} {DIRECTORY_LOST}: restore the backup again, into an empty directory",
         .0.display()
@@ -53,13 +53,13 @@ pub struct PinnedDirFs {
     root: PathBuf,
     lock_file: PathBuf,
     identity: OnceLock<DirectoryIdentity>,
-    /// The lock file's modification time and content, as its holder wrote them.
+    /// The lock file's modification time and contents, as written by the lock holder.
     lock_stamp: OnceLock<(Timestamp, Vec<u8>)>,
     loss: OnceLock<DirectoryLost>,
     is_released: Arc<AtomicBool>,
 }
 
-/// The directory's lock, which records its release.
+/// A wrapper for the directory's lock that sets `is_released` when dropped.
 #[derive(Debug)]
 struct PinnedDirLock {
     under: Box<dyn FileLock>,
@@ -83,7 +83,8 @@ impl Drop for PinnedDirLock {
 }
 
 impl PinnedDirFs {
-    /// Wraps `under`. Checks begin when the file `lock_name` in `root` is locked, or with [`PinnedDirFs::pin`].
+    /// Wraps `under`. Checking starts when the file `lock_name` in `root` is locked, or when [`PinnedDirFs::pin`] is
+    /// called.
     pub fn new(under: SharedFs, root: &Path, lock_name: &str) -> Arc<PinnedDirFs> {
         Arc::new(PinnedDirFs {
             under,
@@ -123,13 +124,14 @@ impl PinnedDirFs {
         }
     }
 
-    /// Rejects all further operations. Returns the first loss.
+    /// Rejects all further operations. Returns the first loss that was recorded.
     pub fn fail(&self, loss: DirectoryLost) -> DirectoryLost {
         self.loss.get_or_init(|| loss).clone()
     }
 
-    /// Also detects a copy that is written over the directory, which keeps its inodes. Call this once the lock file names
-    /// its holder. It has no effect if that file cannot be read, as for a directory in an object store.
+    /// Starts detecting in-place overwrites of the directory, which preserve inode numbers. Call this after the holder
+    /// has been written to the lock file. Has no effect if that file is unreadable, as for a directory in an object
+    /// store.
     pub fn watch_for_overwrite(&self) {
         if let Ok(Some(stat)) = self.under.stat(&self.lock_file)
             && let Ok(Some(content)) = self.read_lock_file()
@@ -143,15 +145,15 @@ impl PinnedDirFs {
         let Some(lock) = self.under.stat(&self.lock_file)?.filter(|lock| lock.id == identity.lock_file) else {
             return moved();
         };
-        // A copy that is made of hard links shares the lock file.
+        // A copy made with hard links shares the lock file's inode, so check the directory's inode too.
         if lock.is_linked && self.under.stat(&self.root)?.is_none_or(|root| root.id != identity.root) {
             return moved();
         }
 
         let is_overwritten = match self.lock_stamp.get() {
-            // The next broker writes its own name into the lock file.
+            // Once the lock is released, the next broker may legitimately rewrite the lock file.
             _ if self.is_released.load(Ordering::Acquire) => false,
-            // A later time alone may come from `touch`.
+            // A newer modification time may just come from `touch`, so compare the contents.
             Some((modified, content)) if lock.modified > *modified => self.read_lock_file()?.as_ref() != Some(content),
             Some((modified, _)) => lock.modified < *modified,
             None => false,
@@ -167,7 +169,7 @@ impl PinnedDirFs {
         if path.starts_with(&self.root) { self.check().map_err(io::Error::other) } else { Ok(()) }
     }
 
-    /// Checks after a read, so that a result from another directory is never returned.
+    /// Checks the directory after a read, so that a result from a different directory is never returned.
     fn checked_read<T>(&self, path: &Path, result: io::Result<T>) -> io::Result<T> {
         // Readers can outlive the broker, whose directory may then be deleted normally.
         let is_missing = result.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::NotFound);
@@ -177,7 +179,8 @@ impl PinnedDirFs {
         self.check_path(path).and(result)
     }
 
-    /// Checks before a change, and again if it fails, because the directory may have moved in between.
+    /// Checks the directory before a write, and again if the write fails, because the directory may have moved in
+    /// between.
     fn checked_change<T>(&self, path: &Path, change: impl FnOnce() -> io::Result<T>) -> io::Result<T> {
         self.check_path(path)?;
         change().or_else(|error| self.checked_read(path, Err(error)))

@@ -1,7 +1,7 @@
-//! A read-only wrapper for another file system: code that only has this one cannot change a byte.
+//! A file system wrapper that rejects all writes.
 //!
-//! Batches are mapped. Every other file is copied when it is mapped. Only for batches is it certain that no broker
-//! truncates valid data: Apache Kafka's indexes shrink when it closes them.
+//! Only segment files are memory-mapped. Mapping any other file copies it, because a broker might truncate the file
+//! while it is in use. For example, Apache Kafka shrinks its indexes when it closes them.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -11,7 +11,7 @@ use bytes::Bytes;
 
 use super::{DirEntry, File, FileLock, FileStat, FileSystem, MappedFile, OpenMode, RemoteFs, SharedFs, VolumeSpace};
 
-/// A read-only view of a file system; see the module.
+/// A read-only view of a file system.
 #[derive(Debug, Clone)]
 pub struct ReadOnlyFs(SharedFs);
 
@@ -130,7 +130,7 @@ impl File for ReadOnlyFile {
     }
 }
 
-/// A copy of a file's content at the time of the call.
+/// A snapshot of a file's contents, taken when the file was mapped.
 #[derive(Debug)]
 struct CopiedFileContent(Bytes);
 

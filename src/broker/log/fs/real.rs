@@ -1,4 +1,4 @@
-//! The machine's file system. What differs between systems is in `unix` and `windows`.
+//! The local file system. Platform-specific code is in `unix` and `windows`.
 
 #[cfg(unix)]
 mod unix;
@@ -23,7 +23,7 @@ use super::{
     DirEntry, File, FileLock, FileStat, FileSystem, MappedFile, OpenMode, SharedFs, VolumeSpace, read_lock_holder,
 };
 
-/// Returns how many files and sockets this process may have open now; `None` without a limit.
+/// Returns the process's current limit on open files and sockets, or `None` if it is unlimited.
 pub(super) fn open_files_limit() -> Option<usize> {
     system::open_files_limit().and_then(|limit| usize::try_from(limit).ok())
 }
@@ -36,17 +36,17 @@ pub fn raise_open_files_limit() -> io::Result<()> {
     system::raise_open_files_limit()
 }
 
-/// The machine's file system.
+/// The local file system.
 #[derive(Debug, Default, Clone, Copy)]
 pub struct RealFs;
 
 impl RealFs {
-    /// Returns the machine's file system as a shared one.
+    /// Returns the local file system as a [`SharedFs`].
     pub fn shared() -> SharedFs {
         super::windows::machine()
     }
 
-    /// Returns whether two existing paths are on the same volume, so that files can be linked from one to the other.
+    /// Returns whether two existing paths are on the same volume, which hard links require.
     pub fn is_same_volume(one: &Path, other: &Path) -> bool {
         let volume = |path: &Path| system::stat(path).map(|stat| stat.id.0).ok();
         volume(one).is_some_and(|one| volume(other) == Some(one))
@@ -116,7 +116,7 @@ impl FileSystem for RealFs {
     #[cfg(all(target_os = "linux", not(feature = "portable")))]
     fn reserve(&self, path: &Path, len: u64) {
         let path = path.to_owned();
-        // Without a thread, the file gets its space while it grows.
+        // If the thread cannot be spawned, the file's space is simply allocated as it grows.
         let supervisor = strandline_common::supervisor::Supervisor::default();
         let _ = supervisor.spawn_thread("reserve", move || system::reserve(&path, len));
     }
@@ -168,14 +168,15 @@ struct RealFileLock {
     file: fs::File,
     /// The process that took the lock.
     process: u32,
-    /// What is synced if the system has no `syncfs`.
+    /// The directory to sync on platforms without `syncfs`.
     #[cfg_attr(all(target_os = "linux", not(feature = "portable")), allow(dead_code))]
     dir: PathBuf,
 }
 
 impl Drop for RealFileLock {
     fn drop(&mut self) {
-        // Closing the file is not enough while a child shares its descriptor. The child must not unlock it.
+        // Unlock explicitly, because closing the file does not release a lock that a forked child shares. Only the
+        // locking process may unlock.
         if self.process == std::process::id() {
             system::unlock(&self.file);
         }
@@ -190,7 +191,8 @@ impl FileLock for RealFileLock {
 
     #[cfg(all(target_os = "linux", not(feature = "portable")))]
     fn sync_volume(&self) -> io::Result<()> {
-        // The kernel reports write errors since a file was opened. This file is open as long as the broker runs.
+        // `syncfs` reports write errors since the file was opened, and the lock file stays open for the broker's
+        // lifetime.
         Ok(in_place(|| rustix::fs::syncfs(&self.file))?)
     }
 
@@ -200,7 +202,7 @@ impl FileLock for RealFileLock {
     }
 }
 
-/// Syncs each file and folder in `dir`, for systems without `syncfs`. Files that were synced before cost little.
+/// Recursively syncs every file and directory in `dir`, on platforms without `syncfs`. Syncing a clean file is cheap.
 #[cfg_attr(all(target_os = "linux", not(feature = "portable")), allow(dead_code))]
 fn sync_all(dir: &Path) -> io::Result<()> {
     for entry in fs::read_dir(dir)? {
@@ -212,7 +214,7 @@ fn sync_all(dir: &Path) -> io::Result<()> {
             _ => Ok(()),
         };
         match synced {
-            // Retention may delete files meanwhile.
+            // Retention may delete files concurrently.
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
             synced => synced?,
         }
@@ -256,7 +258,7 @@ impl File for RealFile {
 
     #[cfg(all(target_os = "linux", not(feature = "portable")))]
     fn reserve(&self, len: u64) {
-        // Otherwise the file gets its space while it grows.
+        // On failure, the file's space is simply allocated as it grows.
         let _ = system::reserve_in(&self.file, len);
     }
 

@@ -1,8 +1,8 @@
-//! Limits how many pages of mapped segments count as this process's memory.
+//! Limits how much mapped segments add to the process's resident set size (RSS).
 //!
-//! A page that was read through a map stays mapped. Tools that show resident memory count it, although it is in the
-//! system's page cache. So this module keeps a queue of the ranges that readers are done with, and unmaps the oldest
-//! once there are many. The pages stay in the page cache, and the next reader maps them again.
+//! A page that was read through a memory map stays mapped, and counts toward RSS even though it belongs to the page
+//! cache. This module queues the ranges that readers have released, and unmaps the oldest ranges when their total
+//! exceeds a limit. The pages stay in the page cache, and the next reader faults them in again.
 #![cfg(unix)]
 
 use std::collections::VecDeque;
@@ -11,19 +11,19 @@ use std::sync::{Arc, Weak};
 use memmap2::{MmapRaw, UncheckedAdvice};
 use parking_lot::Mutex;
 
-/// How many bytes may stay mapped after readers are done.
+/// The maximum number of released bytes that stay mapped.
 const MAX_RESIDENT_BYTES: usize = 64 << 20;
-/// When there are more, ranges are unmapped until this many bytes are left.
+/// When [`MAX_RESIDENT_BYTES`] is exceeded, ranges are unmapped until this many bytes remain.
 const TARGET_RESIDENT_BYTES: usize = 32 << 20;
 /// The granularity of ranges: a multiple of every page size, and what Linux maps on one page fault.
 const BLOCK: usize = 64 << 10;
 
-/// The ranges of this process that readers are done with and that may still be mapped.
+/// The process-wide queue of released ranges that may still be mapped.
 static RANGES: Mutex<ResidentMmapRanges> = Mutex::new(ResidentMmapRanges { queue: VecDeque::new(), bytes: 0 });
 
 #[derive(Debug, Default)]
 struct ResidentMmapRanges {
-    /// The oldest first.
+    /// Ordered from oldest to newest.
     queue: VecDeque<ResidentMmapRange>,
     bytes: usize,
 }
@@ -36,7 +36,8 @@ struct ResidentMmapRange {
 }
 
 impl ResidentMmapRange {
-    /// Extends this range by one of the same map that it touches. Returns whether it did.
+    /// Merges `other` into this range if they overlap or are adjacent in the same map. Returns whether they were
+    /// merged.
     fn join(&mut self, other: &ResidentMmapRange) -> bool {
         let joins = Weak::ptr_eq(&self.map, &other.map) && other.start <= self.end && self.start <= other.end;
         if joins {
@@ -46,10 +47,10 @@ impl ResidentMmapRange {
     }
 }
 
-/// Records that a reader of `start..start + len` is done.
+/// Records that a reader has released `start..start + len`.
 pub(super) fn release_range(map: &Arc<MmapRaw>, start: usize, len: usize) {
-    // Only the blocks that the reader has passed count. Otherwise every small batch would cost a queue entry and a system
-    // call, and would unmap the page that the next fetch needs.
+    // Only count blocks that the reader has read to the end. Otherwise, every small batch would cost a queue entry and
+    // a system call, and would unmap the page that the next fetch needs.
     let end = (start + len) / BLOCK * BLOCK;
     let start = start / BLOCK * BLOCK;
     let len = end - start;
@@ -57,7 +58,7 @@ pub(super) fn release_range(map: &Arc<MmapRaw>, start: usize, len: usize) {
         return;
     }
 
-    // Not `lock`: a process that was forked while another thread held the lock would wait for ever.
+    // Use `try_lock`, because a process forked while another thread held the lock would deadlock.
     let Some(mut ranges) = RANGES.try_lock() else { return unmap(map, start, len) };
     ranges.add(ResidentMmapRange { map: Arc::downgrade(map), start, end: start + len });
     let due = ranges.take_due();
@@ -100,8 +101,9 @@ impl ResidentMmapRanges {
 
 #[allow(unsafe_code)]
 fn unmap(map: &MmapRaw, start: usize, len: usize) {
-    // SAFETY: the map is read-only and shared, of a file: pages that are dropped come back from the page cache with the
-    // same bytes, also for readers that still hold slices of them. `start + len` is in the map, since a slice was.
+    // SAFETY: this is a read-only, shared file mapping, so dropped pages are faulted back in from the page cache with
+    // the same contents, even for readers that still hold slices. The range is within the map, because it comes from a
+    // slice.
     let done = unsafe { map.unchecked_advise_range(UncheckedAdvice::DontNeed, start, len) };
     if let Err(error) = done {
         tracing::debug!(%error, "could not unmap pages of a segment");
@@ -116,7 +118,7 @@ mod tests {
     use super::super::map::ReadOnlyMmap;
     use super::*;
 
-    /// Returns the resident bytes of a file's map, as the system counts them.
+    /// Returns the resident size of a file's mapping, according to `/proc/self/smaps`.
     fn resident(path: &std::path::Path) -> usize {
         let maps = std::fs::read_to_string("/proc/self/smaps").unwrap();
         let mut lines = maps.lines().skip_while(|line| !line.ends_with(path.to_str().unwrap()));

@@ -18,12 +18,13 @@ use memmap2::MmapRaw;
 use parking_lot::RwLock;
 use strandline_common::blocking::in_place;
 
-/// The most bytes in one call, which bounds the cost of the page cache check. It covers a default partition fetch.
+/// The maximum number of bytes per call, which bounds the cost of the page cache check. It is enough for a
+/// default-sized partition fetch.
 const MAX_SEND_BYTES: usize = 1 << 20;
 const MIN_PAGE_BYTES: usize = 4 << 10;
-/// The kernel's readahead loads a shorter range together with its first page.
+/// Shorter ranges are not prefaulted, because kernel readahead loads them along with their first page.
 const MIN_FAULT_IN_BYTES: usize = 64 << 10;
-/// How long to wait for the lock of [`MAPS`]. In a forked child, a thread that no longer exists may hold it.
+/// How long to wait to lock [`MAPS`]. In a forked child, the lock may be held by a thread that no longer exists.
 const LOCK_TIMEOUT: Duration = Duration::from_millis(1);
 
 type WeakMappedFile = (Weak<MmapRaw>, Weak<File>);
@@ -45,7 +46,7 @@ pub(super) fn unregister(map: &MmapRaw) {
     }
 }
 
-/// Bytes of a mapped file, and their position in it.
+/// A slice of a mapped file, along with its position in the file.
 #[derive(Debug)]
 pub struct FileRegion<'a> {
     bytes: &'a [u8],
@@ -54,8 +55,8 @@ pub struct FileRegion<'a> {
 }
 
 impl<'a> FileRegion<'a> {
-    /// Returns the region that `bytes` map, or `None` if they must be written normally: they are not mapped, their file was
-    /// closed, or SIGPIPE, which `sendfile` cannot suppress, could end the process.
+    /// Returns the file region behind `bytes`. Returns `None` if the bytes need an ordinary write: they are not mapped,
+    /// their file was closed, or SIGPIPE (which `sendfile` cannot suppress) could kill the process.
     pub fn find(bytes: &'a [u8]) -> Option<FileRegion<'a>> {
         let address = bytes.as_ptr().addr();
         let maps = MAPS.try_read()?;
@@ -70,7 +71,8 @@ impl<'a> FileRegion<'a> {
         can_send.then_some(FileRegion { bytes, file, position: position as u64 })
     }
 
-    /// Sends a prefix of the region, and returns its length. While it reads from disk, another thread runs this one's tasks.
+    /// Sends a prefix of the region and returns its length. If this requires a disk read, the current thread's async
+    /// tasks move to another thread.
     pub fn send_to(&self, socket: BorrowedFd<'_>) -> io::Result<usize> {
         let len = self.bytes.len().min(MAX_SEND_BYTES);
         let mut position = self.position;
@@ -81,7 +83,8 @@ impl<'a> FileRegion<'a> {
     }
 }
 
-/// Reads any of these mapped bytes that are not in the page cache, while another thread runs this one's tasks.
+/// Faults in any of these mapped bytes that are not in the page cache. During the disk read, the current thread's async
+/// tasks move to another thread.
 pub(crate) fn fault_in(bytes: &[u8]) {
     if bytes.len() >= MIN_FAULT_IN_BYTES && !bytes.chunks(MAX_SEND_BYTES).all(is_cached) {
         in_place(|| std::hint::black_box(bytes.iter().step_by(MIN_PAGE_BYTES).fold(0, |sum, byte| sum ^ byte)));
@@ -104,7 +107,8 @@ fn is_cached(bytes: &[u8]) -> bool {
     result == 0 && flags.iter().all(|flag| flag & 1 == 1)
 }
 
-/// Rust and Python ignore SIGPIPE by default, but a program that embeds a broker may not.
+/// Returns whether SIGPIPE is ignored. Rust and Python ignore it by default, but an application that embeds a broker
+/// may not.
 #[allow(unsafe_code)]
 fn is_sigpipe_ignored() -> bool {
     // SAFETY: all zeros is a valid `sigaction`. Without a new action, the call only writes the current one to `action`.
@@ -134,7 +138,7 @@ mod tests {
         // SAFETY: the range exists in the file, which does not change.
         let slice = unsafe { map.slice(5_001, 4_000) }.unwrap();
 
-        // Both calls give up if another test holds the index's lock.
+        // Retry, because both calls give up if another test holds the index's lock.
         let region = (0..10_000).find_map(|_| {
             map.enable_sendfile(&file);
             FileRegion::find(&slice)

@@ -1,12 +1,12 @@
-//! A file system for tests that refuses whatever Windows or Wine refuses, and so shows on Linux what would fail there.
+//! A test file system that enforces the restrictions of Windows and Wine, so that violations show up on Linux.
 //!
-//! - An open file cannot be replaced, and a folder with an open file cannot be renamed or removed. A file is open if it
-//!   is open, mapped or locked by any of its names.
-//! - A deleted file keeps its name while it is open. The name cannot be opened, renamed or used for another file.
-//! - A rename cannot replace a folder.
+//! - An open file cannot be replaced, and a directory that contains an open file cannot be renamed or removed. A file
+//!   counts as open if it is opened, mapped or locked through any of its hard links.
+//! - A deleted file keeps its name while it is open. The name cannot be opened, renamed or reused.
+//! - A rename cannot replace a directory.
 //! - A map cannot be longer than its file, and a mapped file cannot shrink.
-//! - A file that is open for reading cannot be synced, and a locked file cannot be read.
-//! - Names that differ only in case are one name. Names of devices and names with a colon are refused.
+//! - A file opened read-only cannot be synced, and a locked file cannot be read.
+//! - Names are case-insensitive. Device names and names that contain a colon are rejected.
 
 use std::collections::BTreeMap;
 use std::io::{self, IoSlice};
@@ -21,7 +21,7 @@ use super::names::is_device;
 use super::windows::WindowsFs;
 use super::{DirEntry, File, FileLock, FileStat, FileSystem, MappedFile, OpenMode, SharedFs, VolumeSpace};
 
-/// A strict view of a disk in memory; see the module. Clones know the same open files.
+/// A wrapper that applies Windows restrictions to an in-memory disk. Clones share the set of open files.
 #[derive(Debug, Clone)]
 pub struct SimulatedWindowsFs {
     under: SharedFs,
@@ -42,9 +42,9 @@ enum FileAccessKind {
 struct SimulatedWindowsFsState {
     next_number: u64,
     uses: BTreeMap<u64, (FileId, FileAccessKind)>,
-    /// The names that are removed when their file is closed.
+    /// Pending deletions, which take effect when the file is closed.
     deleted: BTreeMap<PathBuf, FileId>,
-    /// How many more renames and removals are refused.
+    /// The number of upcoming renames and removals to reject, to simulate a virus scanner.
     scanned: usize,
 }
 
@@ -76,22 +76,23 @@ fn deny_if(is_denied: bool, path: &Path, reason: &str) -> io::Result<()> {
 }
 
 impl SimulatedWindowsFs {
-    /// Wraps a disk. It knows only the files that are opened through it, as after a restart of the machine.
+    /// Wraps a disk. Only files opened through the wrapper count as open, as after a reboot.
     pub fn new(under: SharedFs) -> SimulatedWindowsFs {
         SimulatedWindowsFs { under, state: Arc::default() }
     }
 
-    /// Returns a disk as a broker on Windows gets it: strict, and inside a [`WindowsFs`] that does not pause.
+    /// Wraps a disk as a broker on Windows sees it: with Windows restrictions, inside a [`WindowsFs`] that retries
+    /// without delay.
     pub fn as_on_windows(under: SharedFs) -> SharedFs {
         WindowsFs::over(Arc::new(SimulatedWindowsFs::new(under)), Duration::ZERO)
     }
 
-    /// Refuses the next `count` renames and removals, as while a virus scanner has the file open.
+    /// Rejects the next `count` renames and removals, as if a virus scanner had the file open.
     pub fn scan(&self, count: usize) {
         self.state.lock().scanned = count;
     }
 
-    /// Returns a path as it is spelt on the disk.
+    /// Resolves a path case-insensitively to its spelling on disk.
     fn resolve(&self, path: &Path) -> io::Result<PathBuf> {
         let (Some(parent), Some(name)) = (path.parent(), path.file_name().and_then(|name| name.to_str())) else {
             return Ok(path.to_owned());
@@ -112,7 +113,7 @@ impl SimulatedWindowsFs {
         Ok(self.under.stat(path)?.ok_or(io::ErrorKind::NotFound)?.id)
     }
 
-    /// Refuses if a file in the folder `dir`, at any depth, is open.
+    /// Fails if any file under `dir` is open.
     fn check_closed(&self, state: &SimulatedWindowsFsState, dir: &Path) -> io::Result<()> {
         self.under.list(dir).unwrap_or_default().into_iter().try_for_each(|entry| {
             let path = dir.join(entry.name);
@@ -232,7 +233,7 @@ impl Drop for FileAccessGuard {
         let mut state = self.fs.state.lock();
         state.uses.remove(&self.number);
         if !state.is_open(self.id) {
-            // Closing a file reports no error.
+            // Ignore errors, because closing a file cannot fail.
             state.deleted.extract_if(.., |_, id| *id == self.id).for_each(|(path, _)| {
                 let _ = self.fs.under.remove_file(&path);
             });

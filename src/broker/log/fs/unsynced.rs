@@ -1,6 +1,7 @@
 //! A wrapper that skips every fsync, for data directories that are deleted when their broker stops.
 //!
-//! Crash: the page cache outlives a killed broker, so a restart loses nothing. Nothing is promised after a power failure.
+//! Crash: the page cache outlives a killed broker, so a restart loses nothing. There are no guarantees after a power
+//! failure.
 
 use std::io::{self, IoSlice};
 use std::ops::Range;

@@ -1,10 +1,11 @@
 //! A wrapper that reports every failed read and write of a file system to a callback.
 //!
-//! The caller of a write handles the error for its own file. But a broken disk concerns the whole broker, wherever the
-//! error occurs: in a partition's log, the metadata log or a checkpoint. So this module detects it in one place. Errors
-//! that do not point to a broken disk are not reported, such as a missing file or too many open files.
+//! Callers handle the errors for their own files, but a failed disk affects the whole broker, whether the error occurs
+//! in a partition's log, the metadata log or a checkpoint. This module detects disk failures in one place. Errors that
+//! do not indicate a disk failure, such as a missing file or too many open files, are not reported.
 //!
-//! With a [`DiskSpace`], a lack of space is no failure, except in a sync: the room is notified, and decides who may use its reserve.
+//! With a [`DiskSpace`] tracker, running out of space is only reported as a failure during a sync. Otherwise, the
+//! tracker is notified and decides whether the write may use the reserve.
 
 use std::fmt;
 use std::io::{self, IoSlice};
@@ -35,7 +36,7 @@ impl ErrorReportingFs {
         Arc::new(ErrorReportingFs { under, on_failure: Arc::new(on_failure), room: None })
     }
 
-    /// As [`ErrorReportingFs::of`], and keeps the reserve of `disk_space`.
+    /// Like [`ErrorReportingFs::of`], but also enforces the reserve of `disk_space`.
     pub fn with_room(
         under: SharedFs,
         disk_space: Arc<DiskSpace>,
@@ -44,7 +45,7 @@ impl ErrorReportingFs {
         Arc::new(ErrorReportingFs { under, on_failure: Arc::new(on_failure), room: Some(disk_space) })
     }
 
-    /// Runs an operation that may need space for a name.
+    /// Runs an operation that may need space for a directory entry.
     fn grow<T>(&self, path: &Path, work: impl FnMut() -> io::Result<T>) -> io::Result<T> {
         grow(self.room.as_deref(), true, (&*self.on_failure, path), work)
     }
@@ -197,7 +198,7 @@ impl File for ErrorReportingFile {
     fn write_at(&self, position: u64, parts: &mut [IoSlice<'_>]) -> io::Result<()> {
         let (disk_space, watcher) = (self.room.as_deref(), (&*self.on_failure, &*self.path));
         if !self.is_bulk {
-            // A write changes the list of its parts, and this one may be repeated.
+            // Copy `parts`, because a write consumes the slices and may be retried.
             return grow(disk_space, true, watcher, || self.under.write_at(position, &mut parts.to_vec()));
         }
         disk_space.map_or(Ok(()), |disk_space| disk_space.admit(parts.iter().map(|part| part.len() as u64).sum()))?;

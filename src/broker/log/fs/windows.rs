@@ -1,16 +1,16 @@
-//! A wrapper that gives the file system of Windows the behaviour that [`FileSystem`] describes.
+//! A wrapper that provides the semantics of [`FileSystem`] on Windows.
 //!
-//! | Windows refuses | this wrapper |
+//! | Windows does not allow | workaround |
 //! |---|---|
-//! | to map more than a file has, or to shrink a mapped file | maps nothing: a slice is read from the file |
-//! | to replace an open file, to rename or remove its folder | closes the file first; its next use opens it again |
-//! | to free the name of a deleted file that is open | gives the file another name, until its last handle is dropped |
-//! | to sync a file that is open for reading | opens it for writing |
-//! | any change while another program, such as a virus scanner, has the file open | tries again for some seconds |
+//! | mapping past the end of a file, or shrinking a mapped file | read slices from the file instead of mapping it |
+//! | replacing an open file, or renaming or removing its directory | close the file first, and reopen it on next use |
+//! | reusing the name of a deleted file that is open | give the file a temporary name until its last handle is dropped |
+//! | syncing a file opened read-only | reopen it for writing |
+//! | changing a file that another process, such as a virus scanner, has open | retry for a few seconds |
 //!
-//! Crash: a file that must stay readable gets its other name, `.strandline-<random id>.deleted`, before the change. The
-//! change itself is the one that the caller asked for, so a replacement is still one atomic rename. A leftover name is
-//! removed when a log in its folder is opened, or a lock in its folder is taken.
+//! Crash: a file that must stay readable is linked to its temporary name, `.strandline-<random id>.deleted`, before the
+//! requested operation runs. The operation itself is unchanged, so a replacement is still one atomic rename. Leftover
+//! temporary names are removed when a log in that directory is opened, or a lock in it is acquired.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, IoSlice};
@@ -27,31 +27,32 @@ use super::{
     DirEntry, File, FileLock, FileStat, FileSystem, MappedFile, OpenMode, RealFs, SharedFs, VolumeSpace, copy_file,
 };
 
-/// The start and the end of the name of a deleted file that is still open.
+/// The prefix and suffix of the temporary name for a deleted file that is still open.
 const TEMP_NAME_AFFIXES: (&str, &str) = (".strandline-", ".deleted");
-/// How often a refused operation is tried again, and the pause before the first time. Each pause is twice as long as
-/// the one before, which makes five seconds in all.
+/// The maximum number of retries. The delay starts at [`FIRST_PAUSE`] and doubles each time, for a total of five
+/// seconds.
 const RETRIES: u32 = 10;
 const FIRST_PAUSE: Duration = Duration::from_millis(5);
 
-/// Returns the machine's file system. On Windows the whole process shares one wrapper, which knows all open files.
+/// Returns the local file system. On Windows, the whole process shares one wrapper, which tracks all open files.
 pub(super) fn machine() -> SharedFs {
     static WRAPPED: LazyLock<SharedFs> = LazyLock::new(|| WindowsFs::over(Arc::new(RealFs), FIRST_PAUSE));
     if cfg!(windows) { WRAPPED.clone() } else { Arc::new(RealFs) }
 }
 
-/// The wrapper; see the module. Clones know the same open files.
+/// A file system wrapper that works around Windows restrictions. Clones share the set of open files.
 #[derive(Debug, Clone)]
 pub struct WindowsFs {
     under: SharedFs,
     first_pause: Duration,
-    /// Locked while a file is opened or closed, or a name changes. Lock this before a [`ClosableFileHandle`], never after it.
+    /// Held while opening, closing, renaming or removing a file. Lock order: this lock first, then any
+    /// [`ClosableFileHandle`].
     state: Arc<Mutex<WindowsFsState>>,
 }
 
-/// The handle of a file; `None` while it is closed. Reads and writes hold the read lock.
+/// A file handle, or `None` while the file is closed. Reads and writes hold the read lock.
 type ClosableFileHandle = RwLock<Option<Arc<dyn File>>>;
-/// A lock; `None` after its folder was removed.
+/// A file lock, or `None` after its directory has been removed.
 type ReleasableFileLock = RwLock<Option<Box<dyn FileLock>>>;
 
 #[derive(Debug, Default)]
@@ -76,7 +77,7 @@ impl WindowsFsState {
         self.files.values().any(|file| file.path == path)
     }
 
-    /// Records that a file or a folder has another name.
+    /// Updates the paths of open files after a file or directory is renamed.
     fn moved(&mut self, from: &Path, to: &Path) {
         for file in self.files.values_mut() {
             if let Ok(rest) = file.path.strip_prefix(from) {
@@ -86,7 +87,8 @@ impl WindowsFsState {
     }
 }
 
-/// Returns a path that stays valid if the working directory changes. That of a disk in memory gets no drive letter.
+/// Returns a path that stays valid if the working directory changes. Paths on an in-memory disk start with `/` and get
+/// no drive letter.
 fn absolute(path: &Path) -> io::Result<PathBuf> {
     if path.starts_with("/") { Ok(path.to_owned()) } else { std::path::absolute(path) }
 }
@@ -95,7 +97,7 @@ fn is_temp_name(name: &str) -> bool {
     name.starts_with(TEMP_NAME_AFFIXES.0) && name.ends_with(TEMP_NAME_AFFIXES.1)
 }
 
-/// Returns a new name for a deleted file, in the folder that contains `path`.
+/// Returns a unique temporary name for a deleted file, in the directory that contains `path`.
 fn temp_name_beside(path: &Path) -> PathBuf {
     path.with_file_name(format!(
         "{}{:032x}{}",
@@ -110,18 +112,18 @@ fn is_in_use(error: &io::Error) -> bool {
     cfg!(windows) && matches!(error.raw_os_error(), Some(32 | 33 | 1224))
 }
 
-/// Returns whether a rename or a removal may have failed because another program has a file open.
+/// Returns whether a rename or removal may have failed because another process has a file open.
 fn may_be_in_use(error: &io::Error) -> bool {
     is_in_use(error) || matches!(error.kind(), io::ErrorKind::PermissionDenied | io::ErrorKind::DirectoryNotEmpty)
 }
 
 impl WindowsFs {
-    /// Wraps `under`. `first_pause` is the time before a refused operation is first tried again.
+    /// Wraps `under`. `first_pause` is the delay before the first retry.
     pub fn over(under: SharedFs, first_pause: Duration) -> SharedFs {
         Arc::new(WindowsFs { under, first_pause, state: Arc::default() })
     }
 
-    /// Runs `attempt` until it ends without an error that `is_transient`. Other files can be used during the pauses.
+    /// Runs `attempt`, retrying transient errors with exponential backoff. The state is unlocked between attempts.
     fn with_retries<T>(
         &self,
         is_transient: fn(&io::Error) -> bool,
@@ -137,7 +139,7 @@ impl WindowsFs {
         attempt(&mut self.state.lock())
     }
 
-    /// Closes the files at or below `path`, also if they were opened by another of their names.
+    /// Closes the files at or below `path`, including those opened through another hard link.
     fn close(&self, state: &WindowsFsState, path: &Path) -> io::Result<()> {
         let mut linked = BTreeSet::new();
         self.find_linked(path, &mut linked)?;
@@ -146,11 +148,11 @@ impl WindowsFs {
         Ok(())
     }
 
-    /// Adds the ids of the files at or below `path` that have several names.
+    /// Adds the ids of the files at or below `path` that have multiple hard links.
     fn find_linked(&self, path: &Path, linked: &mut BTreeSet<(u64, u64)>) -> io::Result<()> {
         match self.under.stat(path)? {
             Some(FileStat { is_linked: true, id, .. }) => _ = linked.insert(id),
-            // A file cannot be listed.
+            // Listing fails for a regular file, which then has no entries to visit.
             Some(_) if self.under.read_link(path)?.is_none() => {
                 for entry in self.under.list(path).unwrap_or_default() {
                     self.find_linked(&path.join(entry.name), linked)?;
@@ -161,13 +163,15 @@ impl WindowsFs {
         Ok(())
     }
 
-    /// Removes the name of a closed file. Those who still use the file find it beside `beside`.
+    /// Unlinks a file whose OS handles are closed. If the file is still in use, it gets a temporary name next to
+    /// `beside`.
     fn remove_name(&self, state: &mut WindowsFsState, path: &Path, beside: &Path) -> io::Result<()> {
         if !state.is_open(path) {
             return self.under.remove_file(path);
         }
         let kept = temp_name_beside(beside);
-        // A removal is safe when its own folder is synced, which is not certain of a rename into another folder.
+        // Prefer link and unlink. An unlink is durable once its directory is synced, which is not guaranteed for a
+        // cross-directory rename.
         match self.under.link(path, &kept) {
             Ok(()) => self.under.remove_file(path).inspect_err(|_| drop(self.under.remove_file(&kept)))?,
             Err(_) => self.under.rename(path, &kept)?,
@@ -176,7 +180,7 @@ impl WindowsFs {
         Ok(())
     }
 
-    /// Renames a closed file over another one that is still used.
+    /// Renames `from` over `to`, keeping the old `to` under a temporary name because it is still in use.
     fn replace(&self, state: &mut WindowsFsState, from: &Path, to: &Path, len: u64) -> io::Result<()> {
         let kept = temp_name_beside(to);
         let is_temp_name = self.under.link(to, &kept).or_else(|_| copy_file(self.under.as_ref(), to, &kept, len));
@@ -204,7 +208,7 @@ impl FileSystem for WindowsFs {
         let mut entries = self.under.list(dir)?;
         if entries.iter().any(|entry| is_temp_name(&entry.name)) {
             let (dir, state) = (absolute(dir)?, self.state.lock());
-            // One of them may have been removed since.
+            // List again under the lock, because a temporary name may have been removed since the first listing.
             entries = self.under.list(&dir)?;
             entries.retain(|entry| !(is_temp_name(&entry.name) && state.is_open(&dir.join(&entry.name))));
         }
@@ -212,7 +216,7 @@ impl FileSystem for WindowsFs {
     }
 
     fn stat(&self, path: &Path) -> io::Result<Option<FileStat>> {
-        // The file system opens the file for this, which would make a change fail.
+        // Hold the lock, because `stat` opens the file, which would make a concurrent rename or removal fail.
         let _state = self.state.lock();
         self.under.stat(path)
     }
@@ -281,7 +285,7 @@ impl FileSystem for WindowsFs {
         let lock = Arc::new(RwLock::new(Some(self.under.lock(&path)?)));
         let dir = path.parent().unwrap_or(&path);
         for entry in self.list(dir).unwrap_or_default().iter().filter(|entry| is_temp_name(&entry.name)) {
-            // A file that remains only takes space until the next start.
+            // On failure, the file only wastes space until the next startup.
             let _ = self.remove_file(&dir.join(&entry.name));
         }
         let locks = &mut self.state.lock().locks;
@@ -330,7 +334,7 @@ impl std::fmt::Debug for FileHandle {
 }
 
 impl FileHandle {
-    /// Runs `f` on the file, and opens it first if it was closed.
+    /// Runs `f` on the file, reopening the file first if it was closed.
     fn with<T>(&self, f: impl FnOnce(&dyn File) -> io::Result<T>) -> io::Result<T> {
         loop {
             if let Some(file) = &*self.slot.read() {
@@ -340,7 +344,7 @@ impl FileHandle {
         }
     }
 
-    /// Opens the file by its current path, unless it is open as required.
+    /// Reopens the file at its current path, unless it is already open in the required mode.
     fn reopen(&self, for_writing: bool) -> io::Result<()> {
         self.fs.with_retries(is_in_use, |state| {
             let file = state.files.get_mut(&self.number).ok_or(io::ErrorKind::NotFound)?;
@@ -348,7 +352,7 @@ impl FileHandle {
             if is_writable == file.is_writable && self.slot.read().is_some() {
                 return Ok(());
             }
-            // A file that another program has deleted must not be created again.
+            // Check that the file exists, so that a file deleted by another process is not recreated.
             file.id = self.fs.under.stat(&file.path)?.ok_or(io::ErrorKind::NotFound)?.id;
             let opened = self.fs.under.open(&file.path, if is_writable { OpenMode::Create } else { OpenMode::Read })?;
             (*self.slot.write(), file.is_writable) = (Some(opened), is_writable);
@@ -363,7 +367,7 @@ impl Drop for FileHandle {
         *self.slot.write() = None;
         let Some(WindowsOpenFile { path, .. }) = state.files.remove(&self.number) else { return };
         if path.file_name().and_then(|name| name.to_str()).is_some_and(is_temp_name) && !state.is_open(&path) {
-            // A file that remains only takes space until the next start.
+            // On failure, the file only wastes space until the next startup.
             let _ = self.fs.close(&state, &path).and_then(|()| self.fs.under.remove_file(&path));
         }
     }

@@ -1,14 +1,15 @@
-//! Lets the system write a growing file to the disk in small steps, and forget pages that are written.
+//! Incremental writeback and page cache eviction for append-only files.
 //!
-//! Linux begins by itself when a tenth of the memory waits to be written, and then writes all of it at once. Meanwhile
-//! appends wait: at 150 MB/s for up to 1.3 s, with small steps for 0.04 s. No cost in throughput was measured.
+//! Linux starts writeback when a tenth of memory is dirty, and then writes everything in one burst, which stalls
+//! appends. At 150 MB/s, stalls reach 1.3 s, compared with 0.04 s when writing back in small chunks. No throughput cost
+//! was measured.
 //!
-//! Rules
-//!   - The steps stay one step behind the appends. The system locks the pages that it is handing to the disk, for as long as the
-//!     disk is busy, and both the next append and the fetch of a follower need the last pages.
-//!   - The disk's own cache is flushed in small parts too. A virtual disk may cache gigabytes, and serves no other request while
-//!     a sync flushes them: a thread that needs one page of its program waits for a second.
-//!   - Recovery trusts none of this. Only a sync of the file moves the recovery point, and only that sync reports errors.
+//! Design notes:
+//! - Writeback stays one chunk behind the appends. The kernel locks pages under writeback for as long as the disk is
+//!   busy, and both the next append and follower fetches need the last pages.
+//! - The disk's write cache is also flushed incrementally. A virtual disk may cache gigabytes, and serves no other
+//!   requests while a sync flushes them, so a thread that faults on a code page can stall for a second.
+//! - Recovery relies on none of this. Only an fsync of the file advances the recovery point and reports errors.
 
 use std::collections::VecDeque;
 use std::fs;
@@ -22,23 +23,24 @@ use std::sync::mpsc::{SyncSender, sync_channel};
 use strandline_common::os::sync_dir;
 use strandline_common::supervisor::Supervisor;
 
-/// How much is written at a time.
+/// The size of a writeback chunk.
 const CHUNK_BYTES: u64 = 4 << 20;
-/// After how many bytes the cache of the disk is flushed.
+/// The number of bytes written between flushes of the disk's write cache.
 const DISK_FLUSH_INTERVAL_BYTES: u64 = 8 * CHUNK_BYTES;
-/// How many steps may wait for the disk. Later ones are left to the system.
+/// The capacity of the writeback queue. While it is full, the kernel writes data back on its own schedule.
 const QUEUE_CAPACITY: usize = 128;
-/// After how many further ranges a range is dropped again. On overlayfs only the first attempt makes the system write it.
+/// Eviction of a range is repeated after this many later ranges. On overlayfs, the first attempt only starts writeback.
 const EVICTION_RETRY_AGES: [usize; 2] = [2, 16];
 
 static CHUNKS_WRITTEN: AtomicU64 = AtomicU64::new(0);
 
-/// Returns how many steps the disks of this process have taken. A disk that hangs takes a few, and then holds up all.
+/// Returns the number of chunks that this process has submitted to its disks. A stalled disk accepts a few chunks, and
+/// then blocks the shared queue.
 pub(super) fn steps_taken() -> u64 {
     CHUNKS_WRITTEN.load(Ordering::Relaxed)
 }
 
-/// How far a file was handed to the disk.
+/// Tracks how much of a file has been submitted for writeback.
 #[derive(Debug)]
 pub(super) struct FileWritebackState {
     submitted_bytes: AtomicU64,
@@ -56,9 +58,9 @@ impl FileWritebackState {
         FileWritebackState { submitted_bytes: AtomicU64::new(0), path: path.to_owned() }
     }
 
-    /// Starts to write what was appended, if it is enough for a step. Does not wait for the disk.
+    /// Schedules writeback of appended data once a full chunk is due. Does not block.
     pub(super) fn appended(&self, file: &Arc<fs::File>, end: u64) {
-        // Elsewhere a step would only keep the file open.
+        // Other platforms have no incremental writeback, so queuing a chunk would only keep the file open.
         if cfg!(target_os = "linux")
             && let Some(chunk) = self.next(end)
         {
@@ -66,7 +68,7 @@ impl FileWritebackState {
         }
     }
 
-    /// Queues a step. If the queue is full, the next append retries it.
+    /// Queues a chunk for writeback. If the queue is full, the next append retries.
     fn submit(&self, file: &Arc<fs::File>, chunk: Range<u64>, queue: Option<&SyncSender<WritebackTask>>) {
         let start = chunk.start;
         let write = WritebackTask::Write(file.clone(), self.path.clone(), chunk);
@@ -75,7 +77,7 @@ impl FileWritebackState {
         }
     }
 
-    /// Returns the next step of a file that ends at `end`.
+    /// Returns the next range to write back, if any, for a file of length `end`.
     fn next(&self, end: u64) -> Option<Range<u64>> {
         let start = self.submitted_bytes.load(Ordering::Relaxed);
         let end = (end / CHUNK_BYTES * CHUNK_BYTES).saturating_sub(CHUNK_BYTES);
@@ -86,7 +88,7 @@ impl FileWritebackState {
     }
 }
 
-/// Drops the cached pages of a range after the steps that wait already. If too many wait, the pages stay.
+/// Queues the eviction of a range from the page cache, behind any pending writeback. Does nothing if the queue is full.
 pub(super) fn drop_pages(path: PathBuf, bytes: Range<u64>) {
     if cfg!(target_os = "linux")
         && let Some(queue) = queue()
@@ -95,13 +97,13 @@ pub(super) fn drop_pages(path: PathBuf, bytes: Range<u64>) {
     }
 }
 
-/// Returns the queue of the thread that waits for the disk; `None` if the thread cannot be started.
+/// Returns the writeback thread's queue, or `None` if the thread cannot be started.
 fn queue() -> Option<&'static SyncSender<WritebackTask>> {
     static QUEUE: OnceLock<Option<SyncSender<WritebackTask>>> = OnceLock::new();
     let start = || {
         let (sender, tasks) = sync_channel::<WritebackTask>(QUEUE_CAPACITY);
         let run = move || {
-            // The latest ranges that were dropped, the newest first.
+            // The most recently evicted ranges, newest first.
             let mut dropped = VecDeque::new();
             let mut unflushed = 0;
             for task in tasks {
@@ -124,15 +126,17 @@ fn queue() -> Option<&'static SyncSender<WritebackTask>> {
                 }
             }
         };
-        // The thread serves the whole process, and the kernel takes over its work, so a panic stops no broker.
+        // This thread is shared by the whole process, and the kernel takes over if it dies, so a panic must not stop
+        // any broker.
         Supervisor::default().spawn_thread("writeback", run).ok().map(|_| sender)
     };
     QUEUE.get_or_init(start).as_ref()
 }
 
-/// Flushes the cache of a file's disk by syncing its folder. A sync of the file would take the disk's errors away from the next one.
+/// Flushes the disk's write cache by syncing the file's directory. Syncing the file itself would consume I/O errors
+/// that the next real fsync must report.
 fn flush_disk_cache(path: &Path) {
-    // The folder may be renamed or deleted. Then the next flush has more to write.
+    // This fails if the directory was renamed or deleted, which only leaves more data for the next flush.
     let _ = path.parent().map(sync_dir);
 }
 
@@ -143,14 +147,16 @@ fn start_writeback(file: &fs::File, chunk: &Range<u64>) {
     let (Ok(start), Ok(len)) = (i64::try_from(chunk.start), i64::try_from(chunk.end - chunk.start)) else { return };
     // SAFETY: the file is open during the call, which uses no memory of this process.
     let result = unsafe { libc::sync_file_range(file.as_raw_fd(), start, len, libc::SYNC_FILE_RANGE_WRITE) };
-    // A file system without this call writes the pages later. Errors of the disk are reported when the file is synced.
+    // If the file system does not support this call, the kernel writes the pages later. The next fsync reports any disk
+    // errors.
     let _ = result;
 }
 
-/// Does not wait for pages that are still being written: that wait would take the disk's errors away from the next sync.
+/// Evicts a range from the page cache. Does not wait for pages under writeback, because waiting would consume I/O
+/// errors that the next fsync must report.
 #[cfg(all(target_os = "linux", not(feature = "portable")))]
 fn drop_cached_pages(path: &Path, bytes: &Range<u64>) {
-    // The segment may be deleted, and then its pages are free already.
+    // If the segment has been deleted, its pages are already free.
     if let (Ok(file), len @ Some(_)) = (fs::File::open(path), std::num::NonZeroU64::new(bytes.end - bytes.start)) {
         let _ = rustix::fs::fadvise(&file, bytes.start, len, rustix::fs::Advice::DontNeed);
     }
@@ -159,7 +165,7 @@ fn drop_cached_pages(path: &Path, bytes: &Range<u64>) {
 #[cfg(any(not(target_os = "linux"), feature = "portable"))]
 fn drop_cached_pages(_path: &Path, _bytes: &Range<u64>) {}
 
-/// Other systems have no such call.
+/// Does nothing, because `sync_file_range` is specific to Linux.
 #[cfg(any(not(target_os = "linux"), feature = "portable"))]
 fn start_writeback(_file: &fs::File, _step: &Range<u64>) {}
 
@@ -202,7 +208,7 @@ mod tests {
             chunks.extend(chunk);
         }
         assert_eq!(chunks, [0..CHUNK_BYTES, CHUNK_BYTES..2 * CHUNK_BYTES]);
-        // After a truncation, the file must grow beyond what was written.
+        // After a truncation, writeback resumes only once the file grows past the range already submitted.
         assert_eq!(writeback.next(5), None);
     }
 }

@@ -1,9 +1,10 @@
-//! Shortly after a leader change, a batch that skips sequence numbers gets a retriable error before Kafka's rules apply.
+//! Makes sequence gaps retriable for a short period after a leader change, before Kafka's usual rules apply.
 //!
-//! librdkafka has one thread per broker. The new leader's thread can send a later batch before the old leader's thread
-//! has requeued the earlier ones. Under Kafka's rules, a known producer gets OUT_OF_ORDER_SEQUENCE_NUMBER, bumps its epoch
-//! and duplicates its stored but unacknowledged batches. An unknown producer's batch is accepted, which loses the overtaken
-//! ones. On a retriable error, librdkafka instead resends the batches in order under the same epoch.
+//! librdkafka has one thread per broker, and the new leader's thread can send a later batch before the old leader's
+//! thread has requeued the earlier batches. Under Kafka's rules, a known producer then gets
+//! OUT_OF_ORDER_SEQUENCE_NUMBER, bumps its epoch and duplicates its stored but unacknowledged batches. For an unknown
+//! producer, the later batch is accepted and the earlier batches are lost. On a retriable error, librdkafka instead
+//! resends the batches in order under the same epoch.
 
 use std::collections::BTreeMap;
 
@@ -12,10 +13,10 @@ use strandline_common::ids::{ProducerId, Timestamp};
 /// How long gaps are retriable. librdkafka waits a minute for a hung leader (`socket.timeout.ms`) before it requeues, and may
 /// then need more time to find the new leader.
 const WINDOW_MS: i64 = 120_000;
-/// How many gaps are retriable between two appends of a producer. If the gap is permanent, as after an unclean election or
-/// the expiry of its state, a producer with `retries=3` has one retry left.
+/// The maximum number of retriable gaps between two appends by a producer. If the gap is permanent, as after an unclean
+/// election or producer state expiration, a producer with `retries=3` still has one retry left.
 const MAX_RETRIES: u8 = 2;
-/// How many producers can await a retry. Kafka's rules apply to any others.
+/// The maximum number of producers whose retries are tracked. Kafka's usual rules apply to any others.
 const MAX_PRODUCERS: usize = 1024;
 
 /// The period after a leader change in which sequence gaps are retriable. The default window is closed.
@@ -24,12 +25,13 @@ pub(crate) struct GapRetryWindow {
     /// The time of the leader change.
     start: Timestamp,
     duration_ms: u64,
-    /// How often each producer was asked to retry since its last append.
+    /// The number of retriable errors returned to each producer since its last append.
     retries: BTreeMap<ProducerId, u8>,
 }
 
 impl GapRetryWindow {
-    /// Opens a window. It closes before a producer that writes to the new leader can expire.
+    /// Opens a window. Its duration is capped so that it closes before a producer that writes to the new leader can
+    /// expire.
     pub(crate) fn open(start: Timestamp, producer_expiration_ms: i64) -> GapRetryWindow {
         let duration_ms = WINDOW_MS.min(producer_expiration_ms).unsigned_abs();
         GapRetryWindow { start, duration_ms, retries: BTreeMap::new() }

@@ -1,8 +1,9 @@
 //! The batches that a producer may have had in flight when the partition's leader changed.
 //!
-//! The Java producer limits its requests per connection, not per partition. While five batches wait for a silent leader,
-//! it sends any number of newer ones to the next leader, and retries the five only afterwards (KAFKA-9199). So the batches
-//! that precede a producer's first append in a leader epoch are retained when they leave the deduplication window.
+//! The Java producer limits in-flight requests per connection, not per partition. While five batches are pending on an
+//! unresponsive leader, it can send any number of newer batches to the next leader, and only then retries the five
+//! (KAFKA-9199). The batches that precede a producer's first append in a leader epoch are therefore retained after they
+//! leave the deduplication window.
 
 use std::collections::VecDeque;
 
@@ -10,16 +11,18 @@ use strandline_common::ids::{LeaderEpoch, Offset};
 
 use super::{BATCHES, BatchMetadata, ProducerBatch};
 
-/// Room for eight leader changes.
+/// The maximum number of retained batches, which covers eight leader changes.
 pub(super) const CAPACITY: usize = 8 * BATCHES;
-/// Sequences wrap, so a batch must be forgotten long before a new one can have its sequence.
+/// Sequence numbers wrap around, so a batch is dropped at this distance, long before a new batch can reuse its
+/// sequence.
 const MAX_SEQUENCE_DISTANCE: i32 = 1 << 30;
 
 /// One producer's batches from before leader changes that have left the deduplication window.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct PreFailoverProducerBatches {
     batches: VecDeque<BatchMetadata>,
-    /// The leader epoch of the producer's last batch. It is not stored, so a restore counts as a leader change.
+    /// The leader epoch of the producer's last batch. It is not persisted, so restoring the state counts as a leader
+    /// change.
     leader_epoch: Option<LeaderEpoch>,
     /// The producer's first offset in that leader epoch.
     epoch_start: Offset,

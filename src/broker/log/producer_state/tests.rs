@@ -1,4 +1,4 @@
-//! The verdicts on batches: sequences, epochs, duplicates and expiration.
+//! Tests of producer state validation: sequences, epochs, duplicates and expiration.
 
 use super::*;
 

@@ -63,7 +63,7 @@ impl IndexBuilder {
 }
 
 impl Segment {
-    /// Updates the indexes with a batch. `needs_entry` says whether it gets an entry.
+    /// Tracks a batch's timestamp and, if `needs_entry` is set, adds index entries for the batch.
     pub(crate) fn index_batch(&self, batch: &BatchInfo, needs_entry: bool) {
         let mut max = self.max_timestamp.lock();
         if max.is_none_or(|max| batch.max_timestamp > max.timestamp) {
@@ -87,7 +87,7 @@ impl Segment {
         }
     }
 
-    /// Adds the entry of the largest timestamp so far to the time index.
+    /// Adds the maximum timestamp so far to the time index.
     pub(crate) fn index_max_timestamp(&self) -> io::Result<()> {
         if let Some(max) = self.max_timestamp()? {
             self.push_time_entry(max);
@@ -121,7 +121,7 @@ impl Segment {
         })
     }
 
-    /// Returns a position at or before `position` where a batch begins, according to the index alone.
+    /// Returns the last indexed batch position at or before `position`, or 0 if there is none.
     pub(crate) fn floor_position(&self, position: u32) -> io::Result<u32> {
         Ok(self.last_offset_entry(|entry| entry.position <= position)?.map_or(0, |entry| entry.position))
     }
@@ -161,12 +161,13 @@ impl Segment {
         Ok(entry.map(|entry| time_index::decode(base, &entry)))
     }
 
-    /// Returns whether the last entry of a time index is credible. Retention deletes the segment by that timestamp.
+    /// Returns whether the last time index entry plausibly holds the segment's maximum timestamp, which retention
+    /// relies on.
     fn is_max_timestamp(&self, entry: TimeIndexEntry) -> bool {
         if let Some(digest) = self.summary().digest {
             return digest.max_timestamp == entry.timestamp;
         }
-        // An object store checksums the index, and reading the batches would download them.
+        // Trust the index in an object store, which checksums it, because reading the batches would download them.
         if self.file_cache.fs().remote().is_some() {
             return true;
         }
@@ -193,7 +194,8 @@ impl Segment {
         Ok(indexes.finish())
     }
 
-    /// Replaces both indexes after a diagnosis. Batches that were appended meanwhile lose only their index entries.
+    /// Replaces both indexes after [`Segment::diagnose`]. Batches appended during the scan lose their index entries,
+    /// but stay readable.
     pub(super) fn repair_indexes(&self, indexes: IndexBuilder) {
         let (offset_index, time_index) = indexes.finish();
         let last = TimeIndex::new(self.base_offset, &time_index).last();
@@ -204,7 +206,7 @@ impl Segment {
         *max = max.iter().copied().chain(last).max_by_key(|entry| entry.timestamp);
     }
 
-    /// Rebuilds both indexes after the file's content was found to differ from them.
+    /// Rebuilds both indexes from the segment's batches.
     pub(crate) fn rebuild_indexes(&self) -> io::Result<()> {
         let (offset_index, time_index) = self.build_indexes()?;
         self.set_indexes(offset_index, time_index);
@@ -251,7 +253,7 @@ impl Segment {
         Ok(true)
     }
 
-    /// Indexes the batches from `position` on, after [`Segment::restore_indexes`].
+    /// Indexes the batches starting at `position`. Call this after [`Segment::restore_indexes`].
     pub(crate) fn extend_indexes(&self, position: u32) -> io::Result<()> {
         let mut last_indexed = self.floor_position(position)?;
         self.walk(position, |batch| {

@@ -1,8 +1,8 @@
-//! Tracks what a segment must contain, and which of its parts are damaged.
+//! Tracks a segment's expected contents and its damaged ranges.
 //!
-//! One rule handles every inconsistency. The segment is scanned in full ([`Segment::diagnose`]), its damaged ranges are
-//! recorded, and its indexes are rebuilt from the valid batches. The failed operation then runs again. It succeeds if only
-//! an index was wrong, and otherwise fails with the exact range.
+//! Every inconsistency is handled the same way: the whole segment is scanned ([`Segment::diagnose`]), its damaged
+//! ranges are recorded, and its indexes are rebuilt from the valid batches. The failed operation is then retried. It
+//! succeeds if only an index was wrong, and otherwise fails with the exact damaged range.
 
 use std::io;
 use std::ops::Range;
@@ -30,9 +30,10 @@ pub(super) struct SegmentIntegrity {
     /// Held during a diagnosis, so that concurrent readers share one scan.
     diagnosis_lock: DiskMutex<()>,
     diagnoses: AtomicU64,
-    /// Whether the log is removing or replacing the file, so that its name proves nothing.
+    /// Whether the log is removing or replacing the file, in which case its path may refer to a different file or to
+    /// none.
     is_detached: AtomicBool,
-    /// Whether no open log owns the file, so that others may delete it.
+    /// Whether no open log owns the file, in which case it may legitimately be deleted.
     is_unowned: AtomicBool,
 }
 
@@ -41,7 +42,7 @@ pub(super) struct SegmentIntegrityState {
     pub(super) summary: ExpectedSegmentContents,
     pub(super) damage: Vec<CorruptSegmentRange>,
     pub(super) trusted: VerifiedSegmentRanges,
-    /// Whether the offsets have gaps, and have not been compared with their hash since startup.
+    /// Whether the segment has offset gaps and its offsets have not been checked against the digest since startup.
     pub(super) needs_hash_check: bool,
 }
 
@@ -81,12 +82,12 @@ impl SegmentIntegrity {
 }
 
 impl Segment {
-    /// Returns what the segment must contain.
+    /// Returns the segment's expected contents.
     pub(crate) fn summary(&self) -> ExpectedSegmentContents {
         self.integrity.state.lock().summary.clone()
     }
 
-    /// Sets what the segment must contain. `is_verified` says whether the summary was just computed from the file.
+    /// Sets the segment's expected contents. `is_verified` indicates that the summary was just computed from the file.
     pub(crate) fn set_summary(&self, summary: ExpectedSegmentContents, is_verified: bool) {
         let mut state = self.integrity.state.lock();
         state.needs_hash_check = !is_verified && summary.digest.as_ref().is_some_and(|digest| digest.has_gaps);
@@ -127,12 +128,12 @@ impl Segment {
         self.integrity.state.lock().damage.iter().any(|damage| damage.is_missing)
     }
 
-    /// Stops diagnoses. Call it before the file is removed or replaced.
+    /// Disables diagnosis. Call this before the file is removed or replaced.
     pub(crate) fn detach(&self) {
         self.integrity.is_detached.store(true, Ordering::SeqCst);
     }
 
-    /// Records that a read must not report a missing file as damage, because no open log owns it.
+    /// Marks the segment as not owned by an open log, so that reads do not report a missing file as damage.
     pub(crate) fn disown(&self) {
         self.integrity.is_unowned.store(true, Ordering::Release);
     }
@@ -142,7 +143,7 @@ impl Segment {
         !self.integrity.is_detached.load(Ordering::SeqCst) && !self.integrity.is_unowned.load(Ordering::Acquire)
     }
 
-    /// Runs `operation`. If it finds an inconsistency, diagnoses the segment and runs it again.
+    /// Runs `operation`. If the operation hits an inconsistency, diagnoses the segment and retries once.
     pub(crate) fn checked<T>(&self, mut operation: impl FnMut() -> io::Result<T>) -> io::Result<T> {
         let diagnoses = self.integrity.diagnoses.load(Ordering::Acquire);
         match operation() {
@@ -164,9 +165,9 @@ impl Segment {
         }
     }
 
-    /// Starts a scan of the file that has the segment's name, so that a deleted file is noticed although it is still open.
+    /// Starts a scan. Opens the file by path, so that a deletion is detected even if the old handle is still open.
     pub(crate) fn scanner(&self) -> io::Result<SegmentScanner> {
-        // The summary comes first, because the file may be created or grow meanwhile.
+        // Take the summary before opening the file, which may be created or extended concurrently.
         let summary = self.summary();
         let path = self.path();
         let file = self.file_cache.fs().open(&path, OpenMode::Read);
@@ -175,7 +176,7 @@ impl Segment {
 
     /// Evicts scanned bytes from the page cache, so that a scrub does not displace what readers need.
     pub(crate) fn drop_cached_pages(&self, bytes: Range<u64>) {
-        // The kernel keeps a page that is only partly inside the range.
+        // Round down, because the kernel does not evict a page that is only partly inside the range.
         let start = bytes.start - bytes.start % MAX_PAGE_BYTES;
         self.file_cache.fs().drop_pages(self.path(), start..bytes.end);
     }
@@ -211,7 +212,7 @@ impl Segment {
             self.file_cache.integrity().record_damage();
         }
         self.repair_indexes(indexes);
-        // The map may show a file that has since been replaced or shortened.
+        // Drop the map, which may refer to a file that has since been replaced or truncated.
         self.log.close();
 
         let mut state = self.integrity.state.lock();

@@ -1,7 +1,8 @@
 //! Verified reads of one segment.
 //!
-//! A read starts at an index entry and checks every header from there on, so a wrong entry and a wrong header both show.
-//! It returns the valid batches before the first bad one. The next read then begins at that batch, and fails.
+//! A read starts at an index entry and checks every batch header from there, which detects both corrupt index entries
+//! and corrupt headers. It returns the valid batches before the first invalid batch. The next read then starts at that
+//! batch and fails.
 
 use std::io;
 use std::ops::Range;
@@ -14,14 +15,14 @@ use super::{BatchInfo, Segment};
 use crate::damage::CorruptSegmentRange;
 use crate::digest::{ExpectedSegmentContents, peek_base_offset};
 
-/// How many bytes [`Segment::visit`] reads first, and at most.
+/// The initial and maximum read sizes of [`Segment::visit`].
 const VISIT_BYTES: Range<usize> = 16 << 10..1 << 20;
 
 /// The parameters of a read.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct SegmentReadParams {
     pub(crate) offset: Offset,
-    /// Batches that reach this offset are omitted.
+    /// Batches with offsets at or above this bound are omitted.
     pub(crate) upper_bound: Offset,
     pub(crate) max_bytes: usize,
     /// Whether to return the first batch even if it exceeds `max_bytes`.
@@ -29,7 +30,7 @@ pub(crate) struct SegmentReadParams {
     pub(crate) check_crcs: bool,
 }
 
-/// A part of a segment between its known damage.
+/// A range of a segment that contains no known damage.
 struct IntactSegmentRange {
     bytes: Range<u64>,
     first_offset: Offset,
@@ -42,7 +43,7 @@ impl Segment {
     }
 
     fn try_read(&self, params: SegmentReadParams) -> io::Result<Option<(Bytes, bool)>> {
-        // The size comes first, so that the summary covers every byte below it.
+        // Load the size before the summary, so that the summary covers every byte up to that size.
         let size = self.size();
         let mut state = self.integrity.state.lock().clone();
         if state.needs_hash_check && params.check_crcs {
@@ -53,7 +54,8 @@ impl Segment {
         let intact = self.intact_range(&state.damage, params.offset, size)?;
         let mut first = self.locate(&state.summary, &intact, params.offset, false)?;
         if first.is_none_or(|first| first.base_offset > params.offset) {
-            // A damaged last offset in a skipped batch would look like a gap.
+            // A corrupt last offset in a skipped batch would look like a gap, so search again and check the skipped
+            // batches' CRCs.
             first = self.locate(&state.summary, &intact, params.offset, true)?;
         }
         let Some(first) = first else { return Ok(None) };
@@ -74,7 +76,8 @@ impl Segment {
 
         let mut len = 0;
         let mut next_offset = first.base_offset;
-        // The first run of batches whose CRCs were checked. Recording a skipped batch would prolong its trust.
+        // The first contiguous run of batches whose CRCs this read checked. Including a batch whose check was skipped
+        // would wrongly extend its trust period.
         let mut verified: Option<Range<u64>> = None;
         let mut is_bounded = false;
 
@@ -123,7 +126,7 @@ impl Segment {
         })
     }
 
-    /// Returns the intact range around `offset`, or the damage that contains it.
+    /// Returns the intact range that contains `offset`. Fails with the damaged range if `offset` is damaged.
     fn intact_range(
         &self,
         damage: &[CorruptSegmentRange],
@@ -163,7 +166,8 @@ impl Segment {
             let info = BatchInfo::new(batch, position);
             if let Some(entry) = entry.filter(|entry| entry.position == position) {
                 next_offset = info.base_offset;
-                // When Kafka appends several batches at once, their entry has the last offset of the last one.
+                // When Kafka appends several batches together, it writes one index entry with the last offset of the
+                // final batch.
                 if entry.offset < info.last_offset || summary.digest.is_some() && entry.offset != info.last_offset {
                     result = Err(self.corruption_error(position, "the batch does not match its index entry"));
                     return false;
@@ -206,7 +210,7 @@ impl Segment {
         Ok(())
     }
 
-    /// As [`Segment::visit`], but skips damaged ranges.
+    /// Like [`Segment::visit`], but skips damaged ranges.
     pub(crate) fn visit_intact(&self, mut offset: Offset, mut visit: impl FnMut(&Batch<'_>) -> bool) -> io::Result<()> {
         loop {
             let Err(error) = self.visit(offset, &mut visit) else { return Ok(()) };

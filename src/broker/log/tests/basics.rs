@@ -1,4 +1,4 @@
-//! Open, append, read, roll and reopen, on the machine's file system.
+//! Tests of opening, appending to, reading, rolling and reopening a log.
 
 use std::sync::Arc;
 

@@ -18,7 +18,7 @@ fn append_transaction(log: &mut Log, number: i64) {
     builder.append(NOW + number * 37 % 101, None, Some(&[b'x'; 100]), std::iter::empty());
     log.append_as_leader(builder.build().unwrap(), (number / 10) as i32, NOW).unwrap();
 
-    // The previous transaction ends, so that one is open at every checkpoint.
+    // End the previous transaction instead of this one, so that a transaction is open at every checkpoint.
     if number > 0 {
         let marker = EndTxnMarker { committed: number % 3 != 0, coordinator_epoch: 0 };
         log.append(marker.build(NOW, number - 1, 1).unwrap(), (number / 10) as i32, AppendOrigin::Coordinator, NOW)

@@ -1,4 +1,4 @@
-//! After compaction, and after a crash during it, the log has exactly the last record of each key.
+//! Tests that compaction preserves the latest record for each key, even across crashes.
 
 use std::collections::BTreeMap;
 use std::io::ErrorKind;
@@ -9,7 +9,7 @@ use strandline_record::Codec;
 use super::*;
 use crate::fs::memory::{MemoryFs, MemoryFsFault, choices};
 
-/// Enough for all keys of these tests.
+/// A key map size that fits all the keys in these tests.
 const MAX_MAP_BYTES: usize = 1 << 20;
 
 type Keyed = BTreeMap<String, (Offset, String)>;
@@ -18,7 +18,7 @@ fn config() -> LogConfig {
     LogConfig { compact: true, delete: false, min_cleanable_dirty_ratio: 0.01, delete_retention_ms: 1000, ..small() }
 }
 
-/// A batch of keys with values; an empty value is a tombstone.
+/// Builds a batch from key-value pairs. An empty value becomes a tombstone.
 fn keyed(pairs: &[(&str, &str)], compression: Compression) -> Bytes {
     let mut builder = BatchBuilder::new(BatchOptions { compression, ..BatchOptions::default() });
     for (key, value) in pairs {
@@ -117,12 +117,12 @@ fn log_compacted_to_empty_keeps_its_end_offset() {
     let fs = MemoryFs::new();
     let shared: SharedFs = Arc::new(fs.clone());
     let (mut log, _) = open(&shared, config());
-    // Like a record from before the topic was compacted: a record without a key is removed.
+    // Compaction removes records without a key, such as those written before compaction was enabled.
     let mut keyless = BatchBuilder::new(BatchOptions::default());
     keyless.append(NOW, None, Some(b"no key"), std::iter::empty());
     log.append_as_follower(keyless.build().unwrap(), NOW).unwrap();
     log.flush(NOW).unwrap();
-    // The next segment is created, but every write to it fails.
+    // Let the log roll, but make the append to the new segment fail.
     let big = keyed(&[("big", &"v".repeat(4000))], Compression::NONE);
     for operations in 0..20 {
         if log.segment_count() == 2 {
@@ -139,7 +139,7 @@ fn log_compacted_to_empty_keeps_its_end_offset() {
     assert_eq!(open(&shared, config()).0.log_end_offset(), 1);
 }
 
-/// Returns a log that is built from the batches of another one, as on a new replica.
+/// Replicates a log's batches into a new log, as a new follower would.
 fn copy_of(log: &Log) -> Log {
     let fs: SharedFs = Arc::new(MemoryFs::new());
     let (mut copy, _) = open(&fs, config());
@@ -165,7 +165,7 @@ fn replica_built_from_a_compacted_log_has_the_producer_state() {
     for sequence in 0..5 {
         log.append_as_leader(batch(7, sequence, "key"), 0, NOW).unwrap();
     }
-    // Another producer replaces the only record of the first one.
+    // A second producer supersedes the first producer's only remaining record.
     log.append_as_leader(batch(8, 0, "key"), 0, NOW).unwrap();
     log.roll(NOW).unwrap();
     compact_and_delete(&mut log, NOW);
@@ -174,7 +174,7 @@ fn replica_built_from_a_compacted_log_has_the_producer_state() {
     let mut copy = copy_of(&log);
     assert_eq!(copy.producers().get(7).unwrap().last_sequence(), 4);
     assert!(copy.append_as_leader(batch(7, 4, "key"), 0, NOW).unwrap().duplicate);
-    // A producer that writes no more costs nothing.
+    // Once the producer has expired, its empty batch is removed too.
     log.expire_producers(i64::MAX);
     log.append_as_leader(batch(8, 1, "other"), 0, NOW).unwrap();
     log.roll(NOW).unwrap();
@@ -261,7 +261,7 @@ fn recovery_accepts_gaps_from_earlier_compaction() {
     let (before, _) = latest(&log);
     let cleaned_to = log.cleaned_to();
     drop(log);
-    // The topic is no longer compacted, and no recovery point was saved.
+    // Compaction has been disabled for the topic, and no recovery point was saved.
     let options = LogOptions { cleaned_to, ..options(&fs, "/flights-0", small()) };
     let (log, report) = Log::open(options).unwrap();
     assert_eq!((report.truncated_at, latest(&log).0), (None, before));

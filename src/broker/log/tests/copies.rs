@@ -1,4 +1,4 @@
-//! What copies of a log need: closing a segment without a wait, shared segments, and the end of the log at a moment.
+//! Tests of the operations behind log copies: non-blocking rolls, shared segments and point-in-time truncation.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -14,7 +14,7 @@ use crate::{AppendOrigin, copy_log, shared_offsets};
 
 const PRODUCER: BatchProducerFields = BatchProducerFields { id: 7, epoch: 0, base_sequence: 0 };
 
-/// Appends a record of a transaction.
+/// Appends one transactional record.
 fn write(log: &mut Log, timestamp: Timestamp, sequence: i32) {
     let producer = BatchProducerFields { base_sequence: sequence, ..PRODUCER };
     let mut builder = BatchBuilder::new(BatchOptions { producer, transactional: true, ..BatchOptions::default() });

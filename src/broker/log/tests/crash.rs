@@ -11,12 +11,12 @@ use crate::fs::OpenMode;
 use crate::fs::memory::{MemoryFs, MemoryFsFault, choices};
 use crate::{AppendError, AppendOrigin};
 
-/// The operations of a test, and how far the log was synced at each point.
+/// A log on a simulated disk, along with its expected records and the history of its recovery point.
 struct CrashFixture {
     fs: MemoryFs,
     log: Log,
     expected: Vec<(Offset, String)>,
-    /// The number of disk operations, and the offset up to which the log was synced after them.
+    /// Pairs of a disk operation count and the recovery point after that many operations.
     safe: Vec<(usize, Offset)>,
 }
 
@@ -24,7 +24,7 @@ impl CrashFixture {
     fn new() -> CrashFixture {
         let fs = MemoryFs::new();
         let shared: SharedFs = Arc::new(fs.clone());
-        // The root exists, as in a log dir.
+        // Create the root, which always exists for a real log directory.
         shared.create_dir_all(Path::new("/")).unwrap();
         let (log, _) = open(&shared, small());
         CrashFixture { fs, log, expected: Vec::new(), safe: vec![(0, 0)] }
@@ -50,7 +50,8 @@ impl CrashFixture {
         self.safe.push((self.fs.operations(), self.log.recovery_point()));
     }
 
-    /// Opens the log that a crash after `at` operations may leave.
+    /// Simulates a crash after `at` operations and recovers the log. Also returns the recovery point at the time of the
+    /// crash.
     fn crash(&self, at: usize, seed: u64) -> (Log, RecoveryReport, Offset) {
         let image: SharedFs = Arc::new(self.fs.crash(at, &mut choices(seed)));
         let recovery_point = self.safe.iter().rev().find(|(operations, _)| *operations <= at).map_or(0, |safe| safe.1);
@@ -60,8 +61,7 @@ impl CrashFixture {
     }
 }
 
-/// Checks what must hold for any log: indexes find what a scan finds, it accepts writes, and reopening does not change
-/// it.
+/// Checks that a recovered log is usable: index lookups agree with a full scan, and appends succeed.
 fn assert_usable(mut log: Log, context: &str) {
     let found = all(&log);
     let reader = log.reader();
@@ -195,7 +195,7 @@ fn expired_segments_stay_deleted_after_clean_close_and_crash() {
     shared.create_dir_all(Path::new("/")).unwrap();
     let (mut log, _) = open(&shared, config.clone());
     log.append_as_leader(batch(&["never synced"]), 0, NOW).unwrap();
-    // The files are unlinked later, and their names with them.
+    // Keep the removed segments, so that their files are not unlinked yet.
     let _removed = log.enforce_retention(NOW + 10_000, log.log_end_offset()).unwrap();
     assert_eq!(all(&log), []);
     log.close(NOW + 10_000).unwrap();
@@ -272,7 +272,7 @@ fn epochs_and_producers_of_a_closed_log_survive_a_later_crash() {
             story.append(n);
         }
         if killed_before {
-            // The broker is killed. The next one finds everything that was written, synced or not.
+            // Simulate a killed broker. The next broker sees all written data, whether or not it was synced.
             let fs: SharedFs = Arc::new(story.fs.clone());
             story.log = open(&fs, small()).0;
         }
@@ -324,7 +324,7 @@ fn truncated_epochs_stay_removed_if_the_checkpoint_write_fails() {
         story.log.append_as_leader(batch(&["a", "b"]), epoch, NOW).unwrap();
     }
     story.log.truncate_to(4, NOW).unwrap();
-    // The disk has space for the batch of the other leader, and for nothing after it.
+    // The disk fills up right after the new leader's batch is written.
     let at = story.fs.operations() + 1;
     story.fs.fail_at(Some(MemoryFsFault { at, kind: io::ErrorKind::StorageFull, stays: true, written: 0 }));
     story.log.append_as_leader(batch(&["c", "d"]), 0, NOW).unwrap();
@@ -413,7 +413,7 @@ fn failed_sync_blocks_writes_and_keeps_the_recovery_point() {
     assert!(error.to_string().contains("may be lost"), "{error}");
     assert_eq!((story.log.recovery_point(), story.log.has_failed()), (2, true));
     assert!(story.log.append_as_leader(batch(&["no"]), 0, NOW).is_err() && story.log.close(NOW).is_err());
-    // The kernel would report success now.
+    // A second fsync would succeed, but the flush must still fail.
     assert!(story.log.flush(NOW).is_err());
     assert_eq!(story.log.recovery_point(), 2);
     assert_eq!(all(&story.log), story.expected);

@@ -1,4 +1,4 @@
-//! Whatever happens to the files of a synced log, a read returns the original records or fails.
+//! Tests that a read of a synced log either returns the original records or fails, however the files are corrupted.
 
 use std::io::IoSlice;
 use std::path::{Path, PathBuf};
@@ -174,7 +174,7 @@ proptest! {
             prop_assert_eq!(found.len() + damage[0].offsets.clone().count() / 2, 36, "a bit costs one batch");
         }
 
-        // The log accepts appends, and remembers its damage.
+        // The damaged log still accepts appends, and the damage is still known after it is closed.
         log.append_as_leader(batch(&["later"]), 9, NOW).unwrap();
         let expected = readable(&log.reader());
         log.close(NOW).unwrap();

@@ -1,4 +1,5 @@
-//! Each batch that a producer may have in flight is known as a duplicate, whatever happened to the log since.
+//! Tests that retries of a producer's in-flight batches are detected as duplicates across restarts, rolls and
+//! truncations.
 
 use std::ops::Range;
 use std::path::Path;
@@ -8,7 +9,7 @@ use super::*;
 use crate::fs::memory::MemoryFs;
 use crate::producer_history;
 
-/// When the records of a backfill were created.
+/// The timestamp of backfilled records.
 const LONG_AGO: Timestamp = 1_357_000_000_000;
 
 struct ProducerFixture {
@@ -19,7 +20,7 @@ struct ProducerFixture {
 }
 
 impl ProducerFixture {
-    /// Returns a log with the batches 0 to 9 of a producer, each of two records.
+    /// Creates a log that contains one producer's batches 0 to 9, with two records each.
     fn new(timestamp: Timestamp) -> ProducerFixture {
         let memory = MemoryFs::new();
         memory.set_now(NOW);
@@ -47,7 +48,7 @@ impl ProducerFixture {
             Log::open(LogOptions { clean, log_start_offset, ..options(&self.fs, "/flights-0", small()) }).unwrap().0;
     }
 
-    /// Closes the segment, and removes it with all its records.
+    /// Rolls the log and deletes all of its records.
     fn delete_all(&mut self) {
         self.log.roll(NOW).unwrap();
         self.log.delete_records(20);

@@ -1,4 +1,4 @@
-//! Removal of records at both ends of a log: retention, delete-records and truncation.
+//! Tests of removing records from either end of a log: retention, DeleteRecords and truncation.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -104,8 +104,7 @@ fn time_index_survives_a_crash_when_rolled_after_a_flush() {
     log.close(NOW).unwrap();
     let image: SharedFs = Arc::new(memory.crash(memory.operations(), &mut |_| 0));
     let (mut log, _) = Log::open(LogOptions { clean: true, ..options(&image, "/flights-0", small()) }).unwrap();
-    // Without time index entries, the age of the records would be the age of the file, which has no valid time in this
-    // test.
+    // Without time index entries, retention would use the file's modification time, which is not set in this test.
     assert!(log.enforce_retention(NOW, 2).unwrap().is_empty());
 }
 
@@ -119,7 +118,7 @@ fn time_index_survives_a_crash_when_rolled_at_the_recovery_point() {
     log.append_as_leader(batch(&["a"]), 0, NOW).unwrap();
     log.append_as_leader(batch(&["b"]), 0, NOW).unwrap();
     log.flush(NOW).unwrap();
-    // Its indexes are rebuilt, and written when it is closed.
+    // Truncation rebuilds the segment's indexes, which are written out when the log rolls.
     log.truncate_to(1, NOW).unwrap();
     log.append_as_leader(batch(&["a batch that needs a segment of its own"]), 0, NOW).unwrap();
     assert_eq!((log.segment_count(), log.recovery_point()), (2, 1));
@@ -127,7 +126,7 @@ fn time_index_survives_a_crash_when_rolled_at_the_recovery_point() {
         let image: SharedFs = Arc::new(memory.crash(memory.operations(), &mut choices(seed)));
         let opening = LogOptions { recovery_point: log.recovery_point(), ..options(&image, "/flights-0", days()) };
         let (mut log, _) = Log::open(opening).unwrap();
-        // With half a time index entry, the records would seem to be very old.
+        // A torn time index entry would make the records look very old.
         assert!(log.enforce_retention(NOW, 1).unwrap().is_empty(), "seed {seed}");
     }
 }
@@ -166,7 +165,7 @@ fn truncation_leaves_a_prefix_and_keeps_earlier_reads_valid() {
 fn truncating_to_the_log_end_removes_an_empty_epoch() {
     let fs: SharedFs = Arc::new(MemoryFs::new());
     let mut log = filled(&fs, 2, small());
-    // This broker was the leader and wrote nothing. It now follows a leader that does not know its epoch.
+    // This broker was the leader but wrote nothing, and then follows a leader that has not seen that epoch.
     log.assign_leader_epoch(7);
     assert!(!log.truncate_to(log.log_end_offset(), NOW).unwrap());
     assert_eq!(log.leader_epochs().latest(), Some(0));

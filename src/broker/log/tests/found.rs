@@ -1,4 +1,4 @@
-//! Bugs that the fuzz targets of `tests/fuzz` found.
+//! Regression tests for bugs found by the fuzz targets in `tests/fuzz`.
 
 use std::io::IoSlice;
 use std::path::Path;
@@ -56,8 +56,8 @@ fn batch_past_the_log_end_does_not_change_producer_state() {
     log.roll(NOW).unwrap();
     log.append_as_leader(batch(&["flow"]), 0, NOW).unwrap();
     drop(log);
-    // The last offset delta is a million, and the CRC is valid. Only the base offset of the next segment shows the
-    // error.
+    // Set the last offset delta to a million, with a valid CRC. Only the next segment's base offset reveals the
+    // corruption.
     let path = Path::new("/flights-0/00000000000000000000.log");
     let file = fs.open(path, OpenMode::Create).unwrap();
     let mut bytes = vec![0; file.len().unwrap() as usize];
@@ -77,7 +77,7 @@ fn batch_past_the_log_end_does_not_change_producer_state() {
     assert!(report.notes.is_empty(), "{report:?}");
 }
 
-/// Changes a file in the folder `/flights-0`.
+/// Modifies a file in `/flights-0`.
 fn edit(fs: &MemoryFs, name: &str, change: impl FnOnce(&mut Vec<u8>)) {
     let path = Path::new("/flights-0").join(name);
     let file = fs.open(&path, OpenMode::Create).unwrap();
@@ -136,7 +136,7 @@ fn read_fails_on_a_batch_whose_offset_goes_backwards() {
     log.append_as_leader(batch(&["spring"]), 0, NOW).unwrap();
     log.close(NOW).unwrap();
     drop(log);
-    // The second batch gets a base offset that is lower than the first one's.
+    // Give the second batch a lower base offset than the first.
     edit(&fs, "00000000000000000000.log", |bytes| {
         let second = 12 + i32::from_be_bytes(bytes[8..12].try_into().unwrap()) as usize;
         bytes[second..second + 8].copy_from_slice(&(-5i64).to_be_bytes());

@@ -1,4 +1,4 @@
-//! Tests of the log's guarantees: by example, against a model, and with a crash at each write.
+//! Tests of the log's guarantees, using examples, a reference model, and simulated crashes at every write.
 
 mod basics;
 mod checkpoints;
@@ -39,8 +39,8 @@ thread_local! {
     static OPENED: Cell<usize> = const { Cell::new(0) };
 }
 
-/// Returns options for a log in `dir` of `fs`. The first log of a test in `/flights-0`, and every fourth one after it, gets
-/// the file system of Windows.
+/// Returns the options for a log in `dir` on `fs`. Every fourth log that a test opens in `/flights-0`, starting with
+/// the first, runs on a simulated Windows file system.
 pub(super) fn options(fs: &SharedFs, dir: &str, config: LogConfig) -> LogOptions {
     let is_strict = dir == "/flights-0" && OPENED.replace(OPENED.get() + 1).is_multiple_of(4);
     let fs = if is_strict { SimulatedWindowsFs::as_on_windows(fs.clone()) } else { fs.clone() };
@@ -62,7 +62,7 @@ pub(super) fn open(fs: &SharedFs, config: LogConfig) -> (Log, RecoveryReport) {
     Log::open(options(fs, "/flights-0", config)).unwrap()
 }
 
-/// Returns a batch with one record for each value. The first has `timestamp`, each later one a millisecond more.
+/// Returns a batch with one record for each value. Timestamps start at `timestamp` and increase by one millisecond.
 pub(super) fn batch_at(timestamp: Timestamp, values: &[&str]) -> Bytes {
     build(timestamp, values, Compression::NONE, BatchProducerFields::NONE)
 }

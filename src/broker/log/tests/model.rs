@@ -1,4 +1,4 @@
-//! Compares a log with a list after random operations: both must have the same records.
+//! Model-based test that applies random operations to a log and to a list of records, and compares the results.
 
 use std::sync::Arc;
 
@@ -19,7 +19,8 @@ enum Step {
     },
     Roll,
     Flush,
-    /// Runs the periodic sync. In the meantime, the log may be truncated and appended to.
+    /// Runs the periodic sync. If `cut` is set, the log is truncated and appended to before the sync's result is
+    /// applied.
     PeriodicSync {
         cut: Option<usize>,
     },
@@ -34,7 +35,7 @@ enum Step {
     },
     /// Retention removes everything, because all records are too old.
     Expire,
-    /// Checkpoints the log start offset, which the log has after a kill.
+    /// Checkpoints the log start offset, so that it survives a kill.
     Checkpoint,
     Close,
     Kill,
@@ -153,7 +154,7 @@ impl Model {
             Step::Truncate { part } => {
                 let to = self.at(part);
                 self.log.truncate_to(to, NOW).unwrap();
-                // A batch that contains the offset is removed as a whole.
+                // Truncation removes the entire batch that contains the offset.
                 let last = all(&self.log).last().map_or(self.start - 1, |last| last.0);
                 assert!(last < to && self.log.log_end_offset() <= to);
                 self.records.retain(|(offset, _)| *offset <= last);

@@ -1,4 +1,4 @@
-//! Reading a data dir finds the same records as a broker would, and changes nothing.
+//! Tests that a read-only data directory returns the same records as a broker would, without modifying any files.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -16,13 +16,14 @@ fn flights() -> TopicPartition {
     TopicPartition::new("flights", 0)
 }
 
-/// Returns the log of `flights` from a disk that is only read, or `None` if it has no folder. The disk must not change.
+/// Opens the `flights` log read-only, or returns `None` if its directory is missing. Asserts that the disk is not
+/// modified.
 fn open_read_only(fs: &MemoryFs) -> Option<ReadOnlyLog> {
     let before = fs.operations();
     let dir = ReadOnlyDataDir::open(Arc::new(fs.clone()), Path::new(ROOT));
     let found = match dir {
         Err(StorageError::NoDataDir { .. }) => None,
-        // The crash was so early that even the root folder was lost.
+        // The crash was so early that even the root directory was lost.
         Err(StorageError::Io { .. }) if fs.list(Path::new(ROOT)).is_err() => None,
         dir => dir.unwrap().open_topic("flights").unwrap().remove(&0),
     };
@@ -55,7 +56,7 @@ fn compare(image: impl Fn() -> MemoryFs, config: LogConfig, context: &str) -> bo
     let (log, recovered) = open(&shared, config);
     let (here, there) = (read(&reader), read(&log.reader()));
     if report.notes.iter().any(|note| note.contains("and the next begins at")) {
-        // A gap between segments: a broker drops everything after it.
+        // If there is a gap between segments, a broker drops everything after it.
         assert!(here.starts_with(&there), "{context}: {report:?}");
         return true;
     }

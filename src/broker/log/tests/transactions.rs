@@ -1,4 +1,5 @@
-//! Compaction of transactions: markers are removed when nothing needs them, and aborted records never come back.
+//! Tests of compaction with transactions: markers are removed once they are unneeded, and aborted records never
+//! reappear.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -23,13 +24,13 @@ fn write(log: &mut Log, id: ProducerId, epoch: ProducerEpoch, sequence: i32, (ke
     log.append_as_leader(builder.build().unwrap(), 0, NOW).unwrap();
 }
 
-/// Appends a marker, which has the next epoch as with `transaction.version` 2.
+/// Appends a marker with a bumped epoch, as `transaction.version` 2 does.
 fn end(log: &mut Log, id: ProducerId, epoch: ProducerEpoch, committed: bool) {
     let marker = EndTxnMarker { committed, coordinator_epoch: 0 }.build(NOW, id, epoch + 1).unwrap();
     log.append(marker, 0, AppendOrigin::Coordinator, NOW).unwrap();
 }
 
-/// Appends a record outside of transactions, and closes the segment.
+/// Appends a non-transactional record and rolls the log.
 fn close_segment(log: &mut Log, key: &str) {
     let mut builder = BatchBuilder::new(BatchOptions::default());
     builder.append(NOW, Some(key.as_bytes()), Some(b"plain"), std::iter::empty());
@@ -42,7 +43,7 @@ fn compact(log: &mut Log, now: Timestamp) {
     removed.iter().for_each(|removed| removed.delete().unwrap());
 }
 
-/// The last committed value of each key, and the offsets of the markers, as a consumer finds them.
+/// A consumer's view of a log: the last committed value of each key, and the offsets of the markers.
 #[derive(Debug, PartialEq, Clone)]
 struct CommittedView {
     values: BTreeMap<String, String>,
@@ -77,7 +78,7 @@ fn marker_is_removed_delete_retention_ms_after_its_records() {
     close_segment(&mut log, "c");
     let values = read_committed(&log).values;
     assert_eq!(values, BTreeMap::from([("a", "2"), ("b", "2"), ("c", "plain")].map(|(k, v)| (k.into(), v.into()))));
-    // The first run removes records, the second one finds none, and its delete horizon is 1000 ms later.
+    // The first run removes the records. The second run finds none, and sets the delete horizon to 1000 ms later.
     for (now, markers, aborted) in [
         (NOW, vec![1, 3, 5, 7], 1),
         (NOW + 1, vec![1, 3, 5, 7], 0),
@@ -110,7 +111,7 @@ fn the_last_marker_of_a_producer_stays_until_the_producer_expires() {
     assert!(read_committed(&log).markers.is_empty());
 }
 
-/// Appends transactions of three producers at the same time. A third of them are aborted.
+/// Appends transactions from three producers in turn, and aborts some of them.
 fn fill(log: &mut Log, epochs: &mut [ProducerEpoch; 3], count: usize) {
     for n in 0..count {
         let (id, epoch) = ((n % 3) as ProducerId, epochs[n % 3]);
@@ -119,7 +120,7 @@ fn fill(log: &mut Log, epochs: &mut [ProducerEpoch; 3], count: usize) {
         let other = 1000 * (1 + ProducerId::from(epochs[0])) + n as ProducerId;
         for sequence in 0..2 {
             write(log, id, epoch, sequence, (&format!("key {}", (n * 7 + sequence as usize * 5) % 17), &value));
-            // Another producer's transaction begins in between.
+            // Interleave another producer's transaction.
             if sequence == 0 && n % 5 == 0 {
                 write(log, other, 0, 0, (&format!("key {}", n % 17), "never"));
             }
@@ -129,7 +130,7 @@ fn fill(log: &mut Log, epochs: &mut [ProducerEpoch; 3], count: usize) {
         if n % 5 == 0 {
             end(log, other, 0, false);
         }
-        // Small segments are merged by the compaction.
+        // Create small segments, so that compaction merges them.
         if n % 6 == 5 {
             log.roll(NOW).unwrap();
         }
@@ -151,7 +152,7 @@ fn power_loss_during_compaction_exposes_no_aborted_records() {
         log.expire_producers(now);
         let before = read_committed(&log).values;
         let begin = fs.operations();
-        // The map has no room for all keys, so each run stops in the middle of a segment.
+        // The key map is too small for all keys, so each run stops in the middle of a segment.
         while let Some((removed, _)) = log.compact(now, 1_200).unwrap() {
             removed.iter().for_each(|removed| removed.delete().unwrap());
             assert_eq!(read_committed(&log).values, before, "run {runs}");

@@ -1,4 +1,4 @@
-//! `retention.bytes` inside a segment.
+//! Tests of enforcing `retention.bytes` within a segment.
 
 use std::path::Path;
 use std::sync::Arc;

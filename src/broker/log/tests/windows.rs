@@ -1,4 +1,4 @@
-//! The strict file system refuses what Windows refuses, and the log works on it inside the wrapper for Windows.
+//! Tests of the simulated Windows restrictions, and of running a log under them through the Windows wrapper.
 
 use std::io::{self, IoSlice};
 use std::path::Path;

@@ -1,4 +1,4 @@
-//! Lives that share objects.
+//! Tests of topic incarnations that share objects.
 
 use strandline_common::ids::Uuid;
 use strandline_store::{ObjectStoreOptions, Store};
@@ -44,7 +44,7 @@ impl TestStore {
         }
     }
 
-    /// Writes the next state of a life, after a change.
+    /// Applies `change` to an incarnation's latest state, and writes the result as the next state.
     async fn change(&self, name: &RemotePartitionDir, change: impl FnOnce(&mut RemoteLogState)) {
         let (number, mut state) = self.files.newest_state(name).await.unwrap().unwrap_or_default();
         change(&mut state);

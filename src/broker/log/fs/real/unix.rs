@@ -1,4 +1,4 @@
-//! The file operations of Linux and macOS.
+//! File operations for Linux and macOS.
 
 use std::fs;
 use std::io::{self, IoSlice};
@@ -31,7 +31,7 @@ pub(super) fn set_access(path: &Path, like: Option<&Path>) -> io::Result<()> {
         None => own.mode() & !0o077,
         Some(like) => {
             let has_group = like.gid() == own.gid() || chown(path, None, Some(like.gid())).is_ok();
-            // Only root may give a file away.
+            // Ignore failures, because only root may change a file's owner.
             let _ = chown(path, Some(like.uid()), None);
             if has_group { like.mode() } else { like.mode() & !0o070 }
         }
@@ -44,7 +44,8 @@ pub(super) fn set_access(path: &Path, like: Option<&Path>) -> io::Result<()> {
 
 #[cfg(all(target_os = "linux", not(feature = "portable")))]
 pub(super) fn reflink(file: &Path, name: &Path) -> io::Result<()> {
-    /// The last volume without shared blocks. Trying costs as much as a link.
+    /// The last volume found not to support reflinks. Cached because a failed attempt costs as much as creating a hard
+    /// link.
     static UNSUPPORTED_VOLUME: AtomicU64 = AtomicU64::new(u64::MAX);
     let source = fs::File::open(file)?;
     let volume = source.metadata()?.dev();
@@ -56,7 +57,7 @@ pub(super) fn reflink(file: &Path, name: &Path) -> io::Result<()> {
         if matches!(error, Errno::OPNOTSUPP | Errno::NOTTY | Errno::NOSYS) {
             UNSUPPORTED_VOLUME.store(volume, Ordering::Relaxed);
         }
-        // The caller shares or copies the file in another way, which needs the name.
+        // Remove the empty target, so that the caller can fall back to a hard link or a copy.
         match fs::remove_file(name) {
             Ok(()) => error.into(),
             Err(removing) => removing,
@@ -106,22 +107,23 @@ pub(super) fn unlock(file: &fs::File) {
     let _ = rustix::fs::flock(file, FlockOperation::Unlock);
 }
 
-/// Returns the holder of a file's lock. `read_holder` returns the name in the file.
+/// Returns the holder of a file's lock. `read_holder` returns the holder's name as stored in the file.
 pub(super) fn lock_holder(file: &fs::File, read_holder: impl FnOnce() -> String) -> io::Result<Option<String>> {
-    // Our own lock can only be tested by trying to take it. This comes first, because on macOS the query below sees
-    // that lock too, without its owner.
+    // A Strandline lock (`flock`) can only be detected by trying to acquire it. Do this first, because on macOS the
+    // `fcntl` query below also sees that lock, but without its owner.
     match rustix::fs::flock(file, FlockOperation::NonBlockingLockShared) {
         Ok(()) => {}
         Err(Errno::WOULDBLOCK) => return Ok(Some(read_holder())),
         Err(error) => return Err(error.into()),
     }
     rustix::fs::flock(file, FlockOperation::Unlock)?;
-    // A JVM takes a lock that belongs to a process, and the kernel names that process. The query takes no lock.
+    // The JVM uses POSIX record locks, for which the kernel reports the owning process. The query does not acquire a
+    // lock.
     let lock = rustix::process::fcntl_getlk(file, &Flock::from(FlockType::WriteLock))?;
     Ok(lock.map(|lock| lock.pid.map_or_else(|| "(unknown)".to_owned(), |pid| pid.to_string())))
 }
 
-/// Other files need space too, so a reserved one takes at most this part of what is free.
+/// Preallocation is limited to the free space divided by this value, to leave space for other files.
 #[cfg(all(target_os = "linux", not(feature = "portable")))]
 const FREE_SPACE_DIVISOR: u64 = 8;
 
@@ -139,12 +141,13 @@ pub(super) fn reserve(path: &Path, len: u64) {
     };
     let made: io::Result<()> = make();
     if made.is_err_and(|error| error.kind() != io::ErrorKind::AlreadyExists) {
-        // The log may have moved or be deleted meanwhile. What stays is removed when it is opened.
+        // The log may have been moved or deleted concurrently. A leftover file is removed when the log is next opened.
         let _ = fs::remove_file(&temp_path);
     }
 }
 
-/// Reserves space in an open file. Only on ext4, whose appends wait for free blocks: tmpfs would clear that much memory.
+/// Preallocates space in an open file, but only on ext4, where appends wait for block allocation. On tmpfs,
+/// preallocation would zero that much memory.
 #[cfg(all(target_os = "linux", not(feature = "portable")))]
 pub(super) fn reserve_in(file: &fs::File, len: u64) -> io::Result<()> {
     let volume = rustix::fs::fstatvfs(file)?;
@@ -156,7 +159,8 @@ pub(super) fn reserve_in(file: &fs::File, len: u64) -> io::Result<()> {
     Ok(())
 }
 
-/// Syncs a file before its folder. On macOS `sync_all` flushes the whole drive, which the folder's sync does once.
+/// Syncs a file with a plain `fsync`. On macOS, `sync_all` would flush the entire drive cache, which the subsequent
+/// directory sync does once for all files.
 pub(super) fn sync_file(path: &Path) -> io::Result<()> {
     Ok(rustix::fs::fsync(fs::File::open(path)?)?)
 }

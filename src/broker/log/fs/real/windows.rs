@@ -1,4 +1,4 @@
-//! The file operations of Windows, as the system has them: it has no maps that grow, and refuses some changes to open files.
+//! Raw Windows file operations. Windows cannot map past the end of a file, and rejects some changes to open files.
 #![allow(unsafe_code)]
 
 use std::fs;
@@ -21,15 +21,15 @@ use windows_sys::Win32::System::IO::OVERLAPPED;
 
 use crate::fs::{FileStat, MappedFile, VolumeSpace};
 
-/// The milliseconds from 1601, when the times of files begin, to 1970.
+/// The number of milliseconds from the Windows file time epoch (1601) to the Unix epoch.
 const UNIX_EPOCH_OFFSET_MS: i64 = 11_644_473_600_000;
-/// The upper half of the position of the one byte that is locked. Locked bytes cannot be read, so it is far after the
-/// holder's name. A JVM locks the whole file, which includes it.
+/// The high 32 bits of the position of the single locked byte. Locked bytes cannot be read, so this byte lies far
+/// beyond the holder's name. The JVM locks the whole file, which includes this byte.
 const LOCK_OFFSET_HIGH: u32 = 1 << 30;
-/// Parts are joined up to this size, because there is no vectored write.
+/// Windows has no vectored write, so parts are concatenated into buffers of up to this size.
 const MAX_JOINED_BYTES: usize = 256 << 10;
 
-/// Converts the result of a call to the system.
+/// Converts a Win32 `BOOL` return value to an [`io::Result`].
 fn checked(result: i32) -> io::Result<()> {
     if result == 0 { Err(io::Error::last_os_error()) } else { Ok(()) }
 }
@@ -38,7 +38,7 @@ pub(super) fn stat(path: &Path) -> io::Result<FileStat> {
     let file =
         fs::OpenOptions::new().access_mode(FILE_READ_ATTRIBUTES).custom_flags(FILE_FLAG_BACKUP_SEMANTICS).open(path)?;
     let (data, mut info) = (file.metadata()?, BY_HANDLE_FILE_INFORMATION::default());
-    // SAFETY: the file is open, and `info` may be written.
+    // SAFETY: the file is open, and `info` is valid for writes.
     checked(unsafe { GetFileInformationByHandle(file.as_raw_handle(), &mut info) })?;
     let number = folded_file_id(&file).unwrap_or(u64::from(info.nFileIndexHigh) << 32 | u64::from(info.nFileIndexLow));
     Ok(FileStat {
@@ -49,18 +49,18 @@ pub(super) fn stat(path: &Path) -> io::Result<FileStat> {
     })
 }
 
-/// Returns the number of a file from its id of 128 bits, if it has one. On ReFS, the shorter id is not unique.
+/// Folds the file's 128-bit id, if available, into 64 bits. On ReFS, the legacy 64-bit file index is not unique.
 fn folded_file_id(file: &fs::File) -> Option<u64> {
     let (mut id, size) = (FILE_ID_INFO::default(), size_of::<FILE_ID_INFO>() as u32);
-    // SAFETY: the file is open, and `id` is the struct for this class, with this size.
+    // SAFETY: the file is open, `id` is the struct type for `FileIdInfo`, and `size` is its size.
     checked(unsafe { GetFileInformationByHandleEx(file.as_raw_handle(), FileIdInfo, (&raw mut id).cast(), size) })
         .ok()?;
-    // Its halves count the folders, and the files in one.
+    // One half of the id numbers the directories, and the other half numbers the files in a directory.
     let id = u128::from_le_bytes(id.FileId.Identifier);
     Some(id as u64 ^ ((id >> 64) as u64).rotate_left(32))
 }
 
-/// Does nothing: a new file has the permissions that its folder passes on.
+/// Does nothing, because a new file inherits its directory's permissions.
 pub(super) fn set_access(_path: &Path, _like: Option<&Path>) -> io::Result<()> {
     Ok(())
 }
@@ -70,7 +70,7 @@ pub(super) fn reflink(_file: &Path, _name: &Path) -> io::Result<()> {
 }
 
 pub(super) fn link(file: &Path, name: &Path) -> io::Result<()> {
-    // The new name would be read-only too, and so could not be deleted.
+    // A hard link to a read-only file would also be read-only, and so could not be deleted.
     if fs::metadata(file)?.permissions().readonly() {
         return Err(io::ErrorKind::Unsupported.into());
     }
@@ -78,10 +78,10 @@ pub(super) fn link(file: &Path, name: &Path) -> io::Result<()> {
 }
 
 pub(super) fn volume(dir: &Path) -> io::Result<VolumeSpace> {
-    // The name of a shared folder must end with a backslash.
+    // The path of a network share must end with a backslash.
     let name: Vec<u16> = fs::canonicalize(dir)?.join("").as_os_str().encode_wide().chain([0]).collect();
     let mut volume = VolumeSpace { total: 0, usable: 0 };
-    // SAFETY: the name ends with a zero, the two numbers may be written, and the third is optional.
+    // SAFETY: `name` is null-terminated, the first two output pointers are valid for writes, and the third may be null.
     checked(unsafe { GetDiskFreeSpaceExW(name.as_ptr(), &mut volume.usable, &mut volume.total, null_mut()) })?;
     Ok(volume)
 }
@@ -113,13 +113,13 @@ fn try_lock(file: &fs::File, flags: u32) -> io::Result<()> {
     })
 }
 
-/// Releases a lock at once. Closing the file does that too, but possibly later.
+/// Releases a lock immediately. Closing the file also releases the lock, but possibly after a delay.
 pub(super) fn unlock(file: &fs::File) {
     // SAFETY: the file is open, and the call uses no memory of this process.
     unsafe { UnlockFile(file.as_raw_handle(), 0, LOCK_OFFSET_HIGH, 1, 0) };
 }
 
-/// Returns the holder of a file's lock. `read_holder` returns the name in the file.
+/// Returns the holder of a file's lock. `read_holder` returns the holder's name as stored in the file.
 pub(super) fn lock_holder(file: &fs::File, read_holder: impl FnOnce() -> String) -> io::Result<Option<String>> {
     match try_lock(file, 0) {
         Ok(()) => {
@@ -132,9 +132,9 @@ pub(super) fn lock_holder(file: &fs::File, read_holder: impl FnOnce() -> String)
 }
 
 pub(super) fn sync_file(path: &Path) -> io::Result<()> {
-    // Only a handle that may write can be synced.
+    // Syncing requires a writable handle.
     match fs::OpenOptions::new().write(true).open(path) {
-        // The file is being deleted, or is none that this process has written.
+        // The file is being deleted, or was not written by this process.
         Err(error) if error.kind() == io::ErrorKind::PermissionDenied => Ok(()),
         file => file?.sync_all(),
     }
