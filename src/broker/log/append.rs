@@ -132,7 +132,7 @@ impl Log {
             batches.iter().filter_map(|frame| parse(frame).ok()).map(|batch| batch.max_timestamp()).max();
         let segment = self.active_segment().clone();
         if segment.size() == 0
-            || self.is_complete(&segment, size as u64, batches.len(), max_timestamp.unwrap_or(-1), now)?
+            || self.should_roll(&segment, size as u64, batches.len(), max_timestamp.unwrap_or(-1), now)?
         {
             return Err(AppendError::RecordListTooLarge { size, limit: self.config.segment_bytes });
         }

@@ -1,8 +1,8 @@
 //! Handles in-doubt transactions, whose commit or abort marker may have been lost to corruption.
 //!
-//! If an abort marker is lost together with its index entry, the aborted records look committed. The manifest shows that an
-//! entry is missing, but not which. The batches of every transaction that is open where damage begins therefore count as
-//! damaged too: reads fail, and salvage drops them.
+//! If an abort marker is lost together with its index entry, the aborted records look committed. The manifest shows
+//! that an entry is missing, but not which one. Every transaction that is open at the start of a damaged range is
+//! therefore treated as damaged too: reading its batches fails, and salvage drops them.
 
 use std::collections::HashMap;
 use std::io;

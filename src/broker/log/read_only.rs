@@ -331,7 +331,7 @@ impl ReadOnlyLogLoader<'_> {
                 segments.push(Arc::new(segment));
                 continue;
             }
-            let (segment, checked) = self.checked(*base, path, size)?;
+            let (segment, checked) = self.open_checked(*base, path, size)?;
             segments.push(Arc::new(segment));
             let has_gap = next.is_some_and(|next| next > checked.next.max(self.cleaned_to)) && !swapped;
             if (has_gap || checked.bad.is_some()) && sizes.range(base + 1..).any(|(_, size)| *size > 0) {
@@ -370,7 +370,12 @@ impl ReadOnlyLogLoader<'_> {
     }
 
     /// Opens a segment up to its first bad batch, and builds its indexes in memory.
-    fn checked(&mut self, base: Offset, path: &Path, size: u64) -> Result<(Segment, SegmentCheckResult), StorageError> {
+    fn open_checked(
+        &mut self,
+        base: Offset,
+        path: &Path,
+        size: u64,
+    ) -> Result<(Segment, SegmentCheckResult), StorageError> {
         let reading = || StorageError::io("reading", path);
         let segment = Segment::open_at(self.file_cache, path.to_owned(), base, size, segment_config(size));
         let synced =

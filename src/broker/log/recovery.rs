@@ -27,7 +27,7 @@ use strandline_record::{Batch, batches};
 use super::digest::{check_gap, peek_base_offset};
 use super::error::{RecoveryReport, StorageError};
 use super::fs::file_cache::FileCache;
-use super::fs::names::{check_folder, create_folder};
+use super::fs::names::{check_partition_dir, create_folder};
 use super::fs::{DirEntry, FileSystem, OpenMode, remove_if_exists, unshare};
 use super::leader_epoch::LeaderEpochs;
 use super::log::{ActiveSegment, Log, LogOptions, LogReadSnapshot, SharedLogState, segment_config};
@@ -223,7 +223,7 @@ impl LogLoader {
     fn clean_up_files(&mut self, dir: &Path) -> Result<Vec<String>, StorageError> {
         let entries = self.fs().list(dir);
         // Check after listing, because a colliding topic's directory may have been created just before.
-        check_folder(self.fs(), dir).map_err(StorageError::io("opening", dir))?;
+        check_partition_dir(self.fs(), dir).map_err(StorageError::io("opening", dir))?;
         let entries = match entries {
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
                 create_folder(self.fs(), dir).map_err(StorageError::io("making", dir))?;

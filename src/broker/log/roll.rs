@@ -165,7 +165,7 @@ impl Log {
     ) -> Result<(), StorageError> {
         let segment = Arc::clone(self.active_segment());
         let relative_fits = last_offset - segment.base_offset() <= i64::from(i32::MAX);
-        let due = !relative_fits || (segment.size() > 0 && self.is_complete(&segment, size, 1, newest, now)?);
+        let due = !relative_fits || (segment.size() > 0 && self.should_roll(&segment, size, 1, newest, now)?);
         // The new segment starts where this one ends, even if the batch's offsets skip ahead, because recovery treats
         // gaps between segments as data loss.
         let base_offset = self.log_end.max(last_offset - i64::from(i32::MAX));
@@ -174,7 +174,7 @@ impl Log {
 
     /// Returns whether the active segment is too old, or too full for `size` more bytes and `entries` more index
     /// entries.
-    pub(super) fn is_complete(
+    pub(super) fn should_roll(
         &mut self,
         segment: &Segment,
         size: u64,

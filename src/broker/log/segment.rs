@@ -3,7 +3,7 @@
 //! ```text
 //! 00000000000000001234.log          record batches without gaps; the name is the base offset of the first one
 //! 00000000000000001234.index        offset index, 00000000000000001234.timeindex: time index
-//! 00000000000000001234.snapshot     the producer state at the offset where the segment begins
+//! 00000000000000001234.snapshot     the producer state at the base offset
 //! ```
 //! Only the last segment grows. The writer appends after the published bytes, and publishes the new bytes once the
 //! write is complete. Readers only take slices of published bytes, which never change, so a partial write can be

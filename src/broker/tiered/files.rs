@@ -31,7 +31,7 @@ const BUFFER_POOL_BYTES: usize = 32 << 20;
 /// in [`SPLIT_MARKER`].
 const MAX_NAME_LEN: usize = 255;
 /// Marks the first half of a split directory name. This character never occurs in a topic name or id.
-pub(super) const MORE: char = '+';
+pub(super) const SPLIT_MARKER: char = '+';
 /// The number of state files to retain, so that a stale leader finds its next state number already taken.
 const KEPT_STATES: u64 = 8;
 
@@ -130,7 +130,7 @@ impl RemoteSegmentStore {
     fn path(&self, name: &str) -> Path {
         name.split('/').fold(self.root(), |path, part| {
             match part.split_at_checked(MAX_NAME_LEN - 1).filter(|_| part.len() > MAX_NAME_LEN && self.is_folder()) {
-                Some((first, rest)) => path.join(format!("{first}{MORE}")).join(rest),
+                Some((first, rest)) => path.join(format!("{first}{SPLIT_MARKER}")).join(rest),
                 None => path.join(part),
             }
         })
@@ -143,14 +143,14 @@ impl RemoteSegmentStore {
         for part in parts {
             name.push_str(if is_split { "" } else { "/" });
             is_split = self.is_first_half(part.as_ref());
-            name.push_str(if is_split { part.as_ref().trim_end_matches(MORE) } else { part.as_ref() });
+            name.push_str(if is_split { part.as_ref().trim_end_matches(SPLIT_MARKER) } else { part.as_ref() });
         }
         name
     }
 
     /// Returns whether a directory name is the first half of a split name.
     fn is_first_half(&self, dir_name: &str) -> bool {
-        self.is_folder() && dir_name.len() == MAX_NAME_LEN && dir_name.ends_with(MORE)
+        self.is_folder() && dir_name.len() == MAX_NAME_LEN && dir_name.ends_with(SPLIT_MARKER)
     }
 
     /// Removes the empty directories under a prefix, if the store is a local directory.

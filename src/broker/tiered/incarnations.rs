@@ -89,7 +89,7 @@ impl RemoteSegmentStore {
                 states.insert(incarnation, found);
             }
         }
-        Ok(lives)
+        Ok(states)
     }
 
     /// Returns the generation for a new incarnation: one more than the highest generation of any other topic with the
@@ -237,9 +237,9 @@ impl RemoteSegmentStore {
         objects: &'a [String],
     ) -> BoxFuture<'a, Result<usize, RemoteStorageError>> {
         Box::pin(async move {
-            let lives = self.incarnation_states(name).await?;
-            let replaced = replaced(&lives);
-            let users = lives.iter().filter(|(incarnation, _)| !replaced.contains_key(incarnation));
+            let incarnations = self.incarnation_states(name).await?;
+            let replaced = replaced(&incarnations);
+            let users = incarnations.iter().filter(|(incarnation, _)| !replaced.contains_key(incarnation));
             let used: BTreeSet<&String> =
                 users.flat_map(|(_, (_, state))| &state.segments).map(|segment| &segment.object).collect();
             // Only delete objects owned by a topic with the same name, because references from other topics have not
@@ -276,8 +276,8 @@ impl RemoteSegmentStore {
                 return Ok(1);
             }
         }
-        let lives = self.incarnation_states(name).await?;
-        let replaced = replaced(&lives);
+        let incarnations = self.incarnation_states(name).await?;
+        let replaced = replaced(&incarnations);
         // Collect the chain of replaced incarnations, from newest to oldest.
         let mut ended = vec![name];
         while let Some((earlier, _)) =
@@ -290,7 +290,7 @@ impl RemoteSegmentStore {
             let (states, mut objects): (Vec<_>, Vec<_>) =
                 self.list(&incarnation.to_string()).await?.into_iter().partition(|object| names::is_state(object));
             objects.retain(|object| names::is_segment(object));
-            if let Some((_, state)) = lives.get(incarnation) {
+            if let Some((_, state)) = incarnations.get(incarnation) {
                 objects.extend(state.segments.iter().map(|segment| &segment.object).chain(&state.garbage).cloned());
             }
             changed += self.release(name, &objects).await? + states.len();

@@ -180,18 +180,18 @@ impl RemoteLogManager {
             // The local log has never had a record, and will be restarted at the end of the remote log.
             return None;
         }
-        let wanted = self.desired_state(state, local, now);
-        let has_moved = wanted.log_start != state.log_start && !wanted.segments.is_empty();
-        let is_new = wanted.segments != state.segments || has_moved;
-        let copy = self.next_copy(&wanted, local, now);
-        let has_new_garbage = wanted.garbage.len() > state.garbage.len();
+        let desired = self.desired_state(state, local, now);
+        let has_moved = desired.log_start != state.log_start && !desired.segments.is_empty();
+        let is_new = desired.segments != state.segments || has_moved;
+        let copy = self.next_copy(&desired, local, now);
+        let has_new_garbage = desired.garbage.len() > state.garbage.len();
         // The first write in a leader epoch fences earlier leaders.
         let claims = state.leader_epoch != self.epoch && (copy.is_some() || !state.segments.is_empty());
         // Keep the stored configs current, because a restore reads them from the store.
         let is_stored = *number > 0 || state.origin.is_some() || !state.segments.is_empty();
-        let is_reconfigured = is_stored && wanted.topic != state.topic;
+        let is_reconfigured = is_stored && desired.topic != state.topic;
         if is_new || has_new_garbage || claims || is_reconfigured {
-            return Some(TieringTask::Write { number: number + 1, state: wanted });
+            return Some(TieringTask::Write { number: number + 1, state: desired });
         }
         if !self.has_swept && state.leader_epoch == self.epoch {
             return Some(TieringTask::Sweep);

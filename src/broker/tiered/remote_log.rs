@@ -138,12 +138,12 @@ impl RemoteLog<'_> {
 
     /// Returns the batch at a position.
     async fn whole_batch(&self, segment: &RemoteSegment, at: u64) -> Result<Bytes, RemoteStorageError> {
-        let header = self.exactly(segment, at..segment.bytes.min(at + LOG_OVERHEAD as u64)).await?;
+        let header = self.read_exact(segment, at..segment.bytes.min(at + LOG_OVERHEAD as u64)).await?;
         let length = header.get(8..12).and_then(|length| length.try_into().ok()).map_or(0, u32::from_be_bytes);
-        self.exactly(segment, at..segment.bytes.min(at + LOG_OVERHEAD as u64 + u64::from(length))).await
+        self.read_exact(segment, at..segment.bytes.min(at + LOG_OVERHEAD as u64 + u64::from(length))).await
     }
 
-    async fn exactly(&self, segment: &RemoteSegment, range: Range<u64>) -> Result<Bytes, RemoteStorageError> {
+    async fn read_exact(&self, segment: &RemoteSegment, range: Range<u64>) -> Result<Bytes, RemoteStorageError> {
         let first = self.reader.bytes(segment, range.clone()).await?;
         let mut at = range.start + first.len() as u64;
         if at >= range.end {

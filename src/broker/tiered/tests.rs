@@ -185,76 +185,76 @@ proptest! {
         steps in proptest::collection::vec((0u8..12, 0u8..3, 0usize..2), 0..250),
         retention in proptest::option::of(5u64..60),
     ) {
-        let mut world = Simulation::new(retention);
+        let mut sim = Simulation::new(retention);
         for (action, fault, broker) in steps {
             match action {
-                0 | 1 => world.end += 1 + i64::from(fault) * 4,
+                0 | 1 => sim.end += 1 + i64::from(fault) * 4,
                 // Replicas roll their segments at different offsets.
                 2 | 3 => {
-                    let end = world.end;
-                    world.brokers[broker].ends.push(end);
+                    let end = sim.end;
+                    sim.brokers[broker].ends.push(end);
                 }
-                4 if fault == 0 => world.elect(broker),
+                4 if fault == 0 => sim.elect(broker),
                 // A restart within the same epoch.
                 5 if fault == 0 => {
-                    let epoch = world.brokers[broker].manager.epoch();
-                    world.brokers[broker].manager = RemoteLogManager::new(epoch);
+                    let epoch = sim.brokers[broker].manager.epoch();
+                    sim.brokers[broker].manager = RemoteLogManager::new(epoch);
                 }
                 // The other broker may still consider itself leader.
-                _ => _ = world.step(broker, fault),
+                _ => _ = sim.step(broker, fault),
             }
-            world.check();
+            sim.check();
         }
         // A deposed leader may have orphaned an object after the current leader's sweep, so start a new epoch to sweep
         // again.
-        let leader = world.leader;
-        world.elect(leader);
+        let leader = sim.leader;
+        sim.elect(leader);
         for _ in 0..400 {
-            if !world.step(leader, 0) && world.brokers[leader].manager.next(&world.local(leader), NOW).is_none() {
+            if !sim.step(leader, 0) && sim.brokers[leader].manager.next(&sim.local(leader), NOW).is_none() {
                 break;
             }
         }
-        world.check();
-        prop_assert_eq!(world.brokers[leader].manager.next(&world.local(leader), NOW), None);
-        if let Some((_, state)) = world.store.newest().filter(|(_, state)| state.leader_epoch == world.epoch()) {
+        sim.check();
+        prop_assert_eq!(sim.brokers[leader].manager.next(&sim.local(leader), NOW), None);
+        if let Some((_, state)) = sim.store.newest().filter(|(_, state)| state.leader_epoch == sim.epoch()) {
             let named: BTreeSet<String> = state.segments.into_iter().map(|segment| segment.object).collect();
-            prop_assert_eq!(&world.store.objects, &named);
+            prop_assert_eq!(&sim.store.objects, &named);
         }
     }
 }
 
 #[test]
 fn unclean_election_truncates_the_remote_log() {
-    let mut world = Simulation::new(None);
-    world.end = 10;
-    world.brokers[0].ends = vec![4, 8];
-    while world.step(0, 0) {}
-    assert_eq!(world.store.newest().unwrap().1.end(), Some(8));
+    let mut sim = Simulation::new(None);
+    sim.end = 10;
+    sim.brokers[0].ends = vec![4, 8];
+    while sim.step(0, 0) {}
+    assert_eq!(sim.store.newest().unwrap().1.end(), Some(8));
     // The new leader has only the first six records, and writes different records after them.
-    world.epochs.push(LeaderEpochEntry { epoch: 2, start_offset: 6 });
-    world.brokers[1].ends = vec![9];
-    world.brokers[1].manager = RemoteLogManager::new(2);
-    while world.step(1, 0) {}
-    let (_, state) = world.store.newest().unwrap();
+    sim.epochs.push(LeaderEpochEntry { epoch: 2, start_offset: 6 });
+    sim.brokers[1].ends = vec![9];
+    sim.brokers[1].manager = RemoteLogManager::new(2);
+    while sim.step(1, 0) {}
+    let (_, state) = sim.store.newest().unwrap();
     let ranges: Vec<_> = state.segments.iter().map(|segment| (segment.start, segment.end)).collect();
     assert_eq!(ranges, [(0, 4), (4, 6), (6, 9)]);
     assert_eq!([state.epoch_of(5), state.epoch_of(6)], [1, 2]);
     // The old leader detects that it has been fenced.
-    world.brokers[0].ends.push(10);
-    world.end = 12;
-    while world.step(0, 0) {}
-    assert_eq!(world.store.newest().unwrap().1, state);
+    sim.brokers[0].ends.push(10);
+    sim.end = 12;
+    while sim.step(0, 0) {}
+    assert_eq!(sim.store.newest().unwrap().1, state);
 }
 
 #[test]
 fn disabling_tiering_deletes_the_remote_objects() {
-    let mut world = Simulation::new(None);
-    world.end = 10;
-    world.brokers[0].ends = vec![4, 8];
-    while world.step(0, 0) {}
-    assert_eq!(world.store.objects.len(), 2);
-    let local = LocalLogState { tiering: None, log_start: 8, ..world.local(0) };
-    let manager = &mut world.brokers[0].manager;
+    let mut sim = Simulation::new(None);
+    sim.end = 10;
+    sim.brokers[0].ends = vec![4, 8];
+    while sim.step(0, 0) {}
+    assert_eq!(sim.store.objects.len(), 2);
+    let local = LocalLogState { tiering: None, log_start: 8, ..sim.local(0) };
+    let manager = &mut sim.brokers[0].manager;
     let Some(TieringTask::Write { number, state }) = manager.next(&local, NOW) else { panic!("it writes first") };
     assert!(state.segments.is_empty() && state.garbage.len() == 2);
     let task = TieringTask::Write { number, state: state.clone() };
@@ -266,16 +266,16 @@ fn disabling_tiering_deletes_the_remote_objects() {
 
 #[test]
 fn gap_between_remote_and_local_logs_stops_all_tasks() {
-    let mut world = Simulation::new(None);
-    world.end = 14;
-    world.brokers[0].ends = vec![4];
-    while world.step(0, 0) {}
-    let older = world.store.newest();
-    world.brokers[0].ends.push(8);
-    while world.step(0, 0) {}
-    world.brokers[0].ends.push(12);
+    let mut sim = Simulation::new(None);
+    sim.end = 14;
+    sim.brokers[0].ends = vec![4];
+    while sim.step(0, 0) {}
+    let older = sim.store.newest();
+    sim.brokers[0].ends.push(8);
+    while sim.step(0, 0) {}
+    sim.brokers[0].ends.push(12);
     for (found, lacking) in [(None, 0..8), (older, 4..8)] {
-        let (mut manager, local) = (RemoteLogManager::new(2), world.local(0));
+        let (mut manager, local) = (RemoteLogManager::new(2), sim.local(0));
         manager.done(&TieringTask::Load, TieringTaskOutcome::Loaded(found));
         assert_eq!((manager.lacking(&local), manager.next(&local, NOW)), (Some(lacking), None));
         assert!(manager.next(&LocalLogState { log_start: 8, ..local }, NOW).is_some(), "DeleteRecords gives them up");
@@ -284,13 +284,13 @@ fn gap_between_remote_and_local_logs_stops_all_tasks() {
 
 #[test]
 fn expirable_to_limits_time_retention_but_not_size_retention() {
-    let mut world = Simulation::new(None);
-    world.end = 10;
-    world.brokers[0].ends = vec![4, 8];
-    while world.step(0, 0) {}
+    let mut sim = Simulation::new(None);
+    sim.end = 10;
+    sim.brokers[0].ends = vec![4, 8];
+    while sim.step(0, 0) {}
     for (retention_bytes, expected) in [(None, 4), (Some(1), 8)] {
-        let local = LocalLogState { retention_ms: Some(1), expirable_to: 7, retention_bytes, ..world.local(0) };
-        let Some(TieringTask::Write { state, .. }) = world.brokers[0].manager.next(&local, NOW + 2) else {
+        let local = LocalLogState { retention_ms: Some(1), expirable_to: 7, retention_bytes, ..sim.local(0) };
+        let Some(TieringTask::Write { state, .. }) = sim.brokers[0].manager.next(&local, NOW + 2) else {
             panic!("no write")
         };
         assert_eq!(state.log_start, expected);
@@ -299,15 +299,15 @@ fn expirable_to_limits_time_retention_but_not_size_retention() {
 
 #[test]
 fn a_changed_config_is_written_without_a_new_segment() {
-    let mut world = Simulation::new(None);
-    world.end = 10;
-    world.brokers[0].ends = vec![4, 8];
-    while world.step(0, 0) {}
+    let mut sim = Simulation::new(None);
+    sim.end = 10;
+    sim.brokers[0].ends = vec![4, 8];
+    while sim.step(0, 0) {}
     let topic = RemoteTopicMetadata {
         configs: [("retention.ms".to_owned(), "-1".to_owned())].into(),
         ..RemoteTopicMetadata::default()
     };
-    let local = LocalLogState { topic: topic.clone(), ..world.local(0) };
-    let Some(TieringTask::Write { state, .. }) = world.brokers[0].manager.next(&local, NOW) else { panic!("no write") };
+    let local = LocalLogState { topic: topic.clone(), ..sim.local(0) };
+    let Some(TieringTask::Write { state, .. }) = sim.brokers[0].manager.next(&local, NOW) else { panic!("no write") };
     assert_eq!((state.topic, state.configured_at), (topic, NOW));
 }

@@ -18,7 +18,7 @@ use strandline_log::fs::{DirEntry, FileSystem};
 use strandline_log::meta_properties::MetaProperties;
 use strandline_store::{self as store, ObjectStoreOptions, Store};
 
-use super::files::{MORE, RemoteSegmentStore, RemoteStorageError};
+use super::files::{RemoteSegmentStore, RemoteStorageError, SPLIT_MARKER};
 use super::incarnations::{VersionedRemoteLogState, is_continued_by};
 use super::names::{RemotePartitionDir, topic_of};
 use super::state::{RemoteLogState, RemoteTopicMetadata};
@@ -62,7 +62,7 @@ pub enum RemoteTopicLookupError {
 /// Returns whether a directory is an object store with remote segments, rather than a data directory.
 pub fn is_store(fs: &dyn FileSystem, root: &Path) -> bool {
     let subdirs = |dir: &Path| fs.list(dir).unwrap_or_default().into_iter().filter(|entry| entry.is_dir);
-    let is_topic = |name: &str| topic_of(name).is_some() || name.ends_with(MORE);
+    let is_topic = |name: &str| topic_of(name).is_some() || name.ends_with(SPLIT_MARKER);
     let has_topics = |cluster: DirEntry| subdirs(&root.join(cluster.name)).any(|entry| is_topic(&entry.name));
     !MetaProperties::is_in(fs, root) && subdirs(root).any(has_topics)
 }

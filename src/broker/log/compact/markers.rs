@@ -22,11 +22,11 @@ use crate::transaction_index::AbortedTxn;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum TxnMarkerRetention {
     /// Keep the marker unchanged.
-    Stays,
+    Keep,
     /// Keep the marker and set its batch's delete horizon.
-    Expires,
+    SetDeleteHorizon,
     /// Remove the marker.
-    Goes,
+    Remove,
 }
 
 /// The changes that rewriting a segment requires in the transaction index and the producer snapshots.
@@ -63,21 +63,21 @@ impl TxnMarkerTracker {
     ) -> TxnMarkerRetention {
         let (producer, offset) = (marker.producer_id(), marker.base_offset());
         if self.with_records.remove(&producer) {
-            return TxnMarkerRetention::Stays;
+            return TxnMarkerRetention::Keep;
         }
         let is_indexed = aborted.binary_search_by_key(&offset, |txn| txn.last_offset).is_ok();
         if is_indexed {
             self.effects.emptied.insert(offset);
         }
-        let Some(horizon) = marker.delete_horizon() else { return TxnMarkerRetention::Expires };
+        let Some(horizon) = marker.delete_horizon() else { return TxnMarkerRetention::SetDeleteHorizon };
         if horizon > now
             || is_indexed
             || last_batches.get(&producer) == Some(&LastProducerBatch::Marker(marker.producer_epoch()))
         {
-            return TxnMarkerRetention::Stays;
+            return TxnMarkerRetention::Keep;
         }
         self.effects.last_removed = Some(offset);
-        TxnMarkerRetention::Goes
+        TxnMarkerRetention::Remove
     }
 
     /// Returns and resets the outcome accumulated since the previous call.

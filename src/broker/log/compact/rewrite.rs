@@ -241,12 +241,12 @@ impl SegmentRewriter {
     ) -> io::Result<()> {
         let CompactionJob { aborted, last_batches, high_watermark, config, now, expired, .. } = &self.compaction;
         let is_marker = EndTxnMarker::read(batch).map_err(invalid)?.is_some();
-        match if is_marker { markers.decide(batch, last_batches, aborted, *expired) } else { TxnMarkerRetention::Stays }
+        match if is_marker { markers.decide(batch, last_batches, aborted, *expired) } else { TxnMarkerRetention::Keep }
         {
-            TxnMarkerRetention::Stays => out.put(batch.as_bytes()),
-            TxnMarkerRetention::Goes if batch.next_offset() == *high_watermark => out.put(batch.as_bytes()),
-            TxnMarkerRetention::Goes => Ok(()),
-            TxnMarkerRetention::Expires => {
+            TxnMarkerRetention::Keep => out.put(batch.as_bytes()),
+            TxnMarkerRetention::Remove if batch.next_offset() == *high_watermark => out.put(batch.as_bytes()),
+            TxnMarkerRetention::Remove => Ok(()),
+            TxnMarkerRetention::SetDeleteHorizon => {
                 let horizon = now.saturating_add(config.delete_retention_ms);
                 let stamped = batch.retaining(DECOMPRESSED_LIMIT, Some(horizon), |_| true).map_err(invalid)?;
                 stamped.map_or(Ok(()), |stamped| out.put(&stamped))

@@ -473,7 +473,7 @@ mod tests {
 
     #[test]
     fn a_pattern_matches_whole_path_components() {
-        for (pattern, path, matches_path) in [
+        for (pattern, path, expected) in [
             ("*.log", "/data/a-0/0.log", true),
             ("a-0/*", "/data/a-0/0.log", true),
             ("0.log", "/data/a-0/0.log", true),
@@ -484,7 +484,7 @@ mod tests {
         ] {
             assert_eq!(
                 fault(DiskFaultKind::Writes, Some(pattern), None).matches_path(Path::new(path)),
-                matches_path,
+                expected,
                 "{pattern} {path}"
             );
         }

@@ -182,7 +182,7 @@ impl MemoryFs {
         for (group, (ops, synced)) in &groups {
             let end = synced + choose(ops.len() - synced + 1);
             kept.extend(ops[..end].iter().map(|index| (*index, journal[*index].clone())));
-            if let FsyncTarget::Folder(Some(created_at)) = group {
+            if let FsyncTarget::Directory(Some(created_at)) = group {
                 inside.push((*created_at, &ops[..end]));
             }
             if let Some(index) = ops.get(end)
@@ -225,7 +225,7 @@ impl MemoryFs {
 enum FsyncTarget {
     File(usize),
     /// A directory, identified by the index of the operation that created it, or `None` if it always existed.
-    Folder(Option<usize>),
+    Directory(Option<usize>),
 }
 
 /// Maps paths to directory identities during journal replay, because a removed directory's name can be reused.
@@ -234,7 +234,7 @@ struct MemoryFsDirectoryIds(BTreeMap<PathBuf, usize>);
 
 impl MemoryFsDirectoryIds {
     fn group_of(&self, op: &MemoryFsJournalOp) -> FsyncTarget {
-        let directory = |path: Option<&Path>| FsyncTarget::Folder(path.and_then(|path| self.0.get(path)).copied());
+        let directory = |path: Option<&Path>| FsyncTarget::Directory(path.and_then(|path| self.0.get(path)).copied());
         match op {
             MemoryFsJournalOp::Write { inode, .. }
             | MemoryFsJournalOp::SetLen { inode, .. }
@@ -246,7 +246,7 @@ impl MemoryFsDirectoryIds {
             MemoryFsJournalOp::Rename { to, .. } => directory(to.parent()),
             MemoryFsJournalOp::SyncDir { dir } => directory(Some(dir)),
             // `SyncAll` belongs to all groups and `Failed` to none. Callers must handle both first.
-            MemoryFsJournalOp::SyncAll | MemoryFsJournalOp::Failed => FsyncTarget::Folder(None),
+            MemoryFsJournalOp::SyncAll | MemoryFsJournalOp::Failed => FsyncTarget::Directory(None),
         }
     }
 

@@ -75,7 +75,7 @@ fn split(path: &Path) -> (&Path, &str) {
 }
 
 /// Fails with `InvalidFilename` if a partition's directory path resolves to another topic's directory or to a device.
-pub fn check_folder(fs: &dyn FileSystem, partition_dir: &Path) -> io::Result<()> {
+pub fn check_partition_dir(fs: &dyn FileSystem, partition_dir: &Path) -> io::Result<()> {
     let invalid_name = |text: String| Err(io::Error::new(io::ErrorKind::InvalidFilename, text));
     let (dir, name) = split(partition_dir);
     if is_device(name) && reserves_devices(fs, dir) {
@@ -97,11 +97,11 @@ pub fn check_folder(fs: &dyn FileSystem, partition_dir: &Path) -> io::Result<()>
     }
 }
 
-/// Creates a partition's directory if it is missing. Fails in the same cases as [`check_folder`].
+/// Creates a partition's directory if it is missing. Fails in the same cases as [`check_partition_dir`].
 pub fn create_folder(fs: &dyn FileSystem, partition_dir: &Path) -> io::Result<()> {
     let created = fs.create_dir_all(partition_dir);
     // Check after creating the directory, because the other topic's directory may be created concurrently.
-    check_folder(fs, partition_dir).and(created)
+    check_partition_dir(fs, partition_dir).and(created)
 }
 
 /// Fails with `InvalidFilename` if the directories of any two `topics` would collide in the existing directory `root`.

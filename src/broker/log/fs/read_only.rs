@@ -174,7 +174,7 @@ mod tests {
         // Readers of an index are not affected when it shrinks.
         RealFs.open(&index, OpenMode::Create).unwrap().set_len(0).unwrap();
         assert_eq!(&slices[1][..], b"tch");
-        let refused = [
+        let results = [
             fs.open(&log, OpenMode::Create).map(|_| ()),
             fs.open(&dir.path().join("new"), OpenMode::Fresh).map(|_| ()),
             fs.create_dir_all(&dir.path().join("new")),
@@ -184,7 +184,7 @@ mod tests {
             fs.sync_dir(dir.path()),
             fs.lock(&dir.path().join(".lock")).map(|_| ()),
         ];
-        for result in refused {
+        for result in results {
             assert_eq!(result.unwrap_err().kind(), io::ErrorKind::ReadOnlyFilesystem);
         }
         assert_eq!(fs.list(dir.path()).unwrap().len(), 2);

@@ -43,7 +43,7 @@ pub struct RealFs;
 impl RealFs {
     /// Returns the local file system as a [`SharedFs`].
     pub fn shared() -> SharedFs {
-        super::windows::machine()
+        super::windows::local_fs()
     }
 
     /// Returns whether two existing paths are on the same volume, which hard links require.
@@ -126,7 +126,7 @@ impl FileSystem for RealFs {
     }
 
     fn progress(&self) -> u64 {
-        writeback::steps_taken()
+        writeback::chunks_written()
     }
 
     fn remove_file(&self, path: &Path) -> io::Result<()> {

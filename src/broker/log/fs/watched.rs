@@ -27,13 +27,13 @@ type IoFailureCallback = dyn Fn(&Path, &io::Error) + Send + Sync;
 pub struct ErrorReportingFs {
     under: SharedFs,
     on_failure: Arc<IoFailureCallback>,
-    room: Option<Arc<DiskSpace>>,
+    disk_space: Option<Arc<DiskSpace>>,
 }
 
 impl ErrorReportingFs {
     /// Calls `on_failure` for each failed read and write of `under`.
     pub fn of(under: SharedFs, on_failure: impl Fn(&Path, &io::Error) + Send + Sync + 'static) -> SharedFs {
-        Arc::new(ErrorReportingFs { under, on_failure: Arc::new(on_failure), room: None })
+        Arc::new(ErrorReportingFs { under, on_failure: Arc::new(on_failure), disk_space: None })
     }
 
     /// Like [`ErrorReportingFs::of`], but also enforces the reserve of `disk_space`.
@@ -42,12 +42,12 @@ impl ErrorReportingFs {
         disk_space: Arc<DiskSpace>,
         on_failure: impl Fn(&Path, &io::Error) + Send + Sync + 'static,
     ) -> SharedFs {
-        Arc::new(ErrorReportingFs { under, on_failure: Arc::new(on_failure), room: Some(disk_space) })
+        Arc::new(ErrorReportingFs { under, on_failure: Arc::new(on_failure), disk_space: Some(disk_space) })
     }
 
     /// Runs an operation that may need space for a directory entry.
     fn grow<T>(&self, path: &Path, work: impl FnMut() -> io::Result<T>) -> io::Result<T> {
-        grow(self.room.as_deref(), true, (&*self.on_failure, path), work)
+        grow(self.disk_space.as_deref(), true, (&*self.on_failure, path), work)
     }
 
     fn watch<T>(&self, path: &Path, result: io::Result<T>) -> io::Result<T> {
@@ -92,14 +92,8 @@ fn grow<T>(
 impl FileSystem for ErrorReportingFs {
     fn open(&self, path: &Path, mode: OpenMode) -> io::Result<Arc<dyn File>> {
         let under = self.grow(path, || self.under.open(path, mode))?;
-        let (on_failure, disk_space) = (self.on_failure.clone(), self.room.clone());
-        Ok(Arc::new(ErrorReportingFile {
-            under,
-            path: path.into(),
-            on_failure,
-            room: disk_space,
-            is_bulk: is_bulk(path),
-        }))
+        let (on_failure, disk_space) = (self.on_failure.clone(), self.disk_space.clone());
+        Ok(Arc::new(ErrorReportingFile { under, path: path.into(), on_failure, disk_space, is_bulk: is_bulk(path) }))
     }
 
     fn list(&self, dir: &Path) -> io::Result<Vec<DirEntry>> {
@@ -160,8 +154,8 @@ impl FileSystem for ErrorReportingFs {
 
     fn lock(&self, path: &Path) -> io::Result<Box<dyn FileLock>> {
         let under = self.grow(path, || self.under.lock(path))?;
-        let (on_failure, disk_space) = (self.on_failure.clone(), self.room.clone());
-        Ok(Box::new(ErrorReportingFileLock { under, path: path.into(), on_failure, room: disk_space }))
+        let (on_failure, disk_space) = (self.on_failure.clone(), self.disk_space.clone());
+        Ok(Box::new(ErrorReportingFileLock { under, path: path.into(), on_failure, disk_space }))
     }
 
     fn lock_holder(&self, path: &Path) -> io::Result<Option<String>> {
@@ -177,7 +171,7 @@ struct ErrorReportingFile {
     under: Arc<dyn File>,
     path: Arc<Path>,
     on_failure: Arc<IoFailureCallback>,
-    room: Option<Arc<DiskSpace>>,
+    disk_space: Option<Arc<DiskSpace>>,
     is_bulk: bool,
 }
 
@@ -196,7 +190,7 @@ impl fmt::Debug for ErrorReportingFile {
 
 impl File for ErrorReportingFile {
     fn write_at(&self, position: u64, parts: &mut [IoSlice<'_>]) -> io::Result<()> {
-        let (disk_space, watcher) = (self.room.as_deref(), (&*self.on_failure, &*self.path));
+        let (disk_space, watcher) = (self.disk_space.as_deref(), (&*self.on_failure, &*self.path));
         if !self.is_bulk {
             // Copy `parts`, because a write consumes the slices and may be retried.
             return grow(disk_space, true, watcher, || self.under.write_at(position, &mut parts.to_vec()));
@@ -214,7 +208,7 @@ impl File for ErrorReportingFile {
     }
 
     fn set_len(&self, len: u64) -> io::Result<()> {
-        grow(self.room.as_deref(), true, (&*self.on_failure, &self.path), || self.under.set_len(len))
+        grow(self.disk_space.as_deref(), true, (&*self.on_failure, &self.path), || self.under.set_len(len))
     }
 
     fn reserve(&self, len: u64) {
@@ -268,7 +262,7 @@ struct ErrorReportingFileLock {
     under: Box<dyn FileLock>,
     path: Box<Path>,
     on_failure: Arc<IoFailureCallback>,
-    room: Option<Arc<DiskSpace>>,
+    disk_space: Option<Arc<DiskSpace>>,
 }
 
 impl fmt::Debug for ErrorReportingFileLock {
@@ -279,7 +273,7 @@ impl fmt::Debug for ErrorReportingFileLock {
 
 impl FileLock for ErrorReportingFileLock {
     fn set_holder(&self, text: &str) -> io::Result<()> {
-        match &self.room {
+        match &self.disk_space {
             Some(disk_space) => disk_space.provide(true, || self.under.set_holder(text)),
             None => self.under.set_holder(text),
         }

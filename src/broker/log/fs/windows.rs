@@ -35,7 +35,7 @@ const RETRIES: u32 = 10;
 const FIRST_PAUSE: Duration = Duration::from_millis(5);
 
 /// Returns the local file system. On Windows, the whole process shares one wrapper, which tracks all open files.
-pub(super) fn machine() -> SharedFs {
+pub(super) fn local_fs() -> SharedFs {
     static WRAPPED: LazyLock<SharedFs> = LazyLock::new(|| WindowsFs::over(Arc::new(RealFs), FIRST_PAUSE));
     if cfg!(windows) { WRAPPED.clone() } else { Arc::new(RealFs) }
 }
@@ -183,8 +183,8 @@ impl WindowsFs {
     /// Renames `from` over `to`, keeping the old `to` under a temporary name because it is still in use.
     fn replace(&self, state: &mut WindowsFsState, from: &Path, to: &Path, len: u64) -> io::Result<()> {
         let kept = temp_name_beside(to);
-        let is_temp_name = self.under.link(to, &kept).or_else(|_| copy_file(self.under.as_ref(), to, &kept, len));
-        is_temp_name.and_then(|()| self.under.rename(from, to)).inspect_err(|_| drop(self.under.remove_file(&kept)))?;
+        let preserved = self.under.link(to, &kept).or_else(|_| copy_file(self.under.as_ref(), to, &kept, len));
+        preserved.and_then(|()| self.under.rename(from, to)).inspect_err(|_| drop(self.under.remove_file(&kept)))?;
         state.moved(to, &kept);
         Ok(())
     }

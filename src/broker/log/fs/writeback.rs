@@ -36,7 +36,7 @@ static CHUNKS_WRITTEN: AtomicU64 = AtomicU64::new(0);
 
 /// Returns the number of chunks that this process has submitted to its disks. A stalled disk accepts a few chunks, and
 /// then blocks the shared queue.
-pub(super) fn steps_taken() -> u64 {
+pub(super) fn chunks_written() -> u64 {
     CHUNKS_WRITTEN.load(Ordering::Relaxed)
 }
 
@@ -167,7 +167,7 @@ fn drop_cached_pages(_path: &Path, _bytes: &Range<u64>) {}
 
 /// Does nothing, because `sync_file_range` is specific to Linux.
 #[cfg(any(not(target_os = "linux"), feature = "portable"))]
-fn start_writeback(_file: &fs::File, _step: &Range<u64>) {}
+fn start_writeback(_file: &fs::File, _chunk: &Range<u64>) {}
 
 #[cfg(test)]
 mod tests {

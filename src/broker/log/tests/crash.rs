@@ -85,27 +85,27 @@ fn assert_usable(mut log: Log, context: &str) {
 
 #[test]
 fn crash_at_any_write_leaves_a_prefix_with_all_flushed_records() {
-    let mut story = CrashFixture::new();
+    let mut fixture = CrashFixture::new();
     for n in 0..80 {
-        story.append(n);
+        fixture.append(n);
         match n % 18 {
-            4 => story.flush(),
-            13 => story.flush_closed(),
+            4 => fixture.flush(),
+            13 => fixture.flush_closed(),
             _ => {}
         }
     }
-    assert!(story.log.segment_count() > 4);
+    assert!(fixture.log.segment_count() > 4);
     let (mut cut, mut lost) = (0, 0);
-    for at in 0..=story.fs.operations() {
+    for at in 0..=fixture.fs.operations() {
         for seed in 0..3 {
             let context = format!("crash after {at} operations, seed {seed}");
-            let (log, report, safe) = story.crash(at, seed * 1000 + at as u64);
+            let (log, report, safe) = fixture.crash(at, seed * 1000 + at as u64);
             let found = all(&log);
             assert!(log.log_end_offset() >= safe, "{context}: ends at {}, {safe} was safe", log.log_end_offset());
-            assert_eq!(found, story.expected[..found.len()], "{context}");
+            assert_eq!(found, fixture.expected[..found.len()], "{context}");
             assert_eq!(log.log_end_offset() as usize, found.len(), "{context}");
             cut += usize::from(report.truncated_at.is_some());
-            lost += usize::from(found.len() < story.expected.len());
+            lost += usize::from(found.len() < fixture.expected.len());
             assert_usable(log, &context);
         }
     }
@@ -114,58 +114,58 @@ fn crash_at_any_write_leaves_a_prefix_with_all_flushed_records() {
 
 #[test]
 fn only_the_last_segment_is_scanned_if_the_others_were_synced() {
-    let mut story = CrashFixture::new();
+    let mut fixture = CrashFixture::new();
     for n in 0..80 {
-        story.append(n);
+        fixture.append(n);
     }
-    assert!(story.log.segment_count() > 4 && story.log.recovery_point() == 0);
-    story.flush_closed();
-    assert!((100..160).contains(&story.log.recovery_point()), "{}", story.log.recovery_point());
-    assert!(story.log.flush_closed_job().is_none() && story.log.flush_job().is_some());
+    assert!(fixture.log.segment_count() > 4 && fixture.log.recovery_point() == 0);
+    fixture.flush_closed();
+    assert!((100..160).contains(&fixture.log.recovery_point()), "{}", fixture.log.recovery_point());
+    assert!(fixture.log.flush_closed_job().is_none() && fixture.log.flush_job().is_some());
     for seed in 0..20 {
-        let (log, report, safe) = story.crash(story.fs.operations(), seed);
+        let (log, report, safe) = fixture.crash(fixture.fs.operations(), seed);
         assert!(report.segments_scanned <= 1 && log.log_end_offset() >= safe, "seed {seed}: {report:?}");
-        assert_eq!(all(&log), story.expected[..log.log_end_offset() as usize], "seed {seed}");
+        assert_eq!(all(&log), fixture.expected[..log.log_end_offset() as usize], "seed {seed}");
     }
 }
 
 #[test]
 fn records_truncated_during_a_sync_do_not_count_as_synced() {
-    let mut story = CrashFixture::new();
+    let mut fixture = CrashFixture::new();
     for n in 0..80 {
-        story.append(n);
+        fixture.append(n);
     }
-    let ran = story.log.flush_closed_job().unwrap().run();
-    story.log.truncate_to(20, NOW).unwrap();
+    let ran = fixture.log.flush_closed_job().unwrap().run();
+    fixture.log.truncate_to(20, NOW).unwrap();
     for n in 100..170 {
-        story.append(n);
+        fixture.append(n);
     }
-    story.log.flushed(ran, NOW).unwrap();
-    assert!(story.log.recovery_point() <= 20);
+    fixture.log.flushed(ran, NOW).unwrap();
+    assert!(fixture.log.recovery_point() <= 20);
 }
 
 #[test]
 fn a_crash_during_a_truncation_leaves_the_old_or_the_new_log() {
-    let mut story = CrashFixture::new();
+    let mut fixture = CrashFixture::new();
     for n in 0..60 {
-        story.append(n);
+        fixture.append(n);
     }
-    story.flush();
-    let old = story.expected.clone();
-    let begin = story.fs.operations();
-    story.log.truncate_to(52, NOW).unwrap();
-    story.safe.push((begin, 52));
-    story.expected.truncate(52);
+    fixture.flush();
+    let old = fixture.expected.clone();
+    let begin = fixture.fs.operations();
+    fixture.log.truncate_to(52, NOW).unwrap();
+    fixture.safe.push((begin, 52));
+    fixture.expected.truncate(52);
     for n in 26..40 {
-        story.append(n + 1000);
+        fixture.append(n + 1000);
     }
-    story.flush();
-    for at in begin..=story.fs.operations() {
+    fixture.flush();
+    for at in begin..=fixture.fs.operations() {
         for seed in 0..6 {
-            let (log, _, safe) = story.crash(at, seed * 1000 + at as u64);
+            let (log, _, safe) = fixture.crash(at, seed * 1000 + at as u64);
             let found = all(&log);
             let prefix_of = |whole: &[(Offset, String)]| whole.starts_with(&found);
-            assert!(prefix_of(&old) || prefix_of(&story.expected), "at {at}, seed {seed}");
+            assert!(prefix_of(&old) || prefix_of(&fixture.expected), "at {at}, seed {seed}");
             assert!(found.len() as i64 >= safe.min(52));
         }
     }
@@ -173,16 +173,16 @@ fn a_crash_during_a_truncation_leaves_the_old_or_the_new_log() {
 
 #[test]
 fn a_cleanly_closed_log_needs_no_scan_after_a_later_crash() {
-    let mut story = CrashFixture::new();
+    let mut fixture = CrashFixture::new();
     for n in 0..70 {
-        story.append(n);
+        fixture.append(n);
     }
-    story.log.close(NOW).unwrap();
+    fixture.log.close(NOW).unwrap();
     for seed in 0..50 {
-        let image: SharedFs = Arc::new(story.fs.crash(story.fs.operations(), &mut choices(seed)));
+        let image: SharedFs = Arc::new(fixture.fs.crash(fixture.fs.operations(), &mut choices(seed)));
         let options = LogOptions { clean: true, ..options(&image, "/flights-0", small()) };
         let (log, report) = Log::open(options).unwrap();
-        assert_eq!((all(&log), report.segments_scanned), (story.expected.clone(), 0));
+        assert_eq!((all(&log), report.segments_scanned), (fixture.expected.clone(), 0));
         assert_usable(log, &format!("seed {seed}"));
     }
 }
@@ -211,19 +211,19 @@ fn expired_segments_stay_deleted_after_clean_close_and_crash() {
 fn segments_removed_before_a_kill_stay_removed_after_clean_close() {
     let mut emptied = 0;
     for step in 0..12 {
-        let mut story = CrashFixture::new();
-        story.append(1);
-        let at = story.fs.operations() + step;
-        story.fs.fail_at(Some(MemoryFsFault { at, kind: io::ErrorKind::StorageFull, stays: true, written: 0 }));
-        let _ = story.log.truncate_fully_and_start_at(0, NOW);
-        story.fs.fail_at(None);
-        let shared: SharedFs = Arc::new(story.fs.clone());
+        let mut fixture = CrashFixture::new();
+        fixture.append(1);
+        let at = fixture.fs.operations() + step;
+        fixture.fs.fail_at(Some(MemoryFsFault { at, kind: io::ErrorKind::StorageFull, stays: true, written: 0 }));
+        let _ = fixture.log.truncate_fully_and_start_at(0, NOW);
+        fixture.fs.fail_at(None);
+        let shared: SharedFs = Arc::new(fixture.fs.clone());
         let (mut log, _) = open(&shared, small());
         let left = all(&log);
         emptied += usize::from(left.is_empty());
         log.close(NOW).unwrap();
         for seed in 0..50 {
-            let image: SharedFs = Arc::new(story.fs.crash(story.fs.operations(), &mut choices(seed)));
+            let image: SharedFs = Arc::new(fixture.fs.crash(fixture.fs.operations(), &mut choices(seed)));
             let options = LogOptions { clean: true, ..options(&image, "/flights-0", small()) };
             assert_eq!(all(&Log::open(options).unwrap().0), left, "step {step}, seed {seed}");
         }
@@ -235,28 +235,28 @@ fn segments_removed_before_a_kill_stay_removed_after_clean_close() {
 fn records_truncated_before_a_kill_stay_gone_after_clean_close() {
     let mut cut_before = 0;
     for step in 0..20 {
-        let mut story = CrashFixture::new();
+        let mut fixture = CrashFixture::new();
         for n in 0..70 {
-            story.append(n);
+            fixture.append(n);
         }
-        story.flush_closed();
-        let base = story.log.recovery_point();
-        let shared: SharedFs = Arc::new(story.fs.clone());
+        fixture.flush_closed();
+        let base = fixture.log.recovery_point();
+        let shared: SharedFs = Arc::new(fixture.fs.clone());
         let last = shared.open(Path::new(&format!("/flights-0/{base:020}.log")), OpenMode::Create).unwrap();
         last.write_at(40, &mut [io::IoSlice::new(b"damaged")]).unwrap();
         last.sync().unwrap();
         let opening = || LogOptions { recovery_point: base, ..options(&shared, "/flights-0", small()) };
-        let at = story.fs.operations() + step;
-        story.fs.fail_at(Some(MemoryFsFault { at, kind: io::ErrorKind::StorageFull, stays: true, written: 0 }));
+        let at = fixture.fs.operations() + step;
+        fixture.fs.fail_at(Some(MemoryFsFault { at, kind: io::ErrorKind::StorageFull, stays: true, written: 0 }));
         let failed = Log::open(opening()).is_err();
-        story.fs.fail_at(None);
+        fixture.fs.fail_at(None);
         let (mut log, report) = Log::open(opening()).unwrap();
         cut_before += usize::from(failed && report.truncated_at.is_none());
         assert_eq!(log.log_end_offset(), base);
         let left = all(&log);
         log.close(NOW).unwrap();
         for seed in 0..50 {
-            let image: SharedFs = Arc::new(story.fs.crash(story.fs.operations(), &mut choices(seed)));
+            let image: SharedFs = Arc::new(fixture.fs.crash(fixture.fs.operations(), &mut choices(seed)));
             let log = Log::open(LogOptions { clean: true, ..options(&image, "/flights-0", small()) }).unwrap().0;
             assert_eq!((log.log_end_offset(), all(&log)), (base, left.clone()), "step {step}, seed {seed}");
         }
@@ -267,24 +267,24 @@ fn records_truncated_before_a_kill_stay_gone_after_clean_close() {
 #[test]
 fn epochs_and_producers_of_a_closed_log_survive_a_later_crash() {
     for killed_before in [false, true] {
-        let mut story = CrashFixture::new();
+        let mut fixture = CrashFixture::new();
         for n in 0..70 {
-            story.append(n);
+            fixture.append(n);
         }
         if killed_before {
             // Simulate a killed broker. The next broker sees all written data, whether or not it was synced.
-            let fs: SharedFs = Arc::new(story.fs.clone());
-            story.log = open(&fs, small()).0;
+            let fs: SharedFs = Arc::new(fixture.fs.clone());
+            fixture.log = open(&fs, small()).0;
         }
-        story.log.close(NOW).unwrap();
+        fixture.log.close(NOW).unwrap();
         let content = |log: &Log| {
             let producer = log.producers().get(7).map(|entry| entry.last_sequence());
             (log.leader_epochs().entries().to_vec(), producer)
         };
-        let before = content(&story.log);
+        let before = content(&fixture.log);
         assert_eq!((before.0.len(), before.1), (4, Some(139)));
         for seed in 0..50 {
-            let image: SharedFs = Arc::new(story.fs.crash(story.fs.operations(), &mut choices(seed)));
+            let image: SharedFs = Arc::new(fixture.fs.crash(fixture.fs.operations(), &mut choices(seed)));
             let options = LogOptions { clean: true, ..options(&image, "/flights-0", small()) };
             let (log, _) = Log::open(options).unwrap();
             assert_eq!(content(&log), before, "killed before: {killed_before}, seed {seed}");
@@ -295,20 +295,20 @@ fn epochs_and_producers_of_a_closed_log_survive_a_later_crash() {
 #[test]
 fn aborted_transactions_of_a_closed_log_survive_a_later_crash() {
     for killed_before in [false, true] {
-        let mut story = CrashFixture::new();
+        let mut fixture = CrashFixture::new();
         let producer = BatchProducerFields { id: 9, epoch: 0, base_sequence: 0 };
         let mut builder = BatchBuilder::new(BatchOptions { producer, transactional: true, ..BatchOptions::default() });
         builder.append(NOW, None, Some(b"never"), std::iter::empty());
-        story.log.append_as_leader(builder.build().unwrap(), 0, NOW).unwrap();
+        fixture.log.append_as_leader(builder.build().unwrap(), 0, NOW).unwrap();
         let marker = EndTxnMarker { committed: false, coordinator_epoch: 0 }.build(NOW, 9, 0).unwrap();
-        story.log.append(marker, 0, AppendOrigin::Coordinator, NOW).unwrap();
+        fixture.log.append(marker, 0, AppendOrigin::Coordinator, NOW).unwrap();
         if killed_before {
-            let fs: SharedFs = Arc::new(story.fs.clone());
-            story.log = open(&fs, small()).0;
+            let fs: SharedFs = Arc::new(fixture.fs.clone());
+            fixture.log = open(&fs, small()).0;
         }
-        story.log.close(NOW).unwrap();
+        fixture.log.close(NOW).unwrap();
         for seed in 0..50 {
-            let image: SharedFs = Arc::new(story.fs.crash(story.fs.operations(), &mut choices(seed)));
+            let image: SharedFs = Arc::new(fixture.fs.crash(fixture.fs.operations(), &mut choices(seed)));
             let options = LogOptions { clean: true, ..options(&image, "/flights-0", small()) };
             let (log, _) = Log::open(options).unwrap();
             let aborted = log.reader().aborted_transactions(0, Offset::MAX);
@@ -319,17 +319,17 @@ fn aborted_transactions_of_a_closed_log_survive_a_later_crash() {
 
 #[test]
 fn truncated_epochs_stay_removed_if_the_checkpoint_write_fails() {
-    let mut story = CrashFixture::new();
+    let mut fixture = CrashFixture::new();
     for epoch in [0, 0, 1] {
-        story.log.append_as_leader(batch(&["a", "b"]), epoch, NOW).unwrap();
+        fixture.log.append_as_leader(batch(&["a", "b"]), epoch, NOW).unwrap();
     }
-    story.log.truncate_to(4, NOW).unwrap();
+    fixture.log.truncate_to(4, NOW).unwrap();
     // The disk fills up right after the new leader's batch is written.
-    let at = story.fs.operations() + 1;
-    story.fs.fail_at(Some(MemoryFsFault { at, kind: io::ErrorKind::StorageFull, stays: true, written: 0 }));
-    story.log.append_as_leader(batch(&["c", "d"]), 0, NOW).unwrap();
-    story.fs.fail_at(None);
-    let fs: SharedFs = Arc::new(story.fs.clone());
+    let at = fixture.fs.operations() + 1;
+    fixture.fs.fail_at(Some(MemoryFsFault { at, kind: io::ErrorKind::StorageFull, stays: true, written: 0 }));
+    fixture.log.append_as_leader(batch(&["c", "d"]), 0, NOW).unwrap();
+    fixture.fs.fail_at(None);
+    let fs: SharedFs = Arc::new(fixture.fs.clone());
     let (log, _) = open(&fs, small());
     let entries: Vec<_> = log.leader_epochs().entries().iter().map(|entry| (entry.epoch, entry.start_offset)).collect();
     assert_eq!((entries, log.log_end_offset()), (vec![(0, 0)], 6));
@@ -337,14 +337,14 @@ fn truncated_epochs_stay_removed_if_the_checkpoint_write_fails() {
 
 #[test]
 fn epochs_of_flushed_records_survive_a_crash() {
-    let mut story = CrashFixture::new();
+    let mut fixture = CrashFixture::new();
     for n in 0..70 {
-        story.append(n);
+        fixture.append(n);
     }
-    story.flush();
-    let entries = story.log.leader_epochs().entries().to_vec();
+    fixture.flush();
+    let entries = fixture.log.leader_epochs().entries().to_vec();
     for seed in 0..50 {
-        let (log, ..) = story.crash(story.fs.operations(), seed);
+        let (log, ..) = fixture.crash(fixture.fs.operations(), seed);
         assert_eq!(log.leader_epochs().entries(), entries, "seed {seed}");
     }
 }
@@ -352,17 +352,21 @@ fn epochs_of_flushed_records_survive_a_crash() {
 #[test]
 fn torn_tail_does_not_reappear_after_clean_close_and_crash() {
     for written in [1, 30, 60, 90] {
-        let mut story = CrashFixture::new();
-        story.append(0);
-        story.flush();
+        let mut fixture = CrashFixture::new();
+        fixture.append(0);
+        fixture.flush();
         let kind = io::ErrorKind::StorageFull;
-        story.fs.fail_at(Some(MemoryFsFault { at: story.fs.operations(), kind, stays: false, written }));
-        assert!(story.log.append_as_leader(batch(&["a", "b"]), 0, NOW).is_err());
-        story.log.close(NOW).unwrap();
+        fixture.fs.fail_at(Some(MemoryFsFault { at: fixture.fs.operations(), kind, stays: false, written }));
+        assert!(fixture.log.append_as_leader(batch(&["a", "b"]), 0, NOW).is_err());
+        fixture.log.close(NOW).unwrap();
         for seed in 0..50 {
-            let image: SharedFs = Arc::new(story.fs.crash(story.fs.operations(), &mut choices(seed)));
+            let image: SharedFs = Arc::new(fixture.fs.crash(fixture.fs.operations(), &mut choices(seed)));
             let log = Log::open(LogOptions { clean: true, ..options(&image, "/flights-0", small()) }).unwrap().0;
-            assert_eq!((log.log_end_offset(), all(&log)), (2, story.expected.clone()), "{written} bytes, seed {seed}");
+            assert_eq!(
+                (log.log_end_offset(), all(&log)),
+                (2, fixture.expected.clone()),
+                "{written} bytes, seed {seed}"
+            );
         }
     }
 }
@@ -370,95 +374,95 @@ fn torn_tail_does_not_reappear_after_clean_close_and_crash() {
 #[test]
 fn partial_write_is_rolled_back_and_the_log_stays_writable() {
     for written in [0, 1, 60, 100] {
-        let mut story = CrashFixture::new();
-        story.append(0);
+        let mut fixture = CrashFixture::new();
+        fixture.append(0);
         let kind = io::ErrorKind::StorageFull;
-        story.fs.fail_at(Some(MemoryFsFault { at: story.fs.operations(), kind, stays: false, written }));
-        let error = story.log.append_as_leader(batch(&["lost"]), 0, NOW).unwrap_err();
+        fixture.fs.fail_at(Some(MemoryFsFault { at: fixture.fs.operations(), kind, stays: false, written }));
+        let error = fixture.log.append_as_leader(batch(&["lost"]), 0, NOW).unwrap_err();
         assert!(matches!(error, AppendError::Storage(_)), "{error}");
-        assert_eq!(all(&story.log), story.expected);
-        story.append(1);
-        assert_eq!(all(&story.log), story.expected);
+        assert_eq!(all(&fixture.log), fixture.expected);
+        fixture.append(1);
+        assert_eq!(all(&fixture.log), fixture.expected);
     }
 }
 
 #[test]
 fn log_on_a_failed_disk_rejects_writes_but_serves_reads() {
-    let mut story = CrashFixture::new();
+    let mut fixture = CrashFixture::new();
     for n in 0..30 {
-        story.append(n);
+        fixture.append(n);
     }
     let kind = io::ErrorKind::ReadOnlyFilesystem;
-    story.fs.fail_at(Some(MemoryFsFault { at: story.fs.operations(), kind, stays: true, written: 0 }));
+    fixture.fs.fail_at(Some(MemoryFsFault { at: fixture.fs.operations(), kind, stays: true, written: 0 }));
     for _ in 0..3 {
-        assert!(matches!(story.log.append_as_leader(batch(&["lost"]), 0, NOW), Err(AppendError::Storage(_))));
-        assert_eq!(all(&story.log), story.expected);
+        assert!(matches!(fixture.log.append_as_leader(batch(&["lost"]), 0, NOW), Err(AppendError::Storage(_))));
+        assert_eq!(all(&fixture.log), fixture.expected);
     }
-    assert!(story.log.has_failed() && story.log.flush(NOW).is_err() && story.log.close(NOW).is_err());
-    story.fs.fail_at(None);
-    let shared: SharedFs = Arc::new(story.fs.clone());
+    assert!(fixture.log.has_failed() && fixture.log.flush(NOW).is_err() && fixture.log.close(NOW).is_err());
+    fixture.fs.fail_at(None);
+    let shared: SharedFs = Arc::new(fixture.fs.clone());
     let (log, _) = open(&shared, small());
-    assert_eq!(all(&log), story.expected);
+    assert_eq!(all(&log), fixture.expected);
 }
 
 #[test]
 fn failed_sync_blocks_writes_and_keeps_the_recovery_point() {
-    let mut story = CrashFixture::new();
-    story.append(0);
-    story.flush();
-    story.append(1);
+    let mut fixture = CrashFixture::new();
+    fixture.append(0);
+    fixture.flush();
+    fixture.append(1);
     let kind = io::ErrorKind::Other;
-    story.fs.fail_at(Some(MemoryFsFault { at: story.fs.operations(), kind, stays: false, written: 0 }));
-    let error = story.log.flush(NOW).unwrap_err();
+    fixture.fs.fail_at(Some(MemoryFsFault { at: fixture.fs.operations(), kind, stays: false, written: 0 }));
+    let error = fixture.log.flush(NOW).unwrap_err();
     assert!(error.to_string().contains("may be lost"), "{error}");
-    assert_eq!((story.log.recovery_point(), story.log.has_failed()), (2, true));
-    assert!(story.log.append_as_leader(batch(&["no"]), 0, NOW).is_err() && story.log.close(NOW).is_err());
+    assert_eq!((fixture.log.recovery_point(), fixture.log.has_failed()), (2, true));
+    assert!(fixture.log.append_as_leader(batch(&["no"]), 0, NOW).is_err() && fixture.log.close(NOW).is_err());
     // A second fsync would succeed, but the flush must still fail.
-    assert!(story.log.flush(NOW).is_err());
-    assert_eq!(story.log.recovery_point(), 2);
-    assert_eq!(all(&story.log), story.expected);
+    assert!(fixture.log.flush(NOW).is_err());
+    assert_eq!(fixture.log.recovery_point(), 2);
+    assert_eq!(all(&fixture.log), fixture.expected);
 }
 
 #[test]
 fn acknowledged_records_survive_the_failure_of_any_operation() {
     let count = {
-        let mut story = CrashFixture::new();
-        run(&mut story);
-        story.fs.operations()
+        let mut fixture = CrashFixture::new();
+        run(&mut fixture);
+        fixture.fs.operations()
     };
     for at in 2..count {
-        let mut story = CrashFixture::new();
-        story.fs.fail_at(Some(MemoryFsFault { at, kind: io::ErrorKind::Other, stays: false, written: at % 50 }));
-        run(&mut story);
-        assert_eq!(all(&story.log), story.expected, "operation {at} failed");
-        story.fs.fail_at(None);
-        let shared: SharedFs = Arc::new(story.fs.clone());
+        let mut fixture = CrashFixture::new();
+        fixture.fs.fail_at(Some(MemoryFsFault { at, kind: io::ErrorKind::Other, stays: false, written: at % 50 }));
+        run(&mut fixture);
+        assert_eq!(all(&fixture.log), fixture.expected, "operation {at} failed");
+        fixture.fs.fail_at(None);
+        let shared: SharedFs = Arc::new(fixture.fs.clone());
         let (log, _) = open(&shared, small());
-        assert_eq!(all(&log), story.expected, "operation {at} failed, opened again");
+        assert_eq!(all(&log), fixture.expected, "operation {at} failed, opened again");
     }
 }
 
 /// Appends, rolls and flushes. Records of failed appends are not expected in the log.
-fn run(story: &mut CrashFixture) {
+fn run(fixture: &mut CrashFixture) {
     for n in 0..60 {
         let value = format!("{n} {}", "y".repeat(100));
-        if let Ok(info) = story.log.append_as_leader(batch(&[&value]), n / 10, NOW) {
-            story.expected.push((info.first_offset, value));
+        if let Ok(info) = fixture.log.append_as_leader(batch(&[&value]), n / 10, NOW) {
+            fixture.expected.push((info.first_offset, value));
         }
         if n % 13 == 7 {
-            let _ = story.log.flush(NOW);
+            let _ = fixture.log.flush(NOW);
         }
     }
 }
 
 #[test]
 fn a_damaged_or_missing_index_is_rebuilt() {
-    let mut story = CrashFixture::new();
+    let mut fixture = CrashFixture::new();
     for n in 0..80 {
-        story.append(n);
+        fixture.append(n);
     }
-    story.log.close(NOW).unwrap();
-    let shared: SharedFs = Arc::new(story.fs.clone());
+    fixture.log.close(NOW).unwrap();
+    let shared: SharedFs = Arc::new(fixture.fs.clone());
     let dir = std::path::Path::new("/flights-0");
     for (index, entry) in shared.list(dir).unwrap().into_iter().enumerate() {
         let path = dir.join(&entry.name);
@@ -466,13 +470,13 @@ fn a_damaged_or_missing_index_is_rebuilt() {
             _ if !entry.name.ends_with("index") => {}
             0 => shared.remove_file(&path).unwrap(),
             _ => {
-                story.fs.damage(&path, 0);
-                story.fs.damage(&path, 4);
+                fixture.fs.damage(&path, 0);
+                fixture.fs.damage(&path, 4);
             }
         }
     }
     let options = LogOptions { clean: true, ..options(&shared, "/flights-0", small()) };
     let (log, _) = Log::open(options).unwrap();
-    assert_eq!(all(&log), story.expected);
+    assert_eq!(all(&log), fixture.expected);
     assert_usable(log, "indexes gone");
 }

@@ -25,9 +25,9 @@ impl ProducerFixture {
         let memory = MemoryFs::new();
         memory.set_now(NOW);
         let fs: SharedFs = Arc::new(memory);
-        let mut story = ProducerFixture { log: open(&fs, small()).0, fs, timestamp, leader_epoch: 0 };
-        story.send(0..10, false);
-        story
+        let mut fixture = ProducerFixture { log: open(&fs, small()).0, fs, timestamp, leader_epoch: 0 };
+        fixture.send(0..10, false);
+        fixture
     }
 
     fn send(&mut self, batches: Range<i32>, are_duplicates: bool) {
@@ -59,23 +59,23 @@ impl ProducerFixture {
 #[test]
 fn duplicates_are_detected_after_restarts_rolls_and_truncations() {
     let events: [fn(&mut ProducerFixture); 6] = [
-        |story| story.restart(true),
-        |story| story.restart(false),
-        |story| story.log.roll(NOW).unwrap(),
-        |story| {
-            story.send(10..14, false);
-            story.log.truncate_to(20, NOW).unwrap();
+        |fixture| fixture.restart(true),
+        |fixture| fixture.restart(false),
+        |fixture| fixture.log.roll(NOW).unwrap(),
+        |fixture| {
+            fixture.send(10..14, false);
+            fixture.log.truncate_to(20, NOW).unwrap();
         },
         ProducerFixture::delete_all,
-        |story| story.log.expire_producers(NOW + 1_000),
+        |fixture| fixture.log.expire_producers(NOW + 1_000),
     ];
     for (timestamp, sequence) in [NOW, LONG_AGO].into_iter().flat_map(|time| (0..6 * 6 * 6).map(move |at| (time, at))) {
-        let mut story = ProducerFixture::new(timestamp);
+        let mut fixture = ProducerFixture::new(timestamp);
         let chosen = [sequence / 36, sequence / 6 % 6, sequence % 6];
         println!("records of {timestamp}, events {chosen:?}");
-        chosen.into_iter().for_each(|event| events[event](&mut story));
-        story.send(5..10, true);
-        story.send(10..11, false);
+        chosen.into_iter().for_each(|event| events[event](&mut fixture));
+        fixture.send(5..10, true);
+        fixture.send(10..11, false);
     }
 }
 
@@ -83,16 +83,16 @@ fn duplicates_are_detected_after_restarts_rolls_and_truncations() {
 fn duplicates_from_before_leader_changes_are_detected_after_restart() {
     for clean in [false, true] {
         for restart_at in 10..40 {
-            let mut story = ProducerFixture::new(NOW);
+            let mut fixture = ProducerFixture::new(NOW);
             for number in 10..40 {
                 if number == restart_at {
-                    story.restart(clean);
+                    fixture.restart(clean);
                 }
-                story.leader_epoch = if number < 25 { 1 } else { 2 };
-                story.send(number..number + 1, false);
+                fixture.leader_epoch = if number < 25 { 1 } else { 2 };
+                fixture.send(number..number + 1, false);
             }
-            story.send(5..10, true);
-            story.send(20..25, true);
+            fixture.send(5..10, true);
+            fixture.send(20..25, true);
         }
     }
 }
@@ -100,37 +100,37 @@ fn duplicates_from_before_leader_changes_are_detected_after_restart() {
 #[test]
 fn missing_producer_history_is_rebuilt_from_the_log() {
     for (rolls, damage) in [(false, None), (true, None), (true, Some(&b"torn"[..]))] {
-        let mut story = ProducerFixture::new(NOW);
+        let mut fixture = ProducerFixture::new(NOW);
         if rolls {
-            story.log.roll(NOW).unwrap();
+            fixture.log.roll(NOW).unwrap();
         }
-        story.log.close(NOW).unwrap();
+        fixture.log.close(NOW).unwrap();
         let path = producer_history::path(Path::new("/flights-0"), 20);
-        story.fs.remove_file(&path).unwrap();
+        fixture.fs.remove_file(&path).unwrap();
         if let Some(bytes) = damage {
-            crate::fs::replace_file(story.fs.as_ref(), &path, bytes, crate::fs::FsyncMode::Lazy).unwrap();
+            crate::fs::replace_file(fixture.fs.as_ref(), &path, bytes, crate::fs::FsyncMode::Lazy).unwrap();
         }
-        story.log = Log::open(LogOptions { clean: true, ..options(&story.fs, "/flights-0", small()) }).unwrap().0;
-        story.send(5..10, true);
+        fixture.log = Log::open(LogOptions { clean: true, ..options(&fixture.fs, "/flights-0", small()) }).unwrap().0;
+        fixture.send(5..10, true);
     }
 }
 
 #[test]
 fn backfilling_producer_expires_by_append_time() {
-    let mut story = ProducerFixture::new(LONG_AGO);
-    let expiration = story.log.config().producer_id_expiration_ms;
-    story.log.expire_producers(NOW + expiration - 1);
-    story.send(9..10, true);
-    story.log.expire_producers(NOW + expiration);
-    assert!(story.log.producers().is_empty());
+    let mut fixture = ProducerFixture::new(LONG_AGO);
+    let expiration = fixture.log.config().producer_id_expiration_ms;
+    fixture.log.expire_producers(NOW + expiration - 1);
+    fixture.send(9..10, true);
+    fixture.log.expire_producers(NOW + expiration);
+    assert!(fixture.log.producers().is_empty());
 }
 
 #[test]
 fn full_truncation_clears_producer_sequences() {
-    let mut story = ProducerFixture::new(NOW);
-    story.restart(true);
-    story.log.truncate_fully_and_start_at(100, NOW).unwrap();
-    story.send(50..52, false);
-    story.restart(false);
-    story.send(50..52, true);
+    let mut fixture = ProducerFixture::new(NOW);
+    fixture.restart(true);
+    fixture.log.truncate_fully_and_start_at(100, NOW).unwrap();
+    fixture.send(50..52, false);
+    fixture.restart(false);
+    fixture.send(50..52, true);
 }

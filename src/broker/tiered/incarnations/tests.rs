@@ -83,44 +83,44 @@ impl TestStore {
 
 #[tokio::test]
 async fn shared_object_is_deleted_with_its_last_reference() {
-    let (world, one, fork) = (TestStore::new(), new_incarnation("one"), new_incarnation("fork"));
+    let (store, one, fork) = (TestStore::new(), new_incarnation("one"), new_incarnation("fork"));
     for start in [0, 5, 10] {
-        world.upload(&one, start).await;
+        store.upload(&one, start).await;
     }
-    let (_, state) = world.files.adopt(&fork, &origin(&one, 12, true), true).await.unwrap();
+    let (_, state) = store.files.adopt(&fork, &origin(&one, 12, true), true).await.unwrap();
     assert_eq!(state.end(), Some(10));
-    assert_eq!(world.expire(&one, 5).await, 0);
-    assert_eq!(world.expire(&fork, 5).await, 1);
-    assert_eq!(world.newest().await.unwrap(), one.topic_id);
-    world.delete(&one).await;
-    assert_eq!(world.files.list("one").await.unwrap(), [state.segments[1].object.clone()]);
-    world.files.delete_cluster("fork").await.unwrap();
-    assert_eq!(std::fs::read_dir(world.dir.path()).unwrap().count(), 0);
+    assert_eq!(store.expire(&one, 5).await, 0);
+    assert_eq!(store.expire(&fork, 5).await, 1);
+    assert_eq!(store.newest().await.unwrap(), one.topic_id);
+    store.delete(&one).await;
+    assert_eq!(store.files.list("one").await.unwrap(), [state.segments[1].object.clone()]);
+    store.files.delete_cluster("fork").await.unwrap();
+    assert_eq!(std::fs::read_dir(store.dir.path()).unwrap().count(), 0);
 }
 
 #[tokio::test]
 async fn replaced_incarnation_keeps_objects_only_if_it_writes_again() {
     for writes_again in [false, true] {
-        let (world, first, second) = (TestStore::new(), new_incarnation("one"), new_incarnation("one"));
-        world.upload(&first, 0).await;
-        world.upload(&first, 5).await;
-        world.files.adopt(&second, &origin(&first, 10, false), false).await.unwrap();
+        let (store, first, second) = (TestStore::new(), new_incarnation("one"), new_incarnation("one"));
+        store.upload(&first, 0).await;
+        store.upload(&first, 5).await;
+        store.files.adopt(&second, &origin(&first, 10, false), false).await.unwrap();
         if writes_again {
-            world.upload(&first, 10).await;
+            store.upload(&first, 10).await;
         }
-        assert_eq!(world.expire(&second, 5).await, usize::from(!writes_again));
-        world.delete(&second).await;
-        assert_eq!(world.files.list("one").await.unwrap().is_empty(), !writes_again);
+        assert_eq!(store.expire(&second, 5).await, usize::from(!writes_again));
+        store.delete(&second).await;
+        assert_eq!(store.files.list("one").await.unwrap().is_empty(), !writes_again);
     }
 }
 
 #[tokio::test]
 async fn lookup_is_ambiguous_when_the_origin_writes_after_a_restore() {
-    let (world, first, second) = (TestStore::new(), new_incarnation("one"), new_incarnation("two"));
-    world.upload(&first, 0).await;
-    world.files.adopt(&second, &origin(&first, 5, false), false).await.unwrap();
-    assert_eq!(world.newest().await.unwrap(), second.topic_id);
-    world.upload(&first, 5).await;
-    let error = world.newest().await.unwrap_err().to_string();
+    let (store, first, second) = (TestStore::new(), new_incarnation("one"), new_incarnation("two"));
+    store.upload(&first, 0).await;
+    store.files.adopt(&second, &origin(&first, 5, false), false).await.unwrap();
+    assert_eq!(store.newest().await.unwrap(), second.topic_id);
+    store.upload(&first, 5).await;
+    let error = store.newest().await.unwrap_err().to_string();
     assert!(error.contains("one") && error.contains("two (restored from one)"), "{error}");
 }
