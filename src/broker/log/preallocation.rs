@@ -1,13 +1,13 @@
-//! Reserving the space of segments, so that a fast log does not wait for it.
+//! Preallocates segment files, so that a high-throughput log does not stall on block allocation.
 //!
-//! While a file grows, the file system looks for free blocks, and reads its lists of them from a disk that is busy with the
-//! records. Appends to that file wait meanwhile: on ext4, at 150 MB/s, for up to 0.4 s. So a log that fills half of its
-//! segment within a minute gets a file that has all its space already, made in the background. It becomes the next
-//! segment. A segment that began without such a file gets its space in one call, if it fills its first sixteenth at that rate.
-//! Other logs take no space in advance. A log that slows down returns the space.
+//! As a file grows, the file system searches for free blocks, reading its allocation maps from a disk that is busy
+//! writing records. Appends to the file stall during that search: for up to 0.4 s on ext4 at 150 MB/s. When a log fills
+//! half a segment within a minute, the next segment's file is therefore preallocated in the background. A segment that
+//! started without such a file is preallocated in one call if its first sixteenth fills at that rate. Slower logs
+//! preallocate nothing, and a log that slows down releases its preallocated space.
 //!
-//! Crash: the name of a reserved file ends in `.tmp`, so opening the log removes it. The space that a segment does not use
-//! is freed when the segment is closed before it is full, also if that happens only after a crash.
+//! Crash: the preallocated file's name ends in `.tmp`, so it is removed when the log is opened. A segment's unused
+//! space is released when the segment is closed before it is full, even if that only happens after a crash.
 
 use std::path::PathBuf;
 
@@ -18,39 +18,42 @@ use super::fs::remove_if_exists;
 use super::log::Log;
 use super::segment::Segment;
 
-/// The name of a reserved file.
+/// The name of the preallocated file for the next segment.
 const NAME: &str = "next-segment.tmp";
-/// Smaller segments are not worth it.
-const LEAST_SEGMENT: u64 = 64 << 20;
+/// The minimum segment size for which preallocation is worthwhile.
+const MIN_SEGMENT_BYTES: u64 = 64 << 20;
 /// A log is fast if it fills half of a segment within this time.
 const FAST_MS: i64 = 60_000;
 
-/// The active segment gets its space when this part of it is filled.
-const FIRST_PART: u64 = 16;
+/// The active segment is preallocated once it reaches its maximum size divided by this value.
+const THRESHOLD_DIVISOR: u64 = 16;
 
 impl Log {
-    /// Reserves the rest of the active segment, if the append at the position `start` has quickly filled its first part.
+    /// Preallocates the rest of the active segment if the append at position `start` reached the size threshold quickly
+    /// enough.
     ///
-    /// Appends to the file wait during that call, so another thread would gain nothing, and might outlast the segment.
+    /// This runs inline because the call blocks appends to the file anyway, and a background thread might outlive the
+    /// segment.
     pub(super) fn reserve_active_segment(&self, start: u64, now: Timestamp) {
         let (segment, limit) = (self.active_segment(), self.config.segment_bytes);
-        let is_filled = limit >= LEAST_SEGMENT && (start + 1..=segment.size()).contains(&(limit / FIRST_PART));
-        if is_filled && now.saturating_sub(self.active.created) < 2 * FAST_MS / FIRST_PART as i64 {
+        let is_filled =
+            limit >= MIN_SEGMENT_BYTES && (start + 1..=segment.size()).contains(&(limit / THRESHOLD_DIVISOR));
+        if is_filled && now.saturating_sub(self.active.created) < 2 * FAST_MS / THRESHOLD_DIVISOR as i64 {
             segment.reserve(limit);
         }
     }
 
-    /// Reserves the space of the next segment, if this one fills quickly.
+    /// Preallocates the next segment if the active segment is filling quickly.
     pub(super) fn reserve_next_segment(&mut self, now: Timestamp) {
         let (size, limit) = (self.active_segment().size(), self.config.segment_bytes);
-        let is_half_full = limit >= LEAST_SEGMENT && size >= limit / 2;
+        let is_half_full = limit >= MIN_SEGMENT_BYTES && size >= limit / 2;
         if is_half_full && !self.active.reserved && now.saturating_sub(self.active.created) < FAST_MS {
             self.active.reserved = true;
             self.file_cache.fs().reserve(&self.reserved_file(), limit);
         }
     }
 
-    /// Returns preallocated space if the active segment is older than a fast log's would be at `now`.
+    /// Releases preallocated space if the log has slowed down, judging by the age of the active segment at `now`.
     ///
     /// # Errors
     /// The segment cannot be truncated to its size.
@@ -66,14 +69,14 @@ impl Log {
         segment.release_preallocation().map_err(StorageError::io("releasing the unused space of", &segment.path()))
     }
 
-    /// Gives a segment that has no file yet the reserved one, if it is ready.
+    /// Uses the preallocated file, if it is ready, for a new segment that has no file yet.
     pub(super) fn use_reserved_file(&self, segment: &Segment) {
         if self.active.reserved && self.file_cache.fs().rename(&self.reserved_file(), &segment.path()).is_ok() {
             segment.mark_preallocated();
         }
     }
 
-    /// Removes the reserved file of a log that is being closed. If that fails, opening the log removes it.
+    /// Removes the preallocated file. If this fails, the file is removed when the log is next opened.
     pub(super) fn free_reserved_file(&self) {
         if self.active.reserved {
             let _ = remove_if_exists(self.file_cache.fs().as_ref(), &self.reserved_file());
@@ -100,16 +103,16 @@ mod tests {
     use crate::tests::{NOW, all, batch, options};
     use crate::{LogConfig, LogOptions};
 
-    /// The space of a file on the disk.
+    /// Returns the disk space allocated to a file.
     fn space(path: &Path) -> u64 {
         std::fs::metadata(path).map_or(0, |data| data.blocks() * 512)
     }
 
     #[test]
-    fn only_a_fast_first_segment_gets_its_space_until_it_is_closed() {
+    fn only_a_fast_first_segment_is_preallocated_until_close() {
         for (ms_for_a_batch, is_fast) in [(1, true), (2_000, false)] {
             let dir = tempfile::tempdir().unwrap();
-            let config = LogConfig { segment_bytes: LEAST_SEGMENT, ..LogConfig::default() };
+            let config = LogConfig { segment_bytes: MIN_SEGMENT_BYTES, ..LogConfig::default() };
             let fs = ErrorReportingFs::of(DiskFaults::default().of(RealFs::shared()), |_, error| panic!("{error}"));
             let (mut log, _) = Log::open(options(&fs, dir.path().join("flights-0").to_str().unwrap(), config)).unwrap();
             let (value, active) = ("x".repeat(1_000_000), log.active_segment().path());
@@ -118,7 +121,7 @@ mod tests {
                 log.append_as_leader(batch(&[&value]), 0, NOW + n * ms_for_a_batch).unwrap();
             }
             let is_ext4 = rustix::fs::statfs(dir.path()).unwrap().f_type == 0xEF53;
-            assert_eq!(space(&active) >= LEAST_SEGMENT, is_fast && is_ext4);
+            assert_eq!(space(&active) >= MIN_SEGMENT_BYTES, is_fast && is_ext4);
             assert_eq!((std::fs::metadata(&active).unwrap().len(), all(&log).len()), (log.size(), 6));
             log.close(NOW).unwrap();
             assert!(space(&active) < 8 << 20, "{}", space(&active));
@@ -126,11 +129,11 @@ mod tests {
     }
 
     #[test]
-    fn a_fast_log_continues_in_a_file_that_has_its_space() {
+    fn fast_log_rolls_into_a_preallocated_file() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("flights-0");
-        let config = LogConfig { segment_bytes: LEAST_SEGMENT, ..LogConfig::default() };
-        // The brokers of a Python cluster have this wrapper.
+        let config = LogConfig { segment_bytes: MIN_SEGMENT_BYTES, ..LogConfig::default() };
+        // Brokers started from Python use this wrapper.
         let fs = DiskFaults::default().of(RealFs::shared());
         let (options, progress) = (options(&fs, path.to_str().unwrap(), config), fs.progress());
         let (mut log, _) = Log::open(options.clone()).unwrap();
@@ -148,12 +151,12 @@ mod tests {
         }
         let active = log.active_segment().path();
         assert_eq!((log.segment_count(), reserved.exists()), (2, false));
-        assert!(space(&active) >= LEAST_SEGMENT, "{}", space(&active));
-        // The roll has not waited for the disk to free the last bytes of the first segment.
+        assert!(space(&active) >= MIN_SEGMENT_BYTES, "{}", space(&active));
+        // Rolling did not block to release the first segment's unused space.
         let is_ext4 = rustix::fs::statfs(dir.path()).unwrap().f_type == 0xEF53;
-        assert!(!is_ext4 || space(&log.segments[0].path()) >= LEAST_SEGMENT);
+        assert!(!is_ext4 || space(&log.segments[0].path()) >= MIN_SEGMENT_BYTES);
 
-        // A killed broker leaves the space behind; the next one frees it when it closes the log.
+        // A killed broker leaves the space allocated. The next broker releases it when it closes the log.
         drop(log);
         let (mut log, report) = Log::open(options.clone()).unwrap();
         assert_eq!((report.is_clean(), log.log_end_offset()), (true, 70));

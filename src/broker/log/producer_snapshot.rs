@@ -8,11 +8,11 @@
 //! entry: i64 producer id, i16 epoch, i32 last sequence, i64 last offset, i32 offset delta, i64 timestamp,
 //!        i32 coordinator epoch, i64 first offset of the open transaction (-1: none)                    46 bytes
 //! ```
-//! Only the last batch of each producer is kept, as in Kafka. The batches before it are in a file of their own:
-//! [`producer_history`].
+//! As in Kafka, only the last batch of each producer is stored. Earlier batches are in a separate file (see
+//! [`producer_history`]).
 //!
-//! Crash: a snapshot is written beside and renamed, at each roll and at a clean close. If one is missing or does not
-//! match its CRC, the previous one is used, and the batches after it are replayed.
+//! Crash: a snapshot is written atomically at each roll and on a clean close. If a snapshot is missing or fails its CRC
+//! check, the previous snapshot is used, and the batches after it are replayed.
 
 use std::collections::VecDeque;
 use std::path::{Path, PathBuf};
@@ -28,7 +28,8 @@ const HEADER_LEN: usize = 10;
 const ENTRY_LEN: usize = 46;
 const CRC_FROM: usize = 6;
 
-/// The size limit of a snapshot, in bytes. More than a million producers point to another problem.
+/// The maximum size of a snapshot, in bytes. This allows over a million producers, and more than that indicates a
+/// different problem.
 pub(crate) const MAX_LEN: usize = 64 << 20;
 
 /// Returns the path of the snapshot at `offset`.
@@ -46,7 +47,7 @@ pub(crate) fn offset_of(name: &str) -> Option<Offset> {
     name.strip_suffix(".snapshot").filter(|digits| digits.len() == 20)?.parse().ok()
 }
 
-/// Returns the bytes of a snapshot of `states`.
+/// Encodes a snapshot of `states`.
 pub fn encode(states: &ProducerStates) -> Vec<u8> {
     let all = states.describe();
     let mut bytes = begin(all.len(), ENTRY_LEN);
@@ -64,7 +65,7 @@ pub fn encode(states: &ProducerStates) -> Vec<u8> {
     seal(bytes)
 }
 
-/// Returns the header of a file with `count` entries of `len` bytes. It lacks the CRC.
+/// Returns the header for a file with `count` entries of `len` bytes each. [`seal`] fills in the CRC.
 pub(super) fn begin(count: usize, len: usize) -> Vec<u8> {
     let mut bytes = Vec::with_capacity(HEADER_LEN + count * len);
     bytes.extend_from_slice(&VERSION.to_be_bytes());
@@ -182,13 +183,13 @@ mod tests {
     }
 
     #[test]
-    fn a_snapshot_holds_the_last_batch_of_each_producer() {
+    fn snapshot_round_trips() {
         assert_eq!(decode(&encode(&states())).unwrap(), states());
         assert_eq!(decode(&encode(&ProducerStates::new())).unwrap(), ProducerStates::new());
     }
 
     #[test]
-    fn a_file_name_has_the_base_offset() {
+    fn snapshot_file_name_encodes_the_offset() {
         let path = path(Path::new("d"), 42);
         assert_eq!(path, Path::new("d/00000000000000000042.snapshot"));
         assert_eq!(offset_of("00000000000000000042.snapshot"), Some(42));
@@ -196,7 +197,7 @@ mod tests {
     }
 
     #[test]
-    fn a_batch_that_begins_before_the_log_is_refused() {
+    fn decode_rejects_invalid_offset_delta() {
         let with = |last_offset, offset_delta| {
             let batch = BatchMetadata { last_sequence: 0, last_offset, offset_delta, timestamp: 0 };
             let mut states = ProducerStates::new();
@@ -210,7 +211,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_damaged_snapshot_is_refused(at in 0usize..148, bits in 1u8.., cut in 0usize..148) {
+        fn decode_rejects_corrupt_or_truncated_snapshot(at in 0usize..148, bits in 1u8.., cut in 0usize..148) {
             let whole = encode(&states());
             let mut flipped = whole.clone();
             flipped[at] ^= bits;

@@ -1,7 +1,7 @@
-//! Reading: returns complete batches as slices of the mapped segment, without waiting for the writer.
+//! The read path, which returns complete batches as slices of the mapped segment without waiting for the writer.
 //!
-//! A reader copies the view and works on the copy. The index gives the position to start from, and the batch headers
-//! give the end. Every returned batch is verified, so a read never returns or skips damaged records.
+//! A reader works on its own copy of the view. It finds the start position in the index and the end position from the
+//! batch headers. Every returned batch is verified, so a read never returns or silently skips damaged records.
 
 use std::io;
 
@@ -18,10 +18,10 @@ use super::transaction_index::AbortedTxn;
 /// The result of a read.
 #[derive(Debug, Clone)]
 pub struct LogReadResult {
-    /// Complete batches, beginning with the one that contains the requested offset; empty if there is none yet. A slice
-    /// of the map.
+    /// Complete batches, starting with the batch that contains the requested offset, as a slice of the map. Empty if no
+    /// such batch exists yet.
     pub records: Bytes,
-    /// Whether more batches can be read. They did not fit, or are in the next segment.
+    /// Whether more batches are available, either beyond the size limit or in the next segment.
     pub has_more: bool,
     /// The log start offset at the time of the read.
     pub log_start_offset: Offset,
@@ -31,14 +31,14 @@ pub struct LogReadResult {
     pub last_stable_offset: Offset,
 }
 
-/// A record found by its timestamp.
+/// The result of a timestamp lookup.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct TimestampAndOffset {
-    /// Its timestamp.
+    /// The record's timestamp.
     pub timestamp: Timestamp,
-    /// Its offset.
+    /// The record's offset.
     pub offset: Offset,
-    /// The epoch of the leader that appended it.
+    /// The epoch of the leader that appended the record.
     pub leader_epoch: LeaderEpoch,
 }
 
@@ -73,7 +73,7 @@ impl LogReader {
         self.shared.view.read().last_stable
     }
 
-    /// Returns the last stable offset: every transaction that begins before it has a marker below `high_watermark`.
+    /// Returns the last stable offset: every transaction that starts before it has a marker below `high_watermark`.
     pub fn last_stable_below(&self, high_watermark: Offset) -> Offset {
         self.shared.view.read().last_stable_below(high_watermark)
     }
@@ -88,9 +88,9 @@ impl LogReader {
         self.shared.view.read().segments.len()
     }
 
-    /// Returns batches of one segment, at most `max_bytes` of them, beginning with the one that contains `offset`.
-    /// Batches that reach `upper_bound` are left out. With `min_one`, the first batch is returned even if it is larger
-    /// than `max_bytes`.
+    /// Reads up to `max_bytes` of batches from a single segment, starting with the batch that contains `offset`.
+    /// Batches with offsets at or above `upper_bound` are excluded. With `min_one`, the first batch is returned even if
+    /// it exceeds `max_bytes`.
     ///
     /// # Errors
     /// [`ReadError::OffsetOutOfRange`] if the offset is before the log's start or after its end. [`ReadError::Corrupt`] if
@@ -138,7 +138,7 @@ impl LogReader {
         let first = view.segments.partition_point(|segment| segment.base_offset() <= offset).saturating_sub(1);
         let params = SegmentReadParams { offset, upper_bound: upper, max_bytes, min_one, check_crcs: self.check_crcs };
         for (index, segment) in view.segments.iter().enumerate().skip(first) {
-            let records = segment.read(params).map_err(|error| failed(segment, offset, error))?;
+            let records = segment.read(params).map_err(|error| read_error(segment, offset, error))?;
             // Compaction may have removed all batches from `offset` to the segment's end.
             if let Some((records, has_more)) = records {
                 let continues = view.segments.get(index + 1).is_some_and(|next| next.base_offset() < upper);
@@ -156,7 +156,7 @@ impl LogReader {
         let view = self.view();
         for segment in view.segments.iter() {
             let found = find_timestamp(segment, timestamp, view.local_log_start);
-            if let Some(found) = found.map_err(|error| failed(segment, segment.base_offset(), error))? {
+            if let Some(found) = found.map_err(|error| read_error(segment, segment.base_offset(), error))? {
                 return Ok((found.offset < view.log_end).then_some(found));
             }
         }
@@ -166,12 +166,12 @@ impl LogReader {
     /// Returns the first record with the log's largest timestamp, or `None` if the log is empty.
     ///
     /// # Errors
-    /// As [`LogReader::offset_for_timestamp`].
+    /// Same as [`LogReader::offset_for_timestamp`].
     pub fn max_timestamp_offset(&self) -> Result<Option<TimestampAndOffset>, ReadError> {
         let view = self.view();
         let mut greatest: Option<(Timestamp, &Segment)> = None;
         for segment in view.segments.iter() {
-            let max = segment.max_timestamp().map_err(|error| failed(segment, segment.base_offset(), error))?;
+            let max = segment.max_timestamp().map_err(|error| read_error(segment, segment.base_offset(), error))?;
             // As in Apache Kafka, this includes deleted records whose segment still exists.
             if let Some(max) = max
                 && greatest.is_none_or(|greatest| max.timestamp > greatest.0)
@@ -184,11 +184,10 @@ impl LogReader {
         }
 
         let Some((timestamp, segment)) = greatest else { return Ok(None) };
-        find_timestamp(segment, timestamp, 0).map_err(|error| failed(segment, segment.base_offset(), error))
+        find_timestamp(segment, timestamp, 0).map_err(|error| read_error(segment, segment.base_offset(), error))
     }
 
-    /// Returns the aborted transactions with records in `from..to`. Consumers with read_committed must drop these
-    /// records.
+    /// Returns the aborted transactions with records in `from..to`, which `read_committed` consumers must drop.
     pub fn aborted_transactions(&self, from: Offset, to: Offset) -> Vec<AbortedTxn> {
         let aborted = self.shared.aborted.read();
         let first = aborted.partition_point(|txn| txn.last_offset < from);
@@ -197,7 +196,8 @@ impl LogReader {
             if txn.first_offset < to {
                 found.push(*txn);
             }
-            // All later ones were open when this one ended, or began after it.
+            // Every later transaction starts at or after this entry's last stable offset, so none can overlap the
+            // range.
             if txn.last_stable_offset >= to {
                 break;
             }
@@ -205,7 +205,8 @@ impl LogReader {
         found
     }
 
-    /// Returns the aborted transactions that a consumer must know to read `records`, which were read from `offset`.
+    /// Returns the aborted transactions that a consumer needs in order to filter `records`, which were read at
+    /// `offset`.
     pub fn aborted_in(&self, offset: Offset, records: &[u8]) -> Vec<AbortedTxn> {
         if self.shared.aborted.read().last().is_none_or(|last| last.last_offset < offset) {
             return Vec::new();
@@ -264,7 +265,7 @@ fn is_gone(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::UnexpectedEof)
 }
 
-fn failed(segment: &Segment, offset: Offset, error: io::Error) -> ReadError {
+fn read_error(segment: &Segment, offset: Offset, error: io::Error) -> ReadError {
     match error.kind() {
         io::ErrorKind::InvalidData => corrupt(offset, error.to_string()),
         _ => ReadError::Storage(StorageError::io("reading", &segment.path())(error)),

@@ -1,20 +1,23 @@
-//! The lives of a topic in a store: how one continues another, and when an object that they share is deleted.
+//! Topic incarnations in an object store: how one continues another, and when their shared objects are deleted.
 //!
-//! A life is a topic in one cluster, with a folder of its own. A fork or a restore begins a new life, whose first state
-//! names its origin and may list the origin's objects. No life writes into the folder of another one.
+//! An incarnation is one instance of a topic in one cluster, with its own directory. A fork or a restore starts a new
+//! incarnation, whose first state identifies its origin and may reference the origin's objects. An incarnation never
+//! writes to another incarnation's directory.
 //!
 //! ```text
-//! adopt      1. read the origin's state    2. write the own state with its objects    3. read the origin's state again
-//! release    1. write the own state without the objects    2. read the states of all other lives    3. delete the unused
+//! adopt    1. read the origin's state   2. write a state with its objects   3. reread the origin's state
+//! release  1. write a state without the objects   2. read all incarnations' states   3. delete unreferenced objects
 //! ```
-//! Both write before they read. So if they run at the same time, either the release finds the new user, or the adoption finds
-//! that the objects were released and leaves them out. If two lives release the same object, at least one deletes it.
+//! Both operations write before their final read. If they run concurrently, either the release sees the new reference,
+//! or the adoption sees that the objects were released and omits them. If two incarnations release the same object, at
+//! least one of them deletes it.
 //!
-//! A life that was *replaced* does not count as a user: a later one continues it under the same cluster id, and it has
-//! written nothing since. Its cluster lost its disks, so it would never release anything.
+//! The references of a *replaced* incarnation are ignored. An incarnation is replaced if a later one continues it under
+//! the same cluster id, and it has written nothing since. Its cluster lost its disks, so it would never release
+//! anything.
 //!
-//! Crash: a release is repeated, because its objects are the `garbage` of a state. The states of a deleted topic are marked
-//! first and deleted last.
+//! Crash: an interrupted release is retried, because its objects are listed in a state's `garbage`. When a topic is
+//! deleted, its state is marked as deleted first, and the state files are removed last.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -27,36 +30,38 @@ use super::files::{RemoteSegmentStore, RemoteStorageError};
 use super::names::{self, RemotePartitionDir};
 use super::state::{ParentTopicIncarnation, RemoteLogState};
 
-/// A state file with its number.
+/// A state file's number and contents.
 pub type VersionedRemoteLogState = (u64, RemoteLogState);
 
-/// How many origins are followed for a partition without a state. Only a damaged store has a cycle.
+/// The maximum number of ancestors to follow for a partition without a state. This guards against cycles in a corrupt
+/// store.
 const MAX_ANCESTORS: usize = 64;
 
-/// Returns whether `later` continues the life in `folder`, whose newest state has `number`, and that life has not gone on.
-pub(super) fn is_continued_by(folder: &str, number: Option<u64>, later: &RemoteLogState) -> bool {
+/// Returns whether `later` continues the incarnation in `topic_dir`, and that incarnation has written nothing since.
+/// `number` is the incarnation's latest state number.
+pub(super) fn is_continued_by(topic_dir: &str, number: Option<u64>, later: &RemoteLogState) -> bool {
     later.ancestor().is_some_and(|ancestor| {
-        // A state of an earlier release does not have the number.
-        ancestor.folder == folder && !ancestor.is_fork && (later.origin.is_none() || ancestor.state == number)
+        // States from earlier releases do not record the origin's state number.
+        ancestor.folder == topic_dir && !ancestor.is_fork && (later.origin.is_none() || ancestor.state == number)
     })
 }
 
-/// Returns the lives that were replaced by another one of `lives`, each with that successor.
+/// Maps each replaced incarnation to its successor.
 fn replaced(
-    lives: &BTreeMap<RemotePartitionDir, VersionedRemoteLogState>,
+    incarnations: &BTreeMap<RemotePartitionDir, VersionedRemoteLogState>,
 ) -> BTreeMap<&RemotePartitionDir, &RemotePartitionDir> {
     let successor = |name: &RemotePartitionDir, number: u64| {
         let replaces = |(later, (_, state)): &(&RemotePartitionDir, &VersionedRemoteLogState)| {
             later.cluster_id == name.cluster_id && is_continued_by(&name.topic_folder(), Some(number), state)
         };
-        lives.iter().find(replaces).map(|(later, _)| later)
+        incarnations.iter().find(replaces).map(|(later, _)| later)
     };
-    lives.iter().filter_map(|(name, (number, _))| Some((name, successor(name, *number)?))).collect()
+    incarnations.iter().filter_map(|(name, (number, _))| Some((name, successor(name, *number)?))).collect()
 }
 
 impl RemoteSegmentStore {
-    /// Returns the folders of all lives of a partition's topic in these clusters, each with the same partition index.
-    async fn namesakes(
+    /// Returns a partition's directory in every incarnation of its topic in `clusters`.
+    async fn incarnation_dirs(
         &self,
         name: &RemotePartitionDir,
         clusters: Vec<String>,
@@ -73,21 +78,22 @@ impl RemoteSegmentStore {
         Ok(found)
     }
 
-    /// Returns the newest state of a partition in each life of its topic.
-    async fn lives(
+    /// Returns a partition's latest state in each incarnation of its topic.
+    async fn incarnation_states(
         &self,
         name: &RemotePartitionDir,
     ) -> Result<BTreeMap<RemotePartitionDir, VersionedRemoteLogState>, RemoteStorageError> {
-        let mut lives = BTreeMap::new();
-        for life in self.namesakes(name, self.clusters().await?).await? {
-            if let Some(found) = self.newest_state(&life).await? {
-                lives.insert(life, found);
+        let mut states = BTreeMap::new();
+        for incarnation in self.incarnation_dirs(name, self.clusters().await?).await? {
+            if let Some(found) = self.newest_state(&incarnation).await? {
+                states.insert(incarnation, found);
             }
         }
-        Ok(lives)
+        Ok(states)
     }
 
-    /// Returns the generation of a new life: one more than that of all earlier topics with its name in its cluster.
+    /// Returns the generation for a new incarnation: one more than the highest generation of any other topic with the
+    /// same name in the cluster.
     ///
     /// # Errors
     /// [`RemoteStorageError`].
@@ -97,9 +103,9 @@ impl RemoteSegmentStore {
     ) -> BoxFuture<'a, Result<u32, RemoteStorageError>> {
         Box::pin(async move {
             let mut latest = 0;
-            for life in self.namesakes(name, vec![name.cluster_id.clone()]).await? {
-                if life.topic_id != name.topic_id {
-                    let states = self.partitions(&life).await?;
+            for incarnation in self.incarnation_dirs(name, vec![name.cluster_id.clone()]).await? {
+                if incarnation.topic_id != name.topic_id {
+                    let states = self.partitions(&incarnation).await?;
                     latest = states.values().map(|(_, state)| state.generation).fold(latest, u32::max);
                 }
             }
@@ -107,8 +113,8 @@ impl RemoteSegmentStore {
         })
     }
 
-    /// Returns the newest state of each partition of a life. A partition without one has that of the life's origin, if the
-    /// life was restored from the store.
+    /// Returns the latest state of each of an incarnation's partitions. If the incarnation was restored from the store,
+    /// a partition without its own state inherits the origin's state.
     ///
     /// # Errors
     /// [`RemoteStorageError`].
@@ -119,8 +125,8 @@ impl RemoteSegmentStore {
         Box::pin(async move {
             let mut states: BTreeMap<_, _> = own.iter().map(|(index, (_, state))| (*index, state.clone())).collect();
             let count = states.values().map(|state| state.topic.partitions).max().unwrap_or(0);
-            let next = |life: &BTreeMap<i32, VersionedRemoteLogState>| {
-                let ancestor = life.values().find_map(|(_, state)| state.ancestor())?;
+            let next = |incarnation_states: &BTreeMap<i32, VersionedRemoteLogState>| {
+                let ancestor = incarnation_states.values().find_map(|(_, state)| state.ancestor())?;
                 RemotePartitionDir::in_folder(&ancestor.folder, 0)
                     .filter(|_| !ancestor.is_complete && !ancestor.is_fork)
             };
@@ -137,8 +143,8 @@ impl RemoteSegmentStore {
         })
     }
 
-    /// Returns the first state of a new life of a partition, and writes nothing. With `whole_segments`, a segment that has
-    /// records after the origin's end offset is left out, otherwise it is cut there.
+    /// Computes a partition's initial state in a new incarnation, without writing it. A segment that extends past the
+    /// origin's end offset is omitted if `whole_segments` is set, and is otherwise truncated at that offset.
     ///
     /// # Errors
     /// [`RemoteStorageError`].
@@ -181,7 +187,8 @@ impl RemoteSegmentStore {
         })
     }
 
-    /// Returns the newest state of a partition that continues `origin`. If it has none yet, writes its first one.
+    /// Returns the latest state of a partition that continues `origin`, first writing the initial state if there is
+    /// none.
     ///
     /// # Errors
     /// [`RemoteStorageError`].
@@ -209,7 +216,8 @@ impl RemoteSegmentStore {
                 if state.segments.iter().all(|segment| again.segments.contains(segment)) {
                     return Ok((number, state));
                 }
-                // The origin has released objects meanwhile, and may have deleted them.
+                // The origin released some of the objects concurrently and may have deleted them, so write a state
+                // without them.
                 let garbage = state.segments.into_iter().filter(|segment| !again.segments.contains(segment));
                 state =
                     RemoteLogState { generation, garbage: garbage.map(|segment| segment.object).collect(), ..again };
@@ -218,22 +226,24 @@ impl RemoteSegmentStore {
         })
     }
 
-    /// Deletes those of a partition's objects that no other life uses. Its own newest state must not list them.
+    /// Deletes the given objects, except for those that another incarnation references. The partition's own latest
+    /// state must not reference them. Returns the number of objects deleted.
     ///
     /// # Errors
-    /// [`RemoteStorageError`]. Some may remain.
+    /// [`RemoteStorageError`]. Some of the objects may remain.
     pub fn release<'a>(
         &'a self,
         name: &'a RemotePartitionDir,
         objects: &'a [String],
     ) -> BoxFuture<'a, Result<usize, RemoteStorageError>> {
         Box::pin(async move {
-            let lives = self.lives(name).await?;
-            let replaced = replaced(&lives);
-            let users = lives.iter().filter(|(life, _)| !replaced.contains_key(life));
+            let incarnations = self.incarnation_states(name).await?;
+            let replaced = replaced(&incarnations);
+            let users = incarnations.iter().filter(|(incarnation, _)| !replaced.contains_key(incarnation));
             let used: BTreeSet<&String> =
                 users.flat_map(|(_, (_, state))| &state.segments).map(|segment| &segment.object).collect();
-            // Only topics with the same name share ownership, because `lives` finds no other users.
+            // Only delete objects owned by a topic with the same name, because references from other topics have not
+            // been checked.
             let owned = objects.iter().filter(|object| names::owner_of(object) == Some(&name.topic));
             let unused: Vec<String> = owned.filter(|object| !used.contains(object)).cloned().collect();
             let count = unused.len();
@@ -241,19 +251,20 @@ impl RemoteSegmentStore {
         })
     }
 
-    /// Ends the life in a topic's folder, with the lives that it replaced. Objects that another life uses stay. Returns how
-    /// many files it has changed; call it again until that is 0, because an upload may end meanwhile.
+    /// Deletes the incarnation in a topic directory, along with the incarnations that it replaced. Objects that another
+    /// incarnation references are kept. Returns the number of files changed. Call this repeatedly until it returns 0,
+    /// because an upload may finish concurrently.
     ///
     /// # Errors
     /// [`RemoteStorageError`].
-    pub fn delete_life<'a>(&'a self, folder: &'a str) -> BoxFuture<'a, Result<usize, RemoteStorageError>> {
+    pub fn delete_life<'a>(&'a self, topic_dir: &'a str) -> BoxFuture<'a, Result<usize, RemoteStorageError>> {
         Box::pin(async move {
-            let Some(any) = RemotePartitionDir::in_folder(folder, 0) else { return Ok(0) };
+            let Some(any) = RemotePartitionDir::in_folder(topic_dir, 0) else { return Ok(0) };
             let mut changed = 0;
             for partition in self.partition_indexes(&any).await? {
                 changed += self.delete_partition(&RemotePartitionDir { partition, ..any.clone() }).await?;
             }
-            self.remove_empty_folders(folder).await;
+            self.remove_empty_folders(topic_dir).await;
             Ok(changed)
         })
     }
@@ -265,9 +276,9 @@ impl RemoteSegmentStore {
                 return Ok(1);
             }
         }
-        let lives = self.lives(name).await?;
-        let replaced = replaced(&lives);
-        // The oldest life comes last.
+        let incarnations = self.incarnation_states(name).await?;
+        let replaced = replaced(&incarnations);
+        // Collect the chain of replaced incarnations, from newest to oldest.
         let mut ended = vec![name];
         while let Some((earlier, _)) =
             replaced.iter().find(|(earlier, later)| ended.contains(later) && !ended.contains(earlier))
@@ -275,29 +286,29 @@ impl RemoteSegmentStore {
             ended.push(earlier);
         }
         let mut changed = 0;
-        for life in ended.into_iter().rev() {
+        for incarnation in ended.into_iter().rev() {
             let (states, mut objects): (Vec<_>, Vec<_>) =
-                self.list(&life.to_string()).await?.into_iter().partition(|object| names::is_state(object));
+                self.list(&incarnation.to_string()).await?.into_iter().partition(|object| names::is_state(object));
             objects.retain(|object| names::is_segment(object));
-            if let Some((_, state)) = lives.get(life) {
+            if let Some((_, state)) = incarnations.get(incarnation) {
                 objects.extend(state.segments.iter().map(|segment| &segment.object).chain(&state.garbage).cloned());
             }
             changed += self.release(name, &objects).await? + states.len();
-            // The newest file goes last, because an earlier one would be valid again.
+            // Delete the latest state file last, or an older state would become current again.
             for state in states {
                 self.delete(vec![state]).await?;
             }
             let owners = objects.iter().filter_map(|object| object.rsplitn(3, '/').nth(2));
-            for folder in owners.map(str::to_owned).chain([life.topic_folder()]).collect::<BTreeSet<_>>() {
-                if self.list(&folder).await?.is_empty() {
-                    self.remove_empty_folders(&folder).await;
+            for topic_dir in owners.map(str::to_owned).chain([incarnation.topic_folder()]).collect::<BTreeSet<_>>() {
+                if self.list(&topic_dir).await?.is_empty() {
+                    self.remove_empty_folders(&topic_dir).await;
                 }
             }
         }
         Ok(changed)
     }
 
-    /// Ends the lives of all topics of a cluster that has stopped for good, and deletes its tables.
+    /// Deletes all topics and tables of a cluster that has been permanently shut down.
     ///
     /// # Errors
     /// [`RemoteStorageError`].

@@ -1,6 +1,6 @@
-//! Finds records in the segments of a partition's state: by offset, by time, and the transactions that were aborted.
+//! Reads a partition's remote segments: fetches by offset, timestamp lookups and aborted transaction lookups.
 //!
-//! Batches are verified, and returned as they were stored, as slices of what the [`SegmentReader`] returns.
+//! Batches are verified and returned unmodified, as slices of the [`SegmentReader`]'s buffers.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -18,27 +18,26 @@ use super::names::{self, RemotePartitionDir};
 use super::object::{CorruptSegment, SegmentFooter};
 use super::state::{RemoteLogState, RemoteSegment};
 
-/// How many bytes a search by time reads at once.
-const SEARCHED: usize = 1 << 20;
-/// How many bytes are read before the wanted batch at most, because the index has only some batches.
-const BEFORE: usize = 128 << 10;
+/// The read size for timestamp lookups.
+const TIME_SEARCH_READ_BYTES: usize = 1 << 20;
+/// The extra bytes to read to allow for batches before the requested batch, because the index is sparse.
+const INDEX_SLACK_BYTES: usize = 128 << 10;
 
-/// Reads the objects of segments, with or without a cache.
+/// Reads remote segment objects, optionally through a cache.
 pub trait SegmentReader: Send + Sync {
-    /// Returns some bytes of the batches from the start of the range on: as many as are at hand without a copy, and at
-    /// least one.
+    /// Returns a non-empty prefix of a byte range of the segment's batches: as much as is available without copying.
     fn bytes<'a>(
         &'a self,
         segment: &'a RemoteSegment,
         range: Range<u64>,
     ) -> BoxFuture<'a, Result<Bytes, RemoteStorageError>>;
-    /// Returns the part after the batches.
+    /// Returns the indexes and metadata that follow the batches.
     fn tail<'a>(&'a self, segment: &'a RemoteSegment) -> BoxFuture<'a, Result<Arc<SegmentFooter>, RemoteStorageError>>;
     /// Returns the position of the batch with `offset`, if it is known without the index.
     fn position(&self, _segment: &RemoteSegment, _offset: Offset) -> Option<u64> {
         None
     }
-    /// Records where a reader stopped: the batch with `offset` begins at `position`.
+    /// Records where a reader stopped: the batch with `offset` starts at `position`.
     fn stopped(&self, _segment: &RemoteSegment, _offset: Offset, _position: u64) {}
 }
 
@@ -56,19 +55,19 @@ impl SegmentReader for RemoteSegmentStore {
     }
 }
 
-/// The records of a partition in the store.
+/// A view of a partition's records in the object store.
 #[derive(Clone, Copy)]
 pub struct RemoteLog<'a> {
-    /// Its segments.
+    /// The state that lists the partition's segments.
     pub state: &'a RemoteLogState,
-    /// Reads them.
+    /// The reader for the segments' objects.
     pub reader: &'a dyn SegmentReader,
 }
 
 impl RemoteLog<'_> {
-    /// Returns whole batches of one segment, at most `max_bytes` of them, beginning with the one that contains `offset` or
-    /// the next one after it. With `min_one`, the first batch is returned even if it is larger. Returns `None` if the store
-    /// has no record from `offset` on.
+    /// Reads up to `max_bytes` of whole batches from a single segment, starting with the first batch that ends at or
+    /// after `offset`. With `min_one`, the first batch is returned even if it exceeds `max_bytes`. Returns `None` if
+    /// the store has no records at or after `offset`.
     ///
     /// # Errors
     /// [`RemoteStorageError`].
@@ -96,7 +95,9 @@ impl RemoteLog<'_> {
     ) -> Result<Option<Bytes>, RemoteStorageError> {
         let (mut at, before) = match self.reader.position(segment, offset) {
             Some(position) => (position, 0),
-            None if offset > segment.start => (self.reader.tail(segment).await?.position_before(offset), BEFORE),
+            None if offset > segment.start => {
+                (self.reader.tail(segment).await?.position_before(offset), INDEX_SLACK_BYTES)
+            }
             None => (0, 0),
         };
         let corrupt = |reason| RemoteStorageError::CorruptBatch { object: segment.object.clone(), offset, reason };
@@ -108,12 +109,12 @@ impl RemoteLog<'_> {
             max_bytes,
             min_one,
         };
-        let mut whole = false;
+        let mut needs_whole_batch = false;
         while at < segment.bytes {
-            let most = segment.bytes.min(at + (max_bytes + before).max(BEFORE) as u64);
-            let bytes = match whole {
+            let read_end = segment.bytes.min(at + (max_bytes + before).max(INDEX_SLACK_BYTES) as u64);
+            let bytes = match needs_whole_batch {
                 true => self.whole_batch(segment, at).await?,
-                false => self.reader.bytes(segment, at..most).await?,
+                false => self.reader.bytes(segment, at..read_end).await?,
             };
             match selector.select(&bytes) {
                 RemoteBatchScanResult::Batches { range, next } => {
@@ -124,12 +125,12 @@ impl RemoteLog<'_> {
                 }
                 RemoteBatchScanResult::Corrupt(reason) => return Err(corrupt(reason)),
                 RemoteBatchScanResult::End => return Ok(None),
-                RemoteBatchScanResult::Skipped(0) if whole => {
+                RemoteBatchScanResult::Skipped(0) if needs_whole_batch => {
                     return Err(corrupt(format!("it has no valid batch at byte {at}")));
                 }
-                // The first batch is not complete in these bytes.
-                RemoteBatchScanResult::Skipped(0) => whole = true,
-                RemoteBatchScanResult::Skipped(bytes) => (at, whole) = (at + bytes as u64, false),
+                // The first batch extends past these bytes, so read it in full.
+                RemoteBatchScanResult::Skipped(0) => needs_whole_batch = true,
+                RemoteBatchScanResult::Skipped(bytes) => (at, needs_whole_batch) = (at + bytes as u64, false),
             }
         }
         Ok(None)
@@ -137,12 +138,12 @@ impl RemoteLog<'_> {
 
     /// Returns the batch at a position.
     async fn whole_batch(&self, segment: &RemoteSegment, at: u64) -> Result<Bytes, RemoteStorageError> {
-        let header = self.exactly(segment, at..segment.bytes.min(at + LOG_OVERHEAD as u64)).await?;
+        let header = self.read_exact(segment, at..segment.bytes.min(at + LOG_OVERHEAD as u64)).await?;
         let length = header.get(8..12).and_then(|length| length.try_into().ok()).map_or(0, u32::from_be_bytes);
-        self.exactly(segment, at..segment.bytes.min(at + LOG_OVERHEAD as u64 + u64::from(length))).await
+        self.read_exact(segment, at..segment.bytes.min(at + LOG_OVERHEAD as u64 + u64::from(length))).await
     }
 
-    async fn exactly(&self, segment: &RemoteSegment, range: Range<u64>) -> Result<Bytes, RemoteStorageError> {
+    async fn read_exact(&self, segment: &RemoteSegment, range: Range<u64>) -> Result<Bytes, RemoteStorageError> {
         let first = self.reader.bytes(segment, range.clone()).await?;
         let mut at = range.start + first.len() as u64;
         if at >= range.end {
@@ -162,13 +163,13 @@ impl RemoteLog<'_> {
     /// # Errors
     /// [`RemoteStorageError`].
     pub async fn aborted(&self, from: Offset, to: Offset) -> Result<Vec<AbortedTxn>, RemoteStorageError> {
-        // A transaction may be in several segments.
+        // Deduplicate, because a transaction may span several segments.
         let mut found = BTreeMap::new();
         for segment in self.state.find(from).map_or(&[][..], |first| &self.state.segments[first..]) {
             if segment.aborted_from.is_some_and(|first| first < to) {
                 let tail = self.reader.tail(segment).await?;
-                let concerned = |txn: &&AbortedTxn| txn.first_offset < to && txn.last_offset >= from;
-                found.extend(tail.aborted.iter().filter(concerned).map(|txn| (txn.last_offset, *txn)));
+                let overlaps = |txn: &&AbortedTxn| txn.first_offset < to && txn.last_offset >= from;
+                found.extend(tail.aborted.iter().filter(overlaps).map(|txn| (txn.last_offset, *txn)));
             }
         }
         Ok(found.into_values().collect())
@@ -184,7 +185,7 @@ impl RemoteLog<'_> {
             let tail = self.reader.tail(segment).await?;
             let mut offset = tail.offset_before(timestamp).max(segment.start).max(self.state.log_start);
             while offset < segment.end
-                && let Some(bytes) = self.read_segment(segment, offset, SEARCHED, true).await?
+                && let Some(bytes) = self.read_segment(segment, offset, TIME_SEARCH_READ_BYTES, true).await?
             {
                 let from = offset;
                 for batch in batches(&bytes).map_while(Result::ok) {
@@ -212,8 +213,9 @@ impl RemoteLog<'_> {
         }
     }
 
-    /// Returns how the log `name` continues after the segment that has the record before `offset`, if it has no records;
-    /// `None` if the store does not have that record. `leader_epoch` is set for a leader.
+    /// Returns the state from which an empty local log can start after the remote segment that contains `offset - 1`,
+    /// or `None` if the store does not reach that offset. `name` is the partition's own directory, and `leader_epoch`
+    /// is set if this replica is the leader.
     ///
     /// # Errors
     /// [`RemoteStorageError`].
@@ -242,13 +244,13 @@ impl RemoteLog<'_> {
     }
 }
 
-/// What some bytes of a segment have for a reader.
+/// The result of scanning part of a segment for the requested batches.
 enum RemoteBatchScanResult {
-    /// Batches for the reader, and the offset after them.
+    /// The byte range of the batches to return, and the offset after them.
     Batches { range: Range<usize>, next: Offset },
-    /// Only earlier batches, of this size in total.
+    /// Only batches before the requested offset were found. Contains their total size.
     Skipped(usize),
-    /// A batch that does not belong to the segment any more.
+    /// The next batch is beyond the segment's end offset, because the segment was truncated after its upload.
     End,
     /// A damaged batch that may contain the requested offset.
     Corrupt(String),
@@ -267,7 +269,7 @@ struct BatchSelector {
 }
 
 impl BatchSelector {
-    /// Returns the wanted batches up to the first damaged one.
+    /// Selects the requested batches in `bytes`, stopping at the first corrupt batch.
     fn select(&mut self, bytes: &[u8]) -> RemoteBatchScanResult {
         let offset = self.offsets.start;
         let mut range = 0..0;
@@ -283,7 +285,8 @@ impl BatchSelector {
             match self.verify(&batch, following) {
                 Ok(()) => self.previous_end = batch.next_offset(),
                 Err(_) if !range.is_empty() => break,
-                // A reader can resume after a bad CRC. After an overlap, either offset may be the wrong one.
+                // A batch with a bad CRC can be skipped if the requested offset is past it. An overlap cannot, because
+                // either offset may be the corrupt one.
                 Err(_) if batch.verify_crc().is_err() && following.is_some_and(|following| following <= offset) => {
                     range = batch_end..batch_end;
                     continue;
@@ -307,7 +310,7 @@ impl BatchSelector {
         RemoteBatchScanResult::Batches { range, next: self.previous_end }
     }
 
-    /// Checks a batch, given the base offset of the following one.
+    /// Validates a batch. `following` is the base offset of the next batch, if known.
     fn verify(&self, batch: &Batch<'_>, following: Option<Offset>) -> Result<(), String> {
         batch.verify_crc().map_err(|error| error.to_string())?;
 

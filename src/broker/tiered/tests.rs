@@ -1,5 +1,5 @@
-//! Brokers that copy one partition to a store, under failures: tasks fail before or after their effect, brokers restart at
-//! any step, and a leader that was replaced goes on.
+//! Simulation tests of brokers that upload one partition to a store. Tasks fail before or after taking effect, brokers
+//! restart at any step, and a deposed leader keeps running.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,7 +14,7 @@ use super::state::{RemoteLogState, RemoteSegment, RemoteTopicMetadata};
 
 const NOW: i64 = 1_000_000;
 
-/// A store with the condition "create if absent".
+/// A fake object store that supports create-if-absent.
 #[derive(Default)]
 struct Store {
     states: BTreeMap<u64, RemoteLogState>,
@@ -42,12 +42,12 @@ impl Store {
 struct Broker {
     manager: RemoteLogManager,
     log_start: Offset,
-    /// The ends of its segments on disk, and the start of the first one.
+    /// The start offset of the first local segment. `ends` contains the end offsets of the closed segments.
     start: Offset,
     ends: Vec<Offset>,
 }
 
-struct World {
+struct Simulation {
     name: RemotePartitionDir,
     store: Store,
     brokers: Vec<Broker>,
@@ -57,15 +57,15 @@ struct World {
     retention: Option<u64>,
 }
 
-impl World {
-    fn new(retention: Option<u64>) -> World {
+impl Simulation {
+    fn new(retention: Option<u64>) -> Simulation {
         let topic_id = Uuid([7; 16]);
         let name = RemotePartitionDir { cluster_id: "c".into(), topic: "flights".into(), topic_id, partition: 0 };
-        // The second broker was the leader before any record was written, and still considers itself leader.
+        // The second broker was the leader before any records were written, and still considers itself the leader.
         let broker = |epoch| Broker { manager: RemoteLogManager::new(epoch), log_start: 0, start: 0, ends: Vec::new() };
         let epochs = vec![LeaderEpochEntry { epoch: 1, start_offset: 0 }];
         let brokers = [1, 0].map(broker).into();
-        World { name, store: Store::default(), brokers, leader: 0, epochs, end: 0, retention }
+        Simulation { name, store: Store::default(), brokers, leader: 0, epochs, end: 0, retention }
     }
 
     fn epoch(&self) -> LeaderEpoch {
@@ -98,12 +98,13 @@ impl World {
         }
     }
 
-    /// Carries out the next task of a broker: 0 does it, 1 fails before the effect, 2 loses the answer.
-    fn step(&mut self, index: usize, fate: u8) -> bool {
+    /// Runs a broker's next task. `fault` is 0 for success, 1 to fail before the task takes effect, or 2 to lose the
+    /// response.
+    fn step(&mut self, index: usize, fault: u8) -> bool {
         let local = self.local(index);
         let Some(task) = self.brokers[index].manager.next(&local, NOW) else { return false };
         let outcome = match &task {
-            _ if fate == 1 => TieringTaskOutcome::Failed(None),
+            _ if fault == 1 => TieringTaskOutcome::Failed(None),
             TieringTask::Load => TieringTaskOutcome::Loaded(self.store.newest()),
             TieringTask::Write { number, state } => match self.store.create(*number, state) {
                 true => TieringTaskOutcome::Written,
@@ -136,8 +137,8 @@ impl World {
             }
         };
         let outcome = match outcome {
-            TieringTaskOutcome::Copied(segment) if fate == 2 => TieringTaskOutcome::Failed(Some(segment.object)),
-            _ if fate == 2 => TieringTaskOutcome::Failed(None),
+            TieringTaskOutcome::Copied(segment) if fault == 2 => TieringTaskOutcome::Failed(Some(segment.object)),
+            _ if fault == 2 => TieringTaskOutcome::Failed(None),
             outcome => outcome,
         };
         let has_failed = matches!(outcome, TieringTaskOutcome::Failed(_) | TieringTaskOutcome::Rejected);
@@ -145,7 +146,7 @@ impl World {
         broker.manager.done(&task, outcome);
         if let (Some(copied), Some(state)) = (broker.manager.copied_to(), broker.manager.state()) {
             broker.log_start = broker.log_start.max(state.log_start);
-            // Its disk keeps nothing that is copied.
+            // Delete uploaded segments from the local disk immediately.
             let gone = broker.ends.iter().copied().filter(|end| *end <= copied.max(broker.log_start)).max();
             broker.start = broker.start.max(gone.unwrap_or(0));
         }
@@ -180,79 +181,80 @@ impl World {
 
 proptest! {
     #[test]
-    fn no_record_is_lost_and_no_object_is_left(
+    fn faults_lose_no_records_and_leak_no_objects(
         steps in proptest::collection::vec((0u8..12, 0u8..3, 0usize..2), 0..250),
         retention in proptest::option::of(5u64..60),
     ) {
-        let mut world = World::new(retention);
-        for (what, fate, broker) in steps {
-            match what {
-                0 | 1 => world.end += 1 + i64::from(fate) * 4,
-                // Each replica closes its segments at other offsets.
+        let mut sim = Simulation::new(retention);
+        for (action, fault, broker) in steps {
+            match action {
+                0 | 1 => sim.end += 1 + i64::from(fault) * 4,
+                // Replicas roll their segments at different offsets.
                 2 | 3 => {
-                    let end = world.end;
-                    world.brokers[broker].ends.push(end);
+                    let end = sim.end;
+                    sim.brokers[broker].ends.push(end);
                 }
-                4 if fate == 0 => world.elect(broker),
+                4 if fault == 0 => sim.elect(broker),
                 // A restart within the same epoch.
-                5 if fate == 0 => {
-                    let epoch = world.brokers[broker].manager.epoch();
-                    world.brokers[broker].manager = RemoteLogManager::new(epoch);
+                5 if fault == 0 => {
+                    let epoch = sim.brokers[broker].manager.epoch();
+                    sim.brokers[broker].manager = RemoteLogManager::new(epoch);
                 }
                 // The other broker may still consider itself leader.
-                _ => _ = world.step(broker, fate),
+                _ => _ = sim.step(broker, fault),
             }
-            world.check();
+            sim.check();
         }
-        // An earlier leader may have left an object after the sweep of this one. The next leader finds it.
-        let leader = world.leader;
-        world.elect(leader);
+        // A deposed leader may have orphaned an object after the current leader's sweep, so start a new epoch to sweep
+        // again.
+        let leader = sim.leader;
+        sim.elect(leader);
         for _ in 0..400 {
-            if !world.step(leader, 0) && world.brokers[leader].manager.next(&world.local(leader), NOW).is_none() {
+            if !sim.step(leader, 0) && sim.brokers[leader].manager.next(&sim.local(leader), NOW).is_none() {
                 break;
             }
         }
-        world.check();
-        prop_assert_eq!(world.brokers[leader].manager.next(&world.local(leader), NOW), None);
-        if let Some((_, state)) = world.store.newest().filter(|(_, state)| state.leader_epoch == world.epoch()) {
+        sim.check();
+        prop_assert_eq!(sim.brokers[leader].manager.next(&sim.local(leader), NOW), None);
+        if let Some((_, state)) = sim.store.newest().filter(|(_, state)| state.leader_epoch == sim.epoch()) {
             let named: BTreeSet<String> = state.segments.into_iter().map(|segment| segment.object).collect();
-            prop_assert_eq!(&world.store.objects, &named);
+            prop_assert_eq!(&sim.store.objects, &named);
         }
     }
 }
 
 #[test]
-fn records_that_an_unclean_election_lost_leave_the_store() {
-    let mut world = World::new(None);
-    world.end = 10;
-    world.brokers[0].ends = vec![4, 8];
-    while world.step(0, 0) {}
-    assert_eq!(world.store.newest().unwrap().1.end(), Some(8));
-    // The new leader has only the first six records, and writes others after them.
-    world.epochs.push(LeaderEpochEntry { epoch: 2, start_offset: 6 });
-    world.brokers[1].ends = vec![9];
-    world.brokers[1].manager = RemoteLogManager::new(2);
-    while world.step(1, 0) {}
-    let (_, state) = world.store.newest().unwrap();
+fn unclean_election_truncates_the_remote_log() {
+    let mut sim = Simulation::new(None);
+    sim.end = 10;
+    sim.brokers[0].ends = vec![4, 8];
+    while sim.step(0, 0) {}
+    assert_eq!(sim.store.newest().unwrap().1.end(), Some(8));
+    // The new leader has only the first six records, and writes different records after them.
+    sim.epochs.push(LeaderEpochEntry { epoch: 2, start_offset: 6 });
+    sim.brokers[1].ends = vec![9];
+    sim.brokers[1].manager = RemoteLogManager::new(2);
+    while sim.step(1, 0) {}
+    let (_, state) = sim.store.newest().unwrap();
     let ranges: Vec<_> = state.segments.iter().map(|segment| (segment.start, segment.end)).collect();
     assert_eq!(ranges, [(0, 4), (4, 6), (6, 9)]);
     assert_eq!([state.epoch_of(5), state.epoch_of(6)], [1, 2]);
-    // The old leader notices that it was replaced.
-    world.brokers[0].ends.push(10);
-    world.end = 12;
-    while world.step(0, 0) {}
-    assert_eq!(world.store.newest().unwrap().1, state);
+    // The old leader detects that it has been fenced.
+    sim.brokers[0].ends.push(10);
+    sim.end = 12;
+    while sim.step(0, 0) {}
+    assert_eq!(sim.store.newest().unwrap().1, state);
 }
 
 #[test]
-fn a_topic_that_is_no_longer_tiered_loses_its_objects() {
-    let mut world = World::new(None);
-    world.end = 10;
-    world.brokers[0].ends = vec![4, 8];
-    while world.step(0, 0) {}
-    assert_eq!(world.store.objects.len(), 2);
-    let local = LocalLogState { tiering: None, log_start: 8, ..world.local(0) };
-    let manager = &mut world.brokers[0].manager;
+fn disabling_tiering_deletes_the_remote_objects() {
+    let mut sim = Simulation::new(None);
+    sim.end = 10;
+    sim.brokers[0].ends = vec![4, 8];
+    while sim.step(0, 0) {}
+    assert_eq!(sim.store.objects.len(), 2);
+    let local = LocalLogState { tiering: None, log_start: 8, ..sim.local(0) };
+    let manager = &mut sim.brokers[0].manager;
     let Some(TieringTask::Write { number, state }) = manager.next(&local, NOW) else { panic!("it writes first") };
     assert!(state.segments.is_empty() && state.garbage.len() == 2);
     let task = TieringTask::Write { number, state: state.clone() };
@@ -263,17 +265,17 @@ fn a_topic_that_is_no_longer_tiered_loses_its_objects() {
 }
 
 #[test]
-fn a_store_that_ends_before_the_disk_begins_gets_no_task() {
-    let mut world = World::new(None);
-    world.end = 14;
-    world.brokers[0].ends = vec![4];
-    while world.step(0, 0) {}
-    let older = world.store.newest();
-    world.brokers[0].ends.push(8);
-    while world.step(0, 0) {}
-    world.brokers[0].ends.push(12);
+fn gap_between_remote_and_local_logs_stops_all_tasks() {
+    let mut sim = Simulation::new(None);
+    sim.end = 14;
+    sim.brokers[0].ends = vec![4];
+    while sim.step(0, 0) {}
+    let older = sim.store.newest();
+    sim.brokers[0].ends.push(8);
+    while sim.step(0, 0) {}
+    sim.brokers[0].ends.push(12);
     for (found, lacking) in [(None, 0..8), (older, 4..8)] {
-        let (mut manager, local) = (RemoteLogManager::new(2), world.local(0));
+        let (mut manager, local) = (RemoteLogManager::new(2), sim.local(0));
         manager.done(&TieringTask::Load, TieringTaskOutcome::Loaded(found));
         assert_eq!((manager.lacking(&local), manager.next(&local, NOW)), (Some(lacking), None));
         assert!(manager.next(&LocalLogState { log_start: 8, ..local }, NOW).is_some(), "DeleteRecords gives them up");
@@ -281,14 +283,14 @@ fn a_store_that_ends_before_the_disk_begins_gets_no_task() {
 }
 
 #[test]
-fn only_retention_by_size_passes_the_limit_of_a_table() {
-    let mut world = World::new(None);
-    world.end = 10;
-    world.brokers[0].ends = vec![4, 8];
-    while world.step(0, 0) {}
+fn expirable_to_limits_time_retention_but_not_size_retention() {
+    let mut sim = Simulation::new(None);
+    sim.end = 10;
+    sim.brokers[0].ends = vec![4, 8];
+    while sim.step(0, 0) {}
     for (retention_bytes, expected) in [(None, 4), (Some(1), 8)] {
-        let local = LocalLogState { retention_ms: Some(1), expirable_to: 7, retention_bytes, ..world.local(0) };
-        let Some(TieringTask::Write { state, .. }) = world.brokers[0].manager.next(&local, NOW + 2) else {
+        let local = LocalLogState { retention_ms: Some(1), expirable_to: 7, retention_bytes, ..sim.local(0) };
+        let Some(TieringTask::Write { state, .. }) = sim.brokers[0].manager.next(&local, NOW + 2) else {
             panic!("no write")
         };
         assert_eq!(state.log_start, expected);
@@ -297,15 +299,15 @@ fn only_retention_by_size_passes_the_limit_of_a_table() {
 
 #[test]
 fn a_changed_config_is_written_without_a_new_segment() {
-    let mut world = World::new(None);
-    world.end = 10;
-    world.brokers[0].ends = vec![4, 8];
-    while world.step(0, 0) {}
+    let mut sim = Simulation::new(None);
+    sim.end = 10;
+    sim.brokers[0].ends = vec![4, 8];
+    while sim.step(0, 0) {}
     let topic = RemoteTopicMetadata {
         configs: [("retention.ms".to_owned(), "-1".to_owned())].into(),
         ..RemoteTopicMetadata::default()
     };
-    let local = LocalLogState { topic: topic.clone(), ..world.local(0) };
-    let Some(TieringTask::Write { state, .. }) = world.brokers[0].manager.next(&local, NOW) else { panic!("no write") };
+    let local = LocalLogState { topic: topic.clone(), ..sim.local(0) };
+    let Some(TieringTask::Write { state, .. }) = sim.brokers[0].manager.next(&local, NOW) else { panic!("no write") };
     assert_eq!((state.topic, state.configured_at), (topic, NOW));
 }

@@ -1,14 +1,14 @@
-//! The topics that a store has, and which life of each is the newest.
+//! Discovers the topics in an object store, and selects the current incarnation of each.
 //!
-//! | the store has | the topic is that of |
+//! | the store contains | selected incarnation |
 //! |---|---|
-//! | several topics of one name in one cluster | the highest generation: the one that wrote its first state last |
-//! | a cluster and its forks | the cluster |
-//! | a cluster and one that was restored from it | the restored one, if the first has written nothing since its start |
-//! | the same, but the restored one has not uploaded all shared records | the cluster whose id is given |
-//! | the same, but only the first has records after the shared ones | the cluster whose id is given |
-//! | the same, and both have such records | the restored one, with a warning |
-//! | anything else | the cluster whose id is given |
+//! | several topics with one name in one cluster | the highest generation, which wrote its first state last |
+//! | a cluster and its forks | the original cluster's |
+//! | an origin and a cluster restored from it | the restored cluster's, if the origin has written nothing since |
+//! | as above, but the restored cluster has not uploaded all shared records | requires an explicit cluster id |
+//! | as above, but only the origin has records after the shared ones | requires an explicit cluster id |
+//! | as above, and both have records after the shared ones | the restored cluster's, with a warning |
+//! | anything else | requires an explicit cluster id |
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -18,12 +18,12 @@ use strandline_log::fs::{DirEntry, FileSystem};
 use strandline_log::meta_properties::MetaProperties;
 use strandline_store::{self as store, ObjectStoreOptions, Store};
 
-use super::files::{MORE, RemoteSegmentStore, RemoteStorageError};
+use super::files::{RemoteSegmentStore, RemoteStorageError, SPLIT_MARKER};
 use super::incarnations::{VersionedRemoteLogState, is_continued_by};
 use super::names::{RemotePartitionDir, topic_of};
 use super::state::{RemoteLogState, RemoteTopicMetadata};
 
-/// Why the topics in a store cannot be found.
+/// An error from discovering the topics in an object store.
 #[derive(Debug, thiserror::Error)]
 pub enum RemoteTopicLookupError {
     /// The store cannot be opened.
@@ -34,7 +34,7 @@ pub enum RemoteTopicLookupError {
     Read {
         /// The URL of the store.
         url: String,
-        /// The reason.
+        /// The underlying error.
         source: RemoteStorageError,
     },
     /// The store has no remote segments.
@@ -46,7 +46,7 @@ pub enum RemoteTopicLookupError {
          log.dirs or object.store.url exactly"
     )]
     NoData(String),
-    /// The store has several clusters, or not this one.
+    /// The choice of cluster is ambiguous, or the requested cluster is not in the store.
     #[error(
         "{url} contains segments from these clusters: {}; select one with --cluster-id or cluster_id=",
         .known.join(", ")
@@ -54,17 +54,17 @@ pub enum RemoteTopicLookupError {
     Cluster {
         /// The URL of the store.
         url: String,
-        /// The ids of the clusters, each with its origin.
+        /// The candidate cluster ids, each annotated with its origin.
         known: Vec<String>,
     },
 }
 
-/// Returns whether a folder is a store with remote segments, and not a data dir.
+/// Returns whether a directory is an object store with remote segments, rather than a data directory.
 pub fn is_store(fs: &dyn FileSystem, root: &Path) -> bool {
-    let folders = |dir: &Path| fs.list(dir).unwrap_or_default().into_iter().filter(|entry| entry.is_dir);
-    let is_topic = |name: &str| topic_of(name).is_some() || name.ends_with(MORE);
-    let has_topics = |cluster: DirEntry| folders(&root.join(cluster.name)).any(|entry| is_topic(&entry.name));
-    !MetaProperties::is_in(fs, root) && folders(root).any(has_topics)
+    let subdirs = |dir: &Path| fs.list(dir).unwrap_or_default().into_iter().filter(|entry| entry.is_dir);
+    let is_topic = |name: &str| topic_of(name).is_some() || name.ends_with(SPLIT_MARKER);
+    let has_topics = |cluster: DirEntry| subdirs(&root.join(cluster.name)).any(|entry| is_topic(&entry.name));
+    !MetaProperties::is_in(fs, root) && subdirs(root).any(has_topics)
 }
 
 impl RemoteTopicLookupError {
@@ -81,41 +81,42 @@ impl RemoteTopicLookupError {
 /// A topic in a store.
 #[derive(Debug, Clone)]
 pub struct RemoteStorageTopic {
-    /// The id of its cluster.
+    /// The id of the topic's cluster.
     pub cluster_id: String,
-    /// Its id.
+    /// The topic id.
     pub topic_id: Uuid,
-    /// Its latest configs and numbers.
+    /// The topic's latest configs, partition count and replication factor.
     pub info: RemoteTopicMetadata,
-    /// The newest state of each partition.
+    /// The latest state of each partition.
     pub partitions: BTreeMap<i32, RemoteLogState>,
-    /// A sentence for each origin that has records which this life lacks.
+    /// A warning for each origin that contains records missing from this incarnation.
     pub notes: Vec<String>,
 }
 
-/// A life of a topic with the newest state of each partition.
+/// An incarnation of a topic, with the latest state of each partition.
 struct TopicIncarnation {
     name: RemotePartitionDir,
     states: BTreeMap<i32, VersionedRemoteLogState>,
 }
 
 impl TopicIncarnation {
-    fn each(&self) -> impl Iterator<Item = &RemoteLogState> {
+    fn partition_states(&self) -> impl Iterator<Item = &RemoteLogState> {
         self.states.values().map(|(_, state)| state)
     }
 
-    /// Returns whether `later` continues this life, which has written nothing since.
+    /// Returns whether `later` continues this incarnation, and this incarnation has written nothing since.
     fn is_continued_by(&self, later: &TopicIncarnation) -> bool {
-        let folder = self.name.topic_folder();
+        let topic_dir = self.name.topic_folder();
         later.states.iter().all(|(index, (_, state))| {
-            is_continued_by(&folder, self.states.get(index).map(|(number, _)| *number), state)
+            is_continued_by(&topic_dir, self.states.get(index).map(|(number, _)| *number), state)
         })
     }
 }
 
-/// Compares a restored life with an origin. `shared` has the offsets before which both had the same records. Returns what
-/// only the origin has in the store, and whether the restored life can be taken all the same.
-fn passed_over(
+/// Finds the remote records that only `origin` has, compared with a restored incarnation whose states are `own`.
+/// `shared` contains the offset at which each partition diverged. Returns a description of those records, if any, and
+/// whether the restored incarnation can be selected regardless.
+fn find_missing_records(
     own: &BTreeMap<i32, RemoteLogState>,
     origin: &TopicIncarnation,
     shared: &BTreeMap<i32, Offset>,
@@ -123,18 +124,19 @@ fn passed_over(
     let (topic, mut later) = (&origin.name.topic, None);
     for (index, (_, state)) in &origin.states {
         let Some(end) = state.end() else { continue };
-        let parted = shared.get(index).copied().unwrap_or(Offset::MAX);
-        let (from, to) = (own.get(index).map_or(0, RemoteLogState::reach).max(state.log_start), end.min(parted));
+        let diverged_at = shared.get(index).copied().unwrap_or(Offset::MAX);
+        let (from, to) = (own.get(index).map_or(0, RemoteLogState::reach).max(state.log_start), end.min(diverged_at));
         if from < to {
             let last = to - 1;
             return Some((format!("has not uploaded the offsets {from} to {last} of {topic}-{index}"), false));
         }
-        if end > parted && later.is_none() {
-            later = Some(format!("lacks the origin's offsets {parted} to {} of {topic}-{index}", end - 1));
+        if end > diverged_at && later.is_none() {
+            later = Some(format!("lacks the origin's offsets {diverged_at} to {} of {topic}-{index}", end - 1));
         }
     }
-    let has_gone_on = own.iter().any(|(index, state)| shared.get(index).is_some_and(|parted| state.reach() > *parted));
-    later.map(|later| (later, has_gone_on))
+    let has_own_records =
+        own.iter().any(|(index, state)| shared.get(index).is_some_and(|diverged_at| state.reach() > *diverged_at));
+    later.map(|later| (later, has_own_records))
 }
 
 /// Returns the largest timestamp of a partition.
@@ -146,7 +148,7 @@ fn newest_record(state: &RemoteLogState) -> Option<i64> {
 #[derive(Debug, Clone, Default)]
 struct RemoteStorageCluster {
     topics: Vec<(String, Uuid)>,
-    /// The other clusters whose topics it continues.
+    /// The other clusters from which this cluster's topics were forked or restored.
     origins: BTreeSet<String>,
     is_fork: bool,
 }
@@ -156,7 +158,7 @@ impl RemoteStorageCluster {
         let mut cluster = RemoteStorageCluster::default();
         for (topic, topic_id) in files.topics(cluster_id).await? {
             let name = RemotePartitionDir { cluster_id: cluster_id.to_owned(), topic, topic_id, partition: 0 };
-            // The folder of a deleted topic keeps the objects that other lives use.
+            // Skip deleted topics, whose directories remain while other incarnations reference their objects.
             let Some(state) = files.any_state(&name).await?.filter(|state| !state.is_deleted()) else { continue };
             if let Some(ancestor) = state.ancestor()
                 && let Some(origin) = RemotePartitionDir::in_folder(&ancestor.folder, 0)
@@ -165,9 +167,9 @@ impl RemoteStorageCluster {
                 cluster.is_fork |= ancestor.is_fork;
                 cluster.origins.insert(origin.cluster_id);
             }
-            // A fork of an earlier release has no record of its origin, but the same topic id.
+            // A fork made by an earlier release does not record its origin, but shares the origin's topic id.
             let owners = state.segments.iter().filter_map(|segment| segment.object.rsplitn(3, '/').nth(2));
-            let mut owners = owners.filter_map(|folder| RemotePartitionDir::in_folder(folder, 0));
+            let mut owners = owners.filter_map(|topic_dir| RemotePartitionDir::in_folder(topic_dir, 0));
             if state.ancestor().is_none()
                 && let Some(origin) = owners.find(|owner| owner.topic_id == topic_id && owner.cluster_id != cluster_id)
             {
@@ -179,7 +181,7 @@ impl RemoteStorageCluster {
         Ok(cluster)
     }
 
-    /// Returns its id with its origin.
+    /// Formats the cluster's id along with its origin.
     fn describe(&self, id: &str) -> String {
         let origins = self.origins.iter().map(String::as_str).collect::<Vec<_>>().join(" and ");
         match (origins.is_empty(), self.is_fork) {
@@ -190,22 +192,23 @@ impl RemoteStorageCluster {
     }
 }
 
-/// The topics of one cluster in a store, or of a cluster and those that were restored from it.
+/// The topics of one cluster in a store, or of a cluster and the clusters restored from it.
 #[derive(Debug, Clone)]
 pub struct RemoteTopicCatalog {
     /// The store.
     pub files: RemoteSegmentStore,
-    /// The cluster's id. Of several, it is the one from which none was restored.
+    /// The cluster id. For a chain of restores, this is the last cluster in the chain.
     pub cluster_id: String,
-    /// The ids of the topics, by name. A topic that was created again has several.
+    /// The topic ids for each name. A recreated topic has several ids.
     pub topics: BTreeMap<String, Vec<Uuid>>,
     clusters: BTreeMap<String, RemoteStorageCluster>,
-    /// The forks, whose topics are only taken by their id.
+    /// The forks, whose topics are only selected when the fork's cluster id is given.
     forks: BTreeMap<String, RemoteStorageCluster>,
 }
 
 impl RemoteTopicCatalog {
-    /// Lists the topics of a cluster; `None` for the only one that the store has, with its restored successors.
+    /// Lists the topics of a cluster. If `cluster_id` is `None`, uses the store's only cluster and any clusters
+    /// restored from it.
     ///
     /// # Errors
     /// [`RemoteTopicLookupError`].
@@ -232,7 +235,7 @@ impl RemoteTopicCatalog {
         if clusters.values().any(|cluster| !cluster.is_fork) {
             (forks, clusters) = clusters.into_iter().partition(|(_, cluster)| cluster.is_fork);
         } else if clusters.values().flat_map(|fork| &fork.origins).any(|origin| ids.contains(origin)) {
-            // The origin has deleted its topics. A fork is no substitute, because it has the records of a trial.
+            // The origin has deleted its topics. Do not fall back to a fork, which may contain experimental records.
             return Err(RemoteTopicLookupError::Cluster { url: url.to_owned(), known });
         } else if cluster_id.is_none() && !known.is_empty() {
             tracing::warn!("{url} has only the segments of {}", known.join(", "));
@@ -254,34 +257,41 @@ impl RemoteTopicCatalog {
         Ok(RemoteTopicCatalog { files, cluster_id, topics, clusters, forks })
     }
 
-    /// Reads the state of the newest life of a topic. Returns `None` if there is none, or nothing of it was copied.
+    /// Reads the state of a topic's current incarnation. Returns `None` if the topic does not exist or has uploaded
+    /// nothing.
     ///
     /// # Errors
-    /// [`RemoteTopicLookupError::Read`]; [`RemoteTopicLookupError::Cluster`] if the topic has gone on in several clusters, or only in forks.
+    /// [`RemoteTopicLookupError::Read`] if a request fails, and [`RemoteTopicLookupError::Cluster`] if the topic has
+    /// diverged across several clusters or exists only in forks.
     pub async fn topic(&self, name: &str) -> Result<Option<RemoteStorageTopic>, RemoteTopicLookupError> {
         let failed = |source| RemoteTopicLookupError::Read { url: self.files.url(), source };
-        let mut lives = Vec::new();
+        let mut incarnations = Vec::new();
         for (cluster_id, cluster) in &self.clusters {
             for (topic, topic_id) in cluster.topics.iter().filter(|(topic, _)| topic == name).cloned() {
                 let name = RemotePartitionDir { cluster_id: cluster_id.clone(), topic, topic_id, partition: 0 };
-                let life = TopicIncarnation { states: self.files.partitions(&name).await.map_err(failed)?, name };
-                if !life.states.is_empty() && !life.each().any(RemoteLogState::is_deleted) {
-                    lives.push(life);
+                let incarnation =
+                    TopicIncarnation { states: self.files.partitions(&name).await.map_err(failed)?, name };
+                if !incarnation.states.is_empty() && !incarnation.partition_states().any(RemoteLogState::is_deleted) {
+                    incarnations.push(incarnation);
                 }
             }
         }
-        let is_continued = |life: &TopicIncarnation| lives.iter().any(|later| life.is_continued_by(later));
-        // States of earlier releases have no generation.
-        let rank = |life: &TopicIncarnation| {
-            let generation = life.each().map(|state| state.generation).max();
-            (generation, !is_continued(life), life.each().filter_map(newest_record).max())
+        let is_continued =
+            |incarnation: &TopicIncarnation| incarnations.iter().any(|later| incarnation.is_continued_by(later));
+        // States from earlier releases have no generation, so break ties by succession and then by the newest record.
+        let rank = |incarnation: &TopicIncarnation| {
+            let generation = incarnation.partition_states().map(|state| state.generation).max();
+            (generation, !is_continued(incarnation), incarnation.partition_states().filter_map(newest_record).max())
         };
         let newest_in = |cluster_id: &String| {
-            lives.iter().filter(|life| life.name.cluster_id == *cluster_id).max_by_key(|life| rank(life))
+            incarnations
+                .iter()
+                .filter(|incarnation| incarnation.name.cluster_id == *cluster_id)
+                .max_by_key(|incarnation| rank(incarnation))
         };
         let newest: Vec<&TopicIncarnation> =
-            self.clusters.keys().filter_map(newest_in).filter(|life| !is_continued(life)).collect();
-        let life = match newest[..] {
+            self.clusters.keys().filter_map(newest_in).filter(|incarnation| !is_continued(incarnation)).collect();
+        let incarnation = match newest[..] {
             [] => {
                 let forks = self.forks.iter().filter(|(_, fork)| fork.topics.iter().any(|(topic, _)| topic == name));
                 let known: Vec<String> = forks.map(|(id, fork)| fork.describe(id)).collect();
@@ -293,35 +303,38 @@ impl RemoteTopicCatalog {
             }
             [only] => only,
             _ => {
-                let has = |id: &String| newest.iter().any(|life| life.name.cluster_id == *id);
+                let has = |id: &String| newest.iter().any(|incarnation| incarnation.name.cluster_id == *id);
                 let known = self.clusters.iter().filter(|(id, _)| has(id)).map(|(id, cluster)| cluster.describe(id));
                 return Err(RemoteTopicLookupError::Cluster { url: self.files.url(), known: known.collect() });
             }
         };
-        let partitions = self.files.with_inherited(&life.states).await.map_err(failed)?;
-        let notes = self.check_origins(life, &partitions, &lives)?;
-        let latest = life.each().max_by_key(|state| (state.configured_at, state.leader_epoch, newest_record(state)));
+        let partitions = self.files.with_inherited(&incarnation.states).await.map_err(failed)?;
+        let notes = self.check_origins(incarnation, &partitions, &incarnations)?;
+        let latest = incarnation
+            .partition_states()
+            .max_by_key(|state| (state.configured_at, state.leader_epoch, newest_record(state)));
         Ok(Some(RemoteStorageTopic {
-            cluster_id: life.name.cluster_id.clone(),
-            topic_id: life.name.topic_id,
+            cluster_id: incarnation.name.cluster_id.clone(),
+            topic_id: incarnation.name.topic_id,
             info: latest.map(|state| state.topic.clone()).unwrap_or_default(),
             partitions,
             notes,
         }))
     }
 
-    /// Checks that a life does not hide records of its origins in other clusters. Returns the warnings.
+    /// Checks that selecting an incarnation does not hide records from its origins in other clusters. Returns any
+    /// warnings.
     fn check_origins(
         &self,
-        life: &TopicIncarnation,
+        incarnation: &TopicIncarnation,
         partitions: &BTreeMap<i32, RemoteLogState>,
-        lives: &[TopicIncarnation],
+        incarnations: &[TopicIncarnation],
     ) -> Result<Vec<String>, RemoteTopicLookupError> {
-        let (own, mut later) = (&life.name.cluster_id, life);
+        let (own, mut later) = (&incarnation.name.cluster_id, incarnation);
         let (mut shared, mut notes) = (BTreeMap::new(), Vec::new());
-        // Only a damaged store has a cycle.
-        for _ in 0..lives.len() {
-            let Some(origin) = lives.iter().find(|origin| origin.is_continued_by(later)) else { break };
+        // Bound the loop, because a corrupt store may contain a cycle.
+        for _ in 0..incarnations.len() {
+            let Some(origin) = incarnations.iter().find(|origin| origin.is_continued_by(later)) else { break };
             for (index, (_, state)) in &later.states {
                 if let Some(end) = state.ancestor().and_then(|ancestor| ancestor.end) {
                     shared.entry(*index).and_modify(|known: &mut Offset| *known = end.min(*known)).or_insert(end);
@@ -329,16 +342,18 @@ impl RemoteTopicCatalog {
             }
             later = origin;
             let other = &origin.name.cluster_id;
-            let Some((lack, is_taken)) = passed_over(partitions, origin, &shared).filter(|_| other != own) else {
+            let Some((missing, can_select)) =
+                find_missing_records(partitions, origin, &shared).filter(|_| other != own)
+            else {
                 continue;
             };
             let restored = format!("{own} (restored from {other})");
-            if !is_taken {
-                let known = vec![other.clone(), format!("{restored}, which {lack}")];
+            if !can_select {
+                let known = vec![other.clone(), format!("{restored}, which {missing}")];
                 return Err(RemoteTopicLookupError::Cluster { url: self.files.url(), known });
             }
             let note = format!(
-                "using cluster {restored}, which {lack} and has its own records: for those of the origin, name \
+                "using cluster {restored}, which {missing} and has its own records: for those of the origin, name \
                  {other} with --cluster-id or cluster_id="
             );
             tracing::warn!("{note}");

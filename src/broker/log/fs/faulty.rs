@@ -1,17 +1,17 @@
-//! Fault injection: a wrapper that makes another file system fail on purpose.
+//! A file system wrapper that injects faults.
 //!
-//! [`DiskFaults`] defines what fails. The test keeps a clone of it to break and repair the disk. While no fault is set,
-//! each call costs one relaxed load.
+//! [`DiskFaults`] defines which operations fail. A test keeps a clone to break and repair the disk. When no fault is
+//! set, the overhead is one relaxed atomic load per call.
 //!
-//! | | writes fail | reads fail | it is full |
+//! | | write fault | read fault | disk full |
 //! |---|---|---|---|
 //! | error | EIO | EIO | ENOSPC |
-//! | writes to files | fail; the first half of a failed write is on the disk | go on | as with failing writes |
-//! | new files and folders | fail | go on | fail |
-//! | syncs, renames, removals | fail | go on | go on |
-//! | cutting a file | fails | goes on | goes on |
-//! | opening to read, reads, slices of a map | go on | fail | go on |
-//! | names, lengths, maps, and existing slices | go on | go on | go on |
+//! | writes to files | fail after writing half of the data | succeed | fail after writing half of the data |
+//! | creating files and directories | fails | succeeds | fails |
+//! | syncs, renames, removals | fail | succeed | succeed |
+//! | truncation | fails | succeeds | succeeds |
+//! | opening for reading, reads, new slices of a map | succeed | fail | succeed |
+//! | listings, lengths, maps, existing slices | succeed | succeed | succeed |
 //!
 //! If a real disk cannot read a mapped page, the process that accesses it is killed by SIGBUS. This module does not
 //! simulate that: taking the slice fails instead, with the error that a read would return.
@@ -29,47 +29,48 @@ use strandline_common::os;
 use super::{DirEntry, File, FileLock, FileStat, FileSystem, MappedFile, OpenMode, SharedFs, VolumeSpace, WeakMmapRef};
 use crate::disk_space::is_bulk;
 
-/// How a disk is broken.
+/// The kind of failure to inject.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum DiskFaultKind {
     /// Writes fail.
     Writes,
     /// Reads fail.
     Reads,
-    /// Both fail.
+    /// Both reads and writes fail.
     All,
     /// The disk is full: operations that need space fail.
     Full,
-    /// The disk is full except for a broker's reserve: it reports no free space, and takes no records of users.
+    /// The disk is full except for the broker's reserve: it reports no free space and rejects writes of user records.
     Filled,
 }
 
 impl DiskFaultKind {
-    fn concerns(self, act: DiskOperation) -> bool {
+    fn affects(self, operation: DiskOperation) -> bool {
         match self {
-            DiskFaultKind::Writes => act != DiskOperation::Reads,
-            DiskFaultKind::Reads => act == DiskOperation::Reads,
+            DiskFaultKind::Writes => operation != DiskOperation::Reads,
+            DiskFaultKind::Reads => operation == DiskOperation::Reads,
             DiskFaultKind::All => true,
-            DiskFaultKind::Full => matches!(act, DiskOperation::Grows | DiskOperation::Appends),
-            DiskFaultKind::Filled => act == DiskOperation::Appends,
+            DiskFaultKind::Full => matches!(operation, DiskOperation::Grows | DiskOperation::Appends),
+            DiskFaultKind::Filled => operation == DiskOperation::Appends,
         }
     }
 }
 
-/// A fault of a disk.
+/// A fault to inject into a disk.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DiskFault {
-    /// How the disk is broken.
+    /// The kind of failure.
     pub breakage: DiskFaultKind,
-    /// The affected files: a pattern for their names, in which `*` matches any text and `?` one character. It must
-    /// match the end of the path, beginning at any of its folders: `*.log`, `flights-0/*`. `None` matches all files.
+    /// A glob that selects the affected files, where `*` matches any string and `?` matches one character. The glob
+    /// must match a suffix of the path that starts at a component boundary, as in `*.log` or `flights-0/*`. `None`
+    /// matches all files.
     pub names: Option<String>,
-    /// How many calls fail before the fault ends; `None`: all calls fail.
+    /// The number of calls that fail before the fault clears. `None` means that it never clears.
     pub times: Option<u64>,
 }
 
 impl DiskFault {
-    fn is_for(&self, path: &Path) -> bool {
+    fn matches_path(&self, path: &Path) -> bool {
         let Some(names) = &self.names else { return true };
         let path = os::with_slashes(path);
         let starts = path.match_indices('/').map(|(at, _)| at + 1);
@@ -97,7 +98,7 @@ fn matches(pattern: &[u8], name: &[u8]) -> bool {
     }
 }
 
-/// The current faults of a disk. Clones belong to the same disk.
+/// The active faults of a disk. Clones share the same faults.
 ///
 /// ```
 /// use std::{path::Path, sync::Arc};
@@ -118,54 +119,54 @@ struct DiskFaultState {
     faults: Mutex<Vec<DiskFault>>,
 }
 
-/// The effect of a call on the disk.
+/// Classifies a file system call, to decide which faults affect it.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum DiskOperation {
-    /// It needs space.
+    /// A write that needs space.
     Grows,
-    /// It needs space for records of users.
+    /// A write of user records, which needs space.
     Appends,
-    /// It changes something, but needs no space.
+    /// A write that needs no space.
     Keeps,
-    /// It changes nothing.
+    /// A read.
     Reads,
 }
 
 impl DiskFaults {
-    /// Returns a disk with these faults on top of `under`.
+    /// Wraps the file system `under` so that it fails with these faults.
     pub fn of(&self, under: SharedFs) -> SharedFs {
         Arc::new(FaultyFs { under, faults: self.clone() })
     }
 
     /// Replaces all faults.
     pub fn set(&self, faults: Vec<DiskFault>) {
-        let mut now = self.0.faults.lock();
+        let mut current = self.0.faults.lock();
         self.0.any.store(!faults.is_empty(), Ordering::Relaxed);
-        *now = faults;
+        *current = faults;
     }
 
     /// Adds a fault.
     pub fn add(&self, fault: DiskFault) {
-        let mut now = self.0.faults.lock();
+        let mut current = self.0.faults.lock();
         self.0.any.store(true, Ordering::Relaxed);
-        now.push(fault);
+        current.push(fault);
     }
 
     #[inline]
-    fn check(&self, path: &Path, act: DiskOperation) -> io::Result<()> {
-        if self.0.any.load(Ordering::Relaxed) { self.fail(path, act) } else { Ok(()) }
+    fn check(&self, path: &Path, operation: DiskOperation) -> io::Result<()> {
+        if self.0.any.load(Ordering::Relaxed) { self.fail(path, operation) } else { Ok(()) }
     }
 
     #[cold]
-    fn fail(&self, path: &Path, act: DiskOperation) -> io::Result<()> {
+    fn fail(&self, path: &Path, operation: DiskOperation) -> io::Result<()> {
         let mut faults = self.0.faults.lock();
-        let found = faults.iter().position(|fault| fault.breakage.concerns(act) && fault.is_for(path));
-        let Some(place) = found else { return Ok(()) };
-        let error = faults[place].error();
-        if let Some(times) = &mut faults[place].times {
+        let found = faults.iter().position(|fault| fault.breakage.affects(operation) && fault.matches_path(path));
+        let Some(index) = found else { return Ok(()) };
+        let error = faults[index].error();
+        if let Some(times) = &mut faults[index].times {
             *times = times.saturating_sub(1);
             if *times == 0 {
-                faults.remove(place);
+                faults.remove(index);
                 self.0.any.store(!faults.is_empty(), Ordering::Relaxed);
             }
         }
@@ -289,15 +290,15 @@ impl FaultyFile {
             torn.push(IoSlice::new(&part[..taken]));
             left -= taken;
         }
-        // The caller returns an error in any case.
+        // Ignore the result, because the caller returns an error anyway.
         let _ = self.under.write_at(position, &mut torn);
     }
 }
 
 impl File for FaultyFile {
     fn write_at(&self, position: u64, parts: &mut [IoSlice<'_>]) -> io::Result<()> {
-        let act = if self.is_bulk { DiskOperation::Appends } else { DiskOperation::Grows };
-        if let Err(error) = self.faults.check(&self.path, act) {
+        let operation = if self.is_bulk { DiskOperation::Appends } else { DiskOperation::Grows };
+        if let Err(error) = self.faults.check(&self.path, operation) {
             self.tear(position, parts);
             return Err(error);
         }
@@ -315,8 +316,8 @@ impl File for FaultyFile {
 
     fn set_len(&self, len: u64) -> io::Result<()> {
         if self.faults.0.any.load(Ordering::Relaxed) {
-            let act = if len > self.under.len()? { DiskOperation::Grows } else { DiskOperation::Keeps };
-            self.faults.check(&self.path, act)?;
+            let operation = if len > self.under.len()? { DiskOperation::Grows } else { DiskOperation::Keeps };
+            self.faults.check(&self.path, operation)?;
         }
         self.under.set_len(len)
     }
@@ -406,7 +407,7 @@ mod tests {
     }
 
     #[test]
-    fn a_disk_with_failing_writes_leaves_half_a_write_and_allows_reads() {
+    fn write_fault_tears_writes_and_allows_reads() {
         let (faults, disk, file) = disk();
         faults.set(vec![fault(DiskFaultKind::Writes, None, None)]);
         let error = file.write_at(4, &mut [IoSlice::new(b"ab"), IoSlice::new(b"cdef")]).unwrap_err();
@@ -423,7 +424,7 @@ mod tests {
     }
 
     #[test]
-    fn a_full_disk_refuses_writes_and_allows_truncation() {
+    fn full_disk_rejects_writes_and_allows_truncation() {
         let (faults, disk, file) = disk();
         faults.set(vec![fault(DiskFaultKind::Full, None, None)]);
         assert_eq!(file.write_at(4, &mut [IoSlice::new(b"ab")]).unwrap_err().kind(), io::ErrorKind::StorageFull);
@@ -437,7 +438,7 @@ mod tests {
 
     #[test]
     #[allow(unsafe_code)]
-    fn a_disk_with_failing_reads_allows_writes_and_keeps_slices_valid() {
+    fn read_fault_allows_writes_and_keeps_slices_valid() {
         let (faults, disk, file) = disk();
         let map = file.map(8).unwrap();
         // SAFETY: these bytes are written, and do not change while the slice is in use.
@@ -458,7 +459,7 @@ mod tests {
     }
 
     #[test]
-    fn a_fault_affects_only_matching_files_and_a_number_of_calls() {
+    fn fault_is_limited_by_path_pattern_and_call_count() {
         let (faults, disk, file) = disk();
         faults.set(vec![
             fault(DiskFaultKind::Writes, Some("*.index"), None),
@@ -472,7 +473,7 @@ mod tests {
 
     #[test]
     fn a_pattern_matches_whole_path_components() {
-        for (pattern, path, is_for) in [
+        for (pattern, path, expected) in [
             ("*.log", "/data/a-0/0.log", true),
             ("a-0/*", "/data/a-0/0.log", true),
             ("0.log", "/data/a-0/0.log", true),
@@ -482,8 +483,8 @@ mod tests {
             ("*", "/data", true),
         ] {
             assert_eq!(
-                fault(DiskFaultKind::Writes, Some(pattern), None).is_for(Path::new(path)),
-                is_for,
+                fault(DiskFaultKind::Writes, Some(pattern), None).matches_path(Path::new(path)),
+                expected,
                 "{pattern} {path}"
             );
         }

@@ -1,10 +1,10 @@
-//! A simulated disk in memory for tests. It loses unsynced data, tears writes, and fails on purpose.
+//! An in-memory disk simulator for tests. It can lose unsynced data, tear writes and inject errors.
 //!
-//! Every change is an operation in a journal. [`MemoryFs::crash`] replays the first `at` operations onto a new disk, as
-//! a machine might find it after losing power at that point. Of each file, it applies the operations up to the last
-//! sync and any prefix of the later ones; the last of these may be torn at any byte or partly zeroed. The same holds
-//! for the names in each folder. So one run of a test covers a crash at each of its writes. [`MemoryFs::fail_at`] makes
-//! a later operation fail.
+//! Every change is recorded in a journal. [`MemoryFs::crash`] replays the first `at` operations onto a new disk, to
+//! simulate a power loss at that point. For each file, it applies the operations up to the last sync, plus an arbitrary
+//! prefix of the later ones. The final write may be torn at any byte or partly zeroed. Each directory's entries are
+//! treated the same way. A single test run can therefore cover a crash at every write. [`MemoryFs::fail_at`] makes a
+//! future operation fail.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, IoSlice};
@@ -17,24 +17,24 @@ use strandline_common::ids::Timestamp;
 
 use super::{DirEntry, File, FileLock, FileStat, FileSystem, MappedFile, OpenMode, VolumeSpace, read_lock_holder};
 
-/// The size that a disk in memory reports.
+/// The capacity that the simulated disk reports.
 const TOTAL: u64 = 1 << 30;
 
-/// A disk in memory. Clones are the same disk.
+/// An in-memory disk. Clones share the same contents.
 #[derive(Debug, Clone, Default)]
 pub struct MemoryFs {
     state: Arc<Mutex<MemoryFsState>>,
 }
 
-/// What a file system can share between two files.
+/// How the simulated file system can share data between two files.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum FileLinkSupport {
-    /// Blocks, as Btrfs and XFS.
+    /// Reflinks, as on Btrfs and XFS.
     Blocks,
-    /// Whole files with two names, as ext4.
+    /// Hard links only, as on ext4.
     #[default]
     Names,
-    /// Nothing.
+    /// Neither reflinks nor hard links.
     Nothing,
 }
 
@@ -101,14 +101,14 @@ enum MemoryFsJournalOp {
     Failed,
 }
 
-/// How operations fail.
+/// An error to inject into the simulated disk.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct MemoryFsFault {
-    /// The first operation that fails, counted as [`MemoryFs::operations`] counts.
+    /// The index of the first operation that fails, as counted by [`MemoryFs::operations`].
     pub at: usize,
-    /// The error that the caller gets.
+    /// The kind of error to return.
     pub kind: io::ErrorKind,
-    /// Whether all later operations fail too (a disk that is full or read-only) or only this one.
+    /// Whether all later operations fail too, as on a full or read-only disk.
     pub stays: bool,
     /// How many bytes of a failed write are written anyway.
     pub written: usize,
@@ -120,12 +120,12 @@ impl MemoryFs {
         MemoryFs::default()
     }
 
-    /// Returns how many changes were requested so far.
+    /// Returns the number of write operations so far, including failed ones.
     pub fn operations(&self) -> usize {
         self.state.lock().journal.len()
     }
 
-    /// Returns how often a file or a folder was synced.
+    /// Returns the number of file, directory and volume syncs so far.
     pub fn syncs(&self) -> usize {
         let journal = &self.state.lock().journal;
         journal
@@ -139,12 +139,12 @@ impl MemoryFs {
             .count()
     }
 
-    /// Makes a future operation fail. `None`: no operation fails.
+    /// Schedules a fault for a future operation. `None` clears the fault.
     pub fn fail_at(&self, fault: Option<MemoryFsFault>) {
         self.state.lock().fault = fault;
     }
 
-    /// Sets what two files can share.
+    /// Sets which kinds of links the file system supports.
     pub fn set_sharing(&self, sharing: FileLinkSupport) {
         self.state.lock().sharing = sharing;
     }
@@ -154,36 +154,36 @@ impl MemoryFs {
         self.state.lock().now = now;
     }
 
-    /// Returns what the disk may contain if power is lost after the first `at` operations. `choose(n)` picks one of
-    /// `0..n`.
+    /// Returns one possible state of the disk after a power loss that follows the first `at` operations. `choose(n)`
+    /// must return a value in `0..n`.
     pub fn crash(&self, at: usize, choose: &mut dyn FnMut(usize) -> usize) -> MemoryFs {
         let state = self.state.lock();
         let journal = &state.journal[..at.min(state.journal.len())];
-        // Operations that are lost in order: those on the bytes of one file, or on the names in one folder.
+        // Group the operations by the file or directory that they modify. A crash loses a suffix of each group.
         let mut groups: BTreeMap<FsyncTarget, (Vec<usize>, usize)> = BTreeMap::new();
-        let mut folders = MemoryFsDirectoryIds::default();
+        let mut directories = MemoryFsDirectoryIds::default();
         for (index, op) in journal.iter().enumerate() {
             let group = match op {
                 MemoryFsJournalOp::Failed => continue,
                 MemoryFsJournalOp::SyncAll => {
-                    groups.values_mut().for_each(|(ops, safe)| *safe = ops.len());
+                    groups.values_mut().for_each(|(ops, synced)| *synced = ops.len());
                     continue;
                 }
-                op => folders.group_of(op),
+                op => directories.group_of(op),
             };
-            let (ops, safe) = groups.entry(group).or_default();
-            folders.follow(index, op);
+            let (ops, synced) = groups.entry(group).or_default();
+            directories.track(index, op);
             match op {
-                MemoryFsJournalOp::Sync { .. } | MemoryFsJournalOp::SyncDir { .. } => *safe = ops.len(),
+                MemoryFsJournalOp::Sync { .. } | MemoryFsJournalOp::SyncDir { .. } => *synced = ops.len(),
                 _ => ops.push(index),
             }
         }
         let (mut kept, mut inside) = (BTreeMap::new(), Vec::new());
-        for (group, (ops, safe)) in &groups {
-            let end = safe + choose(ops.len() - safe + 1);
+        for (group, (ops, synced)) in &groups {
+            let end = synced + choose(ops.len() - synced + 1);
             kept.extend(ops[..end].iter().map(|index| (*index, journal[*index].clone())));
-            if let FsyncTarget::Folder(Some(made)) = group {
-                inside.push((*made, &ops[..end]));
+            if let FsyncTarget::Directory(Some(created_at)) = group {
+                inside.push((*created_at, &ops[..end]));
             }
             if let Some(index) = ops.get(end)
                 && let Some(torn) = journal[*index].torn(choose)
@@ -191,9 +191,10 @@ impl MemoryFs {
                 kept.insert(*index, torn);
             }
         }
-        // If a folder was not created, nothing was created in it. Another folder may have its name.
-        for (made, ops) in inside {
-            if !kept.contains_key(&made) {
+        // If a directory's creation was lost, drop the operations inside it, because another directory may have the
+        // same name.
+        for (created_at, ops) in inside {
+            if !kept.contains_key(&created_at) {
                 ops.iter().for_each(|index| drop(kept.remove(index)));
             }
         }
@@ -201,11 +202,11 @@ impl MemoryFs {
         for op in kept.values() {
             image.apply(op);
         }
-        // If a folder's name was lost, its content is lost too.
+        // If a directory's entry was lost, its contents are lost too.
         let dirs: BTreeSet<PathBuf> = image.names.keys().cloned().collect();
-        let there = |dir: &Path| dir == Path::new("/") || dir == Path::new("") || dirs.contains(dir);
-        image.names.retain(|name, _| name.ancestors().skip(1).all(there));
-        image.begin();
+        let exists = |dir: &Path| dir == Path::new("/") || dir == Path::new("") || dirs.contains(dir);
+        image.names.retain(|name, _| name.ancestors().skip(1).all(exists));
+        image.reset_journal();
         MemoryFs { state: Arc::new(Mutex::new(image)) }
     }
 
@@ -223,17 +224,17 @@ impl MemoryFs {
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum FsyncTarget {
     File(usize),
-    /// The index of the operation that created the folder; `None` for folders that always existed.
-    Folder(Option<usize>),
+    /// A directory, identified by the index of the operation that created it, or `None` if it always existed.
+    Directory(Option<usize>),
 }
 
-/// Maps names to folders while a journal is replayed: a folder may be removed and another one get its name.
+/// Maps paths to directory identities during journal replay, because a removed directory's name can be reused.
 #[derive(Debug, Default)]
 struct MemoryFsDirectoryIds(BTreeMap<PathBuf, usize>);
 
 impl MemoryFsDirectoryIds {
     fn group_of(&self, op: &MemoryFsJournalOp) -> FsyncTarget {
-        let folder = |path: Option<&Path>| FsyncTarget::Folder(path.and_then(|path| self.0.get(path)).copied());
+        let directory = |path: Option<&Path>| FsyncTarget::Directory(path.and_then(|path| self.0.get(path)).copied());
         match op {
             MemoryFsJournalOp::Write { inode, .. }
             | MemoryFsJournalOp::SetLen { inode, .. }
@@ -241,15 +242,15 @@ impl MemoryFsDirectoryIds {
             MemoryFsJournalOp::Create { path, .. }
             | MemoryFsJournalOp::Link { path, .. }
             | MemoryFsJournalOp::CreateDir { path }
-            | MemoryFsJournalOp::Remove { path } => folder(path.parent()),
-            MemoryFsJournalOp::Rename { to, .. } => folder(to.parent()),
-            MemoryFsJournalOp::SyncDir { dir } => folder(Some(dir)),
+            | MemoryFsJournalOp::Remove { path } => directory(path.parent()),
+            MemoryFsJournalOp::Rename { to, .. } => directory(to.parent()),
+            MemoryFsJournalOp::SyncDir { dir } => directory(Some(dir)),
             // `SyncAll` belongs to all groups and `Failed` to none. Callers must handle both first.
-            MemoryFsJournalOp::SyncAll | MemoryFsJournalOp::Failed => FsyncTarget::Folder(None),
+            MemoryFsJournalOp::SyncAll | MemoryFsJournalOp::Failed => FsyncTarget::Directory(None),
         }
     }
 
-    fn follow(&mut self, index: usize, op: &MemoryFsJournalOp) {
+    fn track(&mut self, index: usize, op: &MemoryFsJournalOp) {
         match op {
             // The root always exists.
             MemoryFsJournalOp::CreateDir { path } if path.parent().is_some() => _ = self.0.insert(path.clone(), index),
@@ -258,8 +259,8 @@ impl MemoryFsDirectoryIds {
             }
             MemoryFsJournalOp::Rename { from, to } => {
                 for name in at_or_below(&self.0, from) {
-                    if let (Some(made), Ok(rest)) = (self.0.remove(&name), name.strip_prefix(from)) {
-                        self.0.insert(if rest.as_os_str().is_empty() { to.clone() } else { to.join(rest) }, made);
+                    if let (Some(created_at), Ok(rest)) = (self.0.remove(&name), name.strip_prefix(from)) {
+                        self.0.insert(if rest.as_os_str().is_empty() { to.clone() } else { to.join(rest) }, created_at);
                     }
                 }
             }
@@ -268,20 +269,20 @@ impl MemoryFsDirectoryIds {
     }
 }
 
-/// Returns `path` and the paths in it, which sort directly after it.
+/// Returns `path` and its descendants, which sort directly after it.
 fn at_or_below<T>(names: &BTreeMap<PathBuf, T>, path: &Path) -> Vec<PathBuf> {
     names.range(path.to_owned()..).map(|(name, _)| name).take_while(|name| name.starts_with(path)).cloned().collect()
 }
 
 impl MemoryFsJournalOp {
-    /// Returns a torn write: cut short, or with zeros at its end.
+    /// Returns a torn version of a write, either truncated or with a zeroed tail. Returns `None` for other operations.
     fn torn(&self, choose: &mut dyn FnMut(usize) -> usize) -> Option<MemoryFsJournalOp> {
         let MemoryFsJournalOp::Write { inode, position, data } = self else { return None };
-        let whole = choose(data.len().max(1));
+        let intact_len = choose(data.len().max(1));
         let mut data = data.clone();
         match choose(2) {
-            0 => data.truncate(whole),
-            _ => data[whole..].fill(0),
+            0 => data.truncate(intact_len),
+            _ => data[intact_len..].fill(0),
         }
         Some(MemoryFsJournalOp::Write { inode: *inode, position: *position, data })
     }
@@ -325,7 +326,7 @@ impl MemoryFsState {
                 let file = &mut self.inodes[*inode].data;
                 let end = *position as usize + data.len();
                 if file.len() < end {
-                    // Without optimization, `resize` writes each byte on its own.
+                    // Avoid `resize`, which writes one byte at a time in unoptimized builds.
                     file.append(&mut vec![0; end - file.len()]);
                 }
                 file[*position as usize..end].copy_from_slice(data);
@@ -361,8 +362,8 @@ impl MemoryFsState {
         }
     }
 
-    /// Writes the current content to the journal as synced, so that a later crash starts from it.
-    fn begin(&mut self) {
+    /// Resets the journal to a fully synced snapshot of the current contents, as the baseline for later crashes.
+    fn reset_journal(&mut self) {
         let mut journal = Vec::new();
         for (path, node) in &self.names {
             journal.push(match *node {
@@ -602,7 +603,7 @@ impl MappedFile for MemoryFsMappedFile {
     }
 }
 
-/// Returns a small, seeded source of choices for [`MemoryFs::crash`]. It gives the same choices on each run.
+/// Returns a deterministic, seeded random source for [`MemoryFs::crash`].
 pub fn choices(seed: u64) -> impl FnMut(usize) -> usize {
     let mut state = seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1;
     move |n| {

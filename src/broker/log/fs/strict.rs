@@ -1,12 +1,12 @@
-//! A file system for tests that refuses whatever Windows or Wine refuses, and so shows on Linux what would fail there.
+//! A test file system that enforces the restrictions of Windows and Wine, so that violations show up on Linux.
 //!
-//! - An open file cannot be replaced, and a folder with an open file cannot be renamed or removed. A file is open if it
-//!   is open, mapped or locked by any of its names.
-//! - A deleted file keeps its name while it is open. The name cannot be opened, renamed or used for another file.
-//! - A rename cannot replace a folder.
+//! - An open file cannot be replaced, and a directory that contains an open file cannot be renamed or removed. A file
+//!   counts as open if it is opened, mapped or locked through any of its hard links.
+//! - A deleted file keeps its name while it is open. The name cannot be opened, renamed or reused.
+//! - A rename cannot replace a directory.
 //! - A map cannot be longer than its file, and a mapped file cannot shrink.
-//! - A file that is open for reading cannot be synced, and a locked file cannot be read.
-//! - Names that differ only in case are one name. Names of devices and names with a colon are refused.
+//! - A file opened read-only cannot be synced, and a locked file cannot be read.
+//! - Names are case-insensitive. Device names and names that contain a colon are rejected.
 
 use std::collections::BTreeMap;
 use std::io::{self, IoSlice};
@@ -21,7 +21,7 @@ use super::names::is_device;
 use super::windows::WindowsFs;
 use super::{DirEntry, File, FileLock, FileStat, FileSystem, MappedFile, OpenMode, SharedFs, VolumeSpace};
 
-/// A strict view of a disk in memory; see the module. Clones know the same open files.
+/// A wrapper that applies Windows restrictions to an in-memory disk. Clones share the set of open files.
 #[derive(Debug, Clone)]
 pub struct SimulatedWindowsFs {
     under: SharedFs,
@@ -42,9 +42,9 @@ enum FileAccessKind {
 struct SimulatedWindowsFsState {
     next_number: u64,
     uses: BTreeMap<u64, (FileId, FileAccessKind)>,
-    /// The names that are removed when their file is closed.
+    /// Pending deletions, which take effect when the file is closed.
     deleted: BTreeMap<PathBuf, FileId>,
-    /// How many more renames and removals are refused.
+    /// The number of upcoming renames and removals to reject, to simulate a virus scanner.
     scanned: usize,
 }
 
@@ -58,40 +58,41 @@ impl SimulatedWindowsFsState {
     }
 
     fn check_name(&self, path: &Path) -> io::Result<()> {
-        refuse_if(self.deleted.contains_key(path), path, "is deleted, and still open")
+        deny_if(self.deleted.contains_key(path), path, "is deleted, and still open")
     }
 
     fn check_scanner(&mut self, path: &Path) -> io::Result<()> {
         let is_scanned = self.scanned > 0;
         self.scanned = self.scanned.saturating_sub(1);
-        refuse_if(is_scanned, path, "is open in a virus scanner")
+        deny_if(is_scanned, path, "is open in a virus scanner")
     }
 }
 
-fn refuse_if(is_refused: bool, path: &Path, reason: &str) -> io::Result<()> {
-    match is_refused {
+fn deny_if(is_denied: bool, path: &Path, reason: &str) -> io::Result<()> {
+    match is_denied {
         true => Err(io::Error::new(io::ErrorKind::PermissionDenied, format!("{} {reason}", path.display()))),
         false => Ok(()),
     }
 }
 
 impl SimulatedWindowsFs {
-    /// Wraps a disk. It knows only the files that are opened through it, as after a restart of the machine.
+    /// Wraps a disk. Only files opened through the wrapper count as open, as after a reboot.
     pub fn new(under: SharedFs) -> SimulatedWindowsFs {
         SimulatedWindowsFs { under, state: Arc::default() }
     }
 
-    /// Returns a disk as a broker on Windows gets it: strict, and inside a [`WindowsFs`] that does not pause.
+    /// Wraps a disk as a broker on Windows sees it: with Windows restrictions, inside a [`WindowsFs`] that retries
+    /// without delay.
     pub fn as_on_windows(under: SharedFs) -> SharedFs {
         WindowsFs::over(Arc::new(SimulatedWindowsFs::new(under)), Duration::ZERO)
     }
 
-    /// Refuses the next `count` renames and removals, as while a virus scanner has the file open.
+    /// Rejects the next `count` renames and removals, as if a virus scanner had the file open.
     pub fn scan(&self, count: usize) {
         self.state.lock().scanned = count;
     }
 
-    /// Returns a path as it is spelt on the disk.
+    /// Resolves a path case-insensitively to its spelling on disk.
     fn resolve(&self, path: &Path) -> io::Result<PathBuf> {
         let (Some(parent), Some(name)) = (path.parent(), path.file_name().and_then(|name| name.to_str())) else {
             return Ok(path.to_owned());
@@ -112,18 +113,18 @@ impl SimulatedWindowsFs {
         Ok(self.under.stat(path)?.ok_or(io::ErrorKind::NotFound)?.id)
     }
 
-    /// Refuses if a file in the folder `dir`, at any depth, is open.
+    /// Fails if any file under `dir` is open.
     fn check_closed(&self, state: &SimulatedWindowsFsState, dir: &Path) -> io::Result<()> {
         self.under.list(dir).unwrap_or_default().into_iter().try_for_each(|entry| {
             let path = dir.join(entry.name);
             match entry.is_dir {
                 true => self.check_closed(state, &path),
-                false => refuse_if(state.is_open(self.id(&path)?), &path, "is open, and so keeps its folder in place"),
+                false => deny_if(state.is_open(self.id(&path)?), &path, "is open, and so keeps its folder in place"),
             }
         })
     }
 
-    fn begin(&self, state: &mut SimulatedWindowsFsState, id: FileId, usage: FileAccessKind) -> FileAccessGuard {
+    fn track_access(&self, state: &mut SimulatedWindowsFsState, id: FileId, usage: FileAccessKind) -> FileAccessGuard {
         state.next_number += 1;
         state.uses.insert(state.next_number, (id, usage));
         FileAccessGuard { fs: self.clone(), number: state.next_number, id }
@@ -134,11 +135,11 @@ impl FileSystem for SimulatedWindowsFs {
     fn open(&self, path: &Path, mode: OpenMode) -> io::Result<Arc<dyn File>> {
         let (mut state, path) = (self.state.lock(), self.resolve(path)?);
         state.check_name(&path)?;
-        let is_closed_by_peer =
+        let truncates_mapped_file =
             mode == OpenMode::Fresh && self.id(&path).is_ok_and(|id| state.has(id, FileAccessKind::Mapped));
-        refuse_if(is_closed_by_peer, &path, "is mapped, and so cannot shrink")?;
+        deny_if(truncates_mapped_file, &path, "is mapped, and so cannot shrink")?;
         let under = self.under.open(&path, mode)?;
-        let used = self.begin(&mut state, self.id(&path)?, FileAccessKind::Open);
+        let used = self.track_access(&mut state, self.id(&path)?, FileAccessKind::Open);
         Ok(Arc::new(SimulatedWindowsFile { under, path, mode, used }))
     }
 
@@ -161,8 +162,8 @@ impl FileSystem for SimulatedWindowsFs {
         state.check_name(&from)?;
         self.check_closed(&state, &from)?;
         if let Some(old) = self.under.stat(&to)? {
-            refuse_if(self.under.list(&to).is_ok(), &to, "is a folder, and so cannot be replaced")?;
-            refuse_if(state.is_open(old.id), &to, "is open, and so cannot be replaced")?;
+            deny_if(self.under.list(&to).is_ok(), &to, "is a folder, and so cannot be replaced")?;
+            deny_if(state.is_open(old.id), &to, "is open, and so cannot be replaced")?;
         }
         self.under.rename(&from, &to)
     }
@@ -210,7 +211,7 @@ impl FileSystem for SimulatedWindowsFs {
         let under = self.under.lock(&path)?;
         Ok(Box::new(SimulatedWindowsFileLock {
             under,
-            _used: self.begin(&mut state, self.id(&path)?, FileAccessKind::Locked),
+            _used: self.track_access(&mut state, self.id(&path)?, FileAccessKind::Locked),
         }))
     }
 
@@ -232,7 +233,7 @@ impl Drop for FileAccessGuard {
         let mut state = self.fs.state.lock();
         state.uses.remove(&self.number);
         if !state.is_open(self.id) {
-            // Closing a file reports no error.
+            // Ignore errors, because closing a file cannot fail.
             state.deleted.extract_if(.., |_, id| *id == self.id).for_each(|(path, _)| {
                 let _ = self.fs.under.remove_file(&path);
             });
@@ -254,7 +255,7 @@ impl SimulatedWindowsFile {
     }
 
     fn check_writable(&self) -> io::Result<()> {
-        refuse_if(self.mode == OpenMode::Read, &self.path, "is open for reading only")
+        deny_if(self.mode == OpenMode::Read, &self.path, "is open for reading only")
     }
 }
 
@@ -265,7 +266,7 @@ impl File for SimulatedWindowsFile {
     }
 
     fn read_at(&self, position: u64, buffer: &mut [u8]) -> io::Result<usize> {
-        refuse_if(self.is(FileAccessKind::Locked), &self.path, "is locked")?;
+        deny_if(self.is(FileAccessKind::Locked), &self.path, "is locked")?;
         self.under.read_at(position, buffer)
     }
 
@@ -275,7 +276,7 @@ impl File for SimulatedWindowsFile {
 
     fn set_len(&self, len: u64) -> io::Result<()> {
         self.check_writable()?;
-        refuse_if(len < self.len()? && self.is(FileAccessKind::Mapped), &self.path, "is mapped, and so cannot shrink")?;
+        deny_if(len < self.len()? && self.is(FileAccessKind::Mapped), &self.path, "is mapped, and so cannot shrink")?;
         self.under.set_len(len)
     }
 
@@ -285,9 +286,9 @@ impl File for SimulatedWindowsFile {
     }
 
     fn map(&self, len: u64) -> io::Result<Arc<dyn MappedFile>> {
-        refuse_if(len > self.len()?, &self.path, "is shorter than the map")?;
+        deny_if(len > self.len()?, &self.path, "is shorter than the map")?;
         let (under, fs) = (self.under.map(len)?, &self.used.fs);
-        let used = fs.begin(&mut fs.state.lock(), self.used.id, FileAccessKind::Mapped);
+        let used = fs.track_access(&mut fs.state.lock(), self.used.id, FileAccessKind::Mapped);
         Ok(Arc::new(SimulatedWindowsMappedFile { under, used: Arc::new(used) }))
     }
 }

@@ -1,10 +1,11 @@
 //! A wrapper that reports every failed read and write of a file system to a callback.
 //!
-//! The caller of a write handles the error for its own file. But a broken disk concerns the whole broker, wherever the
-//! error occurs: in a partition's log, the metadata log or a checkpoint. So this module detects it in one place. Errors
-//! that do not point to a broken disk are not reported, such as a missing file or too many open files.
+//! Callers handle the errors for their own files, but a failed disk affects the whole broker, whether the error occurs
+//! in a partition's log, the metadata log or a checkpoint. This module detects disk failures in one place. Errors that
+//! do not indicate a disk failure, such as a missing file or too many open files, are not reported.
 //!
-//! With a [`DiskSpace`], a lack of space is no failure, except in a sync: the room is notified, and decides who may use its reserve.
+//! With a [`DiskSpace`] tracker, running out of space is only reported as a failure during a sync. Otherwise, the
+//! tracker is notified and decides whether the write may use the reserve.
 
 use std::fmt;
 use std::io::{self, IoSlice};
@@ -26,27 +27,27 @@ type IoFailureCallback = dyn Fn(&Path, &io::Error) + Send + Sync;
 pub struct ErrorReportingFs {
     under: SharedFs,
     on_failure: Arc<IoFailureCallback>,
-    room: Option<Arc<DiskSpace>>,
+    disk_space: Option<Arc<DiskSpace>>,
 }
 
 impl ErrorReportingFs {
     /// Calls `on_failure` for each failed read and write of `under`.
     pub fn of(under: SharedFs, on_failure: impl Fn(&Path, &io::Error) + Send + Sync + 'static) -> SharedFs {
-        Arc::new(ErrorReportingFs { under, on_failure: Arc::new(on_failure), room: None })
+        Arc::new(ErrorReportingFs { under, on_failure: Arc::new(on_failure), disk_space: None })
     }
 
-    /// As [`ErrorReportingFs::of`], and keeps the reserve of `room`.
+    /// Like [`ErrorReportingFs::of`], but also enforces the reserve of `disk_space`.
     pub fn with_room(
         under: SharedFs,
-        room: Arc<DiskSpace>,
+        disk_space: Arc<DiskSpace>,
         on_failure: impl Fn(&Path, &io::Error) + Send + Sync + 'static,
     ) -> SharedFs {
-        Arc::new(ErrorReportingFs { under, on_failure: Arc::new(on_failure), room: Some(room) })
+        Arc::new(ErrorReportingFs { under, on_failure: Arc::new(on_failure), disk_space: Some(disk_space) })
     }
 
-    /// Runs an operation that may need space for a name.
+    /// Runs an operation that may need space for a directory entry.
     fn grow<T>(&self, path: &Path, work: impl FnMut() -> io::Result<T>) -> io::Result<T> {
-        grow(self.room.as_deref(), true, (&*self.on_failure, path), work)
+        grow(self.disk_space.as_deref(), true, (&*self.on_failure, path), work)
     }
 
     fn watch<T>(&self, path: &Path, result: io::Result<T>) -> io::Result<T> {
@@ -75,13 +76,13 @@ fn report(on_failure: &IoFailureCallback, path: &Path, error: &io::Error) {
 
 /// Runs an operation that needs space, and reports its failure.
 fn grow<T>(
-    room: Option<&DiskSpace>,
+    disk_space: Option<&DiskSpace>,
     may_use_reserve: bool,
     (on_failure, path): (&IoFailureCallback, &Path),
     mut work: impl FnMut() -> io::Result<T>,
 ) -> io::Result<T> {
-    let Some(room) = room else { return work().inspect_err(|error| report(on_failure, path, error)) };
-    room.provide(may_use_reserve, work).inspect_err(|error| {
+    let Some(disk_space) = disk_space else { return work().inspect_err(|error| report(on_failure, path, error)) };
+    disk_space.provide(may_use_reserve, work).inspect_err(|error| {
         if !is_out_of_space(error) {
             report(on_failure, path, error);
         }
@@ -91,8 +92,8 @@ fn grow<T>(
 impl FileSystem for ErrorReportingFs {
     fn open(&self, path: &Path, mode: OpenMode) -> io::Result<Arc<dyn File>> {
         let under = self.grow(path, || self.under.open(path, mode))?;
-        let (on_failure, room) = (self.on_failure.clone(), self.room.clone());
-        Ok(Arc::new(ErrorReportingFile { under, path: path.into(), on_failure, room, is_bulk: is_bulk(path) }))
+        let (on_failure, disk_space) = (self.on_failure.clone(), self.disk_space.clone());
+        Ok(Arc::new(ErrorReportingFile { under, path: path.into(), on_failure, disk_space, is_bulk: is_bulk(path) }))
     }
 
     fn list(&self, dir: &Path) -> io::Result<Vec<DirEntry>> {
@@ -153,8 +154,8 @@ impl FileSystem for ErrorReportingFs {
 
     fn lock(&self, path: &Path) -> io::Result<Box<dyn FileLock>> {
         let under = self.grow(path, || self.under.lock(path))?;
-        let (on_failure, room) = (self.on_failure.clone(), self.room.clone());
-        Ok(Box::new(ErrorReportingFileLock { under, path: path.into(), on_failure, room }))
+        let (on_failure, disk_space) = (self.on_failure.clone(), self.disk_space.clone());
+        Ok(Box::new(ErrorReportingFileLock { under, path: path.into(), on_failure, disk_space }))
     }
 
     fn lock_holder(&self, path: &Path) -> io::Result<Option<String>> {
@@ -170,7 +171,7 @@ struct ErrorReportingFile {
     under: Arc<dyn File>,
     path: Arc<Path>,
     on_failure: Arc<IoFailureCallback>,
-    room: Option<Arc<DiskSpace>>,
+    disk_space: Option<Arc<DiskSpace>>,
     is_bulk: bool,
 }
 
@@ -189,13 +190,13 @@ impl fmt::Debug for ErrorReportingFile {
 
 impl File for ErrorReportingFile {
     fn write_at(&self, position: u64, parts: &mut [IoSlice<'_>]) -> io::Result<()> {
-        let (room, watcher) = (self.room.as_deref(), (&*self.on_failure, &*self.path));
+        let (disk_space, watcher) = (self.disk_space.as_deref(), (&*self.on_failure, &*self.path));
         if !self.is_bulk {
-            // A write changes the list of its parts, and this one may be repeated.
-            return grow(room, true, watcher, || self.under.write_at(position, &mut parts.to_vec()));
+            // Copy `parts`, because a write consumes the slices and may be retried.
+            return grow(disk_space, true, watcher, || self.under.write_at(position, &mut parts.to_vec()));
         }
-        room.map_or(Ok(()), |room| room.admit(parts.iter().map(|part| part.len() as u64).sum()))?;
-        grow(room, false, watcher, || self.under.write_at(position, parts))
+        disk_space.map_or(Ok(()), |disk_space| disk_space.admit(parts.iter().map(|part| part.len() as u64).sum()))?;
+        grow(disk_space, false, watcher, || self.under.write_at(position, parts))
     }
 
     fn read_at(&self, position: u64, buffer: &mut [u8]) -> io::Result<usize> {
@@ -207,7 +208,7 @@ impl File for ErrorReportingFile {
     }
 
     fn set_len(&self, len: u64) -> io::Result<()> {
-        grow(self.room.as_deref(), true, (&*self.on_failure, &self.path), || self.under.set_len(len))
+        grow(self.disk_space.as_deref(), true, (&*self.on_failure, &self.path), || self.under.set_len(len))
     }
 
     fn reserve(&self, len: u64) {
@@ -261,7 +262,7 @@ struct ErrorReportingFileLock {
     under: Box<dyn FileLock>,
     path: Box<Path>,
     on_failure: Arc<IoFailureCallback>,
-    room: Option<Arc<DiskSpace>>,
+    disk_space: Option<Arc<DiskSpace>>,
 }
 
 impl fmt::Debug for ErrorReportingFileLock {
@@ -272,8 +273,8 @@ impl fmt::Debug for ErrorReportingFileLock {
 
 impl FileLock for ErrorReportingFileLock {
     fn set_holder(&self, text: &str) -> io::Result<()> {
-        match &self.room {
-            Some(room) => room.provide(true, || self.under.set_holder(text)),
+        match &self.disk_space {
+            Some(disk_space) => disk_space.provide(true, || self.under.set_holder(text)),
             None => self.under.set_holder(text),
         }
     }

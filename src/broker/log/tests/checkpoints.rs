@@ -18,7 +18,7 @@ fn append_transaction(log: &mut Log, number: i64) {
     builder.append(NOW + number * 37 % 101, None, Some(&[b'x'; 100]), std::iter::empty());
     log.append_as_leader(builder.build().unwrap(), (number / 10) as i32, NOW).unwrap();
 
-    // The previous transaction ends, so that one is open at every checkpoint.
+    // End the previous transaction instead of this one, so that a transaction is open at every checkpoint.
     if number > 0 {
         let marker = EndTxnMarker { committed: number % 3 != 0, coordinator_epoch: 0 };
         log.append(marker.build(NOW, number - 1, 1).unwrap(), (number / 10) as i32, AppendOrigin::Coordinator, NOW)
@@ -61,7 +61,7 @@ fn checkpointed_log() -> (MemoryFs, Log) {
 }
 
 #[test]
-fn after_a_power_loss_at_any_write_resuming_equals_a_full_scan() {
+fn resuming_from_checkpoint_matches_a_full_scan_after_any_crash() {
     let fs = MemoryFs::new();
     let (mut log, _) = recover(fs.clone(), 0);
     let mut recovery_points = vec![(0, 0)];
@@ -110,7 +110,7 @@ fn only_the_bytes_after_the_checkpoint_are_scanned() {
 }
 
 #[test]
-fn a_crash_after_a_clean_restart_scans_nothing() {
+fn recovery_after_a_clean_restart_and_crash_scans_nothing() {
     let fs = MemoryFs::new();
     let (mut log, _) = recover(fs.clone(), 0);
     (0..12).for_each(|number| append_transaction(&mut log, number));

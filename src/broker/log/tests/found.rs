@@ -1,4 +1,4 @@
-//! Bugs that the fuzz targets of `tests/fuzz` found.
+//! Regression tests for bugs found by the fuzz targets in `tests/fuzz`.
 
 use std::io::IoSlice;
 use std::path::Path;
@@ -11,7 +11,7 @@ use crate::producer_snapshot;
 use crate::producer_state::{ProducerStateEntry, ProducerStates};
 
 #[test]
-fn a_producer_snapshot_with_offsets_past_its_own_is_skipped() {
+fn producer_snapshot_that_refers_to_later_offsets_is_ignored() {
     let fs = MemoryFs::new();
     let shared: SharedFs = Arc::new(fs.clone());
     let (mut log, _) = open(&shared, small());
@@ -31,7 +31,7 @@ fn a_producer_snapshot_with_offsets_past_its_own_is_skipped() {
 }
 
 #[test]
-fn a_closed_log_refuses_writes_and_reopens_unchanged() {
+fn closed_log_rejects_writes_and_reopens_unchanged() {
     let shared: SharedFs = Arc::new(MemoryFs::new());
     let (mut log, _) = open(&shared, small());
     log.append_as_leader(batch(&["ebb", "flow"]), 0, NOW).unwrap();
@@ -47,7 +47,7 @@ fn a_closed_log_refuses_writes_and_reopens_unchanged() {
 }
 
 #[test]
-fn a_batch_with_offsets_past_the_log_end_does_not_change_producer_state() {
+fn batch_past_the_log_end_does_not_change_producer_state() {
     let fs = MemoryFs::new();
     let shared: SharedFs = Arc::new(fs.clone());
     let (mut log, _) = open(&shared, small());
@@ -56,8 +56,8 @@ fn a_batch_with_offsets_past_the_log_end_does_not_change_producer_state() {
     log.roll(NOW).unwrap();
     log.append_as_leader(batch(&["flow"]), 0, NOW).unwrap();
     drop(log);
-    // The last offset delta is a million, and the CRC is valid. Only the base offset of the next segment shows the
-    // error.
+    // Set the last offset delta to a million, with a valid CRC. Only the next segment's base offset reveals the
+    // corruption.
     let path = Path::new("/flights-0/00000000000000000000.log");
     let file = fs.open(path, OpenMode::Create).unwrap();
     let mut bytes = vec![0; file.len().unwrap() as usize];
@@ -77,7 +77,7 @@ fn a_batch_with_offsets_past_the_log_end_does_not_change_producer_state() {
     assert!(report.notes.is_empty(), "{report:?}");
 }
 
-/// Changes a file in the folder `/flights-0`.
+/// Modifies a file in `/flights-0`.
 fn edit(fs: &MemoryFs, name: &str, change: impl FnOnce(&mut Vec<u8>)) {
     let path = Path::new("/flights-0").join(name);
     let file = fs.open(&path, OpenMode::Create).unwrap();
@@ -125,7 +125,7 @@ fn records_appended_after_a_partial_index_entry_are_found() {
 }
 
 #[test]
-fn a_reader_of_a_damaged_segment_never_goes_back() {
+fn read_fails_on_a_batch_whose_offset_goes_backwards() {
     let fs = MemoryFs::new();
     let shared: SharedFs = Arc::new(fs.clone());
     let (mut log, _) = open(&shared, small());
@@ -136,7 +136,7 @@ fn a_reader_of_a_damaged_segment_never_goes_back() {
     log.append_as_leader(batch(&["spring"]), 0, NOW).unwrap();
     log.close(NOW).unwrap();
     drop(log);
-    // The second batch gets a base offset that is lower than the first one's.
+    // Give the second batch a lower base offset than the first.
     edit(&fs, "00000000000000000000.log", |bytes| {
         let second = 12 + i32::from_be_bytes(bytes[8..12].try_into().unwrap()) as usize;
         bytes[second..second + 8].copy_from_slice(&(-5i64).to_be_bytes());
@@ -151,7 +151,7 @@ fn a_reader_of_a_damaged_segment_never_goes_back() {
 }
 
 #[test]
-fn damage_in_a_file_is_reported_in_one_readable_line() {
+fn corruption_note_is_truncated_to_a_readable_length() {
     let fs = MemoryFs::new();
     let shared: SharedFs = Arc::new(fs.clone());
     let (mut log, _) = open(&shared, small());

@@ -1,4 +1,4 @@
-//! Compares a log with a list after random operations: both must have the same records.
+//! Model-based test that applies random operations to a log and to a list of records, and compares the results.
 
 use std::sync::Arc;
 
@@ -19,7 +19,8 @@ enum Step {
     },
     Roll,
     Flush,
-    /// Runs the periodic sync. In the meantime, the log may be truncated and appended to.
+    /// Runs the periodic sync. If `cut` is set, the log is truncated and appended to before the sync's result is
+    /// applied.
     PeriodicSync {
         cut: Option<usize>,
     },
@@ -34,7 +35,7 @@ enum Step {
     },
     /// Retention removes everything, because all records are too old.
     Expire,
-    /// Checkpoints the log start offset, which the log has after a kill.
+    /// Checkpoints the log start offset, so that it survives a kill.
     Checkpoint,
     Close,
     Kill,
@@ -122,7 +123,7 @@ impl Model {
                 let values: Vec<&str> = values.iter().map(String::as_str).collect();
                 let info = self.log.append_as_leader(batch(&values), 1, NOW).unwrap();
                 assert_eq!(info.first_offset, self.end);
-                self.note(&values);
+                self.record_append(&values);
             }
             Step::Follow { leap } => {
                 let options = BatchOptions { base_offset: self.end + leap, leader_epoch: 1, ..BatchOptions::default() };
@@ -130,7 +131,7 @@ impl Model {
                 builder.append(NOW, Some(b"key"), Some(b"followed"), std::iter::empty());
                 self.log.append_as_follower(builder.build().unwrap(), NOW).unwrap();
                 self.end += leap;
-                self.note(&["followed"]);
+                self.record_append(&["followed"]);
             }
             Step::Roll => self.log.roll(NOW).unwrap(),
             Step::Flush => {
@@ -153,7 +154,7 @@ impl Model {
             Step::Truncate { part } => {
                 let to = self.at(part);
                 self.log.truncate_to(to, NOW).unwrap();
-                // A batch that contains the offset is removed as a whole.
+                // Truncation removes the entire batch that contains the offset.
                 let last = all(&self.log).last().map_or(self.start - 1, |last| last.0);
                 assert!(last < to && self.log.log_end_offset() <= to);
                 self.records.retain(|(offset, _)| *offset <= last);
@@ -188,7 +189,7 @@ impl Model {
         }
     }
 
-    fn note(&mut self, values: &[&str]) {
+    fn record_append(&mut self, values: &[&str]) {
         for value in values {
             self.records.push((self.end, (*value).to_owned()));
             self.end += 1;

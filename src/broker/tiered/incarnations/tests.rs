@@ -1,4 +1,4 @@
-//! Lives that share objects.
+//! Tests of topic incarnations that share objects.
 
 use strandline_common::ids::Uuid;
 use strandline_store::{ObjectStoreOptions, Store};
@@ -7,12 +7,12 @@ use super::*;
 use crate::RemoteSegment;
 use crate::topics::{RemoteTopicCatalog, RemoteTopicLookupError};
 
-struct World {
+struct TestStore {
     dir: tempfile::TempDir,
     files: RemoteSegmentStore,
 }
 
-fn life(cluster_id: &str) -> RemotePartitionDir {
+fn new_incarnation(cluster_id: &str) -> RemotePartitionDir {
     RemotePartitionDir {
         cluster_id: cluster_id.into(),
         topic: "flights".into(),
@@ -21,9 +21,9 @@ fn life(cluster_id: &str) -> RemotePartitionDir {
     }
 }
 
-fn origin(of: &RemotePartitionDir, end: Offset, is_fork: bool) -> TopicOrigin {
+fn origin(parent: &RemotePartitionDir, end: Offset, is_fork: bool) -> TopicOrigin {
     TopicOrigin {
-        folder: of.topic_folder(),
+        folder: parent.topic_folder(),
         epoch: 1,
         ends: Some(vec![end]),
         is_fork,
@@ -33,10 +33,10 @@ fn origin(of: &RemotePartitionDir, end: Offset, is_fork: bool) -> TopicOrigin {
     }
 }
 
-impl World {
-    fn new() -> World {
+impl TestStore {
+    fn new() -> TestStore {
         let dir = tempfile::tempdir().unwrap();
-        World {
+        TestStore {
             files: RemoteSegmentStore::new(
                 Store::open(dir.path().to_str().unwrap(), &ObjectStoreOptions::default()).unwrap(),
             ),
@@ -44,7 +44,7 @@ impl World {
         }
     }
 
-    /// Writes the next state of a life, after a change.
+    /// Applies `change` to an incarnation's latest state, and writes the result as the next state.
     async fn change(&self, name: &RemotePartitionDir, change: impl FnOnce(&mut RemoteLogState)) {
         let (number, mut state) = self.files.newest_state(name).await.unwrap().unwrap_or_default();
         change(&mut state);
@@ -82,45 +82,45 @@ impl World {
 }
 
 #[tokio::test]
-async fn the_last_user_of_an_object_deletes_it() {
-    let (world, one, fork) = (World::new(), life("one"), life("fork"));
+async fn shared_object_is_deleted_with_its_last_reference() {
+    let (store, one, fork) = (TestStore::new(), new_incarnation("one"), new_incarnation("fork"));
     for start in [0, 5, 10] {
-        world.upload(&one, start).await;
+        store.upload(&one, start).await;
     }
-    let (_, state) = world.files.adopt(&fork, &origin(&one, 12, true), true).await.unwrap();
+    let (_, state) = store.files.adopt(&fork, &origin(&one, 12, true), true).await.unwrap();
     assert_eq!(state.end(), Some(10));
-    assert_eq!(world.expire(&one, 5).await, 0);
-    assert_eq!(world.expire(&fork, 5).await, 1);
-    assert_eq!(world.newest().await.unwrap(), one.topic_id);
-    world.delete(&one).await;
-    assert_eq!(world.files.list("one").await.unwrap(), [state.segments[1].object.clone()]);
-    world.files.delete_cluster("fork").await.unwrap();
-    assert_eq!(std::fs::read_dir(world.dir.path()).unwrap().count(), 0);
+    assert_eq!(store.expire(&one, 5).await, 0);
+    assert_eq!(store.expire(&fork, 5).await, 1);
+    assert_eq!(store.newest().await.unwrap(), one.topic_id);
+    store.delete(&one).await;
+    assert_eq!(store.files.list("one").await.unwrap(), [state.segments[1].object.clone()]);
+    store.files.delete_cluster("fork").await.unwrap();
+    assert_eq!(std::fs::read_dir(store.dir.path()).unwrap().count(), 0);
 }
 
 #[tokio::test]
-async fn a_life_that_was_replaced_uses_nothing_unless_it_goes_on() {
-    for goes_on in [false, true] {
-        let (world, first, second) = (World::new(), life("one"), life("one"));
-        world.upload(&first, 0).await;
-        world.upload(&first, 5).await;
-        world.files.adopt(&second, &origin(&first, 10, false), false).await.unwrap();
-        if goes_on {
-            world.upload(&first, 10).await;
+async fn replaced_incarnation_keeps_objects_only_if_it_writes_again() {
+    for writes_again in [false, true] {
+        let (store, first, second) = (TestStore::new(), new_incarnation("one"), new_incarnation("one"));
+        store.upload(&first, 0).await;
+        store.upload(&first, 5).await;
+        store.files.adopt(&second, &origin(&first, 10, false), false).await.unwrap();
+        if writes_again {
+            store.upload(&first, 10).await;
         }
-        assert_eq!(world.expire(&second, 5).await, usize::from(!goes_on));
-        world.delete(&second).await;
-        assert_eq!(world.files.list("one").await.unwrap().is_empty(), !goes_on);
+        assert_eq!(store.expire(&second, 5).await, usize::from(!writes_again));
+        store.delete(&second).await;
+        assert_eq!(store.files.list("one").await.unwrap().is_empty(), !writes_again);
     }
 }
 
 #[tokio::test]
-async fn two_lives_that_both_go_on_need_a_choice() {
-    let (world, first, second) = (World::new(), life("one"), life("two"));
-    world.upload(&first, 0).await;
-    world.files.adopt(&second, &origin(&first, 5, false), false).await.unwrap();
-    assert_eq!(world.newest().await.unwrap(), second.topic_id);
-    world.upload(&first, 5).await;
-    let error = world.newest().await.unwrap_err().to_string();
+async fn lookup_is_ambiguous_when_the_origin_writes_after_a_restore() {
+    let (store, first, second) = (TestStore::new(), new_incarnation("one"), new_incarnation("two"));
+    store.upload(&first, 0).await;
+    store.files.adopt(&second, &origin(&first, 5, false), false).await.unwrap();
+    assert_eq!(store.newest().await.unwrap(), second.topic_id);
+    store.upload(&first, 5).await;
+    let error = store.newest().await.unwrap_err().to_string();
     assert!(error.contains("one") && error.contains("two (restored from one)"), "{error}");
 }
