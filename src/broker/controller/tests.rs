@@ -84,15 +84,15 @@ impl Net {
             }
         };
         travel().await;
-        let is_closed_by_peer = |from, to| self.cut.lock().contains(&(from, to));
+        let is_cut = |from, to| self.cut.lock().contains(&(from, to));
         let node = self.nodes.lock().get(&to).and_then(Weak::upgrade);
-        let Some(node) = node.filter(|_| !is_closed_by_peer(from, to)) else {
+        let Some(node) = node.filter(|_| !is_cut(from, to)) else {
             return Err(format!("{to} is not there"));
         };
         let request = R::from_bytes(request.to_bytes(0).unwrap(), 0).unwrap();
         let response = ask(node, request).await;
         travel().await;
-        match is_closed_by_peer(to, from) {
+        match is_cut(to, from) {
             true => Err(format!("{to} does not answer")),
             false => Ok(R::Response::from_bytes(response.to_bytes(0).unwrap(), 0).unwrap()),
         }

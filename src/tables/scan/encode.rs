@@ -418,8 +418,8 @@ fn millis(column: &ArrayRef, plan: &ArrowProducePlan) -> Result<Int64Array, Arro
                 |seconds| format!("timestamp {seconds} is out of range: in milliseconds it must fit into 64 bits");
             return numbers.try_unary(|it| it.checked_mul(1_000).ok_or_else(|| ArrowError::ComputeError(overflow(it))));
         }
-        (_, Some((_, is_closed_by_peer))) if numbers.iter().flatten().any(|number| number % divisor != 0) => {
-            *is_closed_by_peer.get_or_init(|| ())
+        (_, Some((_, is_cut))) if numbers.iter().flatten().any(|number| number % divisor != 0) => {
+            *is_cut.get_or_init(|| ())
         }
         _ => {}
     }
@@ -433,10 +433,10 @@ fn parse_millis(column: &ArrayRef, plan: &ArrowProducePlan) -> Result<Int64Array
             let problem = format!("timestamp is {text:?}: expected ISO 8601, such as \"2026-01-31T12:00:00Z\"");
             return Err(ArrowError::ParseError(problem));
         };
-        if let Some((_, is_closed_by_peer)) = &plan.only_timestamp
+        if let Some((_, is_cut)) = &plan.only_timestamp
             && nanos % 1_000_000 != 0
         {
-            is_closed_by_peer.get_or_init(|| ());
+            is_cut.get_or_init(|| ());
         }
         // A year has four digits, so the result fits.
         Ok(nanos.div_euclid(1_000_000) as i64)

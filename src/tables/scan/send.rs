@@ -134,7 +134,7 @@ impl<'a> ArrowTableProducer<'a> {
             .plan
             .only_timestamp
             .iter()
-            .filter(|(_, is_closed_by_peer)| is_closed_by_peer.get().is_some())
+            .filter(|(_, is_cut)| is_cut.get().is_some())
             .map(|(name, _)| {
                 format!(
                     "timestamp: column {name:?} has fractions of a millisecond, which a record's timestamp truncates: \

@@ -80,7 +80,7 @@ impl ClusterControl for LocalControl {
                     reason: if let BrokerState::Died { reason } = state { Some(reason) } else { None },
                     is_cut_off: ids
                         .iter()
-                        .any(|other| links.is_closed_by_peer(*id, *other) || links.is_closed_by_peer(*other, *id)),
+                        .any(|other| links.is_cut(*id, *other) || links.is_cut(*other, *id)),
                 })
             });
             ClusterState { brokers: brokers.collect(), clock: self.clock.as_ref().map(|clock| clock.now()) }

@@ -24,8 +24,8 @@ pub(super) struct Conditions {
 impl Conditions {
     /// Returns whether both brokers run, and requests and responses pass between them.
     fn are_connected(&self, one: NodeId, other: NodeId) -> bool {
-        let is_closed_by_peer = self.links.is_closed_by_peer(one, other) || self.links.is_closed_by_peer(other, one);
-        !is_closed_by_peer && self.running.contains(&one) && self.running.contains(&other)
+        let is_cut = self.links.is_cut(one, other) || self.links.is_cut(other, one);
+        !is_cut && self.running.contains(&one) && self.running.contains(&other)
     }
 
     /// Returns whether other brokers run, and this one reaches none of them.

@@ -128,7 +128,7 @@ impl Network {
         self.faults.delay_ms.store(links.delay_ms(), Ordering::Relaxed);
         self.faults.break_rate.store(links.break_rate(), Ordering::Relaxed);
         for ((from, to), gate) in gates.iter() {
-            gate.set(links.is_closed_by_peer(*from, *to));
+            gate.set(links.is_cut(*from, *to));
         }
     }
 
@@ -159,7 +159,7 @@ impl Network {
     fn link(&self, from: NodeId, to: NodeId) -> Arc<Gate> {
         let mut links = self.links.lock();
         let gate = links.entry((from, to)).or_default();
-        gate.set(self.state.lock().is_closed_by_peer(from, to));
+        gate.set(self.state.lock().is_cut(from, to));
         gate.clone()
     }
 }

@@ -39,7 +39,7 @@ pub(super) struct Version {
     references: Vec<Value>,
     /// The lines of both versions, each with `+` if it is new, `-` if it is gone, and otherwise a blank.
     lines: Vec<(char, String)>,
-    is_closed_by_peer: bool,
+    is_cut: bool,
 }
 
 impl Console {
@@ -90,7 +90,7 @@ pub(super) async fn get(
         None => new.clone(),
     };
     let mut lines = differences(&old.lines().collect::<Vec<_>>(), &new.lines().collect::<Vec<_>>());
-    let is_closed_by_peer = lines.len() > MAX_LINES;
+    let is_cut = lines.len() > MAX_LINES;
     lines.truncate(MAX_LINES);
     let references = schema.references.iter().map(|reference| reference.to_json()).collect();
     Ok(Json(Version {
@@ -101,7 +101,7 @@ pub(super) async fn get(
         format: schema.kind.to_string(),
         references,
         lines,
-        is_closed_by_peer,
+        is_cut,
     }))
 }
 

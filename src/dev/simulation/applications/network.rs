@@ -48,7 +48,7 @@ struct Connection {
     /// The requests that the client is awaiting responses for, or `None` if the client has closed the connection.
     waiting: Option<VecDeque<(u64, Callback)>>,
     /// Whether messages in flight are lost.
-    is_closed_by_peer: bool,
+    is_cut: bool,
     /// When the last request arrives at the broker.
     sent_until: Duration,
     /// When the last response arrives at the client.
@@ -114,7 +114,7 @@ impl Simulation {
         let connection = self.network.connections.entry(id).or_insert_with(|| Connection {
             line,
             waiting: Some(VecDeque::new()),
-            is_closed_by_peer: false,
+            is_cut: false,
             sent_until: now,
             answered_until: now,
             received: VecDeque::new(),
@@ -136,8 +136,8 @@ impl Simulation {
     /// Closes a client's connection, if it is open. Its pending requests fail.
     pub(super) fn close(&mut self, line: ConnectionKey) {
         if let Some(id) = self.network.open.get(&line).copied() {
-            let is_closed_by_peer = self.cluster.chance(50);
-            self.end(id, is_closed_by_peer, None);
+            let is_cut = self.cluster.chance(50);
+            self.end(id, is_cut, None);
         }
     }
 
@@ -145,8 +145,8 @@ impl Simulation {
     pub(super) fn hang_up(&mut self, client: usize) {
         let open = self.network.open.iter().filter(|(line, _)| line.client == client);
         for id in open.map(|(_, id)| *id).collect::<Vec<_>>() {
-            let is_closed_by_peer = self.cluster.chance(50);
-            self.end(id, is_closed_by_peer, None);
+            let is_cut = self.cluster.chance(50);
+            self.end(id, is_cut, None);
         }
     }
 
@@ -162,20 +162,20 @@ impl Simulation {
         if !self.network.open.is_empty() {
             let at = self.cluster.one_of(self.network.open.len());
             let id = *self.network.open.values().nth(at).unwrap();
-            let is_closed_by_peer = self.cluster.chance(50);
-            self.end(id, is_closed_by_peer, None);
+            let is_cut = self.cluster.chance(50);
+            self.end(id, is_cut, None);
         }
     }
 
     /// Closes a connection and fails all its pending requests. `late` names a request that timed out, and the error for
     /// that request.
-    fn end(&mut self, id: u64, is_closed_by_peer: bool, mut late: Option<(u64, ClientError)>) {
+    fn end(&mut self, id: u64, is_cut: bool, mut late: Option<(u64, ClientError)>) {
         let Some(connection) = self.network.connections.get_mut(&id) else { return };
-        connection.is_closed_by_peer |= is_closed_by_peer;
+        connection.is_cut |= is_cut;
         let line = connection.line;
         let waiting = connection.waiting.take().unwrap_or_default();
         self.network.open.retain(|_, open| *open != id);
-        if connection.is_closed_by_peer {
+        if connection.is_cut {
             self.network.connections.remove(&id);
             self.network.held.remove(&id);
         }
@@ -191,8 +191,8 @@ impl Simulation {
         let connection = self.network.connections.get(&id);
         let waiting = connection.and_then(|connection| connection.waiting.as_ref());
         if waiting.is_some_and(|waiting| waiting.iter().any(|(waiting, _)| *waiting == number)) {
-            let is_closed_by_peer = self.cluster.chance(50);
-            self.end(id, is_closed_by_peer, Some((number, ClientError::timeout(what, timeout))));
+            let is_cut = self.cluster.chance(50);
+            self.end(id, is_cut, Some((number, ClientError::timeout(what, timeout))));
         }
     }
 

@@ -154,12 +154,12 @@ impl Cluster {
     fn links(&self) -> BTreeSet<Link> {
         let all = REPLICAS.into_iter().flat_map(|from| REPLICAS.map(|to| (from, to))).filter(|(from, to)| from != to);
         let (kind, one) = (self.wires.one_of(4), REPLICAS[self.wires.one_of(REPLICAS.len())]);
-        let is_closed_by_peer = |(from, to): &Link| match kind {
+        let is_cut = |(from, to): &Link| match kind {
             0 => *from == one || *to == one,
             1 => self.wires.one_of(2) == 0,
             _ => true,
         };
-        all.filter(is_closed_by_peer).collect()
+        all.filter(is_cut).collect()
     }
 }
 

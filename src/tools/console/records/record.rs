@@ -68,24 +68,24 @@ pub(super) struct Data {
     /// The number of all bytes.
     pub(super) size: usize,
     /// Whether bytes at the end are left out.
-    pub(super) is_closed_by_peer: bool,
+    pub(super) is_cut: bool,
 }
 
 impl Data {
     /// Returns the first `most` bytes; text is cut between two characters.
     pub(super) fn new(bytes: &[u8], most: usize) -> Data {
-        let (size, is_closed_by_peer) = (bytes.len(), bytes.len() > most);
+        let (size, is_cut) = (bytes.len(), bytes.len() > most);
         let shown = &bytes[..size.min(most)];
         let text = match str::from_utf8(shown) {
             Ok(text) => Some(text),
             // Only the last character is incomplete, because it was cut.
-            Err(error) if is_closed_by_peer && error.error_len().is_none() => {
+            Err(error) if is_cut && error.error_len().is_none() => {
                 str::from_utf8(&shown[..error.valid_up_to()]).ok()
             }
             Err(_) => None,
         };
         let base64 = if text.is_none() { Some(STANDARD.encode(shown)) } else { None };
-        Data { text: text.map(str::to_owned), base64, size, is_closed_by_peer }
+        Data { text: text.map(str::to_owned), base64, size, is_cut }
     }
 }
 
@@ -143,7 +143,7 @@ impl Encoded {
             return Err(format!("{key} does not match the data: {error}"));
         }
         let data = Data::new(text.as_bytes(), cut.bytes);
-        let size = if data.is_closed_by_peer { data.size } else { self.bytes.len() };
+        let size = if data.is_cut { data.size } else { self.bytes.len() };
         Ok(Some((Data { size, ..data }, key.to_string())))
     }
 }
@@ -173,10 +173,10 @@ mod tests {
     #[test]
     fn text_is_cut_between_characters_and_bytes_are_base64() {
         let text =
-            |text: &str, is_closed_by_peer| Data { text: Some(text.into()), base64: None, size: 4, is_closed_by_peer };
+            |text: &str, is_cut| Data { text: Some(text.into()), base64: None, size: 4, is_cut };
         assert_eq!(Data::new("a\u{e9}b".as_bytes(), 4), text("a\u{e9}b", false));
         assert_eq!(Data::new("a\u{e9}b".as_bytes(), 2), text("a", true));
-        let bytes = Data { text: None, base64: Some("/wA=".into()), size: 2, is_closed_by_peer: false };
+        let bytes = Data { text: None, base64: Some("/wA=".into()), size: 2, is_cut: false };
         assert_eq!(Data::new(b"\xff\0", 9), bytes);
         // The last character is incomplete in the record itself.
         assert!(Data::new(b"a\xc3", 9).text.is_none());
