@@ -18,7 +18,7 @@ use super::types::{EntryPayload, LogEntry, LogId, Membership, log_id};
 /// The size limit of a metadata batch, compressed and decompressed.
 pub(super) const MAX_BATCH: usize = 64 << 20;
 /// The size of a batch's stamp: base offset, length, leader epoch.
-const STAMP: usize = 16;
+const STAMP_LEN: usize = 16;
 /// Kafka's NoOpRecord in its frame.
 const NO_OP: [u8; 4] = [1, 20, 0, 0];
 
@@ -44,7 +44,7 @@ pub(super) fn stamped(
     leader: (NodeId, &[NodeId]),
     now: Timestamp,
 ) -> Result<LogEntry, ControllerError> {
-    let made = match &entry.content {
+    let unstamped = match &entry.content {
         _ if !entry.batch.is_empty() => return Ok(entry),
         EntryPayload::Blank => control::leader_change(leader.0, leader.1.iter().copied(), now)?,
         // The very first entry must be the same on every voter, because each voter writes it itself.
@@ -54,7 +54,7 @@ pub(super) fn stamped(
         EntryPayload::Proposal(proposal) if proposal.term == entry.log_id.leader_id.term => proposal.batch.clone(),
         EntryPayload::Proposal(_) | EntryPayload::Records(_) => no_op(now)?,
     };
-    entry.batch = stamp(&made, offset, entry.epoch())?;
+    entry.batch = stamp(&unstamped, offset, entry.epoch())?;
     entry.content = match entry.content {
         EntryPayload::Proposal(proposal) if proposal.term == entry.log_id.leader_id.term => {
             EntryPayload::Records(Some(proposal.records))
@@ -73,7 +73,7 @@ fn no_op(now: Timestamp) -> Result<Bytes, ControllerError> {
 
 fn stamp(batch: &Bytes, offset: Offset, epoch: i32) -> Result<Bytes, ControllerError> {
     let prefix = parse(batch, offset)?.stamped_prefix(offset, epoch);
-    Ok(Bytes::from([&prefix[..], &batch[STAMP..]].concat()))
+    Ok(Bytes::from([&prefix[..], &batch[STAMP_LEN..]].concat()))
 }
 
 /// Parses the first batch in `bytes`.
@@ -84,11 +84,11 @@ pub(super) fn parse(bytes: &[u8], offset: Offset) -> Result<Batch<'_>, Controlle
 /// Returns the entry of a log batch. Its records are not decoded yet.
 pub(super) fn entry(bytes: Bytes, index: u64) -> Result<LogEntry, ControllerError> {
     let batch = parse(&bytes, -1)?;
-    let at = batch.base_offset();
+    let base_offset = batch.base_offset();
     let id: LogId = log_id(batch.partition_leader_epoch(), index);
     let content = match batch.is_control() {
         false => EntryPayload::Records(None),
-        true => control_content(&batch, at)?,
+        true => control_content(&batch, base_offset)?,
     };
     Ok(LogEntry { log_id: id, content, batch: bytes })
 }
@@ -126,15 +126,15 @@ pub(super) fn membership_of(bytes: &[u8]) -> Result<Option<Membership>, Controll
 /// Returns the metadata records of a batch, or none for a control batch.
 pub(super) fn records(bytes: &[u8]) -> Result<Vec<MetadataRecord>, ControllerError> {
     let batch = parse(bytes, -1)?;
-    let at = |source| ControllerError::Batch { offset: batch.base_offset(), source };
-    batch.verify_crc().map_err(at)?;
+    let batch_error = |source| ControllerError::Batch { offset: batch.base_offset(), source };
+    batch.verify_crc().map_err(batch_error)?;
     if batch.is_control() {
         return Ok(Vec::new());
     }
-    let body = batch.body(MAX_BATCH).map_err(at)?;
+    let body = batch.body(MAX_BATCH).map_err(batch_error)?;
     let mut records = Vec::new();
     for record in body.iter() {
-        let record = record.map_err(at)?;
+        let record = record.map_err(batch_error)?;
         let Some(value) = record.value else { continue };
         let decoded = MetadataRecord::decode(Bytes::copy_from_slice(value))
             .map_err(|source| ControllerError::Record { offset: record.offset, source })?;

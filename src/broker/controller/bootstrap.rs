@@ -34,10 +34,10 @@ use super::types::{QuorumNode, StoredMembership, log_id, membership};
 use super::{ControllerCore, from_kafka, quorum_stopped_error, snapshot};
 
 /// The pause before a node that did not answer is asked again.
-const REST: Duration = Duration::from_millis(20);
+const RETRY_DELAY: Duration = Duration::from_millis(20);
 
 /// The snapshot with which a copy of a cluster begins.
-const FIRST: SnapshotId = SnapshotId { offset: 1, epoch: 1 };
+const INITIAL_SNAPSHOT: SnapshotId = SnapshotId { offset: 1, epoch: 1 };
 
 /// Returns the path of `__cluster_metadata-0` in the log dir `root`.
 pub fn metadata_dir(root: &Path) -> PathBuf {
@@ -78,11 +78,12 @@ pub fn write_metadata(
 ) -> Result<(), ControllerError> {
     let dir = metadata_dir(root);
     let nodes: BTreeMap<NodeId, QuorumNode> = voters.iter().map(|voter| (voter.id, voter.clone())).collect();
-    let last = log_id(FIRST.epoch, 0);
+    let last = log_id(INITIAL_SNAPSHOT.epoch, 0);
     let membership = StoredMembership::new(Some(last), membership(&[nodes.keys().copied().collect()], nodes));
-    let bytes = snapshot::encode(FIRST, &image.records(), last, &membership, now)?;
-    let written = fs.create_dir_all(&dir).and_then(|()| replace_file(fs, &dir.join(FIRST.name()), &bytes, durability));
-    written.map_err(|source| ControllerError::Snapshot { name: FIRST.name(), source })
+    let bytes = snapshot::encode(INITIAL_SNAPSHOT, &image.records(), last, &membership, now)?;
+    let written =
+        fs.create_dir_all(&dir).and_then(|()| replace_file(fs, &dir.join(INITIAL_SNAPSHOT.name()), &bytes, durability));
+    written.map_err(|source| ControllerError::Snapshot { name: INITIAL_SNAPSHOT.name(), source })
 }
 
 /// Returns the metadata that [`write_metadata`] wrote to the log dir `root`; `None` if there is none.
@@ -91,7 +92,7 @@ pub fn write_metadata(
 /// File system errors, and damage.
 pub fn read_metadata(fs: &dyn FileSystem, root: &Path) -> Result<Option<MetadataImage>, ControllerError> {
     let dir = metadata_dir(root);
-    snapshot::read(fs, &dir, FIRST)?.map(|bytes| Ok(snapshot::decode(&bytes)?.image)).transpose()
+    snapshot::read(fs, &dir, INITIAL_SNAPSHOT)?.map(|bytes| Ok(snapshot::decode(&bytes)?.image)).transpose()
 }
 
 /// Returns whether the log dir `root` had a metadata log and has lost it. Call it before the controller starts.
@@ -99,12 +100,12 @@ pub fn read_metadata(fs: &dyn FileSystem, root: &Path) -> Result<Option<Metadata
 /// # Errors
 /// File system errors.
 pub fn has_lost_metadata(fs: &dyn FileSystem, root: &Path) -> Result<bool, StorageError> {
-    let folder = TopicPartition::new(METADATA_TOPIC, 0).to_string();
+    let dir_name = TopicPartition::new(METADATA_TOPIC, 0).to_string();
     let list = |dir: &Path| match fs.list(dir) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),
         entries => entries.map_err(StorageError::io("listing", dir)),
     };
-    let dir = root.join(&folder);
+    let dir = root.join(&dir_name);
     let mut files = list(&dir)?;
     files.retain(|entry| ownership::is_log_entry(&dir, entry));
     for file in &files {
@@ -122,7 +123,7 @@ pub fn has_lost_metadata(fs: &dyn FileSystem, root: &Path) -> Result<bool, Stora
         return Ok(false);
     }
     let entries = list(root)?;
-    if entries.iter().any(|entry| ownership::split_suffix(&entry.name) == Some((&folder, LogDirSuffix::Stray))) {
+    if entries.iter().any(|entry| ownership::split_suffix(&entry.name) == Some((&dir_name, LogDirSuffix::Stray))) {
         return Ok(true);
     }
     // A node gets partitions only through the metadata. It also writes checkpoints if it never got an entry, but then
@@ -131,7 +132,8 @@ pub fn has_lost_metadata(fs: &dyn FileSystem, root: &Path) -> Result<bool, Stora
         ownership::parse_partition(name).is_some()
             && matches!(ownership::inspect(fs, &root.join(name)), Ok(LogDirContents::Log))
     };
-    let has_partitions = entries.iter().any(|entry| entry.is_dir && entry.name != folder && is_partition(&entry.name));
+    let has_partitions =
+        entries.iter().any(|entry| entry.is_dir && entry.name != dir_name && is_partition(&entry.name));
     Ok(has_partitions || files.is_empty() && entries.iter().any(|entry| entry.name == checkpoint::RECOVERY_POINT))
 }
 
@@ -143,11 +145,11 @@ impl ControllerCore {
         }
         // The other nodes may not be running yet.
         let core = self.clone();
-        self.spawn(async move { core.found_with_others().await });
+        self.spawn(async move { core.bootstrap_with_peers().await });
         Ok(())
     }
 
-    async fn found_with_others(&self) {
+    async fn bootstrap_with_peers(&self) {
         if let Some(QuorumNode { host, port, .. }) = self.find_cluster().await {
             // Of several first voters, all but one find the cluster in this way.
             if self.voters.len() == 1 {
@@ -179,16 +181,16 @@ impl ControllerCore {
     /// Returns a node in the settings that has entries; `None` if none has, and a majority of the voters has answered.
     async fn find_cluster(&self) -> Option<QuorumNode> {
         loop {
-            let answers = self.peers.ask_all(self.identity.named.clone()).await;
-            if let Some((node, _)) = answers.iter().find(|(_, answer)| answer.has_entries) {
+            let responses = self.peers.ask_all(self.identity.named.clone()).await;
+            if let Some((node, _)) = responses.iter().find(|(_, answer)| answer.has_entries) {
                 return Some(node.clone());
             }
             // A bootstrap server has no id.
-            let new = 1 + answers.iter().filter(|(node, _)| node.id >= 0).count();
-            if new * 2 > self.voters.len() {
+            let empty_voters = 1 + responses.iter().filter(|(node, _)| node.id >= 0).count();
+            if empty_voters * 2 > self.voters.len() {
                 return None;
             }
-            self.clock.sleep(REST).await;
+            self.clock.sleep(RETRY_DELAY).await;
         }
     }
 }

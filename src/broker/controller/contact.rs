@@ -82,18 +82,18 @@ impl ControllerCore {
         let applied = *self.state.applied.borrow();
         let term = self.raft().server_metrics().borrow().vote.leader_id.term;
         // A leader only knows what is committed once an entry of its own term is.
-        let is_of_term = applied.is_some_and(|applied| applied.leader_id.term == term);
+        let applied_in_current_term = applied.is_some_and(|applied| applied.leader_id.term == term);
 
         let has_applied_all = {
             let mut heard = self.heard.lock();
             heard.settle(position(applied));
             heard.was_complete
         };
-        self.active_term().is_some() || is_of_term && has_applied_all && self.has_contact()
+        self.active_term().is_some() || applied_in_current_term && has_applied_all && self.has_contact()
     }
 
     /// Returns the last time by which a majority had responded to this node as its leader.
-    fn followed_at(&self, now: Duration) -> Option<Duration> {
+    fn majority_responded_at(&self, now: Duration) -> Option<Duration> {
         if self.votes_alone() {
             return Some(now);
         }
@@ -114,13 +114,13 @@ impl Controller {
     pub fn contact(&self) -> QuorumContactTracker {
         let core = &self.core;
         let (now, applied) = (core.clock.monotonic(), position(*core.state.applied.borrow()));
-        let followed_at = core.followed_at(now).unwrap_or_default();
+        let majority_responded_at = core.majority_responded_at(now).unwrap_or_default();
         let ids: Vec<NodeId> = core.raft().server_metrics().borrow().membership_config.voter_ids().collect();
         let mut heard = core.heard.lock();
         heard.settle(applied);
         QuorumContactTracker {
-            age: now.saturating_sub(heard.at.max(followed_at)),
-            metadata_age: now.saturating_sub(heard.complete_at.max(followed_at)),
+            age: now.saturating_sub(heard.at.max(majority_responded_at)),
+            metadata_age: now.saturating_sub(heard.complete_at.max(majority_responded_at)),
             lag: heard.committed.saturating_sub(applied),
             voters: ids.into_iter().map(|id| (id, core.peers.silence_of(id))).collect(),
         }
@@ -132,7 +132,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_metadata_is_as_old_as_the_last_request_whose_entries_are_applied() {
+    fn metadata_age_is_measured_from_last_fully_applied_request() {
         let at = Duration::from_secs;
         let mut heard = LeaderContactState::new(at(0));
         heard.note(Some(5), 0, at(1));

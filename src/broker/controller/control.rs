@@ -201,12 +201,12 @@ pub(super) fn snapshot_header(
     membership: &StoredMembership,
     now: Timestamp,
 ) -> Result<Bytes, ControllerError> {
-    let of = *membership.log_id();
+    let membership_log_id = *membership.log_id();
     let position = SnapshotPosition {
         term: epoch(last.leader_id.term),
         index: index(last.index),
-        membership_term: of.map_or(0, |id| epoch(id.leader_id.term)),
-        membership_index: of.map_or(-1, |id| index(id.index)),
+        membership_term: membership_log_id.map_or(0, |id| epoch(id.leader_id.term)),
+        membership_index: membership_log_id.map_or(-1, |id| index(id.index)),
     };
     encode(&SnapshotHeaderRecord { last_contained_log_timestamp: now, position: Some(position), ..Default::default() })
 }

@@ -17,20 +17,20 @@ use strandline_log::fs::{FileSystem, FsyncMode, read_file, replace_file, with_su
 use strandline_log::{Log, LogDir, StorageError, ownership};
 
 /// The folder of this node's log, in that of Kafka's.
-const OWN: &str = "strandline";
+const OWN_DIR: &str = "strandline";
 /// The file with the end offset of Kafka's log.
 const KAFKA_END: &str = "kafka-end-offset";
 
 /// Returns the directory of this node's log, given `__cluster_metadata-0`.
 pub(super) fn own_dir(fs: &dyn FileSystem, dir: &Path) -> Result<PathBuf, StorageError> {
-    let path = dir.join(OWN).join(KAFKA_END);
-    let is_kafkas = fs.stat(&path).map_err(StorageError::io("reading", &path))?.is_some();
-    Ok(if is_kafkas { dir.join(OWN) } else { dir.to_owned() })
+    let path = dir.join(OWN_DIR).join(KAFKA_END);
+    let is_taken_over = fs.stat(&path).map_err(StorageError::io("reading", &path))?.is_some();
+    Ok(if is_taken_over { dir.join(OWN_DIR) } else { dir.to_owned() })
 }
 
 /// Returns the log of this node: `found` itself, or the one that continues it if Kafka has not run since.
 pub(super) fn own_log(dir: &LogDir, found: Log, now: Timestamp) -> Result<Log, StorageError> {
-    let (fs, own) = (dir.file_cache().fs(), found.dir().join(OWN));
+    let (fs, own) = (dir.file_cache().fs(), found.dir().join(OWN_DIR));
     let path = own.join(KAFKA_END);
     let Some(text) = read_file(fs.as_ref(), &path, 64).map_err(StorageError::io("reading", &path))? else {
         return Ok(found);
@@ -48,16 +48,16 @@ pub(super) fn own_log(dir: &LogDir, found: Log, now: Timestamp) -> Result<Log, S
 /// Closes Kafka's log, and returns an empty one that continues at `end`.
 pub(super) fn continue_beside(
     dir: &LogDir,
-    kafkas: &mut Log,
+    kafka_log: &mut Log,
     end: Offset,
     now: Timestamp,
 ) -> Result<Log, StorageError> {
-    let (fs, own) = (dir.file_cache().fs(), kafkas.dir().join(OWN));
-    kafkas.close(now)?;
+    let (fs, own) = (dir.file_cache().fs(), kafka_log.dir().join(OWN_DIR));
+    kafka_log.close(now)?;
     if fs.stat(&own).map_err(StorageError::io("reading", &own))?.is_some() {
         ownership::remove_log(fs.as_ref(), &own).map_err(StorageError::io("removing", &own))?;
     }
-    let mut log = open(dir, kafkas, now)?;
+    let mut log = open(dir, kafka_log, now)?;
     log.truncate_fully_and_start_at(end, now)?;
     Ok(log)
 }
@@ -80,10 +80,10 @@ pub(super) fn first_producer_id(now: Timestamp) -> ProducerId {
     now.saturating_mul(1000)
 }
 
-fn open(dir: &LogDir, kafkas: &Log, now: Timestamp) -> Result<Log, StorageError> {
-    let (id, own) = (kafkas.partition().clone(), kafkas.dir().join(OWN));
-    kafkas.release();
-    let (log, report) = dir.open_log_in(own, id.clone(), kafkas.config().clone(), now)?;
+fn open(dir: &LogDir, kafka_log: &Log, now: Timestamp) -> Result<Log, StorageError> {
+    let (id, own) = (kafka_log.partition().clone(), kafka_log.dir().join(OWN_DIR));
+    kafka_log.release();
+    let (log, report) = dir.open_log_in(own, id.clone(), kafka_log.config().clone(), now)?;
     report.notes.iter().for_each(|note| tracing::warn!(partition = %id, "{note}"));
     Ok(log)
 }

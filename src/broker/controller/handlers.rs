@@ -23,8 +23,8 @@ impl Controller {
     /// Checks that the request is meant for this node, and records the sender's address.
     fn take(&self, way: &QuorumWay) -> Result<(), ErrorCode> {
         let us = &self.core.node;
-        let (meant, of) = (way.target_directory_id, us.directory_id);
-        if way.target_id != us.id || !(meant == of || meant.is_zero() || of.is_zero()) {
+        let (target_dir, own_dir) = (way.target_directory_id, us.directory_id);
+        if way.target_id != us.id || !(target_dir == own_dir || target_dir.is_zero() || own_dir.is_zero()) {
             return self.reject(way, ErrorCode::INVALID_VOTER_KEY, "it is meant for another controller or log dir");
         }
         // A stale node may be fetching entries from a time when it was the only voter.
@@ -59,23 +59,31 @@ impl Controller {
     /// Handles a candidate's request for a vote or a pre-vote.
     pub fn handle_vote(&self, request: QuorumVoteRequest) -> BoxFuture<'_, QuorumVoteResponse> {
         Box::pin(async move {
-            let refuse = |error_code| QuorumVoteResponse { error_code, ..Default::default() };
+            let error_response = |error_code| QuorumVoteResponse { error_code, ..Default::default() };
             if let Err(code) = self.take(&request.way) {
-                return refuse(code);
+                return error_response(code);
             }
             let staleness = &self.core.peers.staleness;
             staleness.merge(&request.generations);
             let request = match wire::read_vote_request(&request) {
                 Ok(request) => request,
-                Err(error) => return refuse(unreadable(&error)),
+                Err(error) => return error_response(malformed_request(&error)),
             };
             let ballot = election::ballot(&request);
-            let is_rival =
-                self.core.peers.candidacy.lock().as_ref().zip(ballot).is_some_and(|(own, it)| own.rejects_rival(it));
+            let is_rival = self
+                .core
+                .peers
+                .candidacy
+                .lock()
+                .as_ref()
+                .zip(ballot)
+                .is_some_and(|(own, rival)| own.rejects_rival(rival));
             let policy = staleness.policy();
             if ballot.is_none() || is_rival || !policy.allows(request.last_log_id) {
                 // This waits for the disk, so a vote that is being saved counts.
-                let Some(mut state) = self.core.own_state().await else { return refuse(ErrorCode::NOT_CONTROLLER) };
+                let Some(mut state) = self.core.own_state().await else {
+                    return error_response(ErrorCode::NOT_CONTROLLER);
+                };
                 if let VoteGrantPolicy::Require(required) = policy {
                     state.last_log_id = state.last_log_id.max(required);
                 }
@@ -96,7 +104,7 @@ impl Controller {
                     }
                     wire::encode_vote_response(&response)
                 }
-                Err(_) => refuse(ErrorCode::NOT_CONTROLLER),
+                Err(_) => error_response(ErrorCode::NOT_CONTROLLER),
             }
         })
     }
@@ -104,14 +112,14 @@ impl Controller {
     /// Handles a leader's entries.
     pub fn handle_append(&self, request: QuorumAppendRequest) -> BoxFuture<'_, QuorumAppendResponse> {
         Box::pin(async move {
-            let refuse = |error_code| QuorumAppendResponse { error_code, ..Default::default() };
+            let error_response = |error_code| QuorumAppendResponse { error_code, ..Default::default() };
             if let Err(code) = self.take(&request.way) {
-                return refuse(code);
+                return error_response(code);
             }
             let leader = request.way.sender_id;
             let request = match wire::read_append(&request) {
                 Ok(request) => request,
-                Err(error) => return refuse(unreadable(&error)),
+                Err(error) => return error_response(malformed_request(&error)),
             };
             let committed = request.leader_commit;
             if self.core.accepts_leader(&request.vote) {
@@ -130,7 +138,7 @@ impl Controller {
                     let has_disconnected_broker = self.core.reachability.lock().has_disconnected_broker(now);
                     QuorumAppendResponse { has_disconnected_broker, ..wire::encode_append_response(&response) }
                 }
-                Err(_) => refuse(ErrorCode::NOT_CONTROLLER),
+                Err(_) => error_response(ErrorCode::NOT_CONTROLLER),
             }
         })
     }
@@ -138,14 +146,14 @@ impl Controller {
     /// Handles a chunk of a leader's snapshot.
     pub fn handle_snapshot(&self, request: QuorumSnapshotRequest) -> BoxFuture<'_, QuorumSnapshotResponse> {
         Box::pin(async move {
-            let refuse = |error_code| QuorumSnapshotResponse { error_code, ..Default::default() };
+            let error_response = |error_code| QuorumSnapshotResponse { error_code, ..Default::default() };
             if let Err(code) = self.take(&request.way) {
-                return refuse(code);
+                return error_response(code);
             }
             let leader = request.way.sender_id;
             let request = match wire::read_snapshot(&request) {
                 Ok(request) => request,
-                Err(error) => return refuse(unreadable(&error)),
+                Err(error) => return error_response(malformed_request(&error)),
             };
             let vote = request.vote;
             match self.core.raft().install_snapshot(request).await {
@@ -158,13 +166,13 @@ impl Controller {
                 Err(RaftError::APIError(InstallSnapshotError::SnapshotMismatch(_))) => {
                     QuorumSnapshotResponse { mismatch: true, ..Default::default() }
                 }
-                Err(RaftError::Fatal(_)) => refuse(ErrorCode::NOT_CONTROLLER),
+                Err(RaftError::Fatal(_)) => error_response(ErrorCode::NOT_CONTROLLER),
             }
         })
     }
 }
 
-fn unreadable(error: &ControllerError) -> ErrorCode {
+fn malformed_request(error: &ControllerError) -> ErrorCode {
     tracing::warn!(%error, "cannot read the request of a controller");
     ErrorCode::INVALID_REQUEST
 }

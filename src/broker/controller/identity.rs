@@ -27,7 +27,7 @@ use super::types::QuorumNode;
 use super::{Controller, ControllerCore};
 
 /// The pause between two rounds of questions.
-const ROUND: Duration = Duration::from_secs(1);
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// How many strangers are asked in one round at most.
 const MAX_STRANGERS: usize = 16;
 
@@ -63,10 +63,10 @@ impl QuorumIdentity {
 
     /// Records the sender of a request that no member of this quorum would send.
     pub(super) fn note_stranger(&self, way: &QuorumWay) {
-        self.ask_next(way.sender_host.to_string(), way.sender_port);
+        self.queue_stranger(way.sender_host.to_string(), way.sender_port);
     }
 
-    fn ask_next(&self, host: String, port: u16) {
+    fn queue_stranger(&self, host: String, port: u16) {
         let mut strangers = self.strangers.lock();
         if strangers.len() < MAX_STRANGERS && !host.is_empty() && strangers.insert((host, port)) {
             self.has_strangers.notify_one();
@@ -153,7 +153,7 @@ impl ControllerCore {
     }
 
     /// Stops leading for good, because a larger quorum has the same cluster id.
-    fn give_way(&self, ForeignQuorumLeader { node, size, .. }: &ForeignQuorumLeader) {
+    fn yield_to_rival(&self, ForeignQuorumLeader { node, size, .. }: &ForeignQuorumLeader) {
         let reason = format!(
             "this node leads a second cluster under the same id: {node} leads the real one, with {} of the nodes as \
              voters. Records that were acknowledged here are only in this cluster's data dirs, so keep them. Format a \
@@ -179,7 +179,7 @@ pub(super) async fn watch(core: Arc<ControllerCore>) {
         let seen = rival.as_ref().map(|rival| (rival.node.clone(), rival.term, term));
         match &rival {
             Some(rival) if seen == last && (rival.size, core.node.id) > (core.size(), rival.node.id) => {
-                return core.give_way(rival);
+                return core.yield_to_rival(rival);
             }
             Some(rival) if seen == last && seen != logged => {
                 let second = &rival.node;
@@ -188,7 +188,7 @@ pub(super) async fn watch(core: Arc<ControllerCore>) {
                 );
                 logged.clone_from(&seen);
             }
-            Some(rival) => core.identity.ask_next(rival.node.host.clone(), rival.node.port),
+            Some(rival) => core.identity.queue_stranger(rival.node.host.clone(), rival.node.port),
             None => {}
         }
         if rival.is_none_or(|rival| rival.size < core.size()) && (term.is_some() || !core.votes_alone()) {
@@ -198,7 +198,7 @@ pub(super) async fn watch(core: Arc<ControllerCore>) {
         if core.identity.named.is_empty() {
             core.identity.has_strangers.notified().await;
         }
-        core.clock.sleep(ROUND).await;
+        core.clock.sleep(CHECK_INTERVAL).await;
     }
 }
 
@@ -222,7 +222,7 @@ mod tests {
             for port in 0..4 {
                 scope.spawn(move || {
                     for number in 0..MAX_STRANGERS {
-                        identity.ask_next(format!("node-{number}"), port);
+                        identity.queue_stranger(format!("node-{number}"), port);
                     }
                 });
             }

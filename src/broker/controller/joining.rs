@@ -32,7 +32,7 @@ pub(super) const PATIENCE: Duration = Duration::from_secs(2);
 /// An observer that gets no request from its leader for this long sends hello again.
 pub(super) const SILENCE: Duration = Duration::from_secs(1);
 /// The pause before the next node is asked: the first one and the longest one.
-const REST: (Duration, Duration) = (Duration::from_millis(20), Duration::from_millis(500));
+const JOIN_BACKOFF: (Duration, Duration) = (Duration::from_millis(20), Duration::from_millis(500));
 
 /// The state of a node that joins the quorum.
 #[derive(Debug, Default)]
@@ -91,7 +91,7 @@ enum QuorumRole {
 }
 
 impl ControllerCore {
-    fn standing(&self) -> QuorumRole {
+    fn quorum_role(&self) -> QuorumRole {
         let metrics = self.raft().server_metrics();
         let metrics = metrics.borrow();
         let us = self.node.id;
@@ -137,22 +137,22 @@ impl ControllerCore {
 
     /// Sends hello to a node. Returns whether it is the leader and accepted this node.
     async fn send_hello(&self, to: &QuorumNode, wants_vote: bool) -> Result<bool, QuorumJoinRejection> {
-        let unheard = |problem: String| QuorumJoinRejection { problem, is_lasting: false };
+        let transient = |problem: String| QuorumJoinRejection { problem, is_lasting: false };
         if self.is_of_smaller_quorum(to).await {
-            return Err(unheard("it belongs to another quorum".to_owned()));
+            return Err(transient("it belongs to another quorum".to_owned()));
         }
-        let answer = tokio::select! {
-            answer = self.peers.hello(to, true, wants_vote) => answer.map_err(unheard)?,
-            () = self.clock.sleep(PATIENCE) => return Err(unheard("no answer".to_owned())),
+        let response = tokio::select! {
+            response = self.peers.hello(to, true, wants_vote) => response.map_err(transient)?,
+            () = self.clock.sleep(PATIENCE) => return Err(transient("no answer".to_owned())),
         };
-        let leader = reported_leader(&answer).filter(|leader| leader.id != self.node.id);
-        let knows = leader.is_some();
+        let leader = reported_leader(&response).filter(|leader| leader.id != self.node.id);
+        let has_leader = leader.is_some();
         self.set_reported_leader(leader);
-        match answer.error_code {
+        match response.error_code {
             ErrorCode::NONE => Ok(true),
-            ErrorCode::NOT_CONTROLLER if knows => Ok(false),
+            ErrorCode::NOT_CONTROLLER if has_leader => Ok(false),
             code => {
-                let problem = answer.error_message.map_or(code.to_string(), |sentence| sentence.to_string());
+                let problem = response.error_message.map_or(code.to_string(), |sentence| sentence.to_string());
                 let is_lasting = !matches!(code, ErrorCode::NOT_CONTROLLER | ErrorCode::REQUEST_TIMED_OUT);
                 Err(QuorumJoinRejection { problem, is_lasting })
             }
@@ -164,26 +164,27 @@ impl ControllerCore {
 pub(super) async fn join(core: Arc<ControllerCore>) {
     let mut raft_restarted = core.raft_restarted.subscribe();
     let mut metrics = core.raft().server_metrics();
-    let (mut is_in, mut next, mut rest, mut logged) = (false, QuorumJoinTarget::Leader, REST.0, String::new());
+    let (mut has_joined, mut next, mut backoff, mut logged) =
+        (false, QuorumJoinTarget::Leader, JOIN_BACKOFF.0, String::new());
     let mut wants_vote = core.joining.wants_vote || core.joining.wants_first_vote;
     loop {
         metrics.mark_unchanged();
-        let standing = core.standing();
+        let role = core.quorum_role();
         // A node that was removed must not request again the vote that it was configured to have at first.
-        wants_vote &= core.joining.wants_vote || matches!(standing, QuorumRole::Observes);
+        wants_vote &= core.joining.wants_vote || matches!(role, QuorumRole::Observes);
         let silent = core.clock.monotonic().saturating_sub(*core.last_contact.lock()) >= SILENCE;
-        let pause = match standing {
+        let pause = match role {
             QuorumRole::Leads => {
                 let updated = core.complete_voter_change().await.and(core.update_address().await);
-                updated.is_err().then_some(REST.1)
+                updated.is_err().then_some(JOIN_BACKOFF.1)
             }
-            QuorumRole::Votes if is_in => None,
-            QuorumRole::Observes if is_in && !silent && !wants_vote => Some(SILENCE),
+            QuorumRole::Votes if has_joined => None,
+            QuorumRole::Observes if has_joined && !silent && !wants_vote => Some(SILENCE),
             _ => Some(match core.next_node(next) {
                 None => SILENCE,
-                Some(to) => match core.send_hello(&to, wants_vote && matches!(standing, QuorumRole::Observes)).await {
+                Some(to) => match core.send_hello(&to, wants_vote && matches!(role, QuorumRole::Observes)).await {
                     Ok(true) => {
-                        (is_in, next, rest) = (true, QuorumJoinTarget::Leader, REST.0);
+                        (has_joined, next, backoff) = (true, QuorumJoinTarget::Leader, JOIN_BACKOFF.0);
                         SILENCE
                     }
                     Ok(false) if next != QuorumJoinTarget::Reported => {
@@ -192,8 +193,8 @@ pub(super) async fn join(core: Arc<ControllerCore>) {
                     }
                     // The nodes disagree about the leader, because an election is not over.
                     Ok(false) => {
-                        (next, rest) = (QuorumJoinTarget::InTurn, (rest * 2).min(REST.1));
-                        rest
+                        (next, backoff) = (QuorumJoinTarget::InTurn, (backoff * 2).min(JOIN_BACKOFF.1));
+                        backoff
                     }
                     Err(QuorumJoinRejection { problem, is_lasting }) => {
                         tracing::debug!(node = core.node.id, to = %to, problem, "not a member of the quorum yet");
@@ -202,8 +203,8 @@ pub(super) async fn join(core: Arc<ControllerCore>) {
                             tracing::error!(node = core.node.id, to = %to, problem, "the quorum does not accept this node");
                             logged = problem;
                         }
-                        (next, rest) = (QuorumJoinTarget::InTurn, (rest * 2).min(REST.1));
-                        rest
+                        (next, backoff) = (QuorumJoinTarget::InTurn, (backoff * 2).min(JOIN_BACKOFF.1));
+                        backoff
                     }
                 },
             }),
@@ -243,7 +244,7 @@ impl Controller {
             let leader = if leadership.is_us { Some(core.node.clone()) } else { leadership.leader.clone() };
             let (voters, log_end_offset) = core.size();
             let last_entry = core.raft().data_metrics().borrow().last_log;
-            let mut answer = QuorumHelloResponse {
+            let mut response = QuorumHelloResponse {
                 last_entry: last_entry.as_ref().map(wire::encode_id),
                 directory_id: core.node.directory_id,
                 voters,
@@ -256,10 +257,10 @@ impl Controller {
                 ..QuorumHelloResponse::default()
             };
             if let Some(leader) = leader {
-                (answer.leader_id, answer.leader_port) = (leader.id, leader.port);
-                answer.leader_host = Str::from(leader.host);
+                (response.leader_id, response.leader_port) = (leader.id, leader.port);
+                response.leader_host = Str::from(leader.host);
             }
-            let done = match &core.cluster_id {
+            let result = match &core.cluster_id {
                 Some(ours) if **ours != *request.cluster_id => {
                     let sentence = format!(
                         "node {} belongs to cluster {}: this is cluster {ours}",
@@ -272,14 +273,14 @@ impl Controller {
                     Ok(())
                 }
                 _ if request.joins && request.wants_fetch && core.voter(way.sender_id).is_none() => {
-                    answer.accepts_fetch = true;
+                    response.accepts_fetch = true;
                     core.peers.forget_address(way.sender_id);
                     let sender = QuorumNode {
                         id: way.sender_id,
                         directory_id: way.sender_directory_id,
                         ..QuorumNode::default()
                     };
-                    core.take_in(sender, false).await
+                    core.admit_node(sender, false).await
                 }
                 _ if request.joins => {
                     // The voters of a restored cluster have no addresses in its log yet.
@@ -289,7 +290,7 @@ impl Controller {
                     let (id, directory_id) = (way.sender_id, way.sender_directory_id);
                     let sender =
                         QuorumNode { id, directory_id, host: way.sender_host.to_string(), port: way.sender_port };
-                    core.take_in(sender, request.wants_vote).await
+                    core.admit_node(sender, request.wants_vote).await
                 }
                 _ => {
                     if leadership.is_us && !core.is_voter(way.sender_id, way.sender_directory_id) {
@@ -301,17 +302,17 @@ impl Controller {
                     Ok(())
                 }
             };
-            if let Err(refusal) = done {
-                (answer.error_code, answer.error_message) = (refusal.code, Some(Str::from(refusal.message)));
+            if let Err(error) = result {
+                (response.error_code, response.error_message) = (error.code, Some(Str::from(error.message)));
             }
-            answer
+            response
         })
     }
 }
 
 impl ControllerCore {
     /// Adds a node as an observer, and as a voter if it requests a vote.
-    async fn take_in(self: &Arc<Self>, sender: QuorumNode, wants_vote: bool) -> Result<(), ApiError> {
+    async fn admit_node(self: &Arc<Self>, sender: QuorumNode, wants_vote: bool) -> Result<(), ApiError> {
         self.active_term().ok_or_else(|| self.not_controller())?;
         let id = sender.id;
         // The request may come from this node itself, if it is one of its own bootstrap servers.
@@ -331,7 +332,7 @@ impl ControllerCore {
                 return self.add_observer(sender).await;
             }
             if !wants_vote || self.answers(id) {
-                return Err(lost_its_log_dir(id, old, new));
+                return Err(directory_changed_error(id, old, new));
             }
             self.remove_voter(id, old).await?;
         }
@@ -359,7 +360,7 @@ impl ControllerCore {
     }
 }
 
-fn lost_its_log_dir(id: NodeId, old: Uuid, new: Uuid) -> ApiError {
+fn directory_changed_error(id: NodeId, old: Uuid, new: Uuid) -> ApiError {
     let sentence = format!(
         "voter {id} has lost its votes, because its directory id changed from {old} to {new}: unless it is a voter \
          again within a minute, remove it with `strandline cluster remove-voter --controller-id {id} \

@@ -44,7 +44,7 @@ use super::types::{EntryPayload, LogEntry, LogId, QuorumNode, StoredMembership, 
 use super::{SnapshotThresholds, from_kafka, verify, vote};
 
 /// How many bytes of the log are read at a time.
-const READ: usize = 8 << 20;
+const READ_CHUNK_BYTES: usize = 8 << 20;
 /// How many bytes and how many of the newest entries are cached.
 pub(super) const RECENT: (usize, usize) = (4 << 20, 1024);
 
@@ -203,7 +203,8 @@ impl MetadataLog {
         let content =
             newest.map(|(id, bytes)| Ok::<_, ControllerError>((id, snapshot::decode(&bytes)?))).transpose()?;
         let own = content.as_ref().and_then(|(_, content)| {
-            let members = content.position.iter().flat_map(|(_, membership)| membership.nodes().map(|(_, it)| it));
+            let members =
+                content.position.iter().flat_map(|(_, membership)| membership.nodes().map(|(_, member)| member));
             members.chain(&content.founders).find(|voter| voter.id == node.id).cloned()
         });
         let restored = match content {
@@ -263,7 +264,7 @@ impl MetadataLog {
         let mut end = id.offset.max(self.log.log_start_offset());
         let reader = self.log.reader();
         // Only Kafka writes control batches into a log without entry indexes, and records that have no effect here.
-        let mut is_kafkas = false;
+        let mut written_by_kafka = false;
         let mut cursor = reader.batches(end..Offset::MAX);
         while let Some(batch) = cursor.next_batch()? {
             batch.verify_crc().map_err(|source| ControllerError::Batch { offset: end, source })?;
@@ -276,11 +277,11 @@ impl MetadataLog {
                 }
             }
             end = batch.next_offset();
-            is_kafkas |= batch.is_control();
+            written_by_kafka |= batch.is_control();
         }
         let epoch = self.log.leader_epochs().latest().unwrap_or(0).max(id.epoch);
-        is_kafkas |= image.records().iter().any(|record| matches!(record, MetadataRecord::Other { .. }));
-        if is_kafkas {
+        written_by_kafka |= image.records().iter().any(|record| matches!(record, MetadataRecord::Other { .. }));
+        if written_by_kafka {
             self.log = from_kafka::continue_beside(dir, &mut self.log, end, now)?;
             let skipped = image.set_next_producer_id(from_kafka::first_producer_id(now));
             skipped.map_err(|source| ControllerError::Image { offset: end, source })?;
@@ -295,7 +296,7 @@ impl MetadataLog {
         self.log.flush(now)?;
         snapshot::write(self.fs.as_ref(), self.log.dir(), id, &bytes)?;
         self.snapshot = Some(LatestSnapshot { id, last, membership: membership.clone(), unwritten: None });
-        if is_kafkas {
+        if written_by_kafka {
             from_kafka::complete(self.fs.as_ref(), self.log.dir(), end)?;
         }
         self.since_snapshot = 0;
@@ -360,9 +361,10 @@ impl MetadataLog {
 
     /// Returns the offset after an entry, if known.
     pub(super) fn end_of(&self, index: u64) -> Option<Offset> {
-        if let Some(at) = index.checked_sub(self.first).and_then(|at| usize::try_from(at).ok()) {
-            let next = self.slots.get(at + 1).map(|slot| slot.offset);
-            return self.slots.get(at).map(|_| next.unwrap_or(self.log.log_end_offset()));
+        if let Some(slot_index) = index.checked_sub(self.first).and_then(|slot_index| usize::try_from(slot_index).ok())
+        {
+            let next = self.slots.get(slot_index + 1).map(|slot| slot.offset);
+            return self.slots.get(slot_index).map(|_| next.unwrap_or(self.log.log_end_offset()));
         }
         let saved = self.snapshot.as_ref().filter(|saved| saved.last.index == index);
         match saved {
@@ -385,31 +387,31 @@ impl MetadataLog {
     fn read_entries(&self, range: Range<u64>, bytes: usize) -> Result<Vec<LogEntry>, ControllerError> {
         let range = range.start.max(self.first)..range.end.min(self.next_index());
         let mut found = Vec::new();
-        let (mut index, mut room) = (range.start, bytes);
+        let (mut index, mut remaining_bytes) = (range.start, bytes);
         let recent_from = self.next_index() - self.recent.len() as u64;
         let reader = self.log.reader();
-        while index < range.end && (found.is_empty() || room > 0) {
+        while index < range.end && (found.is_empty() || remaining_bytes > 0) {
             if index >= recent_from {
                 let entry = &self.recent[(index - recent_from) as usize];
-                room = room.saturating_sub(entry.batch.len());
+                remaining_bytes = remaining_bytes.saturating_sub(entry.batch.len());
                 found.push(entry.clone());
                 index += 1;
                 continue;
             }
             let offset = self.slots[(index - self.first) as usize].offset;
-            let read = reader.read(offset, READ.min(room), Offset::MAX, true)?.records;
-            let mut at = 0;
-            while at < read.len() && index < range.end {
-                let size = self.slots[(index - self.first) as usize].verify(&read[at..])?;
+            let read = reader.read(offset, READ_CHUNK_BYTES.min(remaining_bytes), Offset::MAX, true)?.records;
+            let mut position = 0;
+            while position < read.len() && index < range.end {
+                let size = self.slots[(index - self.first) as usize].verify(&read[position..])?;
                 // Copied, so that the map can be released after the read.
-                found.push(batches::entry(Bytes::copy_from_slice(&read[at..at + size]), index)?);
-                (at, index) = (at + size, index + 1);
+                found.push(batches::entry(Bytes::copy_from_slice(&read[position..position + size]), index)?);
+                (position, index) = (position + size, index + 1);
             }
-            if at == 0 {
+            if position == 0 {
                 let problem = format!("could not read entry {index}");
                 return Err(ControllerError::Mismatch { offset, problem });
             }
-            room = room.saturating_sub(at);
+            remaining_bytes = remaining_bytes.saturating_sub(position);
         }
         Ok(found)
     }
@@ -521,8 +523,8 @@ impl MetadataLog {
         if self.purged.is_some_and(|purged| purged >= upto) {
             return Ok(());
         }
-        let gone = usize::try_from((upto.index + 1).saturating_sub(self.first)).unwrap_or(usize::MAX);
-        self.slots.drain(..gone.min(self.slots.len()));
+        let purged_count = usize::try_from((upto.index + 1).saturating_sub(self.first)).unwrap_or(usize::MAX);
+        self.slots.drain(..purged_count.min(self.slots.len()));
         (self.first, self.purged) = (upto.index + 1, Some(upto));
         while self.recent.front().is_some_and(|entry| entry.log_id.index < self.first) {
             self.recent.pop_front();
@@ -551,10 +553,10 @@ impl MetadataLog {
 
     /// Returns whether a snapshot is due. `end` is the end offset of the image.
     pub(super) fn snapshot_due(&self, end: Offset, now: Timestamp) -> bool {
-        let at = self.snapshot.as_ref().map_or(0, |saved| saved.id.offset);
+        let snapshot_offset = self.snapshot.as_ref().map_or(0, |saved| saved.id.offset);
         let interval = self.limits.interval_ms;
-        let old = interval > 0 && now.saturating_sub(self.snapshot_time) >= interval;
-        end > at && (old || self.since_snapshot >= self.limits.bytes)
+        let is_expired = interval > 0 && now.saturating_sub(self.snapshot_time) >= interval;
+        end > snapshot_offset && (is_expired || self.since_snapshot >= self.limits.bytes)
     }
 
     /// Restarts the counters for the next snapshot when one begins, whether or not it can be written.

@@ -325,7 +325,7 @@ async fn wait_for_restart(core: &Arc<ControllerCore>) {
         tokio::select! {
             _ = raft_restarted.changed() => return,
             () = core.clock.sleep(RESTART_RETRY_INTERVAL) => {
-                let _turn = core.proposal_lock.lock().await;
+                let _proposal_guard = core.proposal_lock.lock().await;
                 if let Err(error) = core.restart_raft().await {
                     tracing::warn!(%error, "the metadata quorum cannot continue yet");
                 }

@@ -524,9 +524,9 @@ impl ControllerCore {
         self.restart_raft().await.map_err(|error| ApiError::new(ErrorCode::KAFKA_STORAGE_ERROR, error.to_string()))?;
         let Some(term) = self.active_term() else { return Err(self.not_controller()) };
 
-        let (answer, records) = decide(&self.state.image.read())?;
+        let (response, records) = decide(&self.state.image.read())?;
         if records.is_empty() {
-            return Ok(answer);
+            return Ok(response);
         }
 
         let storage_error = |error: ControllerError| {
@@ -549,7 +549,7 @@ impl ControllerCore {
         };
 
         match write_result {
-            Ok(Ok(ClientWriteResponse { data: RaftApplyOutcome::Applied, .. })) => Ok(answer),
+            Ok(Ok(ClientWriteResponse { data: RaftApplyOutcome::Applied, .. })) => Ok(response),
             Ok(Ok(_)) => Err(self.not_controller()),
             Ok(Err(ClientWriteError::ForwardToLeader(_) | ClientWriteError::ChangeMembershipError(_))) => {
                 Err(self.not_controller())

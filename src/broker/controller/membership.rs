@@ -106,11 +106,11 @@ impl ControllerCore {
 
     /// Waits for earlier changes of the members. A leader that has lost its vote by one of them makes no further change.
     async fn begin_change(&self) -> Result<tokio::sync::MutexGuard<'_, ()>, ApiError> {
-        let (alone, us) = (self.membership_lock.lock().await, self.node.id);
+        let (guard, us) = (self.membership_lock.lock().await, self.node.id);
         let raft = self.raft();
-        let votes =
+        let is_voter =
             raft.with_raft_state(move |state| state.membership_state.effective().voter_ids().any(|id| id == us));
-        if votes.await == Ok(true) && self.active_term().is_some() { Ok(alone) } else { Err(self.not_controller()) }
+        if is_voter.await == Ok(true) && self.active_term().is_some() { Ok(guard) } else { Err(self.not_controller()) }
     }
 
     pub(super) fn add_voter(&self, voter: QuorumNode, timeout: Duration) -> BoxFuture<'_, Result<(), ApiError>> {
@@ -126,29 +126,29 @@ impl ControllerCore {
             let caught_up = async {
                 let mut metrics = self.raft().metrics();
                 let target = metrics.borrow().last_log_index;
-                let there = metrics.wait_for(|metrics| {
-                    let all = metrics.replication.as_ref();
-                    let matching = all.and_then(|all| all.get(&id).copied()).flatten();
-                    all.is_none() || matching.map(|matching| matching.index) >= target
+                let has_caught_up = metrics.wait_for(|metrics| {
+                    let progress = metrics.replication.as_ref();
+                    let matching = progress.and_then(|progress| progress.get(&id).copied()).flatten();
+                    progress.is_none() || matching.map(|matching| matching.index) >= target
                 });
-                there.await.is_ok()
+                has_caught_up.await.is_ok()
             };
-            let there = tokio::select! {
-                there = caught_up => there,
+            let has_caught_up = tokio::select! {
+                has_caught_up = caught_up => has_caught_up,
                 () = self.clock.sleep(timeout) => false,
             };
-            if !there {
+            if !has_caught_up {
                 let sentence = format!("node {id} did not catch up with the metadata log in time");
                 return Err(ApiError::new(ErrorCode::REQUEST_TIMED_OUT, sentence));
             }
-            let _alone = self.begin_change().await?;
+            let _guard = self.begin_change().await?;
             self.change(ChangeMembers::AddVoterIds(BTreeSet::from([id]))).await
         })
     }
 
     pub(super) fn add_observer(&self, observer: QuorumNode) -> BoxFuture<'_, Result<(), ApiError>> {
         Box::pin(async move {
-            let _alone = self.begin_change().await?;
+            let _guard = self.begin_change().await?;
             self.peers.learn(observer.id, &observer.host, observer.port);
             let membership = self.raft().server_metrics().borrow().membership_config.clone();
             let id = observer.id;
@@ -171,14 +171,14 @@ impl ControllerCore {
 
     pub(super) fn remove_voter(&self, id: NodeId, directory_id: Uuid) -> BoxFuture<'_, Result<(), ApiError>> {
         Box::pin(async move {
-            let _alone = self.begin_change().await?;
+            let _guard = self.begin_change().await?;
             let membership = self.raft().server_metrics().borrow().membership_config.clone();
             let voter = membership.voter_ids().find(|voter| *voter == id);
             let voter = voter.and_then(|id| membership.membership().get_node(&id));
-            let is_it = |voter: &&QuorumNode| {
+            let matches_directory = |voter: &&QuorumNode| {
                 voter.directory_id == directory_id || voter.directory_id.is_zero() || directory_id.is_zero()
             };
-            if voter.filter(is_it).is_none() {
+            if voter.filter(matches_directory).is_none() {
                 let sentence = format!("there is no voter {id} with the directory {directory_id}");
                 return Err(ApiError::new(ErrorCode::VOTER_NOT_FOUND, sentence));
             }
@@ -188,7 +188,7 @@ impl ControllerCore {
 
     fn remove_observer(&self, id: NodeId) -> BoxFuture<'_, Result<(), ApiError>> {
         Box::pin(async move {
-            let _alone = self.begin_change().await?;
+            let _guard = self.begin_change().await?;
             let membership = self.raft().server_metrics().borrow().membership_config.clone();
             if membership.voter_ids().any(|voter| voter == id) {
                 let sentence =
@@ -218,7 +218,7 @@ impl ControllerCore {
         if !is_joint() {
             return Ok(());
         }
-        let _alone = self.begin_change().await?;
+        let _guard = self.begin_change().await?;
         if is_joint() { self.change(ChangeMembers::AddVoterIds(BTreeSet::new())).await } else { Ok(()) }
     }
 
@@ -238,24 +238,24 @@ impl Controller {
         let now = core.store.clock.now();
         let (journal, end) = (core.store.journal.lock(), core.state.end());
         let log_end = journal.end();
-        let view = |(id, voter): (&NodeId, &QuorumNode)| {
+        let replica_status = |(id, voter): (&NodeId, &QuorumNode)| {
             let matching = metrics.replication.as_ref().and_then(|all| all.get(id).copied()).flatten();
-            let us = *id == core.node.id;
-            let has = if us { Some(log_end) } else { matching.and_then(|id| journal.end_of(id.index)) };
+            let is_us = *id == core.node.id;
+            let replica_end = if is_us { Some(log_end) } else { matching.and_then(|id| journal.end_of(id.index)) };
             let answered = core.peers.answered(*id);
             QuorumReplicaStatus {
                 voter: core.peers.located(voter),
-                log_end_offset: has.unwrap_or(-1),
-                last_fetch: if us { now } else { answered.at },
-                last_caught_up: if us { now } else { answered.caught_up },
+                log_end_offset: replica_end.unwrap_or(-1),
+                last_fetch: if is_us { now } else { answered.at },
+                last_caught_up: if is_us { now } else { answered.caught_up },
             }
         };
         QuorumStatus {
             leader: metrics.current_leader.unwrap_or(-1),
             epoch: epoch(metrics.current_term),
             high_watermark: end,
-            voters: membership.nodes().filter(|(id, _)| voters.contains(id)).map(view).collect(),
-            observers: membership.nodes().filter(|(id, _)| !voters.contains(id)).map(view).collect(),
+            voters: membership.nodes().filter(|(id, _)| voters.contains(id)).map(replica_status).collect(),
+            observers: membership.nodes().filter(|(id, _)| !voters.contains(id)).map(replica_status).collect(),
         }
     }
 

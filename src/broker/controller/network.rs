@@ -223,18 +223,22 @@ impl QuorumPeers {
         let ask = |node: QuorumNode| async move {
             // Slow DNS must not make a running cluster look absent.
             self.network.wait_for_lookup(&node).await;
-            let answer = tokio::select! {
-                answer = self.hello(&node, false, false) => answer.ok(),
+            let response = tokio::select! {
+                response = self.hello(&node, false, false) => response.ok(),
                 () = self.clock.sleep(PATIENCE) => None,
             };
-            answer.map(|answer| (node, answer))
+            response.map(|response| (node, response))
         };
         join_all(nodes.into_iter().map(ask)).await.into_iter().flatten().collect()
     }
 
     /// Records a controller's address.
     pub(super) fn learn(&self, id: NodeId, host: &str, port: u16) {
-        let known = self.addresses.read().get(&id).is_some_and(|(at, on)| at == host && *on == port);
+        let known = self
+            .addresses
+            .read()
+            .get(&id)
+            .is_some_and(|(known_host, known_port)| known_host == host && *known_port == port);
         if id != self.us.id && !known && !host.is_empty() {
             self.addresses.write().insert(id, (host.to_owned(), port));
         }
@@ -284,13 +288,13 @@ impl QuorumPeers {
         self.unanswered.lock().insert(id, None);
     }
 
-    fn has_answered(&self, id: NodeId, with_all: bool) {
+    fn has_answered(&self, id: NodeId, is_caught_up: bool) {
         self.note_response(id);
         let (at, since) = (self.clock.now(), self.clock.monotonic());
         let mut answered = self.answered.write();
         let known = answered.entry(id).or_insert(FollowerContactTimes { at, caught_up: -1, since });
         (known.at, known.since) = (at, since);
-        if with_all {
+        if is_caught_up {
             known.caught_up = at;
         }
     }

@@ -16,7 +16,7 @@ use super::types::QuorumNode;
 pub(super) const KEPT_FOR_OTHERS: u64 = 1_000;
 
 /// The lower limit of election timeouts.
-const SHORTEST: Duration = Duration::from_millis(20);
+const MIN_ELECTION_TIMEOUT: Duration = Duration::from_millis(20);
 
 /// When a snapshot is due.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -51,7 +51,7 @@ impl QuorumTimeouts {
     /// set.
     pub fn of(values: &ConfigValues) -> QuorumTimeouts {
         let mut timing = QuorumTimeouts::default();
-        let millis = |ms: i64| Duration::from_millis(u64::try_from(ms).unwrap_or(0)).max(SHORTEST);
+        let millis = |ms: i64| Duration::from_millis(u64::try_from(ms).unwrap_or(0)).max(MIN_ELECTION_TIMEOUT);
         if values.is_set(key::CONTROLLER_QUORUM_ELECTION_TIMEOUT_MS) {
             timing.election.0 = millis(values.get(key::CONTROLLER_QUORUM_ELECTION_TIMEOUT_MS));
         }
@@ -64,7 +64,7 @@ impl QuorumTimeouts {
     }
 
     /// Returns the configuration for openraft.
-    pub(super) fn openraft(&self, alone: bool) -> Result<Arc<Config>, ControllerError> {
+    pub(super) fn openraft(&self, is_sole_voter: bool) -> Result<Arc<Config>, ControllerError> {
         let millis = |duration: Duration| u64::try_from(duration.as_millis()).unwrap_or(u64::MAX);
         let config = Config {
             cluster_name: "strandline".to_owned(),
@@ -79,7 +79,7 @@ impl QuorumTimeouts {
             // `election::run_election_timer` starts elections. openraft draws each node's random time only once, so two nodes with
             // similar times would split the votes again and again.
             enable_elect: false,
-            max_in_snapshot_log_to_keep: if alone { 0 } else { KEPT_FOR_OTHERS },
+            max_in_snapshot_log_to_keep: if is_sole_voter { 0 } else { KEPT_FOR_OTHERS },
             ..Config::default()
         };
         let config = config.validate().map_err(|error| ControllerError::Ended(error.to_string()))?;
@@ -148,8 +148,8 @@ mod tests {
         let slow = timing(&[(fetch, "2000"), (election, "1000")]);
         assert_eq!(slow.election, (Duration::from_secs(1), Duration::from_secs(2)));
         assert_eq!((slow.heartbeat, slow.answer), (Duration::from_millis(75), Duration::from_secs(4) / 3));
-        for (patience, spread) in [("0", "0"), ("100", "3000"), ("2147483647", "0")] {
-            timing(&[(fetch, patience), (election, spread)]).openraft(false).unwrap();
+        for (fetch_ms, election_ms) in [("0", "0"), ("100", "3000"), ("2147483647", "0")] {
+            timing(&[(fetch, fetch_ms), (election, election_ms)]).openraft(false).unwrap();
         }
     }
 }

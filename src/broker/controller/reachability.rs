@@ -165,7 +165,7 @@ mod tests {
     }
 
     #[test]
-    fn a_leader_that_one_broker_reaches_stays() {
+    fn leader_reached_by_one_broker_does_not_resign() {
         assert!(resignations(|_| true, |tick| tick % 20 == 0).is_empty());
     }
 

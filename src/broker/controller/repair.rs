@@ -46,7 +46,7 @@ impl MetadataRepairPeerFinder {
             in_place(|| log_dir.mark_clean(log_dir.previous_broker_epoch().unwrap_or(-1)))?;
         }
         if self.named.is_empty() || self.timeout.is_zero() {
-            return Err(last_copy(&damage, "No other node has a copy. Restore"));
+            return Err(unrecoverable_error(&damage, "No other node has a copy. Restore"));
         }
 
         tracing::error!("{damage}. Waiting for a controller that has a copy");
@@ -59,7 +59,7 @@ impl MetadataRepairPeerFinder {
                      node, or restore",
                     self.timeout
                 );
-                return Err(last_copy(&damage, &advice));
+                return Err(unrecoverable_error(&damage, &advice));
             }
         }
 
@@ -97,7 +97,7 @@ impl MetadataRepairPeerFinder {
 }
 
 /// Returns the error for damage that no peer can repair. `advice` ends with the verb "restore".
-fn last_copy(damage: &ControllerError, advice: &str) -> ControllerError {
+fn unrecoverable_error(damage: &ControllerError, advice: &str) -> ControllerError {
     let mut message = format!(
         "{damage}. {advice} the data directory from a backup, or export its records with strandline.open_log()"
     );

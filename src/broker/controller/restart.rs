@@ -87,13 +87,13 @@ impl ControllerCore {
             return Ok(());
         }
         let (raft, us) = (self.raft(), self.node.id);
-        let alone = raft.with_raft_state(move |state| {
+        let sole_voter_elected = raft.with_raft_state(move |state| {
             let voters = state.membership_state.effective();
             let is_elected =
                 state.vote_ref().leader_id.voted_for == Some(us) && state.server_state != ServerState::Follower;
             voters.voter_ids().eq([us]).then_some(is_elected)
         });
-        match alone.await.map_err(|error| quorum_stopped_error(&self.store, &error))? {
+        match sole_voter_elected.await.map_err(|error| quorum_stopped_error(&self.store, &error))? {
             None => return Ok(()),
             // It was elected when the cluster was created.
             Some(true) => {}

@@ -14,7 +14,7 @@ use std::time::Duration;
 use strandline_common::ids::NodeId;
 
 /// How often the sessions are checked during one session timeout.
-const LOOKS: u32 = 16;
+const CHECKS_PER_TIMEOUT: u32 = 16;
 
 /// The sessions of all brokers that are not fenced.
 #[derive(Debug, Default)]
@@ -93,15 +93,15 @@ impl BrokerSessions {
 
     /// Removes and returns the brokers whose session has expired.
     pub fn take_expired(&mut self, now: Duration) -> Vec<NodeId> {
-        let over: Vec<NodeId> = self.alive.keys().copied().filter(|id| !self.is_alive(*id, now)).collect();
-        over.iter().for_each(|id| self.end(*id));
-        over
+        let expired: Vec<NodeId> = self.alive.keys().copied().filter(|id| !self.is_alive(*id, now)).collect();
+        expired.iter().for_each(|id| self.end(*id));
+        expired
     }
 
     /// Returns when to check the sessions next, at the latest. A controller that was suspended can detect the delay
     /// from this time. Returns `None` if there are no sessions.
     pub fn next_look(&self, now: Duration) -> Option<Duration> {
-        self.next_deadline().map(|at| at.min(now + self.timeout / LOOKS).max(now))
+        self.next_deadline().map(|at| at.min(now + self.timeout / CHECKS_PER_TIMEOUT).max(now))
     }
 
     /// Returns when the next session expires if there are no more heartbeats.
@@ -131,7 +131,7 @@ mod tests {
     }
 
     #[test]
-    fn the_previous_controller_has_a_session_from_its_last_message() {
+    fn previous_controller_session_starts_at_its_last_request() {
         let mut sessions = BrokerSessions::default();
         sessions.begin([1, 2], 10 * SECOND, 100 * SECOND);
         sessions.silent_for(1, SECOND);
@@ -143,7 +143,7 @@ mod tests {
     }
 
     #[test]
-    fn no_session_runs_while_the_controller_is_paused() {
+    fn controller_pause_does_not_count_against_sessions() {
         let mut sessions = BrokerSessions::default();
         sessions.begin([1, 2], 9 * SECOND, 100 * SECOND);
         sessions.renew(2, 104 * SECOND);
@@ -162,7 +162,7 @@ mod tests {
     }
 
     #[test]
-    fn a_heartbeat_after_a_pause_is_not_dated_in_the_future() {
+    fn pause_extension_is_capped_at_one_full_session() {
         let mut sessions = BrokerSessions::default();
         sessions.begin([1], 9 * SECOND, 100 * SECOND);
         sessions.renew(1, 120 * SECOND);
@@ -192,7 +192,7 @@ mod tests {
     }
 
     #[test]
-    fn a_broker_whose_port_is_closed_has_no_session() {
+    fn ended_session_is_dead_until_next_heartbeat() {
         let mut sessions = BrokerSessions::default();
         sessions.begin([1], 9 * SECOND, SECOND);
         sessions.end(1);
@@ -202,7 +202,7 @@ mod tests {
     }
 
     #[test]
-    fn a_broker_with_a_broken_connection_is_alive_and_may_restart() {
+    fn broken_connection_keeps_session_but_allows_reregistration() {
         let mut sessions = BrokerSessions::default();
         sessions.begin([1], 9 * SECOND, SECOND);
         assert!(sessions.holds(1, SECOND));

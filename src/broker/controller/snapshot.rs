@@ -33,7 +33,7 @@ use super::types::{LogId, Membership, QuorumNode, StoredMembership};
 /// The size limit of a snapshot.
 pub(super) const MAX_LEN: usize = 1 << 30;
 /// The size of its batches.
-const BATCH: usize = 1 << 20;
+const BATCH_BYTES: usize = 1 << 20;
 const EXTENSION: &str = ".checkpoint";
 const PART: &str = ".part";
 
@@ -85,7 +85,7 @@ pub(super) fn encode(
     let mut batch = out.begin(false);
     for (offset, record) in (0..).zip(records) {
         let value = record.encode().map_err(|error| ControllerError::Encode { offset, problem: error.to_string() })?;
-        if !batch.is_empty() && batch.uncompressed_size() + value.len() > BATCH {
+        if !batch.is_empty() && batch.uncompressed_size() + value.len() > BATCH_BYTES {
             out.put(batch)?;
             batch = out.begin(false);
         }
@@ -153,9 +153,9 @@ pub(super) fn decode(bytes: &[u8]) -> Result<SnapshotContent, ControllerError> {
     let mut image = MetadataImage::default();
     let (mut header, mut voters): (_, Option<Membership>) = (None, None);
     let mut founders = Vec::new();
-    let mut at = 0;
+    let mut offset = 0;
     for batch in batches(bytes) {
-        let fail = |source| ControllerError::Batch { offset: at, source };
+        let fail = |source| ControllerError::Batch { offset: offset, source };
         let batch = batch.map_err(fail)?;
         batch.verify_crc().map_err(fail)?;
         let body = batch.body(MAX_BATCH).map_err(fail)?;
@@ -175,10 +175,12 @@ pub(super) fn decode(bytes: &[u8]) -> Result<SnapshotContent, ControllerError> {
                 _ => {}
             }
         }
-        at = batch.next_offset();
+        offset = batch.next_offset();
     }
     let position = match (header, voters) {
-        (Some((last, of)), Some(voters)) => Some((last, StoredMembership::new(of, voters))),
+        (Some((last, membership_log_id)), Some(voters)) => {
+            Some((last, StoredMembership::new(membership_log_id, voters)))
+        }
         _ => None,
     };
     Ok(SnapshotContent { image, position, founders })

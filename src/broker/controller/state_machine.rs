@@ -200,7 +200,7 @@ impl RaftStateMachine<RaftTypeConfig> for MetadataStateMachine {
         let read = {
             let (meta, bytes) = (meta.clone(), bytes.clone());
             move |store: &SharedMetadataLog| {
-                let (id, image, last, membership) = check(&meta, &bytes)?;
+                let (id, image, last, membership) = validate_snapshot(&meta, &bytes)?;
                 store.journal.lock().install(id, last, membership.clone(), &bytes, store.clock.now())?;
                 Ok((id, image, last, membership))
             }
@@ -209,8 +209,8 @@ impl RaftStateMachine<RaftTypeConfig> for MetadataStateMachine {
         let (id, image, last, membership) = installed
             .map_err(|error| StorageIOError::write_snapshot(Some(meta.signature()), self.store.failed(&error)))?;
         {
-            let mut shown = self.state.image.write();
-            *shown = image;
+            let mut current_image = self.state.image.write();
+            *current_image = image;
             *self.state.progress.lock() = RaftApplyProgress { last: Some(last), membership, end: id.offset };
             self.state.publish(&MetadataUpdate::Snapshot);
         }
@@ -239,17 +239,17 @@ fn meta_of(saved: &LatestSnapshot) -> SnapshotMeta {
 }
 
 /// Parses a leader's snapshot, and checks that its content matches the metadata in the request.
-fn check(
+fn validate_snapshot(
     meta: &SnapshotMeta,
     bytes: &Bytes,
 ) -> Result<(SnapshotId, MetadataImage, LogId, StoredMembership), ControllerError> {
-    let refuse = |problem: String| ControllerError::Mismatch { offset: -1, problem };
+    let mismatch = |problem: String| ControllerError::Mismatch { offset: -1, problem };
     let id = SnapshotId::of(&meta.snapshot_id)
-        .ok_or_else(|| refuse(format!("'{}' is not the name of a snapshot", meta.snapshot_id)))?;
+        .ok_or_else(|| mismatch(format!("'{}' is not the name of a snapshot", meta.snapshot_id)))?;
     let content = snapshot::decode(bytes)?;
     match content.position {
         Some((last, membership)) if Some(last) == meta.last_log_id => Ok((id, content.image, last, membership)),
-        _ => Err(refuse(format!(
+        _ => Err(mismatch(format!(
             "the last entry of snapshot {} is missing, or is not that of the \
                                  request",
             meta.snapshot_id

@@ -24,7 +24,7 @@ use super::types::{LogEntry, LogId, QuorumNode, RaftStorageError, RaftTypeConfig
 use super::vote;
 
 /// How many bytes of entries are sent at once.
-const SENT_AT_ONCE: usize = 1 << 20;
+const MAX_APPEND_BYTES: usize = 1 << 20;
 
 /// The journal, shared by openraft's log storage and state machine.
 #[derive(Debug)]
@@ -179,7 +179,7 @@ impl RaftLogReader<RaftTypeConfig> for RaftLogStore {
     }
 
     async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> Result<Vec<LogEntry>, RaftStorageError> {
-        self.entries(start..end, SENT_AT_ONCE).map_err(|error| self.unread(error))
+        self.entries(start..end, MAX_APPEND_BYTES).map_err(|error| self.unread(error))
     }
 }
 

@@ -67,12 +67,12 @@ impl Net {
     }
 
     /// Sends a request as bytes, as over a connection. Both directions must work.
-    async fn carry<R: Request, F: Future<Output = R::Response>>(
+    async fn deliver<R: Request, F: Future<Output = R::Response>>(
         &self,
         from: NodeId,
         to: &QuorumNode,
         request: R,
-        ask: impl FnOnce(Arc<Controller>, R) -> F,
+        handler: impl FnOnce(Arc<Controller>, R) -> F,
     ) -> Result<R::Response, String> {
         tokio::task::yield_now().await;
         // A node is reached only by its name.
@@ -88,7 +88,7 @@ impl Net {
         let node = self.nodes.lock().get(&to).and_then(Weak::upgrade);
         let Some(node) = node.filter(|_| !is_cut(from, to)) else { return Err(format!("{to} is not there")) };
         let request = R::from_bytes(request.to_bytes(0).unwrap(), 0).unwrap();
-        let response = ask(node, request).await;
+        let response = handler(node, request).await;
         travel().await;
         match is_cut(to, from) {
             true => Err(format!("{to} does not answer")),
@@ -104,7 +104,7 @@ impl QuorumNetwork for Net {
         request: QuorumVoteRequest,
     ) -> QuorumResponseFuture<'a, QuorumVoteResponse> {
         let from = request.way.sender_id;
-        Box::pin(self.carry(from, to, request, async |node, request| node.handle_vote(request).await))
+        Box::pin(self.deliver(from, to, request, async |node, request| node.handle_vote(request).await))
     }
 
     fn append<'a>(
@@ -113,7 +113,7 @@ impl QuorumNetwork for Net {
         request: QuorumAppendRequest,
     ) -> QuorumResponseFuture<'a, QuorumAppendResponse> {
         let from = request.way.sender_id;
-        Box::pin(self.carry(from, to, request, async |node, request| node.handle_append(request).await))
+        Box::pin(self.deliver(from, to, request, async |node, request| node.handle_append(request).await))
     }
 
     fn snapshot<'a>(
@@ -122,7 +122,7 @@ impl QuorumNetwork for Net {
         request: QuorumSnapshotRequest,
     ) -> QuorumResponseFuture<'a, QuorumSnapshotResponse> {
         let from = request.way.sender_id;
-        Box::pin(self.carry(from, to, request, async |node, request| node.handle_snapshot(request).await))
+        Box::pin(self.deliver(from, to, request, async |node, request| node.handle_snapshot(request).await))
     }
 
     fn fetch<'a>(
@@ -131,7 +131,7 @@ impl QuorumNetwork for Net {
         request: QuorumFetchRequest,
     ) -> QuorumResponseFuture<'a, QuorumFetchResponse> {
         let from = request.way.sender_id;
-        Box::pin(self.carry(from, to, request, async |node, request| node.handle_fetch(request).await))
+        Box::pin(self.deliver(from, to, request, async |node, request| node.handle_fetch(request).await))
     }
 
     fn hello<'a>(
@@ -140,7 +140,7 @@ impl QuorumNetwork for Net {
         request: QuorumHelloRequest,
     ) -> QuorumResponseFuture<'a, QuorumHelloResponse> {
         let from = request.way.sender_id;
-        Box::pin(self.carry(from, to, request, async |node, request| node.handle_hello(request).await))
+        Box::pin(self.deliver(from, to, request, async |node, request| node.handle_hello(request).await))
     }
 }
 
@@ -236,17 +236,17 @@ async fn leader<'a>(controllers: &[&'a Arc<Controller>]) -> &'a Arc<Controller> 
     select_all(leads).await.0
 }
 
-/// Waits for `what`, and panics if it takes longer than `time`.
-async fn within<T>(time: Duration, what: impl Future<Output = T>) -> T {
+/// Waits for `future`, and panics if it takes longer than `timeout`.
+async fn within<T>(timeout: Duration, future: impl Future<Output = T>) -> T {
     tokio::select! {
-        found = what => found,
-        () = SystemClock::shared().sleep(time) => panic!("it takes longer than {time:?}"),
+        found = future => found,
+        () = SystemClock::shared().sleep(timeout) => panic!("it takes longer than {timeout:?}"),
     }
 }
 
-/// Waits for `what` for up to ten seconds of the quorum's time.
-async fn soon<T>(what: impl Future<Output = T>) -> T {
-    within(Duration::from_secs(10), what).await
+/// Waits for `future` for up to ten seconds of the quorum's time.
+async fn soon<T>(future: impl Future<Output = T>) -> T {
+    within(Duration::from_secs(10), future).await
 }
 
 /// Lets the quorum's time pass.

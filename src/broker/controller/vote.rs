@@ -60,8 +60,8 @@ pub(super) fn write(
     durability: FsyncMode,
 ) -> Result<(), ControllerError> {
     let path = dir.join(FILE);
-    let whom = vote.leader_id.voted_for.unwrap_or(-1);
-    let (leader, voted) = if vote.committed { (whom, -1) } else { (-1, whom) };
+    let voted_for = vote.leader_id.voted_for.unwrap_or(-1);
+    let (leader, voted) = if vote.committed { (voted_for, -1) } else { (-1, voted_for) };
     let directory = if vote.committed { Uuid::ZERO } else { directory };
     let state = json!({
         "leaderId": leader,
@@ -75,8 +75,8 @@ pub(super) fn write(
 
 /// Returns the directory id of the supported node, if it is among the voters.
 pub(super) fn directory_of<'a>(vote: &Vote, mut voters: impl Iterator<Item = &'a QuorumNode>) -> Uuid {
-    let whom = vote.leader_id.voted_for;
-    voters.find(|voter| Some(voter.id) == whom).map_or(Uuid::ZERO, |voter| voter.directory_id)
+    let voted_for = vote.leader_id.voted_for;
+    voters.find(|voter| Some(voter.id) == voted_for).map_or(Uuid::ZERO, |voter| voter.directory_id)
 }
 
 fn failed(path: &Path, problem: String) -> ControllerError {
@@ -90,7 +90,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_stored_vote_is_read_back_without_the_leadership() {
+    fn stored_vote_round_trips_except_for_own_leadership() {
         let (fs, dir) = (MemoryFs::new(), Path::new("/data"));
         fs.create_dir_all(dir).unwrap();
         assert_eq!(read(&fs, dir, 1).unwrap(), None);
@@ -106,7 +106,7 @@ mod tests {
     }
 
     #[test]
-    fn quorum_state_files_of_kafka_are_read() {
+    fn reads_quorum_state_files_written_by_kafka() {
         let (fs, dir) = (MemoryFs::new(), Path::new("/data"));
         fs.create_dir_all(dir).unwrap();
         let old = r#"{"clusterId":"","leaderId":1,"leaderEpoch":3,"votedId":-1,"appliedOffset":0,"currentVoters":[{"voterId":1}],"data_version":0}"#;

@@ -20,9 +20,9 @@ use super::types::{
 use super::{batches, control, vote};
 
 /// A quorum never gets this far. The limit ensures that each election has a next term.
-const LAST_TERM: u64 = 1 << 30;
+const MAX_TERM: u64 = 1 << 30;
 
-fn refuse(problem: impl Into<String>) -> ControllerError {
+fn invalid(problem: impl Into<String>) -> ControllerError {
     ControllerError::Mismatch { offset: -1, problem: problem.into() }
 }
 
@@ -35,13 +35,13 @@ pub(super) fn encode_vote(vote: &Vote) -> QuorumTerm {
 }
 
 pub(super) fn read_vote(message: &QuorumTerm) -> Result<Vote, ControllerError> {
-    let term = u64::try_from(message.term).ok().filter(|term| *term <= LAST_TERM);
-    let term = term.ok_or_else(|| refuse(format!("a vote has the invalid term {}", message.term)))?;
+    let term = u64::try_from(message.term).ok().filter(|term| *term <= MAX_TERM);
+    let term = term.ok_or_else(|| invalid(format!("a vote has the invalid term {}", message.term)))?;
     match (message.voted_for, message.leads) {
         (id, true) if id >= 0 => Ok(Vote::new_committed(term, id)),
         (id, false) if id >= 0 => Ok(Vote::new(term, id)),
         (_, false) => Ok(vote::undecided(term)),
-        (id, true) => Err(refuse(format!("the leader of term {term} has the invalid id {id}"))),
+        (id, true) => Err(invalid(format!("the leader of term {term} has the invalid id {id}"))),
     }
 }
 
@@ -53,7 +53,7 @@ fn read_id(message: &QuorumEntryId) -> Result<LogId, ControllerError> {
     match u64::try_from(message.index) {
         // The next index must be valid too.
         Ok(index) if message.term >= 0 && message.index < i64::MAX => Ok(log_id(message.term, index)),
-        _ => Err(refuse(format!(
+        _ => Err(invalid(format!(
             "an entry has term {} and index {}: one of them is out of \
                                  range",
             message.term, message.index
@@ -119,7 +119,7 @@ pub(super) fn read_append(
 ) -> Result<AppendEntriesRequest<RaftTypeConfig>, ControllerError> {
     let vote = read_vote(&message.vote)?;
     if !vote.committed {
-        return Err(refuse(format!(
+        return Err(invalid(format!(
             "controller {} sends entries for term {}, in which it does not lead",
             message.way.sender_id, message.vote.term
         )));
@@ -146,7 +146,7 @@ fn read_entry(bytes: bytes::Bytes, index: u64) -> Result<LogEntry, ControllerErr
         .map_err(|source| ControllerError::Batch { offset: batch.base_offset(), source })?;
     if batch.base_offset() < 0 || batch.partition_leader_epoch() < 0 {
         let (offset, epoch) = (batch.base_offset(), batch.partition_leader_epoch());
-        return Err(refuse(format!("a batch has offset {offset} and epoch {epoch}: both must be at least 0")));
+        return Err(invalid(format!("a batch has offset {offset} and epoch {epoch}: both must be at least 0")));
     }
     let mut entry = batches::entry(bytes, index)?;
     if let EntryPayload::Records(records @ None) = &mut entry.content {
@@ -177,7 +177,7 @@ pub(super) fn read_append_response(
         1 => AppendEntriesResponse::PartialSuccess(read_ids(&message.matching)?),
         2 => AppendEntriesResponse::Conflict,
         3 => AppendEntriesResponse::HigherVote(read_vote(&message.vote)?),
-        other => return Err(refuse(format!("the response to an append has the unknown outcome {other}"))),
+        other => return Err(invalid(format!("the response to an append has the unknown outcome {other}"))),
     })
 }
 
@@ -185,7 +185,7 @@ pub(super) fn encode_snapshot(
     way: QuorumWay,
     request: InstallSnapshotRequest<RaftTypeConfig>,
 ) -> Result<QuorumSnapshotRequest, ControllerError> {
-    let last = request.meta.last_log_id.ok_or_else(|| refuse("a snapshot has no last entry"))?;
+    let last = request.meta.last_log_id.ok_or_else(|| invalid("a snapshot has no last entry"))?;
     let membership = &request.meta.last_membership;
     Ok(QuorumSnapshotRequest {
         way,
@@ -204,7 +204,7 @@ pub(super) fn read_snapshot(
     message: &QuorumSnapshotRequest,
 ) -> Result<InstallSnapshotRequest<RaftTypeConfig>, ControllerError> {
     let voters = batches::membership_of(&message.voters.0)?;
-    let voters = voters.ok_or_else(|| refuse("a snapshot has no voters"))?;
+    let voters = voters.ok_or_else(|| invalid("a snapshot has no voters"))?;
     let offset = u64::try_from(message.position);
     Ok(InstallSnapshotRequest {
         vote: read_vote(&message.vote)?,
@@ -214,7 +214,7 @@ pub(super) fn read_snapshot(
             snapshot_id: message.name.to_string(),
         },
         offset: offset.map_err(|_| {
-            refuse(format!(
+            invalid(format!(
                 "a part of a snapshot has the invalid position \
                                                    {}",
                 message.position

@@ -30,17 +30,17 @@ impl MetadataImage {
         epoch: impl Fn(&str, i32) -> Option<LeaderEpoch>,
     ) -> Result<MetadataImage, MetadataImageError> {
         let mut copy = MetadataImage::default();
-        let mut left_out: HashSet<Uuid> = HashSet::new();
+        let mut excluded: HashSet<Uuid> = HashSet::new();
         for mut record in self.records() {
             match &mut record {
                 MetadataRecord::RegisterBroker(_) => continue,
                 MetadataRecord::Topic(topic) if !is_copied(&topic.name) => {
-                    left_out.insert(topic.topic_id);
+                    excluded.insert(topic.topic_id);
                     continue;
                 }
                 MetadataRecord::Config(config)
                     if config.resource_type == 2
-                        && self.topic(&config.resource_name).is_some_and(|topic| left_out.contains(&topic.id)) =>
+                        && self.topic(&config.resource_name).is_some_and(|topic| excluded.contains(&topic.id)) =>
                 {
                     continue;
                 }
@@ -48,13 +48,13 @@ impl MetadataImage {
                 MetadataRecord::Config(config) if replicas.is_some() && *config.name == *CORDONED_LOG_DIRS.name() => {
                     continue;
                 }
-                MetadataRecord::Partition(partition) if left_out.contains(&partition.topic_id) => continue,
+                MetadataRecord::Partition(partition) if excluded.contains(&partition.topic_id) => continue,
                 MetadataRecord::Partition(partition) => {
                     let known = self.topic_by_id(partition.topic_id);
                     let latest = known.and_then(|topic| epoch(&topic.name, partition.partition_id));
                     let placed =
                         replicas.zip(known).map(|(replicas, topic)| replicas(&topic.name, partition.partition_id));
-                    settle(partition, placed, latest);
+                    reset_partition(partition, placed, latest);
                 }
                 _ => {}
             }
@@ -102,7 +102,7 @@ impl MetadataImage {
 }
 
 /// Makes all replicas in sync, with a leader.
-fn settle(partition: &mut PartitionRecord, placed: Option<Vec<NodeId>>, latest: Option<LeaderEpoch>) {
+fn reset_partition(partition: &mut PartitionRecord, placed: Option<Vec<NodeId>>, latest: Option<LeaderEpoch>) {
     match placed {
         Some(placed) => partition.replicas = placed,
         None => partition.replicas.retain(|id| !partition.removing_replicas.contains(id)),

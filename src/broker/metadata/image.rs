@@ -235,7 +235,7 @@ pub(super) struct OpaqueMetadataRecord {
 
 /// Kafka's records that a snapshot need not keep: the old format for fencing, from before it was part of a registration
 /// change (7, 8), and NoOpRecord (20), which an idle controller writes twice a second.
-const NOT_KEPT: [i16; 3] = [7, 8, 20];
+const DISCARDED_RECORD_TYPES: [i16; 3] = [7, 8, 20];
 
 impl MetadataImage {
     /// Returns the topic with this name.
@@ -271,7 +271,7 @@ impl MetadataImage {
 
     /// Iterates over the resources of this type that have explicit configs.
     pub fn configured(&self, kind: ResourceType) -> impl Iterator<Item = &str> {
-        self.configs.keys().filter(move |(of, _)| *of == kind).map(|(_, name)| name.as_str())
+        self.configs.keys().filter(move |(resource_type, _)| *resource_type == kind).map(|(_, name)| name.as_str())
     }
 
     /// Iterates over all registered brokers, by broker id.
@@ -422,7 +422,7 @@ impl MetadataImage {
                 self.delegation_tokens.remove(&token.token_id);
                 self.foreign.retain(|other| !is_token(other, &token.token_id));
             }
-            MetadataRecord::Other { key, value } if !NOT_KEPT.contains(key) => {
+            MetadataRecord::Other { key, value } if !DISCARDED_RECORD_TYPES.contains(key) => {
                 self.foreign.push(OpaqueMetadataRecord { key: *key, value: value.clone() });
             }
             MetadataRecord::Other { .. } => {}

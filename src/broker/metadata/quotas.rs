@@ -150,26 +150,26 @@ fn record(entity: &QuotaEntity, key: &str, value: Option<f64>) -> MetadataRecord
 /// # Errors
 /// INVALID_REQUEST for an unknown entity or key, or a value that is not positive.
 pub fn alter_quotas(change: &QuotaChange) -> MetadataRecordsResult {
-    let refuse = |sentence: String| Err(ApiError::new(ErrorCode::INVALID_REQUEST, sentence));
+    let reject = |sentence: String| Err(ApiError::new(ErrorCode::INVALID_REQUEST, sentence));
     let mut entity: QuotaEntity = change.entity.iter().cloned().collect();
     if entity.is_empty() || entity.len() != change.entity.len() {
-        return refuse("the entity of a quota must have a user, a client-id, one of each, or an ip".to_owned());
+        return reject("the entity of a quota must have a user, a client-id, one of each, or an ip".to_owned());
     }
     if let Some(kind) = entity.keys().find(|kind| ![USER, CLIENT_ID, IP].contains(&kind.as_str())) {
-        return refuse(format!("the entity of a quota has the type {kind:?}: it must be {USER}, {CLIENT_ID} or {IP}"));
+        return reject(format!("the entity of a quota has the type {kind:?}: it must be {USER}, {CLIENT_ID} or {IP}"));
     }
     if let Some((kind, _)) = entity.iter().find(|(_, name)| name.as_deref() == Some("")) {
-        return refuse(format!("the {kind} of a quota is empty: it must have a name, or be the default without one"));
+        return reject(format!("the {kind} of a quota is empty: it must have a name, or be the default without one"));
     }
     if entity.contains_key(IP) && entity.len() > 1 {
-        return refuse(format!("the entity of a quota has an {IP} and another type: an {IP} must be alone"));
+        return reject(format!("the entity of a quota has an {IP} and another type: an {IP} must be alone"));
     }
     let keys = if entity.contains_key(IP) { &ADDRESS_KEYS[..] } else { &CLIENT_KEYS[..] };
     if let Some(Some(name)) = entity.get_mut(IP) {
         match name.parse::<IpAddr>() {
             // An address can be written in several ways.
             Ok(address) => *name = address.to_canonical().to_string(),
-            Err(_) => return refuse(format!("the {IP} of a quota is {name:?}: it must be an address like 192.0.2.1")),
+            Err(_) => return reject(format!("the {IP} of a quota is {name:?}: it must be an address like 192.0.2.1")),
         }
     }
     let mut changed = HashSet::new();
@@ -177,14 +177,14 @@ pub fn alter_quotas(change: &QuotaChange) -> MetadataRecordsResult {
     for (key, value) in &change.values {
         let Some((_, is_whole)) = keys.iter().find(|(name, _)| name == key) else {
             let kinds = entity.keys().map(String::as_str).collect::<Vec<_>>().join(" and ");
-            return refuse(format!("{key:?} is not a quota of an entity with {kinds}: it must be {}", names(keys)));
+            return reject(format!("{key:?} is not a quota of an entity with {kinds}: it must be {}", names(keys)));
         };
         if let Some(value) = value.filter(|value| !is_valid(*value, *is_whole)) {
             let number = if *is_whole { "whole number" } else { "number" };
-            return refuse(format!("{key} is {value}: it must be a {number} above 0"));
+            return reject(format!("{key} is {value}: it must be a {number} above 0"));
         }
         if !changed.insert(key) {
-            return refuse(format!("{key} is changed twice for one entity"));
+            return reject(format!("{key} is changed twice for one entity"));
         }
         records.push(record(&entity, key, *value));
     }
@@ -213,7 +213,7 @@ mod tests {
     }
 
     #[test]
-    fn the_most_exact_entity_applies() {
+    fn most_specific_entity_applies() {
         let all = [
             vec![(CLIENT_ID, None)],
             vec![(CLIENT_ID, Some("c"))],
@@ -262,7 +262,7 @@ mod tests {
     }
 
     #[test]
-    fn a_change_that_makes_no_sense_is_refused() {
+    fn invalid_quota_changes_are_rejected() {
         let alter = |entity: &[(&str, Option<&str>)], key: &str, value: f64| {
             let entity = entity.iter().map(|(kind, name)| ((*kind).to_owned(), name.map(str::to_owned))).collect();
             alter_quotas(&QuotaChange { entity, values: vec![(key.to_owned(), Some(value))] }).unwrap_err().message

@@ -247,7 +247,7 @@ macro_rules! records {
                 if frame != FRAME_VERSION {
                     return Err(RecordError::Frame(frame));
                 }
-                let mut number = || decoder.uvarint().map_err(RecordError::from).and_then(small);
+                let mut number = || decoder.uvarint().map_err(RecordError::from).and_then(to_i16);
                 let (key, version) = (number()?, number()?);
                 Ok(match key {
                     $($key => MetadataRecord::$name($record::decode(&mut decoder, version)?),)+
@@ -293,7 +293,7 @@ records! {
     RemoveDelegationToken(RemoveDelegationTokenRecord) = 26, written as 0;
 }
 
-fn small(number: u32) -> Result<i16, RecordError> {
+fn to_i16(number: u32) -> Result<i16, RecordError> {
     i16::try_from(number).map_err(|_| RecordError::Number(number))
 }
 
@@ -302,7 +302,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_topic_record_has_kafkas_bytes() {
+    fn topic_record_encoding_matches_kafka() {
         // Written by Apache Kafka 4.3.1 for a topic "t1".
         let record = MetadataRecord::Topic(TopicRecord {
             name: Str::from("t1"),

@@ -78,10 +78,10 @@ fn broker(broker: &BrokerImage) -> MetadataRecord {
         features: broker
             .features
             .iter()
-            .map(|(name, least, most)| BrokerFeature {
+            .map(|(name, min_level, max_level)| BrokerFeature {
                 name: Str::from(name.as_str()),
-                min_supported_version: *least,
-                max_supported_version: *most,
+                min_supported_version: *min_level,
+                max_supported_version: *max_level,
             })
             .collect(),
         rack: broker.rack.as_deref().map(Str::from),
@@ -107,12 +107,12 @@ fn partition(topic: &TopicImage, index: i32, partition: &PartitionImage) -> Meta
         adding_replicas: partition.adding.clone(),
         removing_replicas: partition.removing.clone(),
         leader_recovery_state: if partition.recovering { RECOVERING } else { 0 },
-        eligible_leader_replicas: some(&partition.eligible),
-        last_known_elr: some(&partition.last_known_eligible),
+        eligible_leader_replicas: non_empty(&partition.eligible),
+        last_known_elr: non_empty(&partition.last_known_eligible),
     })
 }
 
 /// Kafka omits the field if the list is empty.
-fn some(nodes: &[NodeId]) -> Option<Vec<NodeId>> {
+fn non_empty(nodes: &[NodeId]) -> Option<Vec<NodeId>> {
     (!nodes.is_empty()).then(|| nodes.to_vec())
 }

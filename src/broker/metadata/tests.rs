@@ -46,7 +46,7 @@ fn create(image: &mut MetadataImage, new_topic: &CreateTopic) {
     apply(image, records);
 }
 
-fn refusal(image: &MetadataImage, new_topic: &CreateTopic) -> (ErrorCode, String) {
+fn create_error(image: &MetadataImage, new_topic: &CreateTopic) -> (ErrorCode, String) {
     let refusal = plan::create_topic(image, new_topic, &broker()).unwrap_err();
     (refusal.code, refusal.message)
 }
@@ -78,26 +78,29 @@ fn a_deleted_topic_leaves_nothing_in_the_image() {
 }
 
 #[test]
-fn a_bad_topic_request_is_refused_with_a_reason() {
+fn invalid_create_topic_requests_are_rejected() {
     let mut image = cluster();
     create(&mut image, &new_topic("a.b"));
-    assert_eq!(refusal(&image, &new_topic("a.b")).0, ErrorCode::TOPIC_ALREADY_EXISTS);
-    let (code, sentence) = refusal(&image, &new_topic("a_b"));
+    assert_eq!(create_error(&image, &new_topic("a.b")).0, ErrorCode::TOPIC_ALREADY_EXISTS);
+    let (code, sentence) = create_error(&image, &new_topic("a_b"));
     assert_eq!(code, ErrorCode::INVALID_TOPIC_EXCEPTION);
     assert!(sentence.contains("'a.b'"), "{sentence}");
-    assert_eq!(refusal(&image, &new_topic("a b")).0, ErrorCode::INVALID_TOPIC_EXCEPTION);
-    assert_eq!(refusal(&image, &CreateTopic { partitions: 0, ..new_topic("t") }).0, ErrorCode::INVALID_PARTITIONS);
-    assert_eq!(refusal(&image, &CreateTopic { partitions: 10_001, ..new_topic("t") }).0, ErrorCode::POLICY_VIOLATION);
+    assert_eq!(create_error(&image, &new_topic("a b")).0, ErrorCode::INVALID_TOPIC_EXCEPTION);
+    assert_eq!(create_error(&image, &CreateTopic { partitions: 0, ..new_topic("t") }).0, ErrorCode::INVALID_PARTITIONS);
+    assert_eq!(
+        create_error(&image, &CreateTopic { partitions: 10_001, ..new_topic("t") }).0,
+        ErrorCode::POLICY_VIOLATION
+    );
     let three = CreateTopic { replication_factor: 3, ..new_topic("t") };
-    assert_eq!(refusal(&image, &three).0, ErrorCode::INVALID_REPLICATION_FACTOR);
+    assert_eq!(create_error(&image, &three).0, ErrorCode::INVALID_REPLICATION_FACTOR);
     let configs = ResourceConfigMap::from([("retention.bytes".to_owned(), "-5".to_owned())]);
-    let (code, sentence) = refusal(&image, &CreateTopic { configs, ..new_topic("t") });
+    let (code, sentence) = create_error(&image, &CreateTopic { configs, ..new_topic("t") });
     assert_eq!(code, ErrorCode::INVALID_CONFIG);
     assert!(sentence.contains("retention.bytes for topic \"t\" is -5"), "{sentence}");
 }
 
 #[test]
-fn an_invalid_replica_assignment_is_refused() {
+fn invalid_replica_assignment_is_rejected() {
     let image = cluster();
     let assigned = |assignments: BTreeMap<i32, Vec<i32>>| CreateTopic {
         partitions: -1,
@@ -108,10 +111,10 @@ fn an_invalid_replica_assignment_is_refused() {
     let good = assigned(BTreeMap::from([(0, vec![1]), (1, vec![1])]));
     assert_eq!(plan::create_topic(&image, &good, &broker()).unwrap().len(), 3);
     for bad in [BTreeMap::from([(1, vec![1])]), BTreeMap::from([(0, vec![1, 1])]), BTreeMap::from([(0, vec![7])])] {
-        assert_eq!(refusal(&image, &assigned(bad)).0, ErrorCode::INVALID_REPLICA_ASSIGNMENT);
+        assert_eq!(create_error(&image, &assigned(bad)).0, ErrorCode::INVALID_REPLICA_ASSIGNMENT);
     }
     let both = CreateTopic { partitions: 1, ..good };
-    assert_eq!(refusal(&image, &both).0, ErrorCode::INVALID_REQUEST);
+    assert_eq!(create_error(&image, &both).0, ErrorCode::INVALID_REQUEST);
 }
 
 #[test]
@@ -156,7 +159,7 @@ fn configs_are_changed_by_key_or_replaced() {
 }
 
 #[test]
-fn a_stored_config_that_is_refused_does_not_hold_up_the_others() {
+fn invalid_stored_config_does_not_block_other_changes() {
     let mut image = cluster();
     create(&mut image, &new_topic("t"));
     let stored = |name: &str, value: &str| ConfigRecord {
@@ -167,8 +170,8 @@ fn a_stored_config_that_is_refused_does_not_hold_up_the_others() {
     };
     let records = [stored("of.a.later.version", "1"), stored("cleanup.policy", "compact")];
     apply(&mut image, records.map(MetadataRecord::Config).to_vec());
-    let (values, refused) = plan::topic_values(&image, &broker(), "t");
-    assert_eq!((values.get(strandline_config::topic::CLEANUP_POLICY), refused.len()), (vec!["compact".to_owned()], 1));
+    let (values, errors) = plan::topic_values(&image, &broker(), "t");
+    assert_eq!((values.get(strandline_config::topic::CLEANUP_POLICY), errors.len()), (vec!["compact".to_owned()], 1));
 
     let topic = (ResourceType::Topic, "t");
     let set = |key: &str, value: &str| vec![(key.to_owned(), AlterConfigOp::Set(value.to_owned()))];
@@ -179,7 +182,7 @@ fn a_stored_config_that_is_refused_does_not_hold_up_the_others() {
 }
 
 #[test]
-fn configs_of_a_broker_override_those_of_all_brokers() {
+fn per_broker_config_overrides_cluster_default() {
     let mut image = cluster();
     let set = |value: &str| vec![("message.max.bytes".to_owned(), AlterConfigOp::Set(value.to_owned()))];
     for (name, value) in [("", "2000"), ("1", "3000")] {
@@ -193,7 +196,7 @@ fn configs_of_a_broker_override_those_of_all_brokers() {
 }
 
 #[test]
-fn producer_ids_are_never_handed_out_twice() {
+fn producer_id_blocks_do_not_overlap() {
     let mut image = cluster();
     let (first, count, record) = plan::allocate_producer_ids(&image, 1, 0);
     apply(&mut image, vec![record]);

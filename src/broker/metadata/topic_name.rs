@@ -59,7 +59,7 @@ mod tests {
     }
 
     #[test]
-    fn bad_names_are_refused() {
+    fn invalid_names_are_rejected() {
         for name in ["", ".", "..", "a/b", "é", &"x".repeat(250)] {
             assert!(validate(name).is_err(), "{name:?}");
         }

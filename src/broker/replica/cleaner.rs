@@ -55,10 +55,10 @@ type CleanerCancelCheck<'a> = &'a dyn Fn() -> bool;
 
 impl ReplicaManager {
     /// Compacts the logs that are due, the dirtiest first, until none is left or `stop` returns `true`. Keeps up to
-    /// `room` bytes of keys in memory at a time. `spec` returns the description of a partition that is not open.
+    /// `max_key_bytes` bytes of keys in memory at a time. `spec` returns the description of a partition that is not open.
     pub fn clean(
         &self,
-        room: usize,
+        max_key_bytes: usize,
         stop: CleanerCancelCheck<'_>,
         spec: impl Fn(&TopicPartition) -> Option<PartitionSpec>,
     ) {
@@ -68,7 +68,7 @@ impl ReplicaManager {
             let key = key_of(&partition);
             // Whatever the result, the rest is left for the next round.
             tried.insert(key);
-            match self.compact(&partition, compaction, room, stop) {
+            match self.compact(&partition, compaction, max_key_bytes, stop) {
                 Ok(report) => {
                     let CompactionReport { bytes_before, bytes_after, cleaned_to } = report;
                     if let Some(counters) = self.shared_state.metrics.counters() {
@@ -128,7 +128,9 @@ impl ReplicaManager {
             }
             let high_watermark = partition.high_watermark().min(self.removable(&partition));
             match partition.with_log(|log| log.compaction(now, high_watermark)) {
-                Ok(Some(due)) if dirtiest.as_ref().is_none_or(|(_, most)| most.dirty_ratio() < due.dirty_ratio()) => {
+                Ok(Some(due))
+                    if dirtiest.as_ref().is_none_or(|(_, current)| current.dirty_ratio() < due.dirty_ratio()) =>
+                {
                     dirtiest = Some((partition, due));
                 }
                 Ok(_) => {}
@@ -145,7 +147,7 @@ impl ReplicaManager {
         &self,
         partition: &Partition,
         mut compaction: CompactionJob,
-        room: usize,
+        max_key_bytes: usize,
         stop: CleanerCancelCheck<'_>,
     ) -> Result<CompactionReport, StorageError> {
         let mut report = CompactionReport { bytes_before: 0, bytes_after: 0, cleaned_to: 0 };
@@ -153,7 +155,7 @@ impl ReplicaManager {
         if !partition.is_fully_replicated() {
             compaction.keep_expired();
         }
-        let mut rewrite = compaction.read(room, stop)?;
+        let mut rewrite = compaction.read(max_key_bytes, stop)?;
         while let Some(cleaned) = rewrite.next(stop)? {
             let (before, after) = cleaned.bytes();
             let (removed, delay) = partition

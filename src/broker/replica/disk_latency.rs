@@ -57,7 +57,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_repeated_slow_writes_make_a_disk_slow_and_only_for_a_while() {
+    fn disk_is_slow_after_repeated_slow_writes_until_window_expires() {
         for (millis, count, is_slow) in
             [(2_000, 3, true), (300, 17, true), (300, 16, false), (9_000, 2, false), (200, 99, false)]
         {

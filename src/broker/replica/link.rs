@@ -13,11 +13,11 @@ use strandline_protocol::{ApiKey, Request, Str};
 use super::fetcher::{LeaderClient, LeaderConnector, LeaderRequestError, LeaderResponseFuture};
 
 /// The first version of Fetch that names topics by their ids, as a follower does.
-const BY_ID: i16 = 13;
+const FIRST_VERSION_WITH_TOPIC_IDS: i16 = 13;
 /// The first version of Fetch that contains the follower's broker epoch.
-const WITH_BROKER_EPOCH: i16 = 15;
+const FIRST_VERSION_WITH_BROKER_EPOCH: i16 = 15;
 /// How long connecting may take. After a network cut, a new attempt succeeds sooner than one that TCP keeps repeating.
-const CONNECT: Duration = Duration::from_secs(2);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Returns the address of a broker.
 pub type BrokerAddressLookup = Arc<dyn Fn(NodeId) -> Option<(String, u16)> + Send + Sync>;
@@ -69,7 +69,7 @@ impl LeaderConnection {
         *known = None;
         let options = ConnectionOptions {
             client_id: Str::from(format!("broker-{}-fetcher-{}", self.all.local, self.leader)),
-            connect_timeout: self.all.timeout.min(CONNECT),
+            connect_timeout: self.all.timeout.min(CONNECT_TIMEOUT),
             request_timeout: self.all.timeout,
             max_idle: None,
         };
@@ -101,15 +101,15 @@ impl LeaderClient for LeaderConnection {
     fn fetch(&self, mut request: FetchRequest) -> LeaderResponseFuture<'_, FetchResponse> {
         Box::pin(async move {
             let (connection, version) = self.connection_for(ApiKey::Fetch).await?;
-            if version < BY_ID {
+            if version < FIRST_VERSION_WITH_TOPIC_IDS {
                 let sentence = format!(
                     "broker {} supports Fetch up to version {version}: a follower needs \
-                                        {BY_ID}",
+                                        {FIRST_VERSION_WITH_TOPIC_IDS}",
                     self.leader
                 );
                 return Err(LeaderRequestError(sentence));
             }
-            if version < WITH_BROKER_EPOCH {
+            if version < FIRST_VERSION_WITH_BROKER_EPOCH {
                 let state = std::mem::take(&mut request.replica_state);
                 request.replica_id = state.replica_id;
                 request.replica_state = ReplicaState::default();

@@ -9,9 +9,13 @@ use strandline_metadata::plan::{LeaderlessPartition, ReportedReplicaLogEnd};
 use super::manager::ReplicaManager;
 
 /// Returns whether a log dir may be new, or lacks the folder of one that had records.
-pub(super) fn are_logs_lost(folders: &BTreeSet<TopicPartition>, missing: &CheckpointOffsets, was_clean: bool) -> bool {
+pub(super) fn are_logs_lost(
+    partition_dirs: &BTreeSet<TopicPartition>,
+    missing: &CheckpointOffsets,
+    was_clean: bool,
+) -> bool {
     let mut lost = missing.iter();
-    let Some((partition, high_watermark)) = lost.next() else { return folders.is_empty() && !was_clean };
+    let Some((partition, high_watermark)) = lost.next() else { return partition_dirs.is_empty() && !was_clean };
     tracing::error!(
         %partition,
         high_watermark,
@@ -82,7 +86,7 @@ impl ReplicaManager {
         // Until the replica has applied this leader epoch, its log may still change.
         match self
             .get(&id.topic, id.partition)
-            .filter(|it| (it.topic_id(), it.leader_epoch()) == (topic_id, leader_epoch))
+            .filter(|partition| (partition.topic_id(), partition.leader_epoch()) == (topic_id, leader_epoch))
         {
             Some(partition) => {
                 let offset = partition.log_end_offset();

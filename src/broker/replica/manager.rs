@@ -62,7 +62,7 @@ pub struct PartitionSpec {
 
 /// Up to this many logs are synced one by one at shutdown. More are synced at once, with everything else on their
 /// volume.
-const MAX_SYNCED_ALONE: usize = 32;
+const MAX_INDIVIDUAL_SYNCS: usize = 32;
 
 /// All partitions of a broker.
 #[derive(Debug)]
@@ -158,7 +158,7 @@ impl ReplicaManager {
         let has_lost_logs = log_ends::are_logs_lost(&closed, &lost_logs, dir.was_clean());
         let (dir, kept) = (Arc::new(dir), Arc::new(Mutex::new(kept)));
         let shared_state = SharedReplicaState::new(clock.clone(), socket_clock, metrics);
-        shared_state.set_cutting(lower_before_cutting(&dir, kept.clone()));
+        shared_state.set_cutting(truncation_hook(&dir, kept.clone()));
         if dir.is_remote() {
             shared_state.set_bucket(fs);
         }
@@ -479,16 +479,17 @@ impl ReplicaManager {
         self.trash.empty(Timestamp::MAX);
         let mut failed = None;
         let all = self.all_open();
-        let unsafe_ones = all.iter().filter(|partition| partition.with_log(|log| log.is_unsynced())).count();
-        let at_once = unsafe_ones > MAX_SYNCED_ALONE;
+        let unsynced_count = all.iter().filter(|partition| partition.with_log(|log| log.is_unsynced())).count();
+        let sync_whole_volume = unsynced_count > MAX_INDIVIDUAL_SYNCS;
         for partition in &all {
-            let closed = partition.with_log(|log| if at_once { log.close_unsynced(now) } else { log.close(now) });
+            let closed =
+                partition.with_log(|log| if sync_whole_volume { log.close_unsynced(now) } else { log.close(now) });
             if let Err(error) = closed {
                 tracing::error!(partition = %partition.id(), %error, "could not close a log");
                 failed = Some(error);
             }
         }
-        if at_once {
+        if sync_whole_volume {
             self.dir.sync()?;
             all.iter().for_each(|partition| partition.with_log(|log| log.closed_safely()));
         }
@@ -520,7 +521,7 @@ impl ReplicaManager {
 
 /// Lowers the saved recovery point of a log before the log is truncated, and prevents others from raising it until the
 /// truncation is done.
-fn lower_before_cutting(dir: &Arc<LogDir>, kept: Arc<Mutex<OffsetCheckpoints>>) -> LogTruncationHook {
+fn truncation_hook(dir: &Arc<LogDir>, kept: Arc<Mutex<OffsetCheckpoints>>) -> LogTruncationHook {
     // A reader that still uses a partition must not keep the log dir of a stopped broker locked.
     let dir = Arc::downgrade(dir);
     Box::new(move |id, to, cut| {
@@ -578,7 +579,7 @@ mod tests {
     }
 
     #[test]
-    fn a_partition_removed_on_a_full_disk_loses_its_checkpoints_when_recreated() {
+    fn recreating_a_partition_clears_checkpoints_left_by_a_full_disk() {
         let fs = Arc::new(MemoryFs::new());
         let append = |manager: &ReplicaManager| {
             let mut builder = BatchBuilder::new(BatchOptions::default());
@@ -640,7 +641,7 @@ mod tests {
     }
 
     #[test]
-    fn the_state_of_a_deleted_topic_does_not_reach_a_new_topic_with_its_name() {
+    fn deleted_topic_state_is_not_applied_to_a_recreated_topic() {
         let manager = start(&Arc::new(MemoryFs::new()));
         let partition = manager.open_blocking(spec()).unwrap();
         let (topic_id, replicas) = (Uuid([6; 16]), vec![1, 2]);

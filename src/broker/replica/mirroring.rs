@@ -54,7 +54,7 @@ impl Partition {
         now: Timestamp,
     ) -> Result<(Offset, PendingProduceAck), PartitionAppendError> {
         let stalls = &self.shared_state.stalls;
-        let (mut guard, for_lock) = stalls.lock(&self.inner);
+        let (mut guard, lock_wait) = stalls.lock(&self.inner);
         let inner = &mut *guard;
         let ReplicaRole::Leading(leadership) = &mut inner.role else {
             return Err(PartitionAppendError::NotLeader(self.leader_hint()));
@@ -90,7 +90,7 @@ impl Partition {
         }
         log.delete_records(log_start.min(leadership.high_watermark()));
         // The log may have grown in spite of an error.
-        let appended = stalls.append(log, for_lock, |log| log.append_mirrored(records, epoch, now));
+        let appended = stalls.append(log, lock_wait, |log| log.append_mirrored(records, epoch, now));
         if log.log_start_offset() != start {
             self.shared_state.note_log_start();
         }

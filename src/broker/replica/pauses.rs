@@ -11,10 +11,10 @@
 use std::time::Duration;
 
 /// Shorter pauses are combined, because timers are not that precise.
-const SHORTEST: Duration = Duration::from_millis(2);
+const MIN_PAUSE: Duration = Duration::from_millis(2);
 /// The minimum work for each lagging partition before a pause. Removing it from the fetch session and adding it again
 /// is work too, and should be a small part of the total.
-const EACH: Duration = Duration::from_micros(20);
+const MIN_WORK_PER_PARTITION: Duration = Duration::from_micros(20);
 
 /// The state of one task.
 #[derive(Debug, Default)]
@@ -31,8 +31,8 @@ impl FollowerCatchUpThrottle {
 
     /// Returns how long the `lagging` partitions must pause now, if a pause is due.
     pub(super) fn due(&mut self, lagging: usize) -> Option<Duration> {
-        let each = EACH.saturating_mul(u32::try_from(lagging).unwrap_or(u32::MAX));
-        (self.worked >= SHORTEST.max(each)).then(|| std::mem::take(&mut self.worked))
+        let each = MIN_WORK_PER_PARTITION.saturating_mul(u32::try_from(lagging).unwrap_or(u32::MAX));
+        (self.worked >= MIN_PAUSE.max(each)).then(|| std::mem::take(&mut self.worked))
     }
 }
 
@@ -54,7 +54,7 @@ mod tests {
     }
 
     #[test]
-    fn more_lag_means_longer_work_between_pauses() {
+    fn more_lagging_partitions_mean_longer_work_between_pauses() {
         let mut pauses = FollowerCatchUpThrottle::default();
         pauses.worked(19 * MS);
         assert_eq!(pauses.due(1_000), None);

@@ -78,7 +78,7 @@ impl Partition {
     pub fn fetch(&self, from: PartitionReadParams) -> Result<FetchResult, FetchError> {
         self.check_leader_epoch(from.current_leader_epoch)?;
         self.check_leader()?;
-        self.fetch_here(from)
+        self.fetch_committed(from)
     }
 
     /// As [`Partition::fetch`], but also works on a follower, up to the high watermark that it knows.
@@ -87,11 +87,11 @@ impl Partition {
     /// [`FetchError`].
     pub fn fetch_nearby(&self, from: PartitionReadParams) -> Result<FetchResult, FetchError> {
         self.check_leader_epoch(from.current_leader_epoch)?;
-        self.fetch_here(from)
+        self.fetch_committed(from)
     }
 
-    fn fetch_here(&self, from: PartitionReadParams) -> Result<FetchResult, FetchError> {
-        if self.has_moved_on(&from)
+    fn fetch_committed(&self, from: PartitionReadParams) -> Result<FetchResult, FetchError> {
+        if self.may_have_diverged(&from)
             && let Some(end) = self.diverging_epoch(&self.inner.lock().log, &from)?
         {
             return Ok(FetchResult { diverging_epoch: Some(end), ..self.nothing() });
@@ -124,7 +124,7 @@ impl Partition {
         if !leadership.is_follower(replica.node) {
             return Err(unknown);
         }
-        if self.has_moved_on(&from)
+        if self.may_have_diverged(&from)
             && let Some(end) = self.diverging_epoch(&inner.log, &from)?
         {
             return Ok(FetchResult { diverging_epoch: Some(end), ..self.nothing() });
@@ -158,7 +158,7 @@ impl Partition {
     pub fn fetch_again_as_replica(&self, node: NodeId, from: PartitionReadParams) -> Result<FetchResult, FetchError> {
         self.check_leader_epoch(from.current_leader_epoch)?;
         self.check_leader()?;
-        if self.has_moved_on(&from)
+        if self.may_have_diverged(&from)
             && let Some(end) = self.diverging_epoch(&self.inner.lock().log, &from)?
         {
             return Ok(FetchResult { diverging_epoch: Some(end), ..self.nothing() });
@@ -245,7 +245,7 @@ impl Partition {
 
     /// Returns whether the client's last record has another epoch than the current one. A client with a record of the
     /// current epoch cannot have diverged.
-    fn has_moved_on(&self, from: &PartitionReadParams) -> bool {
+    fn may_have_diverged(&self, from: &PartitionReadParams) -> bool {
         from.last_fetched_epoch >= 0 && from.last_fetched_epoch != self.leader_epoch()
     }
 

@@ -59,16 +59,16 @@ impl ReplicaManager {
     /// If this broker is the leader, the partition is opened on first use. If it is a follower, the partition is opened
     /// and fetched. If it no longer has a replica, the partition is removed.
     pub fn apply(&self, specs: Vec<PartitionSpec>) {
-        let mut gone = Vec::new();
+        let mut removed = Vec::new();
         for spec in specs {
             let id = spec.id.clone();
             if !spec.replicas.contains(&spec.local) {
-                gone.push(spec);
+                removed.push(spec);
             } else if let Err(error) = self.apply_one(spec) {
                 self.log_open_failure(&id, &error.to_string());
             }
         }
-        for topic in gone.chunk_by(|a, b| a.id.topic == b.id.topic) {
+        for topic in removed.chunk_by(|a, b| a.id.topic == b.id.topic) {
             if let Err(error) = self.remove(topic.to_vec()) {
                 tracing::error!(topic = topic[0].id.topic, %error, "could not delete partitions that were reassigned to other brokers");
             }
@@ -143,9 +143,9 @@ impl ReplicaManager {
 
     /// Handles the controller's answer to an ISR request. After a temporary error, the request is sent again
     /// automatically.
-    pub fn isr_answered(&self, id: &TopicPartition, answer: Result<IsrState, ErrorCode>) {
+    pub fn isr_answered(&self, id: &TopicPartition, response: Result<IsrState, ErrorCode>) {
         if let Some(partition) = self.get(&id.topic, id.partition) {
-            partition.handle_isr_response(answer.as_ref().map_err(|code| *code), self.clock.monotonic());
+            partition.handle_isr_response(response.as_ref().map_err(|code| *code), self.clock.monotonic());
         }
     }
 

@@ -85,7 +85,7 @@ struct FollowedPartition {
     /// Whether the partition is in the session.
     in_session: bool,
     /// The partition is not fetched before this time.
-    rests_until: Option<Duration>,
+    paused_until: Option<Duration>,
     /// How often it has paused since its last progress.
     pauses: u32,
     /// Whether it is held back.
@@ -97,14 +97,14 @@ struct FollowedPartition {
 impl FollowedPartition {
     /// Returns whether it may be fetched.
     fn is_ready(&self) -> bool {
-        self.rests_until.is_none() && !self.is_held
+        self.paused_until.is_none() && !self.is_held
     }
 }
 
 /// The first pause of a partition after an error. Each further one is twice as long, up to `replica.fetch.backoff.ms`.
 /// Kafka's followers always pause for the full time. But most often the leader is only about to learn that it is the
 /// leader.
-const FIRST_REST: Duration = Duration::from_millis(5);
+const INITIAL_BACKOFF: Duration = Duration::from_millis(5);
 
 /// The plan of what to fetch from one leader.
 #[derive(Debug)]
@@ -157,7 +157,7 @@ impl FollowerFetchPlan {
             sent: None,
             sent_in: 0,
             in_session,
-            rests_until: None,
+            paused_until: None,
             pauses: 0,
             is_held: false,
             lag: None,
@@ -190,10 +190,10 @@ impl FollowerFetchPlan {
         }
     }
 
-    /// Records that a response had `came` records for a partition, which is now `lag` records behind the high
+    /// Records that a response had `fetched` records for a partition, which is now `lag` records behind the high
     /// watermark. Returns whether it catches up well: fewer than half as many records were written in the meantime.
-    pub(super) fn lags(&mut self, key: PartitionKey, lag: Offset, came: Offset) -> bool {
-        let Some(followed) = self.followed.get_mut(&key).filter(|known| came > 0 || known.lag.is_none()) else {
+    pub(super) fn lags(&mut self, key: PartitionKey, lag: Offset, fetched: Offset) -> bool {
+        let Some(followed) = self.followed.get_mut(&key).filter(|known| fetched > 0 || known.lag.is_none()) else {
             return false;
         };
         let before = followed.lag.replace(lag);
@@ -202,7 +202,7 @@ impl FollowerFetchPlan {
         } else {
             self.lagging.remove(&key);
         }
-        before.is_some_and(|before| before - lag > came / 2)
+        before.is_some_and(|before| before - lag > fetched / 2)
     }
 
     /// Returns whether the last request fetches lagging partitions, because some are in its session.
@@ -220,8 +220,8 @@ impl FollowerFetchPlan {
     pub(super) fn rest_from_catching_up(&mut self, until: Duration) {
         let lagging: Vec<PartitionKey> = self.lagging.iter().copied().collect();
         for key in lagging {
-            if let Some(followed) = self.followed.get_mut(&key).filter(|known| known.rests_until.is_none()) {
-                followed.rests_until = Some(until);
+            if let Some(followed) = self.followed.get_mut(&key).filter(|known| known.paused_until.is_none()) {
+                followed.paused_until = Some(until);
                 if std::mem::take(&mut followed.in_session) {
                     self.left.insert(key);
                 }
@@ -280,12 +280,12 @@ impl FollowerFetchPlan {
     /// Pauses a partition that could not be fetched.
     pub(super) fn rest(&mut self, key: PartitionKey, now: Duration) {
         if let Some(followed) = self.followed.get_mut(&key) {
-            let until = now + (FIRST_REST * 2u32.saturating_pow(followed.pauses.min(16))).min(self.limits.backoff);
+            let until = now + (INITIAL_BACKOFF * 2u32.saturating_pow(followed.pauses.min(16))).min(self.limits.backoff);
             followed.pauses += 1;
             if std::mem::take(&mut followed.in_session) {
                 self.left.insert(key);
             }
-            (followed.rests_until, followed.sent) = (Some(until), None);
+            (followed.paused_until, followed.sent) = (Some(until), None);
             self.resting.entry(until).or_default().push(key);
         }
     }
@@ -305,7 +305,7 @@ impl FollowerFetchPlan {
 
     /// Returns whether another request can be sent before the last one is answered, and has new content.
     pub(super) fn has_more(&mut self, now: Duration) -> bool {
-        self.end_rests(now);
+        self.resume_due_partitions(now);
         let ready = |key| self.followed.get(key).is_some_and(FollowedPartition::is_ready);
         self.session.0 != 0 && (!self.left.is_empty() || self.changed.iter().any(ready))
     }
@@ -316,7 +316,7 @@ impl FollowerFetchPlan {
         (local, broker_epoch): (NodeId, i64),
         now: Duration,
     ) -> Option<(u64, FetchRequest)> {
-        self.end_rests(now);
+        self.resume_due_partitions(now);
         let incremental = self.session.0 != 0;
         let mut wanted = std::mem::take(&mut self.changed);
         if !incremental {
@@ -387,14 +387,14 @@ impl FollowerFetchPlan {
         topics.collect()
     }
 
-    fn end_rests(&mut self, now: Duration) {
+    fn resume_due_partitions(&mut self, now: Duration) {
         while let Some(entry) = self.resting.first_entry().filter(|entry| *entry.key() <= now) {
             for key in entry.remove() {
                 // It may have been followed again, or paused again, since.
                 if let Some(followed) = self.followed.get_mut(&key)
-                    && followed.rests_until.is_some_and(|until| until <= now)
+                    && followed.paused_until.is_some_and(|until| until <= now)
                 {
-                    followed.rests_until = None;
+                    followed.paused_until = None;
                     self.changed.push(key);
                 }
             }
@@ -437,7 +437,7 @@ impl FollowerFetchPlan {
     /// the partition is no longer followed, or no longer at that position.
     pub(super) fn requested_position(&self, key: PartitionKey, number: u64) -> Option<FetchPosition> {
         let followed = self.followed.get(&key).filter(|followed| followed.sent_in <= number)?;
-        let sent = followed.sent.filter(|_| followed.rests_until.is_none())?;
+        let sent = followed.sent.filter(|_| followed.paused_until.is_none())?;
         (sent.offset == followed.position.offset && sent.leader_epoch == followed.position.leader_epoch).then_some(sent)
     }
 }

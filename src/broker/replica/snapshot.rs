@@ -19,11 +19,11 @@ use super::partition::{PartitionInner, ReplicaRole};
 use super::{Partition, ReplicaManager};
 
 /// How long to wait for a log that is in use, while others are locked.
-const PATIENCE: Duration = Duration::from_millis(1);
+const LOCK_TIMEOUT: Duration = Duration::from_millis(1);
 /// How many logs may make a cut wait before it begins again.
 const MAX_WAITS: usize = 4;
 /// How often a cut begins again before it waits for each log as long as it takes.
-const ATTEMPTS: usize = 200;
+const MAX_ATTEMPTS: usize = 200;
 
 /// A led partition at the moment of a cut.
 #[derive(Debug)]
@@ -57,7 +57,7 @@ impl ReplicaManager {
             let open = self.open.read();
             let (led, others): (Vec<&Arc<Partition>>, Vec<_>) =
                 open.values().flat_map(|partitions| partitions.values()).partition(|partition| partition.is_leader());
-            let busy = match lock_all(&led, attempts >= ATTEMPTS) {
+            let busy = match lock_all(&led, attempts >= MAX_ATTEMPTS) {
                 Ok(inners) => {
                     let cut = ReplicaManagerSnapshot::of(&led, &inners, &others);
                     return (cut, locked());
@@ -109,7 +109,7 @@ fn lock_all<'a>(
             None if waits == MAX_WAITS => return Err(partition),
             None => {
                 waits += 1;
-                partition.inner.try_lock_for(PATIENCE).ok_or(partition)?
+                partition.inner.try_lock_for(LOCK_TIMEOUT).ok_or(partition)?
             }
         };
         locked.push(inner);

@@ -71,16 +71,17 @@ impl DiskStallMonitor {
         (mutex.lock(), self.clock.monotonic().saturating_sub(began))
     }
 
-    /// Runs an append that has waited `for_lock` already, and reports it if both together took too long.
-    pub(super) fn append<T>(&self, log: &mut Log, for_lock: Duration, append: impl FnOnce(&mut Log) -> T) -> T {
+    /// Runs an append that has waited `lock_wait` already, and reports it if both together took too long.
+    pub(super) fn append<T>(&self, log: &mut Log, lock_wait: Duration, append: impl FnOnce(&mut Log) -> T) -> T {
         let _in_progress = self.begin();
-        let before = marks(log);
+        let before = progress_markers(log);
         let (result, took) = self.time_write(|| append(log));
-        if for_lock + took > STALL {
+        if lock_wait + took > STALL {
             if let Some(counters) = self.metrics.counters() {
                 counters.append_stalls.add(1);
             }
-            let (ms, waited_for) = ((for_lock + took).as_millis(), cause(for_lock > took, before, marks(log)));
+            let (ms, waited_for) =
+                ((lock_wait + took).as_millis(), stall_cause(lock_wait > took, before, progress_markers(log)));
             tracing::info!(partition = %log.partition(), ms, waited_for, "an append stalled");
         }
         result
@@ -163,12 +164,12 @@ fn watch(runtime: Handle, appends: Arc<InFlightAppendCounter>) -> Option<Thread>
 }
 
 /// Returns what a roll and a sync change: the number of segments, and the recovery point.
-fn marks(log: &Log) -> (usize, i64) {
+fn progress_markers(log: &Log) -> (usize, i64) {
     (log.segment_count(), log.recovery_point())
 }
 
-/// Returns what an append has waited for, from the [`marks`] before and after it.
-fn cause(is_lock: bool, before: (usize, i64), after: (usize, i64)) -> &'static str {
+/// Returns what an append has waited for, from the [`progress_markers`] before and after it.
+fn stall_cause(is_lock: bool, before: (usize, i64), after: (usize, i64)) -> &'static str {
     match (is_lock, after.0 > before.0, after.1 > before.1) {
         (true, ..) => "the lock of the partition",
         (_, true, _) => "a new segment",
@@ -204,17 +205,17 @@ mod tests {
     }
 
     #[test]
-    fn an_append_counts_if_it_takes_too_long_with_its_wait_for_the_lock() {
+    fn append_stall_includes_lock_wait_time() {
         let (clock, metrics, mut log) = (ManualClock::new(0), Metrics::counting(), log());
         let stalls = DiskStallMonitor::new(clock.clone(), metrics.clone());
-        for (for_lock, took, count) in [(0, 50, 0), (0, 51, 1), (30, 30, 2), (10, 10, 2)] {
-            stalls.append(&mut log, Duration::from_millis(for_lock), |_| clock.advance(Duration::from_millis(took)));
+        for (lock_wait, took, count) in [(0, 50, 0), (0, 51, 1), (30, 30, 2), (10, 10, 2)] {
+            stalls.append(&mut log, Duration::from_millis(lock_wait), |_| clock.advance(Duration::from_millis(took)));
             assert_eq!(metrics.counters().unwrap().append_stalls.get(), count);
         }
     }
 
     #[test]
-    fn a_sync_counts_if_it_takes_too_long() {
+    fn slow_sync_is_counted_as_a_stall() {
         let (clock, metrics) = (ManualClock::new(0), Metrics::counting());
         let stalls = DiskStallMonitor::new(clock.clone(), metrics.clone());
         for (took, count) in [(50, 0), (51, 1), (10, 1)] {
@@ -224,13 +225,13 @@ mod tests {
     }
 
     #[test]
-    fn the_cause_is_what_the_append_has_done() {
+    fn stall_cause_distinguishes_lock_roll_sync_and_write() {
         let mut log = log();
         let mut cause_of = |is_lock, work: fn(&mut Log)| {
-            let before = marks(&log);
+            let before = progress_markers(&log);
             log.append_as_leader(batch("EWR"), 0, NOW).unwrap();
             work(&mut log);
-            cause(is_lock, before, marks(&log))
+            stall_cause(is_lock, before, progress_markers(&log))
         };
         assert_eq!(cause_of(false, |_| ()), "the write");
         assert_eq!(cause_of(false, |log| log.flush(0).unwrap()), "a sync");
@@ -239,7 +240,7 @@ mod tests {
     }
 
     #[test]
-    fn timers_fire_while_the_thread_that_watched_them_waits_in_an_append() {
+    fn timers_fire_while_a_worker_is_blocked_in_an_append() {
         let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_time().build().unwrap();
         let (mut log, (fired, has_fired)) = (log(), mpsc::channel());
         let appending = runtime.spawn(async move {
@@ -258,7 +259,7 @@ mod tests {
     }
 
     #[test]
-    fn the_watchdog_ends_with_its_broker() {
+    fn watchdog_thread_exits_when_the_monitor_is_dropped() {
         let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).build().unwrap();
         let (_entered, clock) = (runtime.enter(), SystemClock::shared());
         let stalls = DiskStallMonitor::new(clock.clone(), Metrics::default());

@@ -164,7 +164,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_wake_between_looking_and_sleeping_is_not_lost() {
+    async fn wake_between_check_and_sleep_is_not_lost() {
         let (waiters, waiter) = (PartitionWaiters::default(), PartitionWaiter::new());
         waiters.add(&waiter, 1);
         waiters.wake(1);
@@ -172,7 +172,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn only_waiters_whose_offset_is_passed_are_woken() {
+    async fn only_waiters_whose_offset_is_reached_are_woken() {
         let waiters = PartitionWaiters::default();
         let (early, late) = (PartitionWaiter::new(), PartitionWaiter::new());
         waiters.add(&early, 5);
@@ -212,7 +212,7 @@ mod tests {
     }
 
     #[test]
-    fn the_version_reveals_a_wake_before_or_after_registration() {
+    fn version_changes_on_every_wake() {
         let waiters = PartitionWaiters::default();
         let waiter = PartitionWaiter::new();
         let before_read = waiters.version();

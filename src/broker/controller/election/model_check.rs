@@ -138,14 +138,14 @@ impl ModelCheckerQuorumState {
                 _,
                 CandidacyEffect::RequestVote(..) | CandidacyEffect::AdvanceTerm(..) | CandidacyEffect::Elect,
             ) => true,
-            ModelCheckerRaftMessage::Effect(of, _) | ModelCheckerRaftMessage::Event(of, _) => *of != id,
+            ModelCheckerRaftMessage::Effect(owner, _) | ModelCheckerRaftMessage::Event(owner, _) => *owner != id,
             ModelCheckerRaftMessage::Append { .. } => true,
         });
     }
 
     fn deliver(&mut self, message: ModelCheckerRaftMessage) {
         match message {
-            ModelCheckerRaftMessage::Effect(id, effect) => self.carry_out(id, effect),
+            ModelCheckerRaftMessage::Effect(id, effect) => self.execute_effect(id, effect),
             ModelCheckerRaftMessage::Event(id, event) => self.handle(id, event),
             ModelCheckerRaftMessage::Append { to, leader, term, log } if term >= self.node(to).term => {
                 let node = self.node(to);
@@ -163,8 +163,8 @@ impl ModelCheckerQuorumState {
         let (effects, is_campaigning) = (candidacy.handle(event, false), candidacy.is_campaigning());
         // A pre-vote changes no state, and its answer is ignored from here on.
         self.messages.retain(|message| match message {
-            ModelCheckerRaftMessage::Effect(of, CandidacyEffect::RequestPreVote(_))
-            | ModelCheckerRaftMessage::Event(of, CandidacyEvent::PreVote(..)) => *of != id || !is_campaigning,
+            ModelCheckerRaftMessage::Effect(owner, CandidacyEffect::RequestPreVote(_))
+            | ModelCheckerRaftMessage::Event(owner, CandidacyEvent::PreVote(..)) => *owner != id || !is_campaigning,
             _ => true,
         });
         for effect in effects {
@@ -181,8 +181,8 @@ impl ModelCheckerQuorumState {
         }
     }
 
-    fn carry_out(&mut self, id: NodeId, effect: CandidacyEffect) {
-        let answer = match effect {
+    fn execute_effect(&mut self, id: NodeId, effect: CandidacyEffect) {
+        let event = match effect {
             CandidacyEffect::RequestPreVote(voter) => CandidacyEvent::PreVote(voter, Some(self.node(voter).state())),
             CandidacyEffect::RequestVote(voter, ballot) => {
                 let voter_node = self.node(voter);
@@ -205,7 +205,7 @@ impl ModelCheckerQuorumState {
             }
         };
         if self.node(id).candidacy.is_some() {
-            self.messages.push(ModelCheckerRaftMessage::Event(id, answer));
+            self.messages.push(ModelCheckerRaftMessage::Event(id, event));
         }
     }
 
@@ -231,13 +231,13 @@ impl ModelCheckerQuorumState {
     }
 
     /// Returns the rule that this world breaks.
-    fn fault(&self) -> Option<&'static str> {
-        let lacks = |(term, log): &(u64, ModelCheckerRaftLog)| {
+    fn violation(&self) -> Option<&'static str> {
+        let misses_committed = |(term, log): &(u64, ModelCheckerRaftLog)| {
             self.committed.iter().any(|(since, entries)| since < term && !log.starts_with(&entries[..length(entries)]))
         };
-        let has_twins = self.elected.windows(2).any(|pair| pair[0].0 == pair[1].0);
-        let is_lost = self.elected.iter().any(lacks);
-        has_twins.then_some("a term has two leaders").or(is_lost.then_some("a leader lacks a committed entry"))
+        let has_two_leaders = self.elected.windows(2).any(|pair| pair[0].0 == pair[1].0);
+        let is_lost = self.elected.iter().any(misses_committed);
+        has_two_leaders.then_some("a term has two leaders").or(is_lost.then_some("a leader lacks a committed entry"))
     }
 }
 
@@ -246,7 +246,7 @@ fn explore(first: ModelCheckerQuorumState) -> Result<usize, String> {
     let (hasher, mut seen, mut leaders) = (RandomState::new(), HashSet::new(), 0);
     let mut open = vec![first];
     while let Some(world) = open.pop() {
-        if let Some(fault) = world.fault() {
+        if let Some(fault) = world.violation() {
             return Err(format!("{fault}: {world:?}"));
         }
         leaders = leaders.max(world.elected.len());
@@ -270,6 +270,6 @@ fn no_order_of_messages_elects_two_leaders_or_loses_an_entry() {
 }
 
 #[test]
-fn votes_that_count_for_another_request_break_a_rule() {
+fn reusing_votes_for_another_request_violates_an_invariant() {
     assert!(explore(ModelCheckerQuorumState::new(&VOTERS, true)).is_err());
 }

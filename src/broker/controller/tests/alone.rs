@@ -26,7 +26,7 @@ async fn settled() {
 
 /// The disk usage stays small after many changes that cancel each other out.
 #[tokio::test(start_paused = true)]
-async fn the_log_does_not_grow_for_ever() {
+async fn snapshots_keep_the_log_size_bounded() {
     let (fs, clock) = (MemoryFs::new(), ManualClock::new(NOW));
     let controller = open(&fs, &clock, OFTEN).await;
     make(&controller, "stays").await.unwrap();
@@ -102,7 +102,7 @@ async fn a_snapshot_is_written_when_the_last_one_is_old() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_snapshot_has_kafkas_frame_and_the_voters() {
+async fn snapshot_has_kafka_header_footer_and_voters() {
     let (fs, clock) = (MemoryFs::new(), ManualClock::new(NOW));
     let controller = open(&fs, &clock, OFTEN).await;
     for name in ["a", "b", "c", "d", "e", "f", "g"] {
@@ -133,14 +133,14 @@ async fn a_crash_at_any_write_loses_no_acknowledged_change() {
     let (fs, clock) = (MemoryFs::new(), ManualClock::new(NOW));
     let controller = open(&fs, &clock, OFTEN).await;
     // The number of disk operations when each change was answered, and the image at that time.
-    let mut story = vec![(fs.operations(), image(&controller))];
+    let mut history = vec![(fs.operations(), image(&controller))];
     let begin = fs.operations();
     for n in 0..12 {
         match n % 3 {
             2 => remove(&controller, &format!("tide {}", n - 1)).await,
             _ => make(&controller, &format!("tide {n}")).await.unwrap(),
         }
-        story.push((fs.operations(), image(&controller)));
+        history.push((fs.operations(), image(&controller)));
     }
     controller.kill().await;
     let mut snapshots = HashSet::new();
@@ -148,9 +148,9 @@ async fn a_crash_at_any_write_loses_no_acknowledged_change() {
         for seed in 0..2 {
             let crashed = fs.crash(at, &mut choices(seed * 7919 + at as u64));
             let found = open(&crashed, &clock, OFTEN).await;
-            let answered = story.iter().rposition(|(operations, _)| *operations <= at).unwrap();
+            let acknowledged = history.iter().rposition(|(operations, _)| *operations <= at).unwrap();
             let now = image(&found);
-            let reached = story[answered..].iter().any(|(_, image)| *image == now);
+            let reached = history[acknowledged..].iter().any(|(_, image)| *image == now);
             assert!(reached, "at {at}, seed {seed}: what was answered last is not there");
             snapshots.extend(files(&crashed, ".checkpoint"));
             assert!(files(&crashed, ".part").is_empty());
@@ -167,7 +167,7 @@ async fn a_crash_at_any_write_loses_no_acknowledged_change() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_snapshot_that_cannot_be_written_stops_no_change() {
+async fn snapshot_write_failure_does_not_block_changes() {
     let (fs, clock) = (MemoryFs::new(), ManualClock::new(NOW));
     let controller = open(&fs, &clock, OFTEN).await;
     // Folders block the names of the files to write.
@@ -218,7 +218,7 @@ async fn a_metadata_log_without_quorum_entries_is_taken_over() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_change_of_another_term_is_dropped() {
+async fn proposal_from_another_term_is_dropped() {
     let (fs, clock) = (MemoryFs::new(), ManualClock::new(NOW));
     let controller = open(&fs, &clock, NEVER).await;
     let before = image(&controller);

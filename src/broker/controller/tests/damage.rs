@@ -58,7 +58,7 @@ pub(super) fn strays(fs: &MemoryFs) -> Vec<String> {
 }
 
 /// Starts a quorum in which each node has a snapshot, and only the entries after it.
-async fn filled(voters: NodeId) -> Quorum {
+async fn quorum_with_snapshots(voters: NodeId) -> Quorum {
     let quorum = Quorum::start(voters, NEVER).await;
     quorum.commit("in the snapshot").await;
     for node in quorum.nodes.values() {
@@ -74,7 +74,7 @@ async fn filled(voters: NodeId) -> Quorum {
 
 /// Returns a single node after a clean shutdown. Its segment is long enough to have index entries.
 async fn stopped_cleanly() -> Quorum {
-    let quorum = filled(1).await;
+    let quorum = quorum_with_snapshots(1).await;
     for number in 0..40 {
         quorum.commit(&format!("{number:0200}")).await;
     }
@@ -92,7 +92,7 @@ async fn start_error(quorum: &Quorum, id: NodeId) -> String {
 #[tokio::test(start_paused = true)]
 async fn a_damaged_voter_keeps_its_files_and_recovers_from_its_peers() {
     for ((name, fault), id) in FAULTS.into_iter().zip([1, 2].into_iter().cycle()) {
-        let mut quorum = filled(3).await;
+        let mut quorum = quorum_with_snapshots(3).await;
         quorum.kill(id).await;
         fault(&quorum.disks[&id]);
         let damaged = contents(&quorum.disks[&id], FOLDER);
@@ -116,7 +116,7 @@ async fn a_damaged_voter_keeps_its_files_and_recovers_from_its_peers() {
 
 #[tokio::test(start_paused = true)]
 async fn one_of_two_voters_recovers_without_a_leader() {
-    let mut quorum = filled(2).await;
+    let mut quorum = quorum_with_snapshots(2).await;
     quorum.kill(1).await;
     quorum.kill(2).await;
     cut(&quorum.disks[&1], ".log", 0);
@@ -151,9 +151,9 @@ async fn the_first_voter_of_a_grown_quorum_recovers_with_its_vote() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_last_copy_is_never_changed() {
+async fn last_copy_of_damaged_metadata_is_never_modified() {
     for ((name, fault), voters) in FAULTS.into_iter().flat_map(|fault| [(fault, 1), (fault, 3)]) {
-        let mut quorum = filled(voters).await;
+        let mut quorum = quorum_with_snapshots(voters).await;
         for id in 1..=voters {
             quorum.kill(id).await;
         }
@@ -173,7 +173,7 @@ async fn the_last_copy_is_never_changed() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_failed_startup_does_not_turn_damage_into_a_torn_write() {
+async fn failed_startup_does_not_make_damage_look_like_a_torn_write() {
     let quorum = stopped_cleanly().await;
     let disk = &quorum.disks[&1];
     // A single node of an earlier release has no such file.
@@ -187,7 +187,7 @@ async fn a_failed_startup_does_not_turn_damage_into_a_torn_write() {
 
 #[tokio::test(start_paused = true)]
 async fn a_power_loss_during_a_repair_never_leaves_a_trusted_partial_log() {
-    let mut quorum = filled(3).await;
+    let mut quorum = quorum_with_snapshots(3).await;
     quorum.kill(2).await;
     let disk = quorum.disks[&2].clone();
     let segment = disk.open(&newest(&disk, ".log"), OpenMode::Create).unwrap();
@@ -219,9 +219,9 @@ async fn a_power_loss_during_a_repair_never_leaves_a_trusted_partial_log() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn damage_under_a_running_leader_is_replaced_instead_of_sent() {
+async fn running_leader_repairs_damage_instead_of_replicating_it() {
     for name in ["record", "term", "snapshot record", "cut snapshot", "missing snapshot"] {
-        let mut quorum = filled(1).await;
+        let mut quorum = quorum_with_snapshots(1).await;
         // Evicts the first entries from the cache.
         let evicting = if name.contains("snapshot") { 0 } else { journal::RECENT.1 };
         for number in 0..evicting {

@@ -30,23 +30,23 @@ async fn fail_over(quorum: &mut Quorum) -> Duration {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_failover_takes_as_long_as_disks_and_links_require() {
+async fn failover_time_is_bounded_by_disk_and_link_latency() {
     for voters in [3, 5] {
-        for (sync, way, limit) in
+        for (sync, latency, limit) in
             [(0, 0, 460), (30, 0, 1_200), (200, 0, 4_000), (0, 100, 2_000), (200, 100, 6_000), (500, 0, 8_000)]
         {
             let mut quorum = Quorum::start(voters, NEVER).await;
             quorum.ids.clone().into_iter().for_each(|id| quorum.slow_down(id, millis(sync)));
-            *quorum.net.way.lock() = millis(way);
+            *quorum.net.way.lock() = millis(latency);
             let mut took = Vec::new();
             for _ in 0..10 {
                 took.push(fail_over(&mut quorum).await);
             }
             took.sort();
             // On slow links, candidates sometimes split the votes, and each lost election takes its time again.
-            let longest = if way == 0 { limit } else { limit * 5 / 2 };
+            let longest = if latency == 0 { limit } else { limit * 5 / 2 };
             let is_in_time = took[5] < millis(limit) && took[9] < millis(longest);
-            assert!(is_in_time, "{voters} voters, syncs of {sync} ms, {way} ms each way: {took:?}");
+            assert!(is_in_time, "{voters} voters, syncs of {sync} ms, {latency} ms each way: {took:?}");
             quorum.stop().await;
         }
     }
@@ -117,7 +117,7 @@ async fn a_leader_that_receives_nothing_resigns() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_leader_that_has_resigned_continues_if_only_it_has_the_last_entry() {
+async fn resigned_leader_resumes_if_only_it_has_the_last_entry() {
     let mut quorum = Quorum::start(3, NEVER).await;
     let leader = quorum.leader(&[1, 2, 3]).await;
     let others = quorum.others(leader);

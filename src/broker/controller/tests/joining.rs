@@ -63,18 +63,18 @@ impl Coast {
     }
 
     /// Waits until the leader has exactly these voters and observers, and the membership is committed.
-    async fn has_members(&self, lead: &Controller, voters: &[NodeId], observers: &[NodeId]) {
+    async fn wait_for_members(&self, lead: &Controller, voters: &[NodeId], observers: &[NodeId]) {
         let ids =
             |replicas: &[QuorumReplicaStatus]| replicas.iter().map(|replica| replica.voter.id).collect::<Vec<_>>();
         let (mut metrics, mut applied) = (lead.core.raft().server_metrics(), lead.core.state.applied.subscribe());
-        let so = async {
+        let converged = async {
             loop {
                 let view = lead.quorum();
-                let (is_one, since) = {
+                let (is_uniform, membership_log_id) = {
                     let membership = &metrics.borrow_and_update().membership_config;
                     (membership.membership().get_joint_config().len() == 1, *membership.log_id())
                 };
-                let is_done = is_one && *applied.borrow_and_update() >= since;
+                let is_done = is_uniform && *applied.borrow_and_update() >= membership_log_id;
                 if is_done && (ids(&view.voters), ids(&view.observers)) == (voters.to_vec(), observers.to_vec()) {
                     return;
                 }
@@ -84,7 +84,7 @@ impl Coast {
                 }
             }
         };
-        soon(so).await;
+        soon(converged).await;
     }
 
     pub(super) async fn stop(self) {
@@ -95,7 +95,7 @@ impl Coast {
 }
 
 #[tokio::test(start_paused = true)]
-async fn nodes_that_know_only_an_address_join_a_cluster_of_one() {
+async fn nodes_join_a_single_node_cluster_through_a_bootstrap_address() {
     let mut coast = Coast::default();
     coast.format(&[1]);
     coast.run(1, &["host-1:9093", "host-2:9093"]).await;
@@ -106,12 +106,12 @@ async fn nodes_that_know_only_an_address_join_a_cluster_of_one() {
         coast.run(id, &[if id == 2 { "host-1:9093" } else { "host-2:9093" }]).await;
         soon(arrived(&coast.nodes[&id], "before")).await;
     }
-    coast.has_members(&lead, &[1], &[2, 3]).await;
+    coast.wait_for_members(&lead, &[1], &[2, 3]).await;
     assert_eq!(make(&coast.nodes[&2], "ebb").await.unwrap_err().code, ErrorCode::NOT_CONTROLLER);
     for id in [2, 3] {
         soon(lead.add_voter(coast.node(id), Duration::from_secs(5))).await.unwrap();
     }
-    coast.has_members(&lead, &[1, 2, 3], &[]).await;
+    coast.wait_for_members(&lead, &[1, 2, 3], &[]).await;
     coast.kill(1).await;
     let next = coast.leader(&[2, 3]).await;
     make(next, "after").await.unwrap();
@@ -130,7 +130,7 @@ async fn three_voters_that_were_formatted_together_form_one_cluster() {
     }
     let lead = coast.leader(&[1, 2, 3]).await;
     make(lead, "tide").await.unwrap();
-    coast.has_members(lead, &[1, 2, 3], &[]).await;
+    coast.wait_for_members(lead, &[1, 2, 3], &[]).await;
     for id in [1, 2, 3] {
         soon(arrived(&coast.nodes[&id], "tide")).await;
         coast.kill(id).await;
@@ -167,7 +167,7 @@ async fn a_minority_of_the_formatted_voters_does_not_start_a_cluster() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_voter_with_a_lost_disk_creates_no_cluster_and_has_no_vote() {
+async fn voter_with_lost_disk_rejoins_instead_of_creating_a_cluster() {
     let mut coast = Coast::default();
     coast.format(&[1, 2, 3]);
     for id in [1, 2, 3] {
@@ -183,9 +183,9 @@ async fn a_voter_with_a_lost_disk_creates_no_cluster_and_has_no_vote() {
     let lead = coast.leader(&[2, 3]).await.clone();
     // Only the node itself requests its vote, and only once.
     coast.run(1, &["host-2:9093", "host-3:9093"]).await;
-    coast.has_members(&lead, &[1, 2, 3], &[]).await;
+    coast.wait_for_members(&lead, &[1, 2, 3], &[]).await;
     soon(arrived(&coast.nodes[&1], "tide")).await;
-    coast.has_members(&lead, &[1, 2, 3], &[]).await;
+    coast.wait_for_members(&lead, &[1, 2, 3], &[]).await;
     let view = lead.quorum();
     assert_ne!(view.voters[0].voter.directory_id, old.directory_id, "its old vote went before it got a new one");
     coast.stop().await;
@@ -210,9 +210,9 @@ async fn a_voter_on_a_new_disk_joins_after_its_old_vote_was_removed() {
     assert!(coast.nodes[&3].leader().borrow().leader.is_some(), "and yet it knows who leads");
     soon(lead.remove_voter(3, old.directory_id)).await.unwrap();
     soon(arrived(&coast.nodes[&3], "tide")).await;
-    coast.has_members(&lead, &[1, 2], &[3]).await;
+    coast.wait_for_members(&lead, &[1, 2], &[3]).await;
     soon(lead.add_voter(coast.node(3), Duration::from_secs(5))).await.unwrap();
-    coast.has_members(&lead, &[1, 2, 3], &[]).await;
+    coast.wait_for_members(&lead, &[1, 2, 3], &[]).await;
     coast.kill(lead.core.node.id).await;
     let left: Vec<NodeId> = coast.nodes.keys().copied().collect();
     assert!(has(coast.leader(&left).await, "tide"));
@@ -229,20 +229,20 @@ async fn a_controller_with_auto_join_becomes_a_voter() {
     for id in [2, 3] {
         coast.run_with(id, &["host-1:9093"], |options| options.wants_vote = true).await;
     }
-    coast.has_members(&lead, &[1, 2, 3], &[]).await;
+    coast.wait_for_members(&lead, &[1, 2, 3], &[]).await;
     // The same with another new disk.
     coast.kill(2).await;
     coast.lose_disk(2);
     coast.run_with(2, &["host-1:9093"], |options| options.wants_vote = true).await;
     soon(arrived(&coast.nodes[&2], "tide")).await;
-    let now = coast.node(2).directory_id;
+    let new_directory_id = coast.node(2).directory_id;
     let mut metrics = lead.core.raft().server_metrics();
-    let counts = async {
-        while !lead.quorum().voters.iter().any(|replica| replica.voter.directory_id == now) {
+    let promoted = async {
+        while !lead.quorum().voters.iter().any(|replica| replica.voter.directory_id == new_directory_id) {
             metrics.changed().await.unwrap();
         }
     };
-    soon(counts).await;
+    soon(promoted).await;
     coast.stop().await;
 }
 

@@ -145,7 +145,7 @@ impl Operator {
         self.acknowledged.push(format!("topic {}", self.acknowledged.len()));
         soon(make(leader, self.acknowledged.last().unwrap())).await.unwrap();
         for (node, name) in
-            self.coast.nodes.values().flat_map(|it| self.acknowledged.iter().map(move |name| (it, name)))
+            self.coast.nodes.values().flat_map(|node| self.acknowledged.iter().map(move |name| (node, name)))
         {
             soon(arrived(node, name)).await;
         }
@@ -154,7 +154,7 @@ impl Operator {
 }
 
 #[test]
-fn no_mistake_leaves_two_clusters_or_loses_a_change() {
+fn operator_mistakes_cause_no_split_brain_or_lost_changes() {
     let mut superseded = 0;
     for seed in strandline_common::soak::seed_range("STRANDLINE_MISTAKES", 8) {
         println!("seed {seed}");
@@ -174,7 +174,7 @@ fn no_mistake_leaves_two_clusters_or_loses_a_change() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_second_cluster_that_names_no_other_node_is_found_by_the_real_one() {
+async fn duplicate_cluster_without_configured_peers_is_detected() {
     let mut coast = Coast::default();
     coast.format(&[1, 2]);
     for id in [1, 2] {
@@ -190,7 +190,7 @@ async fn a_second_cluster_that_names_no_other_node_is_found_by_the_real_one() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_node_that_listens_on_all_addresses_keeps_the_name_in_its_settings() {
+async fn wildcard_listener_keeps_the_hostname_from_its_settings() {
     let mut coast = Coast::default();
     coast.format(&IDS);
     for _ in 0..2 {
@@ -207,7 +207,7 @@ async fn a_node_that_listens_on_all_addresses_keeps_the_name_in_its_settings() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_voter_does_not_follow_a_second_cluster_that_has_started_before_it() {
+async fn voter_does_not_join_a_duplicate_cluster_that_started_first() {
     let mut operator = Operator::start(0).await;
     operator.check().await;
     for id in IDS {
@@ -225,7 +225,7 @@ async fn a_voter_does_not_follow_a_second_cluster_that_has_started_before_it() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_leader_that_has_given_up_its_vote_hands_over_and_changes_no_further_member() {
+async fn leader_removed_from_voters_hands_over_and_rejects_member_changes() {
     let mut operator = Operator::start(0).await;
     operator.check().await;
     let leader = operator.coast.leader(&IDS).await;

@@ -35,7 +35,7 @@ async fn assert_no_leader(quorum: &Quorum) {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_restored_voter_elects_no_lagging_voter() {
+async fn restored_voter_does_not_elect_a_lagging_voter() {
     let mut quorum = rolled_back().await;
     // Restarts without a quorum must not make the copy look recent.
     for _ in 0..3 {
@@ -78,7 +78,7 @@ async fn a_restored_voter_does_not_revive_a_deposed_leader() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_operator_can_give_up_a_lost_voter() {
+async fn force_vote_file_allows_an_election_without_a_lost_voter() {
     let mut quorum = rolled_back().await;
     quorum.run(1).await;
     quorum.run(3).await;
@@ -91,7 +91,7 @@ async fn an_operator_can_give_up_a_lost_voter() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_cluster_restored_from_copies_of_different_ages_continues_from_the_newest() {
+async fn cluster_restored_from_mixed_age_copies_uses_the_newest() {
     let mut quorum = Quorum::start(3, NEVER).await;
     let mut copies = HashMap::new();
     for id in [1, 2, 3] {
@@ -111,7 +111,7 @@ async fn a_cluster_restored_from_copies_of_different_ages_continues_from_the_new
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_voter_that_lost_its_vote_or_generation_abstains_until_it_has_caught_up() {
+async fn voter_missing_vote_or_generations_file_abstains_until_caught_up() {
     for file in [vote::FILE, generations::FILE] {
         let mut quorum = Quorum::start(3, NEVER).await;
         pass(3).await;

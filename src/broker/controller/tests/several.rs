@@ -28,7 +28,7 @@ async fn controllers_with_slow_links_agree_and_keep_their_leader() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_slow_disk_is_no_reason_for_an_election_unless_it_hangs() {
+async fn slow_disk_triggers_no_election_unless_it_hangs() {
     let mut quorum = Quorum::start(3, NEVER).await;
     let leader = quorum.leader(&[1, 2, 3]).await;
     let epoch = quorum.nodes[&leader].leader().borrow().epoch;
@@ -175,7 +175,7 @@ async fn a_voter_that_lost_power_catches_up() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_voter_that_was_put_back_from_a_backup_catches_up() {
+async fn voter_restored_from_a_backup_catches_up() {
     let mut quorum = Quorum::start(3, NEVER).await;
     let leader = quorum.leader(&[1, 2, 3]).await;
     let restored = quorum.others(leader)[0];
@@ -367,7 +367,7 @@ async fn a_node_joins_as_an_observer_becomes_a_voter_and_leaves() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_voter_that_lost_its_disk_has_no_vote() {
+async fn vote_request_for_another_directory_id_is_rejected() {
     let quorum = Quorum::start(3, NEVER).await;
     let leader = quorum.leader(&[1, 2, 3]).await;
     let other = quorum.others(leader)[0];
@@ -386,7 +386,7 @@ async fn a_voter_that_lost_its_disk_has_no_vote() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_unreadable_quorum_request_is_refused_without_effect() {
+async fn malformed_quorum_request_is_rejected_without_effect() {
     let quorum = Quorum::start(3, NEVER).await;
     let leader = quorum.leader(&[1, 2, 3]).await;
     make(&quorum.nodes[&leader], "tide").await.unwrap();

@@ -77,8 +77,8 @@ impl Storm {
         ids[self.random.random_range(0..ids.len())]
     }
 
-    fn chance(&mut self, of: f64) -> bool {
-        self.random.random_bool(of)
+    fn chance(&mut self, probability: f64) -> bool {
+        self.random.random_bool(probability)
     }
 
     fn up(&self) -> Vec<NodeId> {
@@ -89,8 +89,8 @@ impl Storm {
         self.quorum.ids.iter().copied().filter(|id| !self.quorum.nodes.contains_key(id)).collect()
     }
 
-    fn note(&mut self, what: String) {
-        self.story.push(what);
+    fn note(&mut self, event: String) {
+        self.story.push(event);
     }
 
     /// Adds the state of each node to the story.
@@ -111,11 +111,11 @@ impl Storm {
     /// Proposes a change to the leader, or to any node if there is none.
     fn propose(&mut self) {
         let up = self.up();
-        let leads = up.iter().copied().find(|id| self.quorum.nodes[id].leader().borrow().is_us);
-        let Some(of) = leads.or_else(|| (!up.is_empty()).then(|| self.any(&up))) else { return };
+        let leader_id = up.iter().copied().find(|id| self.quorum.nodes[id].leader().borrow().is_us);
+        let Some(target) = leader_id.or_else(|| (!up.is_empty()).then(|| self.any(&up))) else { return };
         let name = format!("proposal {}", self.proposals.len());
-        let (node, records) = (self.quorum.nodes[&of].clone(), topic(&name));
-        self.note(format!("{name} of {of}"));
+        let (node, records) = (self.quorum.nodes[&target].clone(), topic(&name));
+        self.note(format!("{name} of {target}"));
         self.proposals.push((name, tokio::spawn(async move { node.propose(move |_| Ok(((), records))).await })));
     }
 
@@ -201,7 +201,7 @@ impl Storm {
         self.quorum.disks[&id].fail_at(Some(fault));
     }
 
-    fn mend_disks(&mut self) {
+    fn repair_disks(&mut self) {
         self.note("all disks are well".to_owned());
         self.quorum.disks.values().for_each(|disk| disk.fail_at(None));
     }
@@ -232,7 +232,7 @@ impl Storm {
                 }
             }
             84..90 => self.break_disk(),
-            90..94 => self.mend_disks(),
+            90..94 => self.repair_disks(),
             94..98 => self.change_voters(),
             _ => {
                 let way = Duration::from_millis(self.random.random_range(0..=100));
@@ -274,7 +274,7 @@ impl Storm {
     /// Repairs all faults. Returns how many changes were acknowledged.
     async fn end(&mut self) -> usize {
         self.heal();
-        self.mend_disks();
+        self.repair_disks();
         for id in self.down() {
             self.run(id).await;
         }
@@ -309,14 +309,14 @@ impl Storm {
 }
 
 /// Runs one storm. Returns how many changes were acknowledged.
-fn play(seed: u64, aloud: bool) -> usize {
-    let lived = std::panic::catch_unwind(|| {
+fn run_seed(seed: u64, verbose: bool) -> usize {
+    let result = std::panic::catch_unwind(|| {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().start_paused(true).build().unwrap();
         runtime.block_on(async {
             let mut storm = Storm::begin(seed).await;
             for _ in 0..STEPS {
                 storm.step().await;
-                if aloud {
+                if verbose {
                     storm.note_nodes();
                     storm.story.drain(..).for_each(|line| println!("{line}"));
                 }
@@ -326,7 +326,7 @@ fn play(seed: u64, aloud: bool) -> usize {
             answered
         })
     });
-    lived.unwrap_or_else(|panic| {
+    result.unwrap_or_else(|panic| {
         println!("storm {seed} fails: STRANDLINE_STORM={seed} shows its events");
         std::panic::resume_unwind(panic);
     })
@@ -336,12 +336,12 @@ fn play(seed: u64, aloud: bool) -> usize {
 fn acknowledged_changes_survive_random_failures() {
     let number = |name: &str| std::env::var(name).ok().map(|text| text.parse::<u64>().unwrap());
     if let Some(seed) = number("STRANDLINE_STORM") {
-        println!("storm {seed}: {} answered", play(seed, true));
+        println!("storm {seed}: {} answered", run_seed(seed, true));
         return;
     }
     let first = number("STRANDLINE_FIRST_STORM").unwrap_or_else(strandline_common::soak::first_seed);
     let storms = strandline_common::soak::seeds("STRANDLINE_STORMS", 50);
-    let answered: usize = (first..first + storms).map(|seed| play(seed, false)).sum();
+    let answered: usize = (first..first + storms).map(|seed| run_seed(seed, false)).sum();
     println!("{storms} storms from {first} on: {answered} proposals answered");
     // If nothing is acknowledged, the test proves nothing.
     assert!(

@@ -40,7 +40,7 @@ fn decide(acls: &Acls, user: &str, operation: Operation, topic: &str) -> AclDeci
 }
 
 #[test]
-fn an_entry_that_denies_wins_over_all_that_allow() {
+fn deny_entry_overrides_allow_entries() {
     let acls = acls(&["allow User:* ALL TOPIC *", "deny User:bob WRITE TOPIC flights*"]);
     assert_eq!(decide(&acls, "alice", Operation::Write, "flights-2013"), AclDecision::Allowed);
     assert_eq!(decide(&acls, "bob", Operation::Write, "flights-2013"), AclDecision::Denied);
@@ -49,7 +49,7 @@ fn an_entry_that_denies_wins_over_all_that_allow() {
 }
 
 #[test]
-fn an_entry_for_somebody_else_denies_everybody_else() {
+fn resource_with_entries_denies_unlisted_principals() {
     let acls = acls(&["allow User:alice READ TOPIC flights"]);
     assert_eq!(decide(&acls, "alice", Operation::Read, "flights"), AclDecision::Allowed);
     assert_eq!(decide(&acls, "bob", Operation::Read, "flights"), AclDecision::Denied);
@@ -58,7 +58,7 @@ fn an_entry_for_somebody_else_denies_everybody_else() {
 }
 
 #[test]
-fn only_permissions_imply_other_operations() {
+fn only_allow_entries_imply_other_operations() {
     let allowed = acls(&["allow User:alice READ TOPIC t", "allow User:bob ALTER_CONFIGS TOPIC t"]);
     assert_eq!(decide(&allowed, "alice", Operation::Describe, "t"), AclDecision::Allowed);
     assert_eq!(decide(&allowed, "alice", Operation::DescribeConfigs, "t"), AclDecision::Denied);
@@ -68,7 +68,7 @@ fn only_permissions_imply_other_operations() {
 }
 
 #[test]
-fn an_address_is_compared_as_a_whole() {
+fn host_must_match_exactly() {
     let mut entry = acl("allow User:alice READ TOPIC t");
     entry.host = "10.0.0.1".to_owned();
     let alice = Principal::user("alice");
@@ -77,7 +77,7 @@ fn an_address_is_compared_as_a_whole() {
 }
 
 #[test]
-fn a_right_on_any_topic_is_found_unless_it_is_denied_everywhere() {
+fn decide_for_any_allows_unless_every_allowed_topic_is_denied() {
     let any = |texts: &[&str], user: &str| {
         acls(texts).decide_for_any((&Principal::user(user), HOST), Operation::Write, ResourceKind::Topic)
     };
@@ -89,7 +89,7 @@ fn a_right_on_any_topic_is_found_unless_it_is_denied_everywhere() {
 }
 
 #[test]
-fn filters_find_what_kafkas_do() {
+fn acl_filters_match_like_kafka() {
     let entries = [
         acl("allow User:* READ TOPIC *"),
         acl("allow User:bob READ TOPIC fli*"),
@@ -131,7 +131,7 @@ fn decide_slowly(entries: &[Acl], client: &Principal, operation: Operation, name
 
 proptest! {
     #[test]
-    fn the_index_decides_as_a_look_at_every_entry(
+    fn indexed_decision_matches_a_linear_scan(
         entries in proptest::collection::vec(("(allow|deny)", "(a|b|\\*)", "(READ|WRITE|ALL)", "[ab潮]{1,3}\\*?|\\*"), 0..12),
         removed in 0usize..4,
         name in "[ab潮]{1,4}",
@@ -157,7 +157,7 @@ proptest! {
 }
 
 #[test]
-fn a_snapshot_keeps_the_entries_and_those_of_later_versions() {
+fn snapshot_keeps_known_and_unrecognized_acl_entries() {
     use crate::MetadataImage;
 
     let known = record(&acl("deny User:bob WRITE TOPIC flights*"), Uuid::random());

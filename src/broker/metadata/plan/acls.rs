@@ -40,16 +40,16 @@ pub fn delete_acls(image: &MetadataImage, filters: &[AclFilter]) -> (Vec<Vec<Acl
 /// # Errors
 /// INVALID_REQUEST, as in Kafka; UNSUPPORTED_VERSION for a range of addresses.
 pub fn check_acl(acl: &Acl) -> Result<(), ApiError> {
-    let refuse = |sentence: String| Err(ApiError::new(ErrorCode::INVALID_REQUEST, sentence));
+    let reject = |sentence: String| Err(ApiError::new(ErrorCode::INVALID_REQUEST, sentence));
     if acl.name.is_empty() {
-        return refuse(format!("the entry for {} has no resource name: it must be a name or *", acl.principal));
+        return reject(format!("the entry for {} has no resource name: it must be a name or *", acl.principal));
     }
     if acl.kind == ResourceKind::Cluster && acl.name != ResourceKind::CLUSTER_NAME && acl.name != WILDCARD {
         let name = ResourceKind::CLUSTER_NAME;
-        return refuse(format!("the CLUSTER resource is called {:?}: its only name is {name}", acl.name));
+        return reject(format!("the CLUSTER resource is called {:?}: its only name is {name}", acl.name));
     }
     if acl.host.is_empty() {
-        return refuse(format!("the entry for {} has no host: it must be an address or *", acl.principal));
+        return reject(format!("the entry for {} has no host: it must be an address or *", acl.principal));
     }
     if acl.host.contains('/') {
         let sentence = format!("host is {:?}: ranges of addresses need a later metadata.version", acl.host);

@@ -9,17 +9,17 @@ use super::failover::{each, first_ready};
 use crate::image::{MetadataImage, PartitionImage};
 use crate::records::MetadataRecord;
 
-/// Returns the records that make preferred replicas leaders, for at most `most` partitions.
-pub fn prefer_leaders(image: &MetadataImage, most: usize) -> Vec<MetadataRecord> {
+/// Returns the records that make preferred replicas leaders, for at most `max_partitions` partitions.
+pub fn prefer_leaders(image: &MetadataImage, max_partitions: usize) -> Vec<MetadataRecord> {
     let preferred = |partition: &PartitionImage| {
         let first = partition.replicas.first().filter(|first| **first != partition.leader)?;
         first_ready(image, &[*first], &partition.isr)
     };
-    let concerns = |partition: &PartitionImage| preferred(partition).is_some();
-    let change = each(image, concerns, |record, partition| {
+    let is_affected = |partition: &PartitionImage| preferred(partition).is_some();
+    let change = each(image, is_affected, |record, partition| {
         if let Some(leader) = preferred(partition) {
             record.leader = leader;
         }
     });
-    change.take(most).collect()
+    change.take(max_partitions).collect()
 }

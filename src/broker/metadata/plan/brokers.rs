@@ -88,7 +88,7 @@ pub fn register_broker(
     registration: &NewBrokerRegistration,
     is_alive: bool,
 ) -> MetadataRecordsResult {
-    let refuse = |code, sentence: String| Err(ApiError::new(code, sentence));
+    let reject = |code, sentence: String| Err(ApiError::new(code, sentence));
     let id = registration.id;
     let known = image.broker(id);
     if known.is_some_and(|known| known.incarnation_id == registration.incarnation_id) {
@@ -102,18 +102,18 @@ pub fn register_broker(
             "a broker with the node id {id} still has a session: wait until it expires, or if that broker is still \
              running, give this one another node.id"
         );
-        return refuse(ErrorCode::DUPLICATE_BROKER_REGISTRATION, sentence);
+        return reject(ErrorCode::DUPLICATE_BROKER_REGISTRATION, sentence);
     }
     if registration.endpoints.is_empty() {
-        return refuse(ErrorCode::INVALID_REGISTRATION, format!("broker {id} has no listener"));
+        return reject(ErrorCode::INVALID_REGISTRATION, format!("broker {id} has no listener"));
     }
     if registration.log_dirs.is_empty() {
-        return refuse(ErrorCode::INVALID_REGISTRATION, format!("broker {id} has no log dir"));
+        return reject(ErrorCode::INVALID_REGISTRATION, format!("broker {id} has no log dir"));
     }
     let others = || image.brokers().filter(|broker| broker.id != id);
     if let Some(other) = others().find(|other| registration.log_dirs.iter().any(|dir| other.log_dirs.contains(dir))) {
         let sentence = format!("broker {id} has a log dir of broker {}: one of them was started on a copy", other.id);
-        return refuse(ErrorCode::DUPLICATE_BROKER_REGISTRATION, sentence);
+        return reject(ErrorCode::DUPLICATE_BROKER_REGISTRATION, sentence);
     }
     let is_alone = others().next().is_none();
     // The only broker may have taken over the metadata of an Apache Kafka node, including features that it only
@@ -125,10 +125,10 @@ pub fn register_broker(
                 "broker {id} does not support feature {name} at level {level}, which the cluster \
                                     uses"
             );
-            return refuse(ErrorCode::UNSUPPORTED_VERSION, sentence);
+            return reject(ErrorCode::UNSUPPORTED_VERSION, sentence);
         }
     }
-    let same = known.is_some_and(|known| {
+    let is_unchanged = known.is_some_and(|known| {
         let features =
             |known: &BrokerFeature| (known.name.to_string(), known.min_supported_version, known.max_supported_version);
         known.is_active()
@@ -143,7 +143,7 @@ pub fn register_broker(
         let leads = |partition: &PartitionImage| partition.leader == id;
         records.extend(failover::each(image, leads, |change, _| change.leader = id));
     }
-    if is_alone && same {
+    if is_alone && is_unchanged {
         records.extend(elect_leaders(image, id));
         return Ok(records);
     }

@@ -132,7 +132,7 @@ impl<'a> PartitionChangeBuilder<'a> {
         if self.recovered && previous.recovering && record.leader_recovery_state != RECOVERING {
             record.leader_recovery_state = 0;
         }
-        let changed = |now: &Vec<NodeId>, then: &Vec<NodeId>| (now != then).then(|| now.clone());
+        let changed = |new: &Vec<NodeId>, old: &Vec<NodeId>| (new != old).then(|| new.clone());
         if !elr_enabled && !self.isr.is_empty() {
             self.eligible.clear();
         }

@@ -40,10 +40,10 @@ pub fn broker_values(image: &MetadataImage, properties: &ConfigValues, id: NodeI
     let none = ResourceConfigMap::new();
     let all = image.configs(ResourceType::Broker, "").unwrap_or(&none);
     let own = image.configs(ResourceType::Broker, &id.to_string()).unwrap_or(&none);
-    let (values, mut refused) = properties.with_stored(ConfigSource::DynamicDefaultBroker, all);
-    let (values, refused_own) = values.with_stored(ConfigSource::DynamicBroker, own);
-    refused.extend(refused_own);
-    (values, refused)
+    let (values, mut errors) = properties.with_stored(ConfigSource::DynamicDefaultBroker, all);
+    let (values, own_errors) = values.with_stored(ConfigSource::DynamicBroker, own);
+    errors.extend(own_errors);
+    (values, errors)
 }
 
 /// Returns the configs of a topic on top of its broker's, with the errors for stored entries that are invalid and were
@@ -106,7 +106,7 @@ pub fn altered(
             let sentence = format!("{key} of {owner} is altered twice in one request");
             return Err(ApiError::new(ErrorCode::INVALID_REQUEST, sentence));
         }
-        apply(&owner, &mut wanted, &current, key, change.clone()).map_err(|error| refusal(kind, error))?;
+        apply(&owner, &mut wanted, &current, key, change.clone()).map_err(|error| to_api_error(kind, error))?;
     }
     Ok(wanted)
 }
@@ -121,12 +121,12 @@ pub fn replace_configs(
     if kind == ResourceType::Topic {
         existing(image, name)?;
     }
-    let have = explicit(image, kind, name);
-    check(broker, (kind, name), &have, &wanted)?;
+    let current = explicit(image, kind, name);
+    check(broker, (kind, name), &current, &wanted)?;
     if kind == ResourceType::Topic {
         let values =
             |configs: &ResourceConfigMap| ConfigValues::stored(ConfigOwner::topic(name), broker.clone(), configs).0;
-        let (before, after) = (values(&have), values(&wanted));
+        let (before, after) = (values(&current), values(&wanted));
         strandline_config::tiered::check_change(&before, &after)
             .and_then(|()| strandline_config::mirror::check_change(&before, &after))
             .map_err(|sentence| ApiError::new(ErrorCode::INVALID_CONFIG, sentence))?;
@@ -136,19 +136,20 @@ pub fn replace_configs(
             return Err(ApiError::new(ErrorCode::INVALID_CONFIG, sentence));
         }
     }
-    let min_changes = have.get(MIN_IN_SYNC) != wanted.get(MIN_IN_SYNC);
+    let min_changes = current.get(MIN_IN_SYNC) != wanted.get(MIN_IN_SYNC);
     if min_changes && keeps_eligible(image) && kind == ResourceType::Broker {
-        let refuse = |sentence: &str| Err(ApiError::new(ErrorCode::INVALID_CONFIG, sentence));
+        let reject = |sentence: &str| Err(ApiError::new(ErrorCode::INVALID_CONFIG, sentence));
         match (name.is_empty(), wanted.get(MIN_IN_SYNC)) {
-            (false, _) => return refuse("Broker-level min.insync.replicas cannot be altered while ELR is enabled."),
-            (true, None) => return refuse("Cluster level min.insync.replicas cannot be removed while ELR is enabled."),
+            (false, _) => return reject("Broker-level min.insync.replicas cannot be altered while ELR is enabled."),
+            (true, None) => return reject("Cluster level min.insync.replicas cannot be removed while ELR is enabled."),
             (true, Some(_)) => {}
         }
     }
-    let gone = have.keys().filter(|key| !wanted.contains_key(*key)).map(|key| (key, None));
-    let set = wanted.iter().filter(|(key, value)| have.get(*key) != Some(value)).map(|(key, value)| (key, Some(value)));
+    let removed = current.keys().filter(|key| !wanted.contains_key(*key)).map(|key| (key, None));
+    let set =
+        wanted.iter().filter(|(key, value)| current.get(*key) != Some(value)).map(|(key, value)| (key, Some(value)));
     let record = |(key, value): (&String, Option<&String>)| config_record(kind, name, key, value.map(String::as_str));
-    let mut records: Vec<MetadataRecord> = gone.chain(set).map(record).collect();
+    let mut records: Vec<MetadataRecord> = removed.chain(set).map(record).collect();
     if min_changes {
         records.extend(forget_eligible(image, kind, name));
     }
@@ -158,8 +159,8 @@ pub fn replace_configs(
 /// Removes the eligible replicas when `min.insync.replicas` changes. They are eligible by the old value, and may lack
 /// records that are acknowledged with the new one.
 fn forget_eligible(image: &MetadataImage, kind: ResourceType, name: &str) -> impl Iterator<Item = MetadataRecord> {
-    let concerns = move |topic: &&TopicImage| kind == ResourceType::Broker || topic.name == name;
-    image.topics().filter(concerns).flat_map(|topic| {
+    let is_affected = move |topic: &&TopicImage| kind == ResourceType::Broker || topic.name == name;
+    image.topics().filter(is_affected).flat_map(|topic| {
         let eligible = (0..topic.partitions.len()).filter(|index| !topic.partitions[*index].eligible.is_empty());
         eligible.map(|index| {
             let none = Some(Vec::new());
@@ -203,7 +204,7 @@ fn owner(kind: ResourceType, name: &str) -> ConfigOwner {
 fn check(
     broker: &Arc<ConfigValues>,
     (kind, name): (ResourceType, &str),
-    have: &ResourceConfigMap,
+    current: &ResourceConfigMap,
     wanted: &ResourceConfigMap,
 ) -> Result<(), ApiError> {
     let problems = |configs: &ResourceConfigMap| match kind {
@@ -216,19 +217,19 @@ fn check(
     if wanted.is_empty() {
         return Ok(());
     }
-    let have = problems(have);
-    match wanted.into_iter().find(|problem| !have.contains(problem)) {
+    let current = problems(current);
+    match wanted.into_iter().find(|problem| !current.contains(problem)) {
         // Apache Kafka uses another error code for an invalid broker config than for a topic's.
         Some(problem) if kind == ResourceType::Broker => {
             Err(ApiError::new(ErrorCode::INVALID_REQUEST, problem.to_string()))
         }
-        Some(problem) => Err(refusal(kind, problem)),
+        Some(problem) => Err(to_api_error(kind, problem)),
         None => Ok(()),
     }
 }
 
 /// Returns the refusal with Kafka's error code for a resource of this type.
-fn refusal(kind: ResourceType, error: ConfigError) -> ApiError {
+fn to_api_error(kind: ResourceType, error: ConfigError) -> ApiError {
     // Kafka has another code for text that is no number than for a number out of range.
     let is_unparsable = |key: &str, value: &str| key == "interval.ms" && value.parse::<i32>().is_err();
     match error {

@@ -78,7 +78,7 @@ pub fn create_token(
     now: Timestamp,
 ) -> (DelegationToken, Vec<MetadataRecord>) {
     let NewDelegationToken { owner, requester, renewers, max_lifetime } = new_token;
-    let max = now.saturating_add(shorter(rules.max_lifetime, max_lifetime));
+    let max = now.saturating_add(capped(rules.max_lifetime, max_lifetime));
     let expires = max.min(now.saturating_add(rules.period));
     let token =
         DelegationToken { id: Uuid::random().to_string(), owner, requester, renewers, issued: now, expires, max };
@@ -103,7 +103,7 @@ pub fn renew_token(
     let token = find(image, rules, hmac)?;
     check_valid(token, now)?;
     check_client(token, client)?;
-    Ok(until(token, now.saturating_add(shorter(rules.period, period))))
+    Ok(set_expiry(token, now.saturating_add(capped(rules.period, period))))
 }
 
 /// Lets a token expire after `period` milliseconds, or deletes it at once if that is negative. Returns when it expires,
@@ -125,7 +125,7 @@ pub fn expire_token(
         return Ok((now, vec![removal(token)]));
     }
     check_valid(token, now)?;
-    Ok(until(token, now.saturating_add(period)))
+    Ok(set_expiry(token, now.saturating_add(period)))
 }
 
 /// Returns the records that delete the expired tokens.
@@ -134,8 +134,8 @@ pub fn remove_expired_tokens(image: &MetadataImage, now: Timestamp) -> Vec<Metad
 }
 
 /// Returns the shorter duration. `requested` has no effect if it is not positive.
-fn shorter(most: i64, requested: i64) -> i64 {
-    if requested > 0 { most.min(requested) } else { most }
+fn capped(limit: i64, requested: i64) -> i64 {
+    if requested > 0 { limit.min(requested) } else { limit }
 }
 
 fn find<'a>(
@@ -171,7 +171,7 @@ fn check_client(token: &DelegationToken, client: &Principal) -> Result<(), ApiEr
 }
 
 /// Lets a token expire at `at`, or at the end of its lifetime if that is earlier.
-fn until(token: &DelegationToken, at: Timestamp) -> (Timestamp, Vec<MetadataRecord>) {
+fn set_expiry(token: &DelegationToken, at: Timestamp) -> (Timestamp, Vec<MetadataRecord>) {
     let expires = at.min(token.max);
     let changed = DelegationToken { expires, ..token.clone() };
     (expires, vec![MetadataRecord::DelegationToken(changed.record())])

@@ -54,16 +54,17 @@ pub fn fence_broker(image: &MetadataImage, id: NodeId) -> Vec<MetadataRecord> {
 pub fn unfence_broker(image: &MetadataImage, id: NodeId) -> Vec<MetadataRecord> {
     let Some(broker) = image.broker(id).filter(|broker| broker.fenced) else { return Vec::new() };
     let mut records = vec![registration_change(broker, -1)];
-    let waits = |partition: &PartitionImage| partition.leader == NO_LEADER && partition.replicas.contains(&id);
-    records.extend(each_change(image, waits, move |change| change.returning_broker = Some(id)));
+    let is_leaderless_replica =
+        |partition: &PartitionImage| partition.leader == NO_LEADER && partition.replicas.contains(&id);
+    records.extend(each_change(image, is_leaderless_replica, move |change| change.returning_broker = Some(id)));
     records
 }
 
 /// Removes a broker from every ISR, and elects other leaders. Also used before a controlled shutdown
 /// (ControlledShutdown).
 pub fn leave(image: &MetadataImage, id: NodeId) -> impl Iterator<Item = MetadataRecord> {
-    let concerns = move |partition: &PartitionImage| partition.leader == id || partition.isr.contains(&id);
-    each_change(image, concerns, move |change| {
+    let is_affected = move |partition: &PartitionImage| partition.leader == id || partition.isr.contains(&id);
+    each_change(image, is_affected, move |change| {
         change.departing_broker = Some(id);
         change.isr.retain(|node| *node != id);
     })
@@ -72,19 +73,23 @@ pub fn leave(image: &MetadataImage, id: NodeId) -> impl Iterator<Item = Metadata
 /// As `leave`, for a broker that restarted after an unclean shutdown. It may have lost records, so it is not eligible
 /// either. If it has lost its disk (`emptied`), it does not even count as the last leader.
 pub(super) fn lose(image: &MetadataImage, id: NodeId, emptied: bool) -> impl Iterator<Item = MetadataRecord> {
-    let concerns = move |partition: &PartitionImage| {
+    let is_affected = move |partition: &PartitionImage| {
         let is_last = emptied && partition.last_known_eligible.contains(&id);
         partition.leader == id || partition.isr.contains(&id) || partition.eligible.contains(&id) || is_last
     };
-    each_change(image, concerns, move |change| {
+    each_change(image, is_affected, move |change| {
         (change.departing_broker, change.lost, change.emptied) = (Some(id), true, emptied);
         change.isr.retain(|node| *node != id);
     })
 }
 
 /// Elects any available replica if a partition has no leader and `allows` returns `true` for its topic
-/// (`unclean.leader.election.enable`). Changes at most `most` partitions.
-pub fn elect_unclean(image: &MetadataImage, allows: impl Fn(&str) -> bool, most: usize) -> Vec<MetadataRecord> {
+/// (`unclean.leader.election.enable`). Changes at most `max_partitions` partitions.
+pub fn elect_unclean(
+    image: &MetadataImage,
+    allows: impl Fn(&str) -> bool,
+    max_partitions: usize,
+) -> Vec<MetadataRecord> {
     let leaderless = |topic: &&TopicImage| topic.partitions.iter().any(|partition| partition.leader == NO_LEADER);
     let topics = image.topics().filter(leaderless).filter(|topic| allows(&topic.name));
     let partitions = topics.flat_map(|topic| (0..topic.partitions.len()).map(move |index| (topic, index)));
@@ -94,7 +99,7 @@ pub fn elect_unclean(image: &MetadataImage, allows: impl Fn(&str) -> bool, most:
         change.unclean = true;
         change.finish()
     });
-    changes.take(most).map(MetadataRecord::PartitionChange).collect()
+    changes.take(max_partitions).map(MetadataRecord::PartitionChange).collect()
 }
 
 /// Sets the ISR that a partition's leader requests. This completes a reassignment that waited for it.
@@ -105,12 +110,12 @@ pub fn elect_unclean(image: &MetadataImage, allows: impl Fn(&str) -> bool, most:
 /// a follower that is fenced or has restarted, INVALID_REQUEST.
 pub fn alter_isr(image: &MetadataImage, request: &AlterIsr) -> MetadataRecordsResult {
     let (leader, broker_epoch) = request.leader;
-    let refuse = |code, sentence: String| Err(ApiError::new(code, sentence));
+    let reject = |code, sentence: String| Err(ApiError::new(code, sentence));
     match image.broker(leader) {
         Some(broker) if broker.epoch == broker_epoch => {}
         known => {
             let known = known.map_or("is not registered".to_owned(), |known| format!("is at epoch {}", known.epoch));
-            return refuse(
+            return reject(
                 ErrorCode::STALE_BROKER_EPOCH,
                 format!(
                     "broker {leader} {known}: the request has epoch \
@@ -120,7 +125,7 @@ pub fn alter_isr(image: &MetadataImage, request: &AlterIsr) -> MetadataRecordsRe
         }
     }
     let Some(topic) = image.topic_by_id(request.topic_id) else {
-        return refuse(ErrorCode::UNKNOWN_TOPIC_ID, format!("no topic has the id {}", request.topic_id));
+        return reject(ErrorCode::UNKNOWN_TOPIC_ID, format!("no topic has the id {}", request.topic_id));
     };
     let name = format!("{}-{}", topic.name, request.partition);
     let index = usize::try_from(request.partition).unwrap_or(usize::MAX);
@@ -134,26 +139,26 @@ pub fn alter_isr(image: &MetadataImage, request: &AlterIsr) -> MetadataRecordsRe
         known.0, known.1, requested.0, requested.1
     );
     if requested.0 > known.0 || requested.1 > known.1 {
-        return refuse(ErrorCode::NOT_CONTROLLER, epochs);
+        return reject(ErrorCode::NOT_CONTROLLER, epochs);
     }
     if requested.0 < known.0 {
-        return refuse(ErrorCode::FENCED_LEADER_EPOCH, epochs);
+        return reject(ErrorCode::FENCED_LEADER_EPOCH, epochs);
     }
     if partition.leader != leader {
-        return refuse(ErrorCode::INVALID_REQUEST, format!("{name} is led by {}, not by {leader}", partition.leader));
+        return reject(ErrorCode::INVALID_REQUEST, format!("{name} is led by {}, not by {leader}", partition.leader));
     }
     if requested.1 < known.1 {
-        return refuse(ErrorCode::INVALID_UPDATE_VERSION, epochs);
+        return reject(ErrorCode::INVALID_UPDATE_VERSION, epochs);
     }
     let isr: Vec<NodeId> = request.isr.iter().map(|(node, _)| *node).collect();
-    let fits = |(at, node): (usize, &NodeId)| partition.replicas.contains(node) && !isr[..at].contains(node);
-    if !isr.contains(&leader) || !isr.iter().enumerate().all(fits) {
+    let is_valid_member = |(at, node): (usize, &NodeId)| partition.replicas.contains(node) && !isr[..at].contains(node);
+    if !isr.contains(&leader) || !isr.iter().enumerate().all(is_valid_member) {
         let sentence = format!(
             "the requested ISR of {name} is {isr:?}: it must have leader {leader}, and only replicas from \
                      {:?}, each once",
             partition.replicas
         );
-        return refuse(ErrorCode::INVALID_REQUEST, sentence);
+        return reject(ErrorCode::INVALID_REQUEST, sentence);
     }
     let ready = |(node, epoch): &&(NodeId, i64)| {
         image.broker(*node).is_some_and(|broker| broker.is_active() && (*epoch == -1 || *epoch == broker.epoch))
@@ -163,7 +168,7 @@ pub fn alter_isr(image: &MetadataImage, request: &AlterIsr) -> MetadataRecordsRe
             "the requested ISR of {name} has broker {node} at epoch {epoch}, which is fenced, has \
                                 left or has restarted"
         );
-        return refuse(ErrorCode::INELIGIBLE_REPLICA, sentence);
+        return reject(ErrorCode::INELIGIBLE_REPLICA, sentence);
     }
     let mut change = PartitionChangeBuilder::of(image, topic, index).ok_or_else(unknown)?;
     change.isr = isr;
@@ -180,7 +185,7 @@ pub fn elect_leader(
     image: &MetadataImage,
     topic: &str,
     partition: i32,
-    how: ElectionType,
+    election_type: ElectionType,
     ends: &ReportedReplicaLogEnds,
 ) -> MetadataRecordsResult {
     let name = format!("{topic}-{partition}");
@@ -190,15 +195,15 @@ pub fn elect_leader(
         return Err(ApiError::new(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION, format!("there is no partition {name}")));
     };
     let preferred = partition.replicas.first().copied().unwrap_or(NO_LEADER);
-    let has_it = match how {
+    let is_not_needed = match election_type {
         ElectionType::Preferred => partition.leader == preferred,
         ElectionType::Unclean => partition.leader != NO_LEADER,
     };
-    if has_it {
+    if is_not_needed {
         let sentence = format!("{name} is led by {} already", partition.leader);
         return Err(ApiError::new(ErrorCode::ELECTION_NOT_NEEDED, sentence));
     }
-    let record = match how {
+    let record = match election_type {
         ElectionType::Preferred => {
             let leader = first_ready(image, &[preferred], &partition.isr).ok_or_else(|| {
                 let sentence = format!("{name}: the preferred leader {preferred} is fenced, full or not in sync");
@@ -232,15 +237,15 @@ pub(super) fn first_ready(image: &MetadataImage, replicas: &[NodeId], among: &[N
     replicas.iter().copied().find(|node| among.contains(node) && ready(node))
 }
 
-/// Returns the completed change of each partition for which `concerns` is true.
+/// Returns the completed change of each partition for which `is_affected` is true.
 fn each_change(
     image: &MetadataImage,
-    concerns: impl Fn(&PartitionImage) -> bool,
+    is_affected: impl Fn(&PartitionImage) -> bool,
     change: impl Fn(&mut PartitionChangeBuilder<'_>),
 ) -> impl Iterator<Item = MetadataRecord> {
     image.topics().flat_map(move |topic| (0..topic.partitions.len()).map(move |index| (topic, index))).filter_map(
         move |(topic, index)| {
-            topic.partitions.get(index).filter(|partition| concerns(partition))?;
+            topic.partitions.get(index).filter(|partition| is_affected(partition))?;
             let mut changed = PartitionChangeBuilder::of(image, topic, index)?;
             change(&mut changed);
             changed.finish().map(MetadataRecord::PartitionChange)
@@ -248,15 +253,15 @@ fn each_change(
     )
 }
 
-/// Returns a change of each partition for which `concerns` is true.
+/// Returns a change of each partition for which `is_affected` is true.
 pub(super) fn each(
     image: &MetadataImage,
-    concerns: impl Fn(&PartitionImage) -> bool,
+    is_affected: impl Fn(&PartitionImage) -> bool,
     change: impl Fn(&mut PartitionChangeRecord, &PartitionImage),
 ) -> impl Iterator<Item = MetadataRecord> {
     image.topics().flat_map(move |topic| (0..topic.partitions.len()).map(move |index| (topic, index))).filter_map(
         move |(topic, index)| {
-            let partition = topic.partitions.get(index).filter(|partition| concerns(partition))?;
+            let partition = topic.partitions.get(index).filter(|partition| is_affected(partition))?;
             let mut record = change_of(topic, index);
             let empty_record = record.clone();
             change(&mut record, partition);
@@ -356,7 +361,7 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn a_fenced_broker_hands_over_and_leads_again_where_it_is_the_last_in_sync() {
+    fn fenced_leader_fails_over_and_last_isr_member_is_reelected() {
         let mut image = cluster(&[&[1, 2, 3]]);
         fence(&mut image, 1);
         assert_eq!(state(&image), (2, &[2, 3][..], 1, 1));
@@ -402,7 +407,7 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn a_requested_election_is_refused_if_it_is_not_needed() {
+    fn elect_leader_fails_when_not_needed_or_no_replica_is_available() {
         let mut image = cluster(&[&[1, 2, 3]]);
         let elect = |image: &MetadataImage, how| {
             elect_leader(image, "t", 0, how, &ReportedReplicaLogEnds::default()).map_err(|refusal| refusal.code)
@@ -459,7 +464,7 @@ pub(super) mod tests {
             if keeps {
                 keep(&mut image);
             }
-            let mut led: BTreeMap<(usize, i32), NodeId> = BTreeMap::new();
+            let mut leaders: BTreeMap<(usize, i32), NodeId> = BTreeMap::new();
             for event in events {
                 let before = image.clone();
                 match event {
@@ -478,25 +483,25 @@ pub(super) mod tests {
                         }
                     }
                 }
-                for (index, now) in image.topic("t").unwrap().partitions.iter().enumerate() {
-                    let then = &before.topic("t").unwrap().partitions[index];
-                    let known = now.isr.iter().chain(&now.eligible).chain(&now.last_known_eligible);
-                    prop_assert!(known.clone().next().is_some() && known.clone().all(|node| now.replicas.contains(node)));
-                    prop_assert!(!now.isr.iter().any(|node| now.eligible.contains(node)), "{now:?}");
-                    prop_assert!(now.isr.len() < MIN.min(now.replicas.len()) || now.eligible.is_empty(), "{now:?}");
-                    prop_assert!(keeps || !now.isr.is_empty());
-                    prop_assert!(now.leader == NO_LEADER || now.isr.contains(&now.leader));
-                    prop_assert!(now.leader == NO_LEADER || !image.broker(now.leader).unwrap().fenced);
+                for (index, current) in image.topic("t").unwrap().partitions.iter().enumerate() {
+                    let previous = &before.topic("t").unwrap().partitions[index];
+                    let known = current.isr.iter().chain(&current.eligible).chain(&current.last_known_eligible);
+                    prop_assert!(known.clone().next().is_some() && known.clone().all(|node| current.replicas.contains(node)));
+                    prop_assert!(!current.isr.iter().any(|node| current.eligible.contains(node)), "{current:?}");
+                    prop_assert!(current.isr.len() < MIN.min(current.replicas.len()) || current.eligible.is_empty(), "{current:?}");
+                    prop_assert!(keeps || !current.isr.is_empty());
+                    prop_assert!(current.leader == NO_LEADER || current.isr.contains(&current.leader));
+                    prop_assert!(current.leader == NO_LEADER || !image.broker(current.leader).unwrap().fenced);
                     // No partition lacks a leader if an in-sync replica is available.
-                    let could = |node: &NodeId| !image.broker(*node).unwrap().fenced;
-                    prop_assert!(now.leader != NO_LEADER || !now.isr.iter().any(could), "{now:?}");
-                    prop_assert!(now.leader_epoch >= then.leader_epoch && now.partition_epoch >= then.partition_epoch);
-                    if now != then {
-                        prop_assert_eq!(now.partition_epoch, then.partition_epoch + 1);
+                    let is_available = |node: &NodeId| !image.broker(*node).unwrap().fenced;
+                    prop_assert!(current.leader != NO_LEADER || !current.isr.iter().any(is_available), "{current:?}");
+                    prop_assert!(current.leader_epoch >= previous.leader_epoch && current.partition_epoch >= previous.partition_epoch);
+                    if current != previous {
+                        prop_assert_eq!(current.partition_epoch, previous.partition_epoch + 1);
                     }
-                    if now.leader != NO_LEADER {
-                        let leader = *led.entry((index, now.leader_epoch)).or_insert(now.leader);
-                        prop_assert_eq!(leader, now.leader, "two leaders in one epoch");
+                    if current.leader != NO_LEADER {
+                        let leader = *leaders.entry((index, current.leader_epoch)).or_insert(current.leader);
+                        prop_assert_eq!(leader, current.leader, "two leaders in one epoch");
                     }
                 }
             }

@@ -137,8 +137,8 @@ pub fn bootstrap(min_in_sync_replicas: i32) -> Vec<MetadataRecord> {
 /// Returns the features that this cluster can enable, with the lowest and highest level of each. For a feature from
 /// Apache Kafka that is only preserved, this is its current level.
 pub fn supported_features(image: &MetadataImage) -> Vec<(&str, i16, i16)> {
-    let handed_on = image.features().iter().filter(|(name, _)| !FEATURES.iter().any(|(known, ..)| known == name));
-    FEATURES.into_iter().chain(handed_on.map(|(name, level)| (name.as_str(), *level, *level))).collect()
+    let inherited = image.features().iter().filter(|(name, _)| !FEATURES.iter().any(|(known, ..)| known == name));
+    FEATURES.into_iter().chain(inherited.map(|(name, level)| (name.as_str(), *level, *level))).collect()
 }
 
 /// The allowed direction of a level change.
@@ -196,7 +196,7 @@ pub fn update_features(
             records.push(level_record(name, *level));
         }
         if name == ELIGIBLE_FEATURE && *level > 0 {
-            records.extend(one_minimum(image, min_in_sync_replicas));
+            records.extend(unify_min_isr(image, min_in_sync_replicas));
         }
     }
     Ok(records)
@@ -209,30 +209,30 @@ fn level_of(image: &MetadataImage, name: &str) -> i16 {
 /// Checks whether a feature can have the new level. The error is the reason.
 fn may_update(image: &MetadataImage, node: NodeId, update: &FeatureUpdate) -> Result<(), String> {
     let FeatureUpdate { name, level, upgrade_type } = update;
-    let refuse = |reason: &str| Err(reason.to_owned());
+    let reject = |reason: &str| Err(reason.to_owned());
     let Some(upgrade_type) = upgrade_type else {
-        return refuse("The controller does not support the given upgrade type.");
+        return reject("The controller does not support the given upgrade type.");
     };
     if *level < 0 {
-        return refuse("A feature version cannot be less than 0.");
+        return reject("A feature version cannot be less than 0.");
     }
     let supported = supported_features(image);
-    let here = supported.iter().find(|(known, ..)| known == name);
-    is_supported(*level, || format!("Local controller {node}"), here.map(|(_, min, max)| (*min, *max)))?;
+    let local_range = supported.iter().find(|(known, ..)| known == name);
+    is_supported(*level, || format!("Local controller {node}"), local_range.map(|(_, min, max)| (*min, *max)))?;
     for broker in image.brokers() {
-        let there = broker.features.iter().find(|(known, ..)| known == name);
-        is_supported(*level, || format!("Broker {}", broker.id), there.map(|(_, min, max)| (*min, *max)))?;
+        let broker_range = broker.features.iter().find(|(known, ..)| known == name);
+        is_supported(*level, || format!("Broker {}", broker.id), broker_range.map(|(_, min, max)| (*min, *max)))?;
     }
     let current = level_of(image, name);
     if *level < current && *upgrade_type == UpgradeType::Upgrade {
-        return refuse(
+        return reject(
             "Can't downgrade the version of this feature without setting the upgrade type to either safe or unsafe downgrade.",
         );
     }
     if *level > current && *upgrade_type != UpgradeType::Upgrade {
-        return refuse("Can't downgrade to a newer version.");
+        return reject("Can't downgrade to a newer version.");
     }
-    if here.is_none() {
+    if local_range.is_none() {
         return Err(format!("Feature {name} not found."));
     }
     // An image from Apache Kafka may have an older version.
@@ -259,7 +259,7 @@ fn is_supported(level: i16, who: impl Fn() -> String, range: Option<(i16, i16)>)
 /// Returns the records that give all brokers the same `min.insync.replicas`. Kafka calls them the safety records of
 /// eligible leader replicas. The number of replicas that must have a record before it is acknowledged must not depend
 /// on the leader.
-fn one_minimum(image: &MetadataImage, min_in_sync_replicas: i32) -> impl Iterator<Item = MetadataRecord> {
+fn unify_min_isr(image: &MetadataImage, min_in_sync_replicas: i32) -> impl Iterator<Item = MetadataRecord> {
     let has_minimum =
         |name: &str| image.configs(ResourceType::Broker, name).is_some_and(|configs| configs.contains_key(MIN_IN_SYNC));
     let min = min_in_sync_replicas.to_string();

@@ -57,27 +57,27 @@ pub fn heartbeat(
         let sentence = format!("broker {id} is registered at epoch {}, not at {}", broker.epoch, beat.epoch);
         return Err(ApiError::new(ErrorCode::STALE_BROKER_EPOCH, sentence));
     }
-    let standing = |is_fenced, may_stop| BrokerStatus { is_fenced, may_stop };
+    let status = |is_fenced, may_stop| BrokerStatus { is_fenced, may_stop };
     if broker.fenced {
         // A broker that was allowed to shut down comes back only by registering again, because this heartbeat may be
         // late.
         let may_lead = beat.is_caught_up && !beat.want_fence && !beat.want_shut_down && !broker.in_controlled_shutdown;
         let records = if may_lead { failover::unfence_broker(image, id) } else { Vec::new() };
-        return Ok((standing(!may_lead, beat.want_shut_down), records));
+        return Ok((status(!may_lead, beat.want_shut_down), records));
     }
     if beat.want_shut_down {
         if leads(image, id) && !broker.in_controlled_shutdown {
-            return Ok((standing(false, false), begin_shutdown(image, broker)));
+            return Ok((status(false, false), begin_shutdown(image, broker)));
         }
         // The remaining partitions have no other in-sync replica. They have no leader until this broker is back.
         let mut records = failover::fence_broker(image, id);
         if let Some(MetadataRecord::BrokerRegistrationChange(change)) = records.first_mut() {
             change.in_controlled_shutdown = 1;
         }
-        return Ok((standing(true, true), records));
+        return Ok((status(true, true), records));
     }
     let records = if beat.want_fence { failover::fence_broker(image, id) } else { Vec::new() };
-    Ok((standing(beat.want_fence, false), records))
+    Ok((status(beat.want_fence, false), records))
 }
 
 /// Elects other leaders for a broker's partitions, and removes it from every ISR.
@@ -119,10 +119,10 @@ mod tests {
         let epoch = image.broker(id).unwrap().epoch;
         let mut beat = BrokerHeartbeatState { id, epoch, is_caught_up: true, want_fence: false, want_shut_down: false };
         want(&mut beat);
-        let (standing, records) = heartbeat(image, &beat).unwrap();
+        let (status, records) = heartbeat(image, &beat).unwrap();
         apply(image, records);
-        assert_eq!(image.broker(id).unwrap().fenced, standing.is_fenced);
-        standing
+        assert_eq!(image.broker(id).unwrap().fenced, status.is_fenced);
+        status
     }
 
     fn cluster() -> MetadataImage {
@@ -144,7 +144,7 @@ mod tests {
     }
 
     #[test]
-    fn a_broker_that_stops_hands_over_first() {
+    fn controlled_shutdown_moves_leadership_before_stopping() {
         let mut image = cluster();
         let stop = |beat: &mut BrokerHeartbeatState| beat.want_shut_down = true;
         assert_eq!(beat(&mut image, 1, stop), BrokerStatus { is_fenced: false, may_stop: false });
@@ -162,13 +162,13 @@ mod tests {
     }
 
     #[test]
-    fn a_broker_that_leads_nothing_may_stop_at_once() {
+    fn broker_without_leaderships_may_stop_immediately() {
         let mut image = cluster();
         assert!(beat(&mut image, 3, |beat| beat.want_shut_down = true).may_stop);
     }
 
     #[test]
-    fn an_older_broker_epoch_is_refused() {
+    fn stale_broker_epoch_is_rejected() {
         let mut image = cluster();
         let old = image.broker(1).unwrap().epoch;
         register(&mut image, 1);

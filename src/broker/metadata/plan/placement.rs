@@ -14,7 +14,7 @@ use strandline_common::ids::NodeId;
 /// Returns the replicas of `count` partitions, `factor` each, the leader first. `factor` is at most the number of
 /// `brokers`.
 pub(super) fn place(brokers: &[(NodeId, Option<&str>)], start: usize, count: usize, factor: usize) -> Vec<Vec<NodeId>> {
-    let row = alternate(brokers);
+    let row = interleave_racks(brokers);
     let mut racks: Vec<Option<&str>> = row.iter().map(|(_, rack)| *rack).collect();
     racks.sort_unstable();
     racks.dedup();
@@ -43,7 +43,7 @@ fn replicas(row: &[(NodeId, Option<&str>)], racks: usize, turn: usize, factor: u
 }
 
 /// Returns the brokers ordered by id, with alternating racks.
-fn alternate<'a>(brokers: &[(NodeId, Option<&'a str>)]) -> Vec<(NodeId, Option<&'a str>)> {
+fn interleave_racks<'a>(brokers: &[(NodeId, Option<&'a str>)]) -> Vec<(NodeId, Option<&'a str>)> {
     let mut racks: BTreeMap<Option<&str>, Vec<(NodeId, Option<&'a str>)>> = BTreeMap::new();
     for broker in brokers {
         racks.entry(broker.1).or_default().push(*broker);
@@ -98,8 +98,8 @@ mod tests {
             }
             let led = |node: NodeId| placed.iter().filter(|replicas| replicas[0] == node).count();
             let leads: Vec<usize> = brokers.iter().map(|(node, _)| led(*node)).collect();
-            let (least, most) = (leads.iter().min().unwrap(), leads.iter().max().unwrap());
-            prop_assert!(most - least <= 1, "{:?}", leads);
+            let (min_leads, max_leads) = (leads.iter().min().unwrap(), leads.iter().max().unwrap());
+            prop_assert!(max_leads - min_leads <= 1, "{:?}", leads);
         }
     }
 }

@@ -61,15 +61,15 @@ pub fn reassign(image: &MetadataImage, request: &ReassignmentTarget) -> Metadata
 }
 
 fn begin(change: &mut PartitionChangeBuilder<'_>, partition: &PartitionImage, target: &[NodeId]) {
-    let mut going: Vec<NodeId> = partition.replicas.iter().copied().filter(|node| !target.contains(node)).collect();
-    going.sort_unstable();
-    let mut coming: Vec<NodeId> = target.iter().copied().filter(|node| !partition.replicas.contains(node)).collect();
-    coming.sort_unstable();
-    change.replicas = target.iter().chain(&going).copied().collect();
-    change.removing = going;
+    let mut removing: Vec<NodeId> = partition.replicas.iter().copied().filter(|node| !target.contains(node)).collect();
+    removing.sort_unstable();
+    let mut adding: Vec<NodeId> = target.iter().copied().filter(|node| !partition.replicas.contains(node)).collect();
+    adding.sort_unstable();
+    change.replicas = target.iter().chain(&removing).copied().collect();
+    change.removing = removing;
     // If there are no new replicas, those that are being added stay in the list.
-    if !coming.is_empty() {
-        change.adding = coming;
+    if !adding.is_empty() {
+        change.adding = adding;
     }
 }
 

@@ -123,8 +123,8 @@ impl ReportedReplicaLogEnds {
     }
 
     /// Elects leaders for the partitions that broker `id` has reported, as far as that is possible. The last leader of a
-    /// partition waits for the other replicas for `patience`.
-    pub fn elect(&self, image: &MetadataImage, id: NodeId, patience: Duration, now: Duration) -> Vec<MetadataRecord> {
+    /// partition waits for the other replicas for `max_wait`.
+    pub fn elect(&self, image: &MetadataImage, id: NodeId, max_wait: Duration, now: Duration) -> Vec<MetadataRecord> {
         let reported = self.reports.get(&id).into_iter().flat_map(|report| report.ends.keys());
         let elected = reported.filter_map(|(topic_id, index)| {
             let topic = image.topic_by_id(*topic_id)?;
@@ -133,7 +133,7 @@ impl ReportedReplicaLogEnds {
             let (reports, replicas) = (partition.replicas.iter().filter_map(report).count(), partition.replicas.len());
             // A partition without records has no folder, so a broker cannot notice that it has lost one.
             let has_waited = |(end, since): (ReportedReplicaLogEnd, Option<Duration>)| {
-                since.is_some_and(|since| now >= since + patience) && (end.offset > 0 || 2 * reports > replicas)
+                since.is_some_and(|since| now >= since + max_wait) && (end.offset > 0 || 2 * reports > replicas)
             };
             let is_complete =
                 reports == replicas || partition.last_known_eligible.iter().filter_map(report).any(has_waited);
@@ -188,7 +188,7 @@ mod tests {
     use super::*;
     use crate::plan::{self, ElectionType, NewBrokerRegistration};
 
-    const PATIENCE: Duration = Duration::from_secs(9);
+    const MAX_WAIT: Duration = Duration::from_secs(9);
 
     /// Returns a cluster whose three brokers have lost power. Broker 3 is the last leader, and may have a new disk.
     fn after_power_loss(keeps_eligible: bool, has_new_disk: bool) -> MetadataImage {
@@ -223,7 +223,7 @@ mod tests {
             is_estimate: false,
         };
         ends.report(image, (id, image.broker(id).unwrap().epoch), &[end], now);
-        let records = ends.elect(image, id, PATIENCE, now);
+        let records = ends.elect(image, id, MAX_WAIT, now);
         apply(image, records);
         image.partition("t", 0).unwrap().leader
     }
@@ -237,28 +237,28 @@ mod tests {
             ([(4, 90), (-1, 100), (-1, 0)], 2),
         ] {
             let (mut image, mut ends) = (after_power_loss(true, false), ReportedReplicaLogEnds::default());
-            let leaders = [3, 1, 2].map(|id| report(&mut image, &mut ends, id, reported[id as usize - 1], PATIENCE));
+            let leaders = [3, 1, 2].map(|id| report(&mut image, &mut ends, id, reported[id as usize - 1], MAX_WAIT));
             assert_eq!(leaders, [NO_LEADER, NO_LEADER, leader], "{reported:?}");
             assert!(image.partition("t", 0).unwrap().recovering);
         }
     }
 
     #[test]
-    fn the_last_leader_waits_for_a_missing_replica_only_for_some_time() {
+    fn wait_for_a_missing_replica_times_out_after_last_leader_reports() {
         let (mut image, mut ends) = (after_power_loss(true, false), ReportedReplicaLogEnds::default());
         assert_eq!(report(&mut image, &mut ends, 1, (4, 100), Duration::ZERO), NO_LEADER);
-        assert_eq!(report(&mut image, &mut ends, 3, (4, 90), PATIENCE), NO_LEADER);
-        assert_eq!(report(&mut image, &mut ends, 3, (4, 90), PATIENCE + PATIENCE / 2), NO_LEADER);
-        assert_eq!(report(&mut image, &mut ends, 3, (4, 90), 2 * PATIENCE), 1);
+        assert_eq!(report(&mut image, &mut ends, 3, (4, 90), MAX_WAIT), NO_LEADER);
+        assert_eq!(report(&mut image, &mut ends, 3, (4, 90), MAX_WAIT + MAX_WAIT / 2), NO_LEADER);
+        assert_eq!(report(&mut image, &mut ends, 3, (4, 90), 2 * MAX_WAIT), 1);
     }
 
     #[test]
-    fn a_last_leader_with_an_empty_log_does_not_lead_by_its_own_report() {
+    fn last_leader_with_empty_log_needs_a_majority_of_reports() {
         let (mut image, mut ends) = (after_power_loss(true, false), ReportedReplicaLogEnds::default());
-        for now in [Duration::ZERO, 100 * PATIENCE] {
+        for now in [Duration::ZERO, 100 * MAX_WAIT] {
             assert_eq!(report(&mut image, &mut ends, 3, (-1, 0), now), NO_LEADER);
         }
-        assert_eq!(report(&mut image, &mut ends, 2, (4, 100), 100 * PATIENCE), 2);
+        assert_eq!(report(&mut image, &mut ends, 2, (4, 100), 100 * MAX_WAIT), 2);
     }
 
     #[test]
@@ -268,20 +268,20 @@ mod tests {
         [1, 2].into_iter().for_each(|id| fence(&mut image, id));
         restart(&mut image, 3, false);
         assert_eq!(image.partition("t", 0).unwrap().eligible, [2]);
-        for now in [Duration::ZERO, 100 * PATIENCE] {
+        for now in [Duration::ZERO, 100 * MAX_WAIT] {
             assert_eq!(report(&mut image, &mut ends, 3, (4, 90), now), NO_LEADER);
         }
         restart(&mut image, 2, false);
-        assert_eq!(report(&mut image, &mut ends, 3, (4, 90), 100 * PATIENCE), NO_LEADER);
-        assert_eq!(report(&mut image, &mut ends, 2, (4, 100), 100 * PATIENCE), NO_LEADER);
-        assert_eq!(report(&mut image, &mut ends, 3, (4, 90), 101 * PATIENCE), 2);
+        assert_eq!(report(&mut image, &mut ends, 3, (4, 90), 100 * MAX_WAIT), NO_LEADER);
+        assert_eq!(report(&mut image, &mut ends, 2, (4, 100), 100 * MAX_WAIT), NO_LEADER);
+        assert_eq!(report(&mut image, &mut ends, 3, (4, 90), 101 * MAX_WAIT), 2);
     }
 
     #[test]
     fn after_a_lost_disk_the_partition_waits_for_all_replicas_or_an_operator() {
         for (keeps_eligible, is_forced) in [(true, true), (true, false), (false, true), (false, false)] {
             let (mut image, mut ends) = (after_power_loss(keeps_eligible, true), ReportedReplicaLogEnds::default());
-            for now in [Duration::ZERO, 100 * PATIENCE] {
+            for now in [Duration::ZERO, 100 * MAX_WAIT] {
                 assert_eq!(report(&mut image, &mut ends, 3, (-1, 0), now), NO_LEADER);
                 assert_eq!(report(&mut image, &mut ends, 1, (4, 90), now), NO_LEADER);
             }
@@ -291,22 +291,22 @@ mod tests {
                 apply(&mut image, records);
                 assert_eq!(image.partition("t", 0).unwrap().leader, 1);
             } else {
-                assert_eq!(report(&mut image, &mut ends, 2, (4, 100), 100 * PATIENCE), 2);
+                assert_eq!(report(&mut image, &mut ends, 2, (4, 100), 100 * MAX_WAIT), 2);
             }
         }
     }
 
     #[test]
-    fn the_report_of_a_broker_that_has_gone_since_does_not_count() {
+    fn report_from_a_since_fenced_or_restarted_broker_is_ignored() {
         for restarts in [false, true] {
             let (mut image, mut ends) = (after_power_loss(true, true), ReportedReplicaLogEnds::default());
-            report(&mut image, &mut ends, 1, (4, 100), PATIENCE);
+            report(&mut image, &mut ends, 1, (4, 100), MAX_WAIT);
             fence(&mut image, 1);
             if restarts {
                 restart(&mut image, 1, false);
                 unfence(&mut image, 1);
             }
-            assert_eq!([2, 3].map(|id| report(&mut image, &mut ends, id, (4, 9), PATIENCE)), [NO_LEADER; 2]);
+            assert_eq!([2, 3].map(|id| report(&mut image, &mut ends, id, (4, 9), MAX_WAIT)), [NO_LEADER; 2]);
         }
     }
 }

@@ -188,7 +188,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_is_replaced_without_a_replica_that_is_known_to_be_healthy() {
+    fn nothing_is_replaced_without_a_known_healthy_replica() {
         let mut controller = Controller::new(&[]);
         for broker in [1, 2, 3, 1] {
             assert_eq!(controller.report(broker, None), ReplicaRepairAction::Keep);
@@ -197,7 +197,7 @@ mod tests {
     }
 
     #[test]
-    fn only_segments_that_every_replica_lacks_are_given_up() {
+    fn missing_segments_are_accepted_only_if_no_replica_has_them() {
         let mut controller = Controller::new(&[]);
         for (broker, start) in [(1, 10), (2, 20), (3, 30)] {
             assert_eq!(controller.report(broker, Some(start)), ReplicaRepairAction::Keep);

@@ -31,7 +31,7 @@ pub fn add_replicas(image: &MetadataImage, topic: &str, factor: usize) -> Vec<Me
         let had = target.len();
         while target.len() < factor {
             let racks: Vec<_> =
-                target.iter().map(|node| image.broker(*node).and_then(|it| it.rack.as_deref())).collect();
+                target.iter().map(|node| image.broker(*node).and_then(|broker| broker.rack.as_deref())).collect();
             let others = brokers.iter().filter(|broker| !target.contains(&broker.id));
             let best = others.min_by_key(|broker| {
                 let same_rack = racks.contains(&broker.rack.as_deref());
@@ -70,7 +70,7 @@ mod tests {
     }
 
     #[test]
-    fn a_topic_gets_the_replicas_that_it_lacks_spread_over_all_brokers() {
+    fn added_replicas_and_leaders_are_spread_over_all_brokers() {
         // Five brokers are registered.
         let mut image = cluster(&[&[1], &[1], &[1], &[1], &[1]]);
         let records = add_replicas(&image, "t", 3);

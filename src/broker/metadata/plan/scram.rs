@@ -46,12 +46,12 @@ pub fn alter_scram(
     image: &MetadataImage,
     changes: Vec<ScramCredentialChange>,
 ) -> (AlterScramResults, Vec<MetadataRecord>) {
-    let mut times: BTreeMap<String, usize> = BTreeMap::new();
-    changes.iter().for_each(|change| *times.entry(change.user.clone()).or_default() += 1);
+    let mut counts: BTreeMap<String, usize> = BTreeMap::new();
+    changes.iter().for_each(|change| *counts.entry(change.user.clone()).or_default() += 1);
     let (mut results, mut records) = (AlterScramResults::new(), Vec::new());
     for change in changes {
         let user = change.user.clone();
-        let result = match times.get_mut(&user) {
+        let result = match counts.get_mut(&user) {
             // It was reported already.
             Some(0) => continue,
             Some(count) if *count > 1 => {
@@ -130,7 +130,7 @@ mod tests {
     }
 
     #[test]
-    fn each_user_gets_a_result_of_its_own() {
+    fn alter_scram_returns_a_separate_result_per_user() {
         let mut image = MetadataImage::default();
         let twice = [set("twice", 1, 4096), set("twice", 2, 4096)];
         let wrong =

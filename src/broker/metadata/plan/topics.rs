@@ -16,7 +16,7 @@ use crate::records::{MetadataRecord, PartitionRecord, RemoveTopicRecord, TopicRe
 use crate::topic_name;
 
 /// How many partitions one request may create, as in Apache Kafka.
-const MAX_PARTITIONS_AT_ONCE: usize = 10_000;
+const MAX_PARTITIONS_PER_REQUEST: usize = 10_000;
 
 /// A request to create a topic.
 #[derive(Debug, Clone, Default)]
@@ -115,18 +115,18 @@ pub fn create_partitions(
 ) -> MetadataRecordsResult {
     let unknown = || ApiError::new(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION, format!("there is no topic '{name}'"));
     let topic = image.topic(name).ok_or_else(unknown)?;
-    let have = topic.partitions.len();
+    let current = topic.partitions.len();
     let wanted = usize::try_from(count).unwrap_or(0);
-    if wanted <= have {
-        let problem = match wanted == have {
-            true => format!("Topic already has {have} partition(s)"),
-            false => format!("The topic {name} currently has {have} partition(s); {count} would not be an increase"),
+    if wanted <= current {
+        let problem = match wanted == current {
+            true => format!("Topic already has {current} partition(s)"),
+            false => format!("The topic {name} currently has {current} partition(s); {count} would not be an increase"),
         };
-        let sentence = format!("{problem}: the new number of partitions of topic '{name}' must be more than {have}");
+        let sentence = format!("{problem}: the new number of partitions of topic '{name}' must be more than {current}");
         return Err(ApiError::new(ErrorCode::INVALID_PARTITIONS, sentence));
     }
-    let new = wanted - have;
-    too_many(new)?;
+    let new = wanted - current;
+    check_partition_limit(new)?;
     let replicas = match assignments {
         Some(assignments) if assignments.len() != new => {
             let sentence = format!(
@@ -143,7 +143,7 @@ pub fn create_partitions(
         None => spread(image, new, topic.partitions.first().map_or(1, |first| first.replicas.len()))?,
     };
     let new = replicas.into_iter().enumerate();
-    new.map(|(index, replicas)| partition(image, topic.id, have + index, replicas)).collect()
+    new.map(|(index, replicas)| partition(image, topic.id, current + index, replicas)).collect()
 }
 
 /// Returns the record of a new partition. Its available replicas are in sync, and the first of them is the leader.
@@ -153,8 +153,8 @@ pub(super) fn partition(
     index: usize,
     replicas: Vec<NodeId>,
 ) -> Result<MetadataRecord, ApiError> {
-    let is_there = |id: &NodeId| image.broker(*id).is_some_and(BrokerImage::is_active);
-    let isr: Vec<NodeId> = replicas.iter().copied().filter(is_there).collect();
+    let is_active = |id: &NodeId| image.broker(*id).is_some_and(BrokerImage::is_active);
+    let isr: Vec<NodeId> = replicas.iter().copied().filter(is_active).collect();
     let Some(leader) = isr.first().copied() else {
         let sentence = format!(
             "partition {index} would have no leader, because none of its replicas {replicas:?} is \
@@ -185,7 +185,7 @@ fn assign(image: &MetadataImage, request: &CreateTopic, broker: &ConfigValues) -
                             factor";
             return Err(ApiError::new(ErrorCode::INVALID_REQUEST, sentence));
         }
-        too_many(request.assignments.len())?;
+        check_partition_limit(request.assignments.len())?;
         for (expected, index) in (0..).zip(request.assignments.keys()) {
             if *index != expected {
                 let sentence = format!(
@@ -219,7 +219,7 @@ fn assign(image: &MetadataImage, request: &CreateTopic, broker: &ConfigValues) -
         );
         ApiError::new(ErrorCode::INVALID_REPLICATION_FACTOR, sentence)
     })?;
-    too_many(partitions)?;
+    check_partition_limit(partitions)?;
     spread(image, partitions, factor)
 }
 
@@ -283,28 +283,28 @@ fn check_assignments(
 
 /// Checks the replicas of one partition, which has `current` so far. A cordoned broker may keep a replica.
 pub(super) fn check_replicas(image: &MetadataImage, replicas: &[NodeId], current: &[NodeId]) -> Result<(), ApiError> {
-    let refuse = |sentence: String| Err(ApiError::new(ErrorCode::INVALID_REPLICA_ASSIGNMENT, sentence));
+    let reject = |sentence: String| Err(ApiError::new(ErrorCode::INVALID_REPLICA_ASSIGNMENT, sentence));
     if replicas.is_empty() {
-        return refuse("an assignment has no replicas: it must have at least one".to_owned());
+        return reject("an assignment has no replicas: it must have at least one".to_owned());
     }
-    for (place, replica) in replicas.iter().enumerate() {
-        if replicas[..place].contains(replica) {
-            return refuse(format!("an assignment has broker {replica} twice"));
+    for (index, replica) in replicas.iter().enumerate() {
+        if replicas[..index].contains(replica) {
+            return reject(format!("an assignment has broker {replica} twice"));
         }
         if !image.brokers().any(|broker| broker.id == *replica) {
-            return refuse(format!("an assignment has broker {replica}, which is not registered"));
+            return reject(format!("an assignment has broker {replica}, which is not registered"));
         }
         if !current.contains(replica) && image.is_cordoned(*replica) {
-            return refuse(format!("an assignment has broker {replica}, which is cordoned (cordoned.log.dirs)"));
+            return reject(format!("an assignment has broker {replica}, which is cordoned (cordoned.log.dirs)"));
         }
     }
     Ok(())
 }
 
-fn too_many(partitions: usize) -> Result<(), ApiError> {
-    if partitions > MAX_PARTITIONS_AT_ONCE {
+fn check_partition_limit(partitions: usize) -> Result<(), ApiError> {
+    if partitions > MAX_PARTITIONS_PER_REQUEST {
         let sentence =
-            format!("the request has {partitions} new partitions: it may have at most {MAX_PARTITIONS_AT_ONCE}");
+            format!("the request has {partitions} new partitions: it may have at most {MAX_PARTITIONS_PER_REQUEST}");
         return Err(ApiError::new(ErrorCode::POLICY_VIOLATION, sentence));
     }
     Ok(())

@@ -36,7 +36,7 @@ fn nodes(proposal: &Option<IsrProposal>) -> Vec<NodeId> {
 }
 
 #[test]
-fn a_single_replica_commits_at_once() {
+fn sole_replica_commits_immediately() {
     let alone = LeaderAndIsr { replicas: vec![1], isr: vec![1], min_in_sync_replicas: 2, ..led(&[]) };
     let (mut leadership, effects) = LeaderState::new(1, &alone, (0, 100), LAG, at(0), ANY);
     assert!(effects.high_watermark_advanced && leadership.high_watermark() == 100);
@@ -46,7 +46,7 @@ fn a_single_replica_commits_at_once() {
 }
 
 #[test]
-fn the_high_watermark_is_the_lowest_end_of_the_isr() {
+fn high_watermark_is_the_lowest_log_end_in_the_isr() {
     let mut leadership = leading(&[1, 2, 3]);
     assert_eq!(leadership.high_watermark(), 90);
     assert!(!fetch(&mut leadership, 2, 100, 1).high_watermark_advanced);
@@ -58,7 +58,7 @@ fn the_high_watermark_is_the_lowest_end_of_the_isr() {
 }
 
 #[test]
-fn the_high_watermark_never_goes_back() {
+fn high_watermark_never_decreases() {
     let mut leadership = leading(&[1, 2]);
     let _ = fetch(&mut leadership, 2, 100, 1);
     // A follower that lost the end of its log fetches from a lower offset.
@@ -67,7 +67,7 @@ fn the_high_watermark_never_goes_back() {
 }
 
 #[test]
-fn below_min_insync_replicas_the_high_watermark_stays() {
+fn high_watermark_does_not_advance_below_min_isr() {
     let few = LeaderAndIsr { min_in_sync_replicas: 2, ..led(&[1]) };
     let (mut leadership, effects) = LeaderState::new(1, &few, (90, 100), LAG, at(0), ANY);
     assert!(!effects.high_watermark_advanced && !leadership.handle_append(120, at(0), ANY).high_watermark_advanced);
@@ -97,7 +97,7 @@ fn only_a_lagging_follower_is_removed_from_the_isr() {
 }
 
 #[test]
-fn a_follower_that_reaches_the_end_of_its_last_fetch_counts_as_caught_up() {
+fn follower_reaching_previous_log_end_counts_as_caught_up() {
     let mut leadership = leading(&[1, 2]);
     for second in 1..100 {
         // The follower is always one append behind.
@@ -145,7 +145,7 @@ fn a_follower_at_the_high_watermark_is_added_to_the_isr() {
 }
 
 #[test]
-fn no_follower_joins_before_the_leader_epoch_started() {
+fn follower_must_reach_the_epoch_start_offset_to_join_the_isr() {
     // Records from before the leader epoch may not be committed yet. A follower that lacks them could not become
     // leader.
     let (mut leadership, _) = LeaderState::new(1, &led(&[1, 2]), (50, 100), LAG, at(0), ANY);
@@ -163,7 +163,7 @@ fn a_fenced_broker_is_not_added_to_the_isr() {
 }
 
 #[test]
-fn a_refused_isr_change_is_requested_again_after_a_delay() {
+fn rejected_isr_change_is_retried_after_a_backoff() {
     let mut leadership = leading(&[1]);
     let first = fetch(&mut leadership, 2, 100, 10).proposal;
     assert!(first.is_some());
@@ -210,7 +210,7 @@ fn a_replica_removed_from_the_isr_is_not_waited_for() {
 }
 
 #[test]
-fn offsets_of_followers_from_an_earlier_epoch_do_not_count() {
+fn follower_offsets_from_an_earlier_leader_epoch_are_ignored() {
     let mut leadership = leading(&[1, 2, 3]);
     assert!(!fetch(&mut leadership, 2, 100, 1).high_watermark_advanced);
     // Broker 3 was the leader in epoch 6, without the ten records after 90, and this broker did not notice.
@@ -232,31 +232,31 @@ fn an_outdated_partition_state_is_ignored() {
 }
 
 #[test]
-fn fetches_of_other_brokers_or_old_broker_epochs_are_refused() {
+fn fetch_from_non_replica_or_stale_broker_epoch_is_rejected() {
     let mut leadership = leading(&[1, 2]);
-    let of = |node, broker_epoch| FollowerFetch { node, broker_epoch, offset: 100, log_start: 0 };
-    assert!(leadership.handle_fetch(of(9, 7), at(1), ANY).is_none());
-    assert!(leadership.handle_fetch(of(2, 7), at(1), ANY).is_some());
-    assert!(leadership.handle_fetch(of(2, 6), at(1), ANY).is_none());
+    let fetch_from = |node, broker_epoch| FollowerFetch { node, broker_epoch, offset: 100, log_start: 0 };
+    assert!(leadership.handle_fetch(fetch_from(9, 7), at(1), ANY).is_none());
+    assert!(leadership.handle_fetch(fetch_from(2, 7), at(1), ANY).is_some());
+    assert!(leadership.handle_fetch(fetch_from(2, 6), at(1), ANY).is_none());
 }
 
 #[test]
 fn the_low_watermark_is_the_lowest_log_start_of_all_replicas() {
     let mut leadership = leading(&[1, 2, 3]);
-    let of = |node, log_start| FollowerFetch { node, broker_epoch: 7, offset: 100, log_start };
-    assert!(leadership.handle_fetch(of(2, 20), at(1), ANY).unwrap().low_watermark_changed);
+    let fetch_from = |node, log_start| FollowerFetch { node, broker_epoch: 7, offset: 100, log_start };
+    assert!(leadership.handle_fetch(fetch_from(2, 20), at(1), ANY).unwrap().low_watermark_changed);
     assert_eq!(leadership.low_watermark(50, |_| true), -1);
-    let _ = leadership.handle_fetch(of(3, 60), at(1), ANY).unwrap();
+    let _ = leadership.handle_fetch(fetch_from(3, 60), at(1), ANY).unwrap();
     assert_eq!(leadership.low_watermark(50, |_| true), 20);
     assert_eq!(leadership.low_watermark(50, |node| node == 3), 50);
 }
 
 #[test]
-fn consumers_are_sent_to_in_sync_followers_with_their_offset() {
+fn in_sync_followers_with_returns_followers_containing_the_offset() {
     let mut leadership = leading(&[1, 2, 3]);
-    let of = |node, offset, log_start| FollowerFetch { node, broker_epoch: 7, offset, log_start };
-    let _ = leadership.handle_fetch(of(2, 100, 20), at(1), ANY);
-    let _ = leadership.handle_fetch(of(3, 95, 0), at(1), ANY);
+    let fetch_from = |node, offset, log_start| FollowerFetch { node, broker_epoch: 7, offset, log_start };
+    let _ = leadership.handle_fetch(fetch_from(2, 100, 20), at(1), ANY);
+    let _ = leadership.handle_fetch(fetch_from(3, 95, 0), at(1), ANY);
     let at = |offset| leadership.in_sync_followers_with(offset).map(|(node, ..)| node).collect::<Vec<_>>();
     assert_eq!((at(10), at(95), at(98), at(101)), (vec![3], vec![2, 3], vec![2], vec![]));
 }

@@ -9,21 +9,21 @@ use super::*;
 /// Answers the first request with a session and an error, because it does not lead partition 1. Never answers the next
 /// one, as if waiting for records.
 #[derive(Debug, Default)]
-struct Scripted {
+struct ScriptedLeader {
     /// The partitions in each request.
     requests: Mutex<Vec<Vec<i32>>>,
 }
 
 #[derive(Debug)]
-struct ToScripted(Arc<Scripted>);
+struct ScriptedLeaderClient(Arc<ScriptedLeader>);
 
-impl LeaderConnector for ToScripted {
+impl LeaderConnector for ScriptedLeaderClient {
     fn link(&self, _: NodeId) -> Arc<dyn LeaderClient> {
-        Arc::new(ToScripted(self.0.clone()))
+        Arc::new(ScriptedLeaderClient(self.0.clone()))
     }
 }
 
-impl LeaderClient for ToScripted {
+impl LeaderClient for ScriptedLeaderClient {
     fn fetch(&self, request: FetchRequest) -> LeaderResponseFuture<'_, FetchResponse> {
         let named =
             request.topics.iter().flat_map(|topic| topic.partitions.iter().map(|partition| partition.partition));
@@ -49,12 +49,12 @@ impl LeaderClient for ToScripted {
 }
 
 #[tokio::test]
-async fn a_partition_is_fetched_after_its_pause_even_during_a_long_poll() {
+async fn partition_is_refetched_after_backoff_during_a_long_poll() {
     let trio = Trio::start();
-    let leader = Arc::new(Scripted::default());
+    let leader = Arc::new(ScriptedLeader::default());
     let dir = LogDir::open(FileCache::new(Arc::new(MemoryFs::new()), 64), Path::new("/data"), "test").unwrap();
     let manager = ReplicaManager::new(dir, trio.clock.clone()).unwrap();
-    manager.start_fetchers_over(trio.rules(2, &manager, Arc::new(ToScripted(leader.clone()))));
+    manager.start_fetchers_over(trio.rules(2, &manager, Arc::new(ScriptedLeaderClient(leader.clone()))));
     let specs = [0, 1].map(|index| PartitionSpec { id: TopicPartition::new(TOPIC, index), ..trio.spec(2) });
     manager.apply(specs.to_vec());
 

@@ -37,7 +37,7 @@ async fn a_follower_replicates_producers_and_epochs() {
 }
 
 #[tokio::test]
-async fn the_high_watermark_waits_for_a_lagging_follower_until_it_leaves_the_isr() {
+async fn high_watermark_waits_for_lagging_follower_until_it_leaves_the_isr() {
     let mut trio = Trio::start();
     trio.append("a");
     trio.all_until_safe(1).await;
@@ -64,7 +64,7 @@ async fn the_high_watermark_waits_for_a_lagging_follower_until_it_leaves_the_isr
 }
 
 #[tokio::test]
-async fn a_follower_remembers_the_leader_it_just_lost() {
+async fn follower_reports_a_recently_unreachable_leader() {
     let trio = Trio::start();
     trio.append("a");
     trio.all_until_safe(1).await;
@@ -79,7 +79,7 @@ async fn a_follower_remembers_the_leader_it_just_lost() {
 }
 
 #[tokio::test]
-async fn acks_all_is_refused_below_min_isr() {
+async fn acks_all_is_rejected_below_min_isr() {
     let mut trio = Trio::with(LogConfig::default(), 2);
     trio.elect(1, &[1]);
     for node in [2, 3] {
@@ -164,7 +164,7 @@ async fn an_epoch_without_records_does_not_stop_followers() {
 }
 
 #[tokio::test]
-async fn readers_of_a_new_leader_never_see_the_high_watermark_go_back() {
+async fn high_watermark_does_not_regress_on_a_new_leader() {
     let mut trio = Trio::start();
     for value in ["a", "b", "c"] {
         trio.append(value);
@@ -178,7 +178,7 @@ async fn readers_of_a_new_leader_never_see_the_high_watermark_go_back() {
 }
 
 #[tokio::test]
-async fn a_follower_before_the_leaders_log_start_restarts_its_log_there() {
+async fn follower_behind_leader_log_start_restarts_its_log_there() {
     let mut trio = Trio::start();
     trio.append("a");
     trio.all_until_safe(1).await;
@@ -418,7 +418,7 @@ async fn a_partial_last_batch_is_fetched_again() {
 }
 
 #[tokio::test]
-async fn records_are_withheld_from_a_follower_that_is_not_in_sync_and_from_no_other() {
+async fn leader_throttle_applies_only_to_out_of_sync_followers() {
     let mut trio = Trio::start();
     trio.elect(1, &[1, 2]);
     trio.update_all();
@@ -475,7 +475,7 @@ async fn closed_segments_are_synced() {
 }
 
 #[tokio::test]
-async fn records_before_the_leaders_log_start_do_not_return_after_a_kill() {
+async fn records_before_leader_log_start_do_not_reappear_after_a_crash() {
     let (mut trio, partition) = follower();
     trio.elect(3, &[3]);
     trio.update(2);

@@ -68,25 +68,25 @@ struct Net {
 }
 
 #[derive(Debug)]
-struct Way {
+struct InMemoryConnector {
     net: Arc<Net>,
     from: NodeId,
 }
 
 #[derive(Debug)]
-struct Call {
+struct InMemoryLeaderClient {
     net: Arc<Net>,
     from: NodeId,
     to: NodeId,
 }
 
-impl LeaderConnector for Way {
+impl LeaderConnector for InMemoryConnector {
     fn link(&self, to: NodeId) -> Arc<dyn LeaderClient> {
-        Arc::new(Call { net: self.net.clone(), from: self.from, to })
+        Arc::new(InMemoryLeaderClient { net: self.net.clone(), from: self.from, to })
     }
 }
 
-impl Call {
+impl InMemoryLeaderClient {
     fn leader(&self) -> Result<Arc<ReplicaManager>, LeaderRequestError> {
         let cut = self.net.cut.lock();
         if cut.contains(&self.from) || cut.contains(&self.to) {
@@ -96,14 +96,14 @@ impl Call {
     }
 }
 
-impl LeaderClient for Call {
+impl LeaderClient for InMemoryLeaderClient {
     fn fetch(&self, request: FetchRequest) -> LeaderResponseFuture<'_, FetchResponse> {
         Box::pin(async move {
             let leader = self.leader()?;
             let requested = &request.topics[0].partitions[0];
-            let refuse = |error_code| PartitionData { error_code, ..Default::default() };
+            let error_response = |error_code| PartitionData { error_code, ..Default::default() };
             let data = match leader.get(TOPIC, 0) {
-                None => refuse(ErrorCode::NOT_LEADER_OR_FOLLOWER),
+                None => error_response(ErrorCode::NOT_LEADER_OR_FOLLOWER),
                 Some(partition) => {
                     let from = PartitionReadParams {
                         offset: requested.fetch_offset,
@@ -125,11 +125,11 @@ impl LeaderClient for Call {
                         partition.wait_as_replica(&waiter);
                         match fetched {
                             Ok(found) if found.records.is_empty() && found.diverging_epoch.is_none() => {
-                                let news = found.high_watermark > requested.high_watermark
+                                let has_new_offsets = found.high_watermark > requested.high_watermark
                                     || found.log_start_offset > requested.log_start_offset;
                                 fetched = partition.fetch_again_as_replica(replica.node, from);
                                 let empty = fetched.as_ref().is_ok_and(|fetched| fetched.records.is_empty());
-                                if news || !empty {
+                                if has_new_offsets || !empty {
                                     break;
                                 }
                             }
@@ -141,7 +141,7 @@ impl LeaderClient for Call {
                     // A broker that was cut off in the meantime gets no response.
                     self.leader()?;
                     match fetched {
-                        Err(error) => refuse(error.code()),
+                        Err(error) => error_response(error.code()),
                         Ok(fetched) => PartitionData {
                             high_watermark: fetched.high_watermark,
                             log_start_offset: fetched.log_start_offset,
@@ -206,7 +206,7 @@ impl Trio {
     fn boot(&mut self, node: NodeId, fs: Arc<MemoryFs>) {
         let dir = LogDir::open(FileCache::new(fs.clone(), 64), Path::new("/data"), "test").unwrap();
         let manager = Arc::new(ReplicaManager::new(dir, self.clock.clone()).unwrap());
-        let way = Way { net: self.net.clone(), from: node };
+        let way = InMemoryConnector { net: self.net.clone(), from: node };
         let rules = self.rules(node, &manager, Arc::new(way));
         let shutdown = rules.shutdown.clone();
         manager.start_fetchers_over(rules);

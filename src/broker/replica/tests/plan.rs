@@ -24,7 +24,7 @@ fn plan(keys: &[PartitionKey]) -> FollowerFetchPlan {
     plan
 }
 
-fn ask(plan: &mut FollowerFetchPlan, now: Duration) -> Option<FetchRequest> {
+fn next_request(plan: &mut FollowerFetchPlan, now: Duration) -> Option<FetchRequest> {
     plan.request((2, 9), now).map(|(_, request)| request)
 }
 
@@ -44,9 +44,9 @@ fn left(request: &FetchRequest) -> Vec<PartitionKey> {
 }
 
 #[test]
-fn a_session_gets_everything_once_and_then_changes() {
+fn session_sends_all_partitions_first_and_then_only_changes() {
     let mut plan = plan(&[A, B, C]);
-    let first = ask(&mut plan, START).unwrap();
+    let first = next_request(&mut plan, START).unwrap();
     assert_eq!((first.session_id, first.session_epoch), (0, 0));
     assert_eq!((first.replica_state.replica_id, first.replica_state.replica_epoch), (2, 9));
     assert_eq!(named(&first), [(A, 0), (B, 0), (C, 0)]);
@@ -57,19 +57,19 @@ fn a_session_gets_everything_once_and_then_changes() {
     plan.moved(B, at(5));
     // A new high watermark alone is not sent to the leader that it came from.
     plan.moved(A, FetchPosition { high_watermark: 9, ..at(0) });
-    let second = ask(&mut plan, START).unwrap();
+    let second = next_request(&mut plan, START).unwrap();
     assert_eq!((second.session_id, second.session_epoch, named(&second)), (77, 1, vec![(B, 5)]));
 
     plan.answered(ErrorCode::NONE, 77).unwrap();
-    let third = ask(&mut plan, START).unwrap();
+    let third = next_request(&mut plan, START).unwrap();
     assert_eq!((third.session_epoch, named(&third)), (2, vec![]));
 }
 
 #[test]
-fn without_a_session_every_fetch_returns_everything() {
+fn without_a_session_every_request_lists_all_partitions() {
     let mut plan = plan(&[A, B]);
     for _ in 0..3 {
-        assert_eq!(named(&ask(&mut plan, START).unwrap()).len(), 2);
+        assert_eq!(named(&next_request(&mut plan, START).unwrap()).len(), 2);
         plan.answered(ErrorCode::NONE, 0).unwrap();
     }
 }
@@ -77,11 +77,11 @@ fn without_a_session_every_fetch_returns_everything() {
 #[test]
 fn a_session_that_the_leader_lost_is_restarted() {
     let mut plan = plan(&[A, B]);
-    let _ = ask(&mut plan, START);
+    let _ = next_request(&mut plan, START);
     plan.answered(ErrorCode::NONE, 77).unwrap();
-    let _ = ask(&mut plan, START);
+    let _ = next_request(&mut plan, START);
     plan.answered(ErrorCode::FETCH_SESSION_ID_NOT_FOUND, 0).unwrap();
-    let again = ask(&mut plan, START).unwrap();
+    let again = next_request(&mut plan, START).unwrap();
     assert_eq!((again.session_id, again.session_epoch, named(&again).len()), (0, 0, 2));
     assert_eq!(plan.answered(ErrorCode::UNKNOWN_SERVER_ERROR, 0), Err(ErrorCode::UNKNOWN_SERVER_ERROR));
 }
@@ -89,56 +89,56 @@ fn a_session_that_the_leader_lost_is_restarted() {
 #[test]
 fn a_removed_partition_is_forgotten_unless_it_is_added_again() {
     let mut plan = plan(&[A, B, C]);
-    let _ = ask(&mut plan, START);
+    let _ = next_request(&mut plan, START);
     plan.answered(ErrorCode::NONE, 77).unwrap();
     plan.leave(A);
     plan.leave(C);
     plan.follow(C, at(3), false);
-    let next = ask(&mut plan, START).unwrap();
+    let next = next_request(&mut plan, START).unwrap();
     assert_eq!((left(&next), named(&next)), (vec![A], vec![(C, 3)]));
 }
 
 #[test]
-fn a_failed_partition_pauses_outside_the_session() {
+fn failed_partition_leaves_the_session_during_its_backoff() {
     let mut plan = plan(&[A, B]);
-    let _ = ask(&mut plan, START);
+    let _ = next_request(&mut plan, START);
     plan.answered(ErrorCode::NONE, 77).unwrap();
     plan.rest(A, START);
     assert_eq!(plan.requested_position(A, 9), None);
-    let next = ask(&mut plan, START).unwrap();
+    let next = next_request(&mut plan, START).unwrap();
     assert_eq!((left(&next), named(&next)), (vec![A], vec![]));
     plan.answered(ErrorCode::NONE, 77).unwrap();
     assert_eq!(plan.next_rested(), Some(START + Duration::from_millis(5)));
-    let back = ask(&mut plan, START + Duration::from_secs(1)).unwrap();
+    let back = next_request(&mut plan, START + Duration::from_secs(1)).unwrap();
     assert_eq!((left(&back), named(&back)), (vec![], vec![(A, 0)]));
 }
 
 #[test]
 fn a_resumed_partition_is_not_also_removed_from_the_session() {
     let mut plan = plan(&[A]);
-    ask(&mut plan, START).unwrap();
+    next_request(&mut plan, START).unwrap();
     plan.answered(ErrorCode::NONE, 77).unwrap();
     // It pauses, and no request is sent to remove it from the session, because there is no other partition.
     plan.rest(A, START);
-    assert!(ask(&mut plan, START).is_none());
-    let again = ask(&mut plan, START + Duration::from_secs(1)).unwrap();
+    assert!(next_request(&mut plan, START).is_none());
+    let again = next_request(&mut plan, START + Duration::from_secs(1)).unwrap();
     assert_eq!((named(&again), left(&again)), (vec![(A, 0)], vec![]));
 }
 
 #[test]
 fn no_request_is_sent_while_all_partitions_pause() {
     let mut plan = plan(&[A, B]);
-    let _ = ask(&mut plan, START);
+    let _ = next_request(&mut plan, START);
     plan.rest_all(START);
-    assert!(ask(&mut plan, START).is_none());
+    assert!(next_request(&mut plan, START).is_none());
     let later = START + Duration::from_secs(1);
-    let again = ask(&mut plan, later).unwrap();
+    let again = next_request(&mut plan, later).unwrap();
     assert_eq!((again.session_id, named(&again).len()), (0, 2));
     assert_eq!(plan.next_rested(), None);
 }
 
 #[test]
-fn a_response_counts_only_for_the_requested_position() {
+fn response_applies_only_to_the_requested_position() {
     let mut plan = plan(&[A]);
     assert_eq!(plan.requested_position(A, 1), None);
     let (number, _) = plan.request((2, 9), START).unwrap();
@@ -155,49 +155,49 @@ fn a_response_counts_only_for_the_requested_position() {
 fn a_new_partition_is_requested_during_a_long_poll() {
     let mut plan = plan(&[A]);
     // The leader must answer the first request at once, because no other can be sent before its response.
-    assert_eq!(ask(&mut plan, START).unwrap().max_wait_ms, 0);
+    assert_eq!(next_request(&mut plan, START).unwrap().max_wait_ms, 0);
     plan.follow(B, at(0), false);
     assert!(!plan.has_more(START));
     plan.answered(ErrorCode::NONE, 77).unwrap();
-    let waits = ask(&mut plan, START).unwrap();
+    let waits = next_request(&mut plan, START).unwrap();
     assert_eq!((waits.max_wait_ms, named(&waits)), (500, vec![(B, 0)]));
     assert!(!plan.has_more(START));
     plan.follow(C, at(0), false);
     assert!(plan.has_more(START));
-    let behind = ask(&mut plan, START).unwrap();
+    let behind = next_request(&mut plan, START).unwrap();
     assert_eq!((behind.session_epoch, named(&behind)), (2, vec![(C, 0)]));
     // The first response has records of A. The second response has the same ones, because its request was sent before.
     plan.answered(ErrorCode::NONE, 77).unwrap();
     assert_eq!(plan.requested_position(A, 2), Some(at(0)));
     plan.moved(A, at(5));
     assert_eq!(plan.requested_position(A, 3), None);
-    let third = ask(&mut plan, START).unwrap();
+    let third = next_request(&mut plan, START).unwrap();
     assert_eq!((third.session_epoch, named(&third)), (3, vec![(A, 5)]));
     plan.answered(ErrorCode::NONE, 77).unwrap();
     assert_eq!((plan.requested_position(A, 3), plan.requested_position(A, 4)), (None, Some(at(5))));
 }
 
 #[test]
-fn without_a_session_only_the_first_request_returns_at_once() {
+fn without_a_session_only_the_first_request_skips_the_long_poll() {
     let mut plan = plan(&[A]);
-    assert_eq!(ask(&mut plan, START).unwrap().max_wait_ms, 0);
+    assert_eq!(next_request(&mut plan, START).unwrap().max_wait_ms, 0);
     plan.answered(ErrorCode::NONE, 0).unwrap();
-    assert_eq!(ask(&mut plan, START).unwrap().max_wait_ms, 500);
+    assert_eq!(next_request(&mut plan, START).unwrap().max_wait_ms, 500);
 }
 
-fn ask_under_quota(plan: &mut FollowerFetchPlan, is_exceeded: bool) -> Option<FetchRequest> {
+fn next_request_with_quota(plan: &mut FollowerFetchPlan, is_exceeded: bool) -> Option<FetchRequest> {
     plan.hold_back(|| is_exceeded);
-    ask(plan, START)
+    next_request(plan, START)
 }
 
 /// Puts all partitions of the plan into a session, with a response that has no records.
 fn in_session(plan: &mut FollowerFetchPlan) {
-    ask(plan, START).unwrap();
+    next_request(plan, START).unwrap();
     plan.answered(ErrorCode::NONE, 77).unwrap();
 }
 
 #[test]
-fn throttled_lagging_partitions_are_left_out_above_the_quota() {
+fn lagging_throttled_partitions_are_omitted_above_the_quota() {
     let mut plan = plan(&[B]);
     plan.follow(A, at(0), true);
     plan.follow(C, at(0), true);
@@ -205,15 +205,15 @@ fn throttled_lagging_partitions_are_left_out_above_the_quota() {
     plan.lags(A, 0, 1);
     plan.lags(C, 9, 1);
     plan.moved(C, at(5));
-    let without = ask_under_quota(&mut plan, true).unwrap();
+    let without = next_request_with_quota(&mut plan, true).unwrap();
     assert_eq!((named(&without), left(&without)), (vec![], vec![C]));
     assert!(plan.holds_back());
     // While it is held back, its changes are not sent.
     plan.moved(C, at(6));
     assert!(!plan.has_more(START));
-    let again = ask_under_quota(&mut plan, true).unwrap();
+    let again = next_request_with_quota(&mut plan, true).unwrap();
     assert_eq!((named(&again), left(&again)), (vec![], vec![]));
-    let with = ask_under_quota(&mut plan, false).unwrap();
+    let with = next_request_with_quota(&mut plan, false).unwrap();
     assert_eq!((named(&with), left(&with), plan.holds_back()), (vec![(C, 6)], vec![], false));
 }
 
@@ -221,16 +221,16 @@ fn throttled_lagging_partitions_are_left_out_above_the_quota() {
 fn no_request_is_sent_if_all_partitions_are_throttled() {
     let mut plan = plan(&[]);
     plan.follow(A, at(0), true);
-    assert!(ask_under_quota(&mut plan, true).is_none() && plan.holds_back());
+    assert!(next_request_with_quota(&mut plan, true).is_none() && plan.holds_back());
     assert_eq!(plan.next_rested(), None);
     // A new leader epoch does not release it.
     plan.follow(A, at(1), true);
-    assert!(ask_under_quota(&mut plan, true).is_none() && plan.holds_back());
-    assert_eq!(named(&ask_under_quota(&mut plan, false).unwrap()), [(A, 1)]);
+    assert!(next_request_with_quota(&mut plan, true).is_none() && plan.holds_back());
+    assert_eq!(named(&next_request_with_quota(&mut plan, false).unwrap()), [(A, 1)]);
 }
 
 #[test]
-fn a_response_still_counts_for_a_partition_throttled_since() {
+fn response_applies_to_a_partition_throttled_after_the_request() {
     let mut plan = plan(&[]);
     plan.follow(A, at(0), true);
     let (number, _) = plan.request((2, 9), START).unwrap();
@@ -241,7 +241,7 @@ fn a_response_still_counts_for_a_partition_throttled_since() {
     plan.moved(A, at(4));
     plan.hold_back(|| true);
     assert!(!plan.holds_back());
-    assert_eq!(named(&ask(&mut plan, START).unwrap()), [(A, 4)]);
+    assert_eq!(named(&next_request(&mut plan, START).unwrap()), [(A, 4)]);
 }
 
 #[test]
@@ -264,9 +264,9 @@ fn a_partition_continues_when_its_throttle_ends() {
     let mut plan = plan(&[]);
     plan.follow(A, at(0), true);
     plan.follow(B, at(0), true);
-    assert!(ask_under_quota(&mut plan, true).is_none());
+    assert!(next_request_with_quota(&mut plan, true).is_none());
     plan.set_throttled([B].into());
-    assert_eq!(named(&ask_under_quota(&mut plan, true).unwrap()), [(A, 0)]);
+    assert_eq!(named(&next_request_with_quota(&mut plan, true).unwrap()), [(A, 0)]);
     plan.leave(B);
     assert!(!plan.holds_back());
 }
@@ -284,13 +284,13 @@ fn lagging_partitions_pause_while_others_are_fetched() {
 
     let rested = START + Duration::from_millis(4);
     plan.rest_from_catching_up(rested);
-    let without = ask(&mut plan, START).unwrap();
+    let without = next_request(&mut plan, START).unwrap();
     assert_eq!((named(&without), left(&without), plan.catches_up()), (vec![(B, 10)], vec![A], false));
     plan.answered(ErrorCode::NONE, 77).unwrap();
     // Its pause ends while the leader waits for records of the other partition.
     assert_eq!((plan.has_more(START), plan.next_rested()), (false, Some(rested)));
     assert!(plan.has_more(rested) && !plan.catches_up());
-    let with = ask(&mut plan, rested).unwrap();
+    let with = next_request(&mut plan, rested).unwrap();
     assert_eq!((named(&with), left(&with), plan.catches_up()), (vec![(A, 10)], vec![], true));
     // After an error, it pauses like any other partition, and does not count as catching up.
     plan.rest(A, rested);
@@ -315,7 +315,7 @@ fn a_replica_that_cannot_catch_up_does_not_pause() {
 }
 
 #[test]
-fn a_partition_that_is_dropped_or_added_again_does_not_lag() {
+fn removing_or_refollowing_a_partition_clears_its_lag() {
     let mut plan = plan(&[A, B, C]);
     for key in [A, B, C] {
         plan.lags(key, 9, 1);

@@ -95,7 +95,7 @@ fn an_uncleanly_stopped_replica_is_not_eligible() {
 }
 
 #[test]
-fn a_replica_that_is_alone_leads_again_however_it_was_stopped() {
+fn sole_replica_leads_again_after_clean_or_unclean_shutdown() {
     for (clean, recovers) in [(true, false), (false, true)] {
         let mut image = cluster(&[&[1]]);
         keep(&mut image);

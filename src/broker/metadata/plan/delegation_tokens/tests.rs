@@ -27,14 +27,14 @@ fn apply(image: &mut MetadataImage, records: Vec<MetadataRecord>) {
 }
 
 /// A cluster with a token that `owner` created at time 0 and `renewer` may renew.
-struct Story {
+struct TokenFixture {
     image: MetadataImage,
     token: DelegationToken,
     hmac: Vec<u8>,
 }
 
-impl Story {
-    fn begin(max_lifetime: i64) -> Story {
+impl TokenFixture {
+    fn begin(max_lifetime: i64) -> TokenFixture {
         let new_token = NewDelegationToken {
             owner: user("owner"),
             requester: user("owner"),
@@ -46,7 +46,7 @@ impl Story {
         apply(&mut image, records);
         assert_eq!(image.delegation_tokens().get(&token.id), Some(&token));
         let hmac = rules().key.hmac(&token.id);
-        Story { image, token, hmac }
+        TokenFixture { image, token, hmac }
     }
 
     fn renew(&mut self, client: &str, period: i64, now: Timestamp) -> Result<Timestamp, ErrorCode> {
@@ -71,18 +71,18 @@ impl Story {
 }
 
 #[test]
-fn a_token_lives_as_long_as_the_request_and_the_broker_allow() {
+fn token_lifetime_is_capped_by_request_and_config() {
     for (requested, max, expires) in
         [(-1, 7 * DAY, DAY), (0, 7 * DAY, DAY), (HOUR, HOUR, HOUR), (3 * DAY, 3 * DAY, DAY), (30 * DAY, 7 * DAY, DAY)]
     {
-        let token = Story::begin(requested).token;
+        let token = TokenFixture::begin(requested).token;
         assert_eq!((token.issued, token.max, token.expires), (0, max, expires), "{requested}");
     }
 }
 
 #[test]
-fn a_renewal_ends_with_the_lifetime() {
-    let mut story = Story::begin(2 * DAY);
+fn renewal_cannot_exceed_the_maximum_lifetime() {
+    let mut story = TokenFixture::begin(2 * DAY);
     assert_eq!(story.renew("renewer", HOUR, 0), Ok(HOUR));
     assert_eq!(story.renew("owner", -1, HOUR), Ok(DAY + HOUR));
     assert_eq!(story.renew("owner", 5 * DAY, DAY + HOUR), Ok(2 * DAY));
@@ -92,7 +92,7 @@ fn a_renewal_ends_with_the_lifetime() {
 
 #[test]
 fn only_the_owner_and_the_renewers_change_a_token() {
-    let mut story = Story::begin(-1);
+    let mut story = TokenFixture::begin(-1);
     assert_eq!(story.renew("other", -1, 0), Err(ErrorCode::DELEGATION_TOKEN_OWNER_MISMATCH));
     assert_eq!(story.expire("other", -1, 0), Err(ErrorCode::DELEGATION_TOKEN_OWNER_MISMATCH));
     // The order of Kafka's checks.
@@ -104,8 +104,8 @@ fn only_the_owner_and_the_renewers_change_a_token() {
 }
 
 #[test]
-fn a_token_expires_after_a_period_or_at_once() {
-    let mut story = Story::begin(-1);
+fn expire_sets_the_expiry_or_deletes_the_token() {
+    let mut story = TokenFixture::begin(-1);
     assert_eq!(story.expire("renewer", HOUR, 0), Ok(HOUR));
     assert_eq!(story.expire("owner", i64::MAX, HOUR), Ok(7 * DAY));
     assert_eq!(story.expire("owner", 0, HOUR), Ok(HOUR));
@@ -118,7 +118,7 @@ fn a_token_expires_after_a_period_or_at_once() {
 
 #[test]
 fn expired_tokens_are_removed() {
-    let mut story = Story::begin(-1);
+    let mut story = TokenFixture::begin(-1);
     assert_eq!(remove_expired_tokens(&story.image, DAY), []);
     let records = remove_expired_tokens(&story.image, DAY + 1);
     apply(&mut story.image, records);
@@ -126,8 +126,8 @@ fn expired_tokens_are_removed() {
 }
 
 #[test]
-fn a_snapshot_has_the_tokens() {
-    let story = Story::begin(-1);
+fn snapshot_round_trips_tokens_without_the_secret() {
+    let story = TokenFixture::begin(-1);
     let mut restored = MetadataImage::default();
     apply(&mut restored, story.image.records());
     assert_eq!(restored, story.image);
@@ -143,7 +143,7 @@ fn a_renewer_must_be_a_user() {
 }
 
 #[test]
-fn tokens_need_a_login_without_token() {
+fn token_requests_reject_anonymous_and_token_logins() {
     assert!(may_use_tokens(&user("a"), false).is_ok());
     for (client, is_delegated) in [(user("a"), true), (Principal::anonymous(), false)] {
         let refusal = may_use_tokens(&client, is_delegated).unwrap_err();

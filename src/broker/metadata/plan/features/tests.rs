@@ -34,7 +34,7 @@ fn down(level: i16) -> FeatureUpdate {
 }
 
 /// Returns why an update is rejected.
-fn refusal(image: &MetadataImage, update: FeatureUpdate) -> String {
+fn error_message(image: &MetadataImage, update: FeatureUpdate) -> String {
     let refused = update_features(image, 1, &[update], 1).unwrap_err();
     assert_eq!(refused.code, ErrorCode::INVALID_UPDATE_VERSION);
     refused.message
@@ -73,7 +73,7 @@ fn an_old_broker_blocks_the_feature_until_it_registers_again() {
     let records = register_broker(&image, &registration, false).unwrap();
     apply(&mut image, records);
     assert_eq!(
-        refusal(&image, up(1)),
+        error_message(&image, up(1)),
         "Invalid update version 1 for feature eligible.leader.replicas.version. Broker 1 does not support this feature."
     );
     // It is the only broker, and nothing else has changed.
@@ -84,7 +84,7 @@ fn an_old_broker_blocks_the_feature_until_it_registers_again() {
 }
 
 #[test]
-fn invalid_feature_updates_have_the_messages_of_kafka() {
+fn invalid_feature_updates_return_kafka_error_messages() {
     let image = cluster(true);
     let invalid = "Invalid update version";
     let refusals = [
@@ -113,15 +113,15 @@ fn invalid_feature_updates_have_the_messages_of_kafka() {
         ),
     ];
     for (update, why) in refusals {
-        assert_eq!(refusal(&image, update), format!("{invalid} {why}"));
+        assert_eq!(error_message(&image, update), format!("{invalid} {why}"));
     }
     let off = cluster(false);
     let why = format!("{invalid} 1 for feature {ELIGIBLE_FEATURE}. Can't downgrade to a newer version.");
-    assert_eq!(refusal(&off, down(1)), why);
+    assert_eq!(error_message(&off, down(1)), why);
 }
 
 #[test]
-fn feature_updates_are_applied_together_or_not_at_all() {
+fn feature_updates_are_atomic() {
     let image = cluster(true);
     let unknown = update("tides.version", 1, UpgradeType::Upgrade);
     assert!(update_features(&image, 1, &[down(0), unknown], 1).is_err());
@@ -130,22 +130,22 @@ fn feature_updates_are_applied_together_or_not_at_all() {
 }
 
 #[test]
-fn an_image_of_an_older_kafka_has_no_eligible_replicas() {
+fn older_kafka_metadata_version_rejects_enabling_elr() {
     let mut image = MetadataImage::default();
     apply(&mut image, [level_record(METADATA_VERSION_FEATURE, 22), level_record("tiers.version", 1)]);
     let why = "eligible.leader.replicas.version could not be set to 1 because it depends on metadata.version level 23";
-    assert_eq!(refusal(&image, up(1)), format!("Invalid update version 1 for feature {ELIGIBLE_FEATURE}. {why}"));
+    assert_eq!(error_message(&image, up(1)), format!("Invalid update version 1 for feature {ELIGIBLE_FEATURE}. {why}"));
     // Features that are only preserved cannot be changed.
     let off = update("tiers.version", 0, UpgradeType::SafeDowngrade);
     let why = "Invalid update version 0 for feature tiers.version. Local controller 1 only supports versions 1";
-    assert_eq!(refusal(&image, off), why);
+    assert_eq!(error_message(&image, off), why);
     let (foreign, own) = supported_features(&image).split_last().map(|(last, own)| (*last, own.to_vec())).unwrap();
     assert_eq!(own, FEATURES);
     assert_eq!(foreign, ("tiers.version", 1, 1));
 }
 
 #[test]
-fn an_upgraded_cluster_serves_share_groups_after_its_last_broker_unless_they_are_disabled() {
+fn share_groups_activate_after_last_broker_upgrade_unless_disabled() {
     let mut image = MetadataImage::default();
     apply(&mut image, bootstrap(1).into_iter().take(3));
     let register = |image: &mut MetadataImage, id: NodeId, features: usize| {
