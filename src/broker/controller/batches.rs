@@ -1,8 +1,8 @@
-//! Converts Raft entries to batches of the metadata log, and back.
+//! Converts between Raft entries and the record batches of the metadata log.
 //!
-//! The records of a proposed change are one batch, so they are written as a whole or not at all. Raft's own entries are
-//! control batches (`control`). If a change was decided in another term than that of its entry, the leader writes
-//! Kafka's NoOpRecord instead, so that the outdated records are never in the log.
+//! A proposed change is written as a single batch, so it is atomic. Raft's own entries are control batches (see
+//! `control`). If a change was proposed in a different term than the one its entry is appended in, the leader writes
+//! Kafka's NoOpRecord instead, so outdated records never reach the log.
 
 use std::sync::Arc;
 
@@ -15,14 +15,14 @@ use super::control;
 use super::error::ControllerError;
 use super::types::{EntryPayload, LogEntry, LogId, Membership, log_id};
 
-/// The size limit of a metadata batch, compressed and decompressed.
+/// The size limit of a metadata batch, both before and after decompression.
 pub(super) const MAX_BATCH: usize = 64 << 20;
-/// The size of a batch's stamp: base offset, length, leader epoch.
+/// The size of the batch prefix that is rewritten on append: base offset, length and leader epoch.
 const STAMP_LEN: usize = 16;
-/// Kafka's NoOpRecord in its frame.
+/// Kafka's NoOpRecord, including its frame header.
 const NO_OP: [u8; 4] = [1, 20, 0, 0];
 
-/// Returns the bytes of one batch with these records. The stamp is still missing.
+/// Encodes `records` as one batch. The base offset and leader epoch are assigned later, by [`stamped`].
 pub(super) fn records_batch(records: &[MetadataRecord], now: Timestamp) -> Result<Bytes, ControllerError> {
     let mut builder = BatchBuilder::new(BatchOptions::default());
     for (offset, record) in (0..).zip(records) {
@@ -36,8 +36,8 @@ pub(super) fn records_batch(records: &[MetadataRecord], now: Timestamp) -> Resul
     Ok(batch)
 }
 
-/// Returns the entry as it is written to the log at `offset`, with a stamped batch. An entry from a leader is not
-/// changed.
+/// Prepares `entry` for appending at `offset`: builds its batch and sets the base offset and leader epoch. An entry
+/// replicated from a leader already has a batch and is returned unchanged.
 pub(super) fn stamped(
     mut entry: LogEntry,
     offset: Offset,
@@ -81,7 +81,7 @@ pub(super) fn parse(bytes: &[u8], offset: Offset) -> Result<Batch<'_>, Controlle
     Batch::parse(bytes).map_err(|source| ControllerError::Batch { offset, source })
 }
 
-/// Returns the entry of a log batch. Its records are not decoded yet.
+/// Wraps a batch from the log as a Raft entry, without decoding its metadata records.
 pub(super) fn entry(bytes: Bytes, index: u64) -> Result<LogEntry, ControllerError> {
     let batch = parse(&bytes, -1)?;
     let base_offset = batch.base_offset();
@@ -111,7 +111,7 @@ fn control_content(batch: &Batch<'_>, offset: Offset) -> Result<EntryPayload, Co
     Ok(content)
 }
 
-/// Returns the membership in a batch, if it has one that Strandline wrote.
+/// Returns the membership stored in a batch, if the batch contains a voters record written by Strandline.
 pub(super) fn membership_of(bytes: &[u8]) -> Result<Option<Membership>, ControllerError> {
     let batch = parse(bytes, -1)?;
     if !batch.is_control() {
@@ -123,7 +123,7 @@ pub(super) fn membership_of(bytes: &[u8]) -> Result<Option<Membership>, Controll
     }
 }
 
-/// Returns the metadata records of a batch, or none for a control batch.
+/// Decodes the metadata records in a batch. A control batch yields no records.
 pub(super) fn records(bytes: &[u8]) -> Result<Vec<MetadataRecord>, ControllerError> {
     let batch = parse(bytes, -1)?;
     let batch_error = |source| ControllerError::Batch { offset: batch.base_offset(), source };

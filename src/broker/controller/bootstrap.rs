@@ -1,16 +1,16 @@
-//! How a new cluster begins: its first voters, and the voter that writes the first entry.
+//! Cluster bootstrap: determines the initial voters and which of them writes the first entry.
 //!
 //! ```text
-//! no configuration           this node alone, at once
+//! no configuration           this node alone, immediately
 //! controller.quorum.voters   these voters, which are the same on all nodes with this property
 //! format_dir                 the voters in the formatted log dir: a snapshot at offset 0, as Kafka's tool writes it
 //! only bootstrap servers     none: this node has no vote until the quorum that it finds adds it (`joining`)
 //! ```
-//! A voter with an empty log may be new, or may have lost its disk. In the second case, the cluster exists and must not
-//! be created again. So the voter first asks each node that its settings name. It only creates the cluster if no node
-//! that answers has an entry, and a majority of the voters, including itself, has answered: every committed entry is on at
-//! least one node of each majority. The voter with the lowest id begins. If it does not, the others try one after the other.
-//! A single voter is its own majority, so it goes on asking afterwards (`identity`).
+//! A voter with an empty log is either new or has lost its disk. In the latter case the cluster already exists and must
+//! not be recreated, so the voter first queries every node listed in its settings. It creates the cluster only if no
+//! responding node has any entries and a majority of the voters (itself included) has responded, because every majority
+//! includes at least one node with each committed entry. The voter with the lowest ID tries first, and the others
+//! follow in turn. A single voter is its own majority, so it keeps querying afterwards (see `identity`).
 
 use std::collections::BTreeMap;
 use std::io;
@@ -33,10 +33,10 @@ use super::snapshot::SnapshotId;
 use super::types::{QuorumNode, StoredMembership, log_id, membership};
 use super::{ControllerCore, from_kafka, quorum_stopped_error, snapshot};
 
-/// The pause before a node that did not answer is asked again.
+/// The delay before retrying nodes that did not respond.
 const RETRY_DELAY: Duration = Duration::from_millis(20);
 
-/// The snapshot with which a copy of a cluster begins.
+/// The ID of the initial snapshot of a cluster that is created from existing metadata.
 const INITIAL_SNAPSHOT: SnapshotId = SnapshotId { offset: 1, epoch: 1 };
 
 /// Returns the path of `__cluster_metadata-0` in the log dir `root`.
@@ -44,8 +44,8 @@ pub fn metadata_dir(root: &Path) -> PathBuf {
     root.join(TopicPartition::new(METADATA_TOPIC, 0).to_string())
 }
 
-/// Writes the first voters of a cluster to the log dir `root`, which has no metadata log yet. The cluster begins with
-/// `records` besides the usual ones.
+/// Formats the log dir `root`, which must not have a metadata log yet, with the cluster's initial voters. The cluster
+/// starts with `records` in addition to the default bootstrap records.
 ///
 /// # Errors
 /// File system errors.
@@ -58,13 +58,13 @@ pub fn format_dir(
 ) -> Result<(), ControllerError> {
     let dir = metadata_dir(root);
     let bytes = snapshot::encode_founders(voters, records, now)?;
-    // Otherwise a power loss may remove the folder with everything that is later written into it.
+    // Create the directory durably, or a power loss could remove it along with everything later written to it.
     make_root(fs, &dir).map_err(|source| ControllerError::Snapshot { name: snapshot::FOUNDING.name(), source })?;
     snapshot::write(fs, &dir, snapshot::FOUNDING, &bytes)
 }
 
-/// Writes the metadata of an existing cluster to the log dir `root`, which has no metadata log yet. The cluster continues
-/// from it with these voters.
+/// Writes an existing cluster's metadata to the log dir `root`, which must not have a metadata log yet. The cluster
+/// starts from this metadata, with `voters` as its quorum.
 ///
 /// # Errors
 /// File system errors.
@@ -89,7 +89,7 @@ pub fn write_metadata(
 /// Returns the metadata that [`write_metadata`] wrote to the log dir `root`; `None` if there is none.
 ///
 /// # Errors
-/// File system errors, and damage.
+/// Fails on a file system error or a corrupt snapshot.
 pub fn read_metadata(fs: &dyn FileSystem, root: &Path) -> Result<Option<MetadataImage>, ControllerError> {
     let dir = metadata_dir(root);
     snapshot::read(fs, &dir, INITIAL_SNAPSHOT)?.map(|bytes| Ok(snapshot::decode(&bytes)?.image)).transpose()
@@ -117,7 +117,7 @@ pub fn has_lost_metadata(fs: &dyn FileSystem, root: &Path) -> Result<bool, Stora
             return Ok(false);
         }
     }
-    // The controller repairs these itself, and the node keeps its directory id.
+    // The controller repairs these cases itself, and the node keeps its directory ID.
     let is_under_repair = VoterGenerations::read(fs, &dir, &QuorumNode::default())?.is_stale();
     if is_under_repair || RaftCommitPosition::read(fs, &from_kafka::own_dir(fs, &dir)?).end > 0 {
         return Ok(false);
@@ -126,8 +126,9 @@ pub fn has_lost_metadata(fs: &dyn FileSystem, root: &Path) -> Result<bool, Stora
     if entries.iter().any(|entry| ownership::split_suffix(&entry.name) == Some((&dir_name, LogDirSuffix::Stray))) {
         return Ok(true);
     }
-    // A node gets partitions only through the metadata. It also writes checkpoints if it never got an entry, but then
-    // the folder has other files.
+    // Partitions are only assigned through the metadata, so any partition implies that a metadata log existed. A
+    // checkpoint is weaker evidence: a node that never received an entry also writes one, but its metadata directory is
+    // then not empty.
     let is_partition = |name: &str| {
         ownership::parse_partition(name).is_some()
             && matches!(ownership::inspect(fs, &root.join(name)), Ok(LogDirContents::Log))
@@ -138,7 +139,7 @@ pub fn has_lost_metadata(fs: &dyn FileSystem, root: &Path) -> Result<bool, Stora
 }
 
 impl ControllerCore {
-    /// Creates a new cluster, or leaves that to another voter.
+    /// Creates a new cluster, unless one already exists or another voter creates it first.
     pub(super) async fn bootstrap_quorum(self: &Arc<Self>) -> Result<(), ControllerError> {
         if self.identity.named.is_empty() {
             return self.initialize().await;
@@ -151,13 +152,13 @@ impl ControllerCore {
 
     async fn bootstrap_with_peers(&self) {
         if let Some(QuorumNode { host, port, .. }) = self.find_cluster().await {
-            // Of several first voters, all but one find the cluster in this way.
+            // With several initial voters, this is the normal path for all but one of them.
             if self.voters.len() == 1 {
                 tracing::warn!("the cluster exists at {host}:{port}: this node joins it instead of creating a new one");
             }
             return;
         }
-        // A voter with a higher id waits longer, and creates the cluster if those before it do not.
+        // Voters wait in ID order, so a voter creates the cluster only if the lower IDs have not.
         let rank = self.voters.iter().filter(|voter| voter.id < self.node.id).count();
         let wait = self.timing.election.1 * 2 * u32::try_from(rank).unwrap_or(1);
         if !wait.is_zero() {
@@ -172,13 +173,14 @@ impl ControllerCore {
         let voters: BTreeMap<NodeId, QuorumNode> = self.voters.iter().map(|voter| (voter.id, voter.clone())).collect();
         match self.raft().initialize(voters).await {
             Ok(()) => Ok(()),
-            // Another voter was faster.
+            // Another voter initialized the cluster first.
             Err(error) if error.api_error().is_some() => Ok(()),
             Err(error) => Err(quorum_stopped_error(&self.store, &error)),
         }
     }
 
-    /// Returns a node in the settings that has entries; `None` if none has, and a majority of the voters has answered.
+    /// Returns a configured node that has log entries, or `None` once a majority of the voters has responded and no
+    /// responder has any.
     async fn find_cluster(&self) -> Option<QuorumNode> {
         loop {
             let responses = self.peers.ask_all(self.identity.named.clone()).await;

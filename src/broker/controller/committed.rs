@@ -1,4 +1,5 @@
-//! The file `committed-offset`: a lower bound of the committed metadata, which distinguishes damage from a torn write.
+//! The `committed-offset` file: a lower bound on the committed metadata offset, used to tell corruption from a torn
+//! write.
 //!
 //! ```text
 //! 00000000000000001234 0000000003 00000000000000000987 5c1f03aa     end offset, term and index of the last entry, CRC
@@ -18,7 +19,7 @@ use super::types::{LogId, log_id};
 
 pub(super) const FILE: &str = "committed-offset";
 
-/// How far the log is known to be committed.
+/// The position up to which the log is known to be committed.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(super) struct RaftCommitPosition {
     pub(super) end: Offset,
@@ -27,13 +28,13 @@ pub(super) struct RaftCommitPosition {
 }
 
 impl RaftCommitPosition {
-    /// Reads the file in `dir`. Without a valid file, nothing is known to be committed.
+    /// Reads the file in `dir`. If it is missing or invalid, nothing is assumed to be committed.
     pub(super) fn read(fs: &dyn FileSystem, dir: &Path) -> RaftCommitPosition {
         let bytes = read_file(fs, &dir.join(FILE), 128).ok().flatten().unwrap_or_default();
         RaftCommitPosition::decode(&String::from_utf8_lossy(&bytes)).unwrap_or_default()
     }
 
-    /// Writes the file. `in_place` is cheaper, and requires that this process has created the file.
+    /// Writes the file. Overwriting `in_place` is cheaper, but is only allowed once this process has created the file.
     pub(super) fn write(self, fs: &dyn FileSystem, dir: &Path, in_place: bool) -> io::Result<()> {
         let path = dir.join(FILE);
         let text = self.encode();
@@ -64,7 +65,7 @@ pub(super) fn with_crc(text: &str) -> String {
     format!("{text} {:08x}", crc32c::crc32c(text.as_bytes()))
 }
 
-/// Reverses [`with_crc`]. Returns `None` if the CRC does not match.
+/// Verifies and strips the CRC added by [`with_crc`]. Returns `None` on a mismatch.
 pub(super) fn without_crc(text: &str) -> Option<&str> {
     let (content, _) = text.rsplit_once(' ')?;
     (with_crc(content) == text).then_some(content)

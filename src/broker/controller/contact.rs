@@ -1,11 +1,11 @@
-//! How old this node's knowledge of the quorum is.
+//! Tracks this node's last contact with the quorum and the age of its metadata.
 //!
 //! | fact | a follower | the leader |
 //! |---|---|---|
-//! | last contact | the last request of a leader | the last time by which a majority had responded |
-//! | the metadata was complete | at the last request whose committed entries it has applied | at its last contact |
+//! | last contact | the last request from a leader | the latest time by which a majority had responded |
+//! | metadata last up to date | the last request whose committed entries have been applied | the last contact |
 //!
-//! Until there is a first contact, both ages count from the start of the node.
+//! Before the first contact, both ages are measured from node startup.
 
 use std::time::Duration;
 
@@ -14,28 +14,29 @@ use strandline_common::ids::NodeId;
 use super::types::{LogId, QuorumNode};
 use super::{Controller, ControllerCore};
 
-/// What this node knows of the quorum, and since when.
+/// A snapshot of this node's contact with the quorum and the freshness of its metadata.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct QuorumContactTracker {
-    /// The time since its last contact.
+    /// The time since this node last had contact with the quorum.
     pub age: Duration,
-    /// The time since it last had all committed metadata.
+    /// The time since this node last had all committed metadata.
     pub metadata_age: Duration,
-    /// The committed entries that it knows of and has not applied.
+    /// The number of entries known to be committed but not yet applied.
     pub lag: u64,
-    /// Each voter, with how long it has left this node's requests unanswered; `None` if this node sends it none.
+    /// For each voter, how long this node's requests have gone unanswered, or `None` if this node does not send it
+    /// requests.
     pub voters: Vec<(NodeId, Option<Duration>)>,
 }
 
-/// What leaders have sent to this node: a state machine without I/O. Positions are numbers of entries.
+/// Tracks the requests received from leaders, as a state machine without I/O. Positions are entry counts.
 #[derive(Debug)]
 pub(super) struct LeaderContactState {
     at: Duration,
     committed: u64,
     complete_at: Duration,
-    /// Whether it has applied the committed position of any request.
+    /// Whether this node has caught up with a leader's commit position at least once.
     was_complete: bool,
-    /// The committed position that it waits to apply, and when it heard of it.
+    /// The commit position that this node is catching up to, and when it was received.
     awaited: Option<(u64, Duration)>,
 }
 
@@ -44,7 +45,7 @@ impl LeaderContactState {
         LeaderContactState { at: now, committed: 0, complete_at: now, was_complete: false, awaited: None }
     }
 
-    /// Records a request of a leader, with its committed position if it has one.
+    /// Records a request from a leader, and the commit position that the request carries, if any.
     fn note(&mut self, committed: Option<u64>, applied: u64, now: Duration) {
         self.settle(applied);
         self.at = now;
@@ -68,7 +69,7 @@ fn position(last: Option<LogId>) -> u64 {
 }
 
 impl ControllerCore {
-    /// Records that a request from a leader was accepted, which has committed the entries up to `committed`.
+    /// Records an accepted request from leader `id`, whose last committed entry is `committed`.
     pub(super) fn note_leader(&self, id: NodeId, committed: Option<LogId>) {
         let (now, applied) = (self.clock.monotonic(), position(*self.state.applied.borrow()));
         self.heard.lock().note(committed.is_some().then(|| position(committed)), applied, now);
@@ -81,7 +82,7 @@ impl ControllerCore {
     pub(super) fn is_caught_up(&self) -> bool {
         let applied = *self.state.applied.borrow();
         let term = self.raft().server_metrics().borrow().vote.leader_id.term;
-        // A leader only knows what is committed once an entry of its own term is.
+        // A leader only knows the commit position after it has committed an entry in its own term.
         let applied_in_current_term = applied.is_some_and(|applied| applied.leader_id.term == term);
 
         let has_applied_all = {
@@ -92,7 +93,7 @@ impl ControllerCore {
         self.active_term().is_some() || applied_in_current_term && has_applied_all && self.has_contact()
     }
 
-    /// Returns the last time by which a majority had responded to this node as its leader.
+    /// Returns the latest time by which a majority had responded to this node as leader.
     fn majority_responded_at(&self, now: Duration) -> Option<Duration> {
         if self.votes_alone() {
             return Some(now);
@@ -105,12 +106,12 @@ impl ControllerCore {
 }
 
 impl Controller {
-    /// Returns the voters besides this node, with their current addresses. It does not wait for the disk.
+    /// Returns the other voters with their current addresses. Never waits for disk I/O.
     pub fn other_voters(&self) -> Vec<QuorumNode> {
         self.core.other_voters().iter().map(|voter| self.core.peers.located(voter)).collect()
     }
 
-    /// Returns what this node knows of the quorum, and since when.
+    /// Returns the current state of this node's contact with the quorum.
     pub fn contact(&self) -> QuorumContactTracker {
         let core = &self.core;
         let (now, applied) = (core.clock.monotonic(), position(*core.state.applied.borrow()));
@@ -138,7 +139,7 @@ mod tests {
         heard.note(Some(5), 0, at(1));
         heard.note(Some(9), 4, at(2));
         assert_eq!((heard.at, heard.complete_at), (at(2), at(0)));
-        // A node that stays one entry behind a busy leader is not outdated.
+        // A node that stays one entry behind a busy leader still has fresh metadata.
         heard.note(Some(10), 9, at(3));
         heard.note(Some(11), 10, at(4));
         assert_eq!(heard.complete_at, at(3));

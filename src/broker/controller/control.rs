@@ -1,4 +1,4 @@
-//! Raft's own entries as Kafka control records: leader changes and voters.
+//! Encodes Raft's own entries (leader changes and voter sets) as Kafka control records.
 //!
 //! ```text
 //! a blank entry    LeaderChange (2)                     the leader and its voters
@@ -8,8 +8,9 @@
 //!                                                       under tag 10000 of the header: term and index of the last
 //!                                                       entry, and of the membership's entry
 //! ```
-//! The tags are Strandline's, and Kafka's tools ignore them. If the voters record lacks the tag, Apache Kafka wrote the
-//! log. If a snapshot at offset 0 lacks it, the log dir was formatted with it, and it contains the first voters.
+//! The tagged fields are Strandline extensions, which Kafka's tools ignore. A voters record without the tag was written
+//! by Apache Kafka, except in a snapshot at offset 0: that snapshot comes from formatting the log dir and lists the
+//! initial voters.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -38,13 +39,13 @@ message! {
         voter_id: i32,
     }
 
-    /// The version of Kafka's quorum protocol. Version 1 supports changes of the voters.
+    /// The version of Kafka's quorum protocol. Version 1 supports dynamic voter changes.
     KRaftVersionRecord (versions 0, flexible 0+) {
         version: i16,
         k_raft_version: i16,
     }
 
-    /// The voters.
+    /// The voter set.
     VotersRecord (versions 0, flexible 0+) {
         version: i16,
         voters: Vec<VoterRecord>,
@@ -59,7 +60,7 @@ message! {
         k_raft_version_feature: VoterFeature,
     }
 
-    /// An address of a voter.
+    /// A voter's network endpoint.
     VoterEndpoint {
         name: Str,
         host: Str,
@@ -78,7 +79,7 @@ message! {
         observers: Vec<VoterRecord>,
     }
 
-    /// One of the voter sets that must agree.
+    /// One voter set of a joint configuration. A decision requires a majority of each set.
     QuorumConfig {
         voters: Vec<i32>,
     }
@@ -90,7 +91,7 @@ message! {
         position: Option<SnapshotPosition> [0+] tag 10000,
     }
 
-    /// The position of a snapshot in the log's entries.
+    /// The Raft log IDs of a snapshot's last entry and of its membership entry.
     SnapshotPosition {
         term: i32,
         index: i64,
@@ -99,7 +100,7 @@ message! {
     }
 }
 
-/// Returns the batch of a leader's first entry.
+/// Builds the LeaderChange batch that a leader writes as its first entry.
 pub(super) fn leader_change(
     leader: NodeId,
     voters: impl Iterator<Item = NodeId>,
@@ -113,14 +114,14 @@ pub(super) fn leader_change(
     build(batch)
 }
 
-/// Returns the batch of an entry that changes the membership.
+/// Builds the control batch for a membership change.
 pub(super) fn membership_batch(membership: &Membership, now: Timestamp) -> Result<Bytes, ControllerError> {
     let mut batch = control_batch();
     put_membership(&mut batch, membership, now)?;
     build(batch)
 }
 
-/// Adds the records of the first voters to a control batch, as Kafka's `kafka-storage.sh format` does.
+/// Appends the initial voter records to a control batch, as Kafka's `kafka-storage.sh format` does.
 pub(super) fn put_founders(
     batch: &mut BatchBuilder,
     voters: &[QuorumNode],
@@ -133,7 +134,8 @@ pub(super) fn put_founders(
     Ok(())
 }
 
-/// Returns the first voters if a KRaftVoters record contains only them.
+/// Returns the initial voters from a KRaftVoters record, or an empty list if the record contains openraft's membership
+/// state.
 pub(super) fn read_founders(value: &[u8], offset: Offset) -> Result<Vec<QuorumNode>, ControllerError> {
     let message: VotersRecord = decode(value, offset)?;
     Ok(match message.quorum {
@@ -142,7 +144,7 @@ pub(super) fn read_founders(value: &[u8], offset: Offset) -> Result<Vec<QuorumNo
     })
 }
 
-/// Adds both records of a membership to a control batch.
+/// Appends a membership to a control batch, as a KRaftVersion and a KRaftVoters record.
 pub(super) fn put_membership(
     batch: &mut BatchBuilder,
     membership: &Membership,
@@ -216,7 +218,8 @@ pub(super) fn founding_header(now: Timestamp) -> Result<Bytes, ControllerError> 
     encode(&SnapshotHeaderRecord { last_contained_log_timestamp: now, ..Default::default() })
 }
 
-/// Returns a snapshot's last entry and the entry of its membership, or `None` if another program wrote it.
+/// Returns the log IDs of a snapshot's last entry and membership entry, or `None` if the header lacks Strandline's
+/// tagged field.
 pub(super) fn read_snapshot_header(value: &[u8]) -> Result<Option<(LogId, Option<LogId>)>, ControllerError> {
     let header: SnapshotHeaderRecord = decode(value, 0)?;
     let Some(position) = header.position else { return Ok(None) };

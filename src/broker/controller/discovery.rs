@@ -1,7 +1,7 @@
-//! How a node without a controller listener finds and joins the leader, which cannot contact it.
+//! Leader discovery for nodes without a controller listener, which the leader cannot connect to.
 //!
-//! The node asks all known controllers concurrently, so an unreachable one delays nothing. It joins only a controller
-//! whose ID it knows and can therefore verify. A bootstrap server merely refers it to the leader.
+//! The node queries all known controllers concurrently, so an unreachable controller causes no delay. It only joins a
+//! controller whose ID it knows and can therefore verify. A bootstrap server only redirects it to the leader.
 
 use std::collections::HashSet;
 use std::time::Duration;
@@ -16,22 +16,22 @@ use super::ControllerCore;
 use super::joining::{PATIENCE, server};
 use super::types::QuorumNode;
 
-/// The pause before a controller is asked again is a quarter of the search's duration, within these limits.
+/// The retry backoff is a quarter of the time spent searching so far, clamped to these limits.
 pub(super) const MIN_BACKOFF: Duration = Duration::from_millis(20);
 const MAX_BACKOFF: Duration = Duration::from_millis(500);
-/// Problems are logged once a search has outlasted a normal election.
+/// Connection failures are logged only after a search has taken longer than a normal election.
 const QUIET_PERIOD: Duration = Duration::from_secs(1);
 
 /// A leader that has accepted this node as a member.
 #[derive(Debug)]
 pub(super) struct JoinedLeader {
     pub(super) node: QuorumNode,
-    /// Whether it serves QuorumFetch to this node.
+    /// Whether the leader serves QuorumFetch requests from this node.
     pub(super) accepts_fetch: bool,
 }
 
 impl ControllerCore {
-    /// Returns the other controllers in this node's settings and in its log.
+    /// Returns the other controllers listed in this node's settings or its log.
     pub(super) fn known_controllers(&self) -> Vec<QuorumNode> {
         let mut controllers = self.identity.named.clone();
         controllers.extend(self.other_voters());
@@ -74,7 +74,7 @@ impl ControllerCore {
                 },
                 Err(reason) if elapsed >= QUIET_PERIOD && logged.insert((node.host.clone(), node.port, 0)) => {
                     tracing::warn!(to = %node, reason, "cannot reach a controller");
-                    // If another controller has this address, it can still name the leader.
+                    // If a different controller now has this address, it can still report the leader.
                     discovered.push(server((node.host.clone(), node.port)));
                 }
                 Err(_) => {}
@@ -98,7 +98,7 @@ fn route(node: &QuorumNode) -> (NodeId, String, u16) {
     (node.id, node.host.clone(), node.port)
 }
 
-/// Returns the leader that a response names.
+/// Returns the leader reported in `response`, if any.
 pub(super) fn reported_leader(response: &QuorumHelloResponse) -> Option<QuorumNode> {
     (response.leader_id >= 0).then(|| QuorumNode {
         id: response.leader_id,

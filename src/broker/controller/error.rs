@@ -8,7 +8,7 @@ use strandline_metadata::image::MetadataImageError;
 use strandline_metadata::records::RecordError;
 use strandline_record::BatchError;
 
-/// Why the metadata cannot be read or written.
+/// An error reading or writing the metadata.
 #[derive(Debug, thiserror::Error)]
 pub enum ControllerError {
     /// The log cannot be opened or synced.
@@ -25,7 +25,7 @@ pub enum ControllerError {
     Batch {
         /// The offset of the batch.
         offset: Offset,
-        /// What is wrong with it.
+        /// The underlying batch error.
         source: BatchError,
     },
     /// A record cannot be decoded.
@@ -33,7 +33,7 @@ pub enum ControllerError {
     Record {
         /// The record's offset.
         offset: Offset,
-        /// What is wrong with it.
+        /// The decoding error.
         source: RecordError,
     },
     /// A record contradicts the image.
@@ -41,31 +41,31 @@ pub enum ControllerError {
     Image {
         /// The record's offset.
         offset: Offset,
-        /// The contradiction.
+        /// The conflict with the image.
         source: MetadataImageError,
     },
     /// A record cannot be encoded.
     #[error("record {offset} of a change: {problem}")]
     Encode {
-        /// Its index in the change, from 0.
+        /// The zero-based index of the record within the change.
         offset: Offset,
-        /// Why.
+        /// The encoding error.
         problem: String,
     },
     /// A change exceeds the size limit of a batch.
     #[error("a metadata change has {size} bytes: it may have at most {limit}")]
     TooLarge {
-        /// Its size.
+        /// The size of the change, in bytes.
         size: usize,
-        /// The limit.
+        /// The maximum size, in bytes.
         limit: usize,
     },
     /// A snapshot cannot be read or written.
     #[error("the metadata snapshot {name}: {source}")]
     Snapshot {
-        /// Its file name.
+        /// The snapshot's file name.
         name: String,
-        /// Why.
+        /// The underlying I/O error.
         source: std::io::Error,
     },
     /// The vote cannot be read or written.
@@ -73,25 +73,25 @@ pub enum ControllerError {
     Vote {
         /// The file's path.
         path: String,
-        /// Why.
+        /// A description of the failure.
         problem: String,
     },
     /// Data from another controller, or in the log, contradicts this node's state.
     #[error("the metadata log at offset {offset}: {problem}")]
     Mismatch {
-        /// The offset.
+        /// The log offset of the mismatch.
         offset: Offset,
-        /// The contradiction.
+        /// A description of the mismatch.
         problem: String,
     },
-    /// A file is damaged, shortened or missing.
+    /// A file is corrupt, truncated or missing.
     #[error("the metadata in {} is damaged: {problem}", path.display())]
     Damaged {
-        /// The file, or its directory if its name is unknown.
+        /// The file, or its directory if the file name is unknown.
         path: PathBuf,
-        /// What is wrong with it.
+        /// A description of the damage.
         problem: String,
-        /// The files whose removal lets the node continue with what is left, if that is possible.
+        /// Files that can be deleted to let the node start with the remaining data. Empty if that is not possible.
         removable: Vec<PathBuf>,
     },
     /// The metadata is damaged or missing, and no peer can replace it. The message includes advice.

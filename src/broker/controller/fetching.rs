@@ -1,10 +1,10 @@
-//! How a node without a controller listener receives the metadata log over a connection that it opens itself.
+//! Pull-based metadata replication for nodes without a controller listener, over a connection that the node opens.
 //!
 //! The node joins the leader (`discovery`) and polls it for calls (`relay`). While the leader is silent, the node looks
 //! for a successor without abandoning its fetch, which may be transferring a snapshot.
 //!
-//! A leader of an earlier release can only push. The node then asks its owner to open a *fallback listener*, and joins
-//! again with that address.
+//! A leader running an earlier release can only push. In that case the node asks the code that embeds the controller to
+//! open a *fallback listener*, and rejoins with that address.
 
 use std::sync::{Arc, Weak};
 
@@ -32,7 +32,8 @@ pub(super) struct FallbackListener {
 
 /// Follows the current leader until the controller stops.
 pub(super) async fn follow_leaders(core: Arc<ControllerCore>, controller: Weak<Controller>) {
-    // A former controller that still has its vote must stay reachable. The first call waits for openraft's state.
+    // A former controller that is still a voter must stay reachable. `is_only_voter` comes first because it waits for
+    // openraft's state.
     if core.is_only_voter().await || core.voter(core.node.id).is_some() {
         core.open_fallback_listener().await;
     }
@@ -115,7 +116,7 @@ impl ControllerCore {
         }
     }
 
-    /// Waits for as long as `leader` pushes to the fallback listener.
+    /// Waits until `leader` stops pushing to the fallback listener.
     async fn receive_pushes(&self, leader: NodeId) {
         loop {
             self.clock.sleep(SILENCE).await;
@@ -133,7 +134,8 @@ impl ControllerCore {
         tokio::select! {
             biased;
             _ = address.changed() => {}
-            // The owner logs why it cannot listen. The next leader may not need the listener.
+            // The embedding broker logs any failure to listen. Retry, because the next leader may not need the
+            // listener.
             () = self.clock.sleep(SILENCE) => {}
         }
     }
@@ -145,13 +147,13 @@ impl Controller {
         self.core.peers.fallback_listener.needed.notified().await;
     }
 
-    /// Sets the address of that listener. An empty host stands for this machine's name.
+    /// Sets the address of the fallback listener. An empty host means this machine's hostname.
     pub fn set_fallback_listener(&self, host: String, port: u16) {
         let host = if host.is_empty() { host_name() } else { host };
         self.core.peers.fallback_listener.address.send_replace(Some((host, port)));
     }
 
-    /// Returns the reply to a call, or `None` if the leader has stopped waiting for it.
+    /// Executes a relayed call and returns the encoded reply, or `None` if the leader has stopped waiting for it.
     async fn execute_call(&self, response: &QuorumFetchResponse) -> Result<Option<Bytes>, String> {
         let call = response.call.clone();
         let reply = match ApiKey::from_i16(response.call_api_key) {

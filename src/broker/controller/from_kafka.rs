@@ -1,4 +1,4 @@
-//! A data dir of Apache Kafka: its metadata log stays as it is, so that Kafka can start on it again.
+//! Takeover of an Apache Kafka data directory. Kafka's metadata log is left untouched so that Kafka can restart on it.
 //!
 //! ```text
 //! __cluster_metadata-0/       Kafka's log and snapshots. Kafka ignores the folders in it
@@ -6,9 +6,9 @@
 //!     kafka-end-offset        where Kafka's log ended then
 //!   strandline-1234/          the log of an earlier time, after which Kafka ran again
 //! ```
-//! If Kafka's log has grown, Kafka has run since, and its metadata is taken over again.
+//! If Kafka's log has grown, Kafka has run since the takeover, and its metadata is imported again.
 //!
-//! Crash: `kafka-end-offset` is written last. A folder without it is removed, and made again.
+//! Crash: `kafka-end-offset` is written last. A directory without it is removed and recreated.
 
 use std::path::{Path, PathBuf};
 
@@ -16,9 +16,9 @@ use strandline_common::ids::{Offset, ProducerId, Timestamp};
 use strandline_log::fs::{FileSystem, FsyncMode, read_file, replace_file, with_suffix};
 use strandline_log::{Log, LogDir, StorageError, ownership};
 
-/// The folder of this node's log, in that of Kafka's.
+/// The subdirectory of Kafka's metadata directory that holds this node's log.
 const OWN_DIR: &str = "strandline";
-/// The file with the end offset of Kafka's log.
+/// The file that stores the end offset of Kafka's log at takeover.
 const KAFKA_END: &str = "kafka-end-offset";
 
 /// Returns the directory of this node's log, given `__cluster_metadata-0`.
@@ -28,7 +28,8 @@ pub(super) fn own_dir(fs: &dyn FileSystem, dir: &Path) -> Result<PathBuf, Storag
     Ok(if is_taken_over { dir.join(OWN_DIR) } else { dir.to_owned() })
 }
 
-/// Returns the log of this node: `found` itself, or the one that continues it if Kafka has not run since.
+/// Returns this node's metadata log: the continuation of `found` if one exists and Kafka has not run since, otherwise
+/// `found` itself.
 pub(super) fn own_log(dir: &LogDir, found: Log, now: Timestamp) -> Result<Log, StorageError> {
     let (fs, own) = (dir.file_cache().fs(), found.dir().join(OWN_DIR));
     let path = own.join(KAFKA_END);
@@ -45,7 +46,7 @@ pub(super) fn own_log(dir: &LogDir, found: Log, now: Timestamp) -> Result<Log, S
     Ok(found)
 }
 
-/// Closes Kafka's log, and returns an empty one that continues at `end`.
+/// Closes Kafka's log and returns a new, empty log that starts at `end`.
 pub(super) fn continue_beside(
     dir: &LogDir,
     kafka_log: &mut Log,
@@ -74,8 +75,9 @@ pub(super) fn complete(fs: &dyn FileSystem, own: &Path, end: Offset) -> Result<(
     Ok(())
 }
 
-/// Returns the first producer id after a takeover. Kafka will continue with its own ids, and would take the first batches of a
-/// new producer for repetitions if one of ours had the same id. The time keeps the ids of two takeovers apart.
+/// Returns the first producer ID to allocate after a takeover. If Kafka runs again, it resumes its own ID sequence, and
+/// would treat a new producer's first batches as duplicates if Strandline had used the same ID. Deriving the ID from
+/// the time also keeps successive takeovers apart.
 pub(super) fn first_producer_id(now: Timestamp) -> ProducerId {
     now.saturating_mul(1000)
 }

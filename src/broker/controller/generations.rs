@@ -1,7 +1,8 @@
-//! Voter generations: a vector clock by which a voter learns that its directory was restored from an old copy.
+//! Voter generations: a vector clock that lets a voter detect that its directory was restored from an old copy.
 //!
-//! A voter increments its generation once per run, when it has caught up with a leader. Each vote request and response carries
-//! all generations that its sender knows. A voter is stale if a peer knows a higher generation of it than its own disk does.
+//! A voter increments its generation once per run, after catching up with a leader. Every vote request and response
+//! carries all generations known to the sender. A voter is stale if a peer reports a higher generation for it than the
+//! one on its own disk.
 //!
 //! ```text
 //! __cluster_metadata-0/voter-generations
@@ -23,7 +24,7 @@ use super::committed::{with_crc, without_crc};
 use super::types::QuorumNode;
 
 pub(super) const FILE: &str = "voter-generations";
-/// Limits what peers can make a node store. Each replaced disk of a voter adds an entry.
+/// Bounds the state that peers can make this node store. Every replaced voter disk adds an entry.
 const MAX_ENTRIES: usize = 1024;
 const MAX_LEN: usize = 1 << 20;
 
@@ -84,14 +85,14 @@ impl VoterGenerations {
         self.is_stale = true;
     }
 
-    /// Begins this node's next generation, after it has caught up.
+    /// Increments this node's generation and clears the stale flag. Call it after catching up.
     pub(super) fn advance(&mut self) {
         let generation = self.known.entry(self.us).or_default();
         *generation = generation.saturating_add(1);
         self.is_stale = false;
     }
 
-    /// Adds what a peer knows. Returns whether any of it was new.
+    /// Merges the generations reported by a peer. Returns whether anything changed.
     pub(super) fn merge(&mut self, reported: &[QuorumGeneration]) -> bool {
         let mut has_changed = false;
         for voter in reported {

@@ -1,10 +1,9 @@
-//! The responses to other controllers' requests.
+//! Handlers for quorum requests from other controllers.
 //!
-//! A request is rejected with INVALID_VOTER_KEY if it is meant for another node or for another log dir of this node
-//! (after a disk was replaced, the old votes are lost), or if it comes from a voter whose log dir has changed. A
-//! request that cannot be parsed is rejected with INVALID_REQUEST. If this node is the only voter, no other node can be
-//! the leader or a candidate, because none becomes a voter without this node's consent. All requests are then rejected
-//! with INCONSISTENT_VOTER_SET.
+//! A request is rejected with INVALID_VOTER_KEY if it targets another node or another log dir of this node (replacing a
+//! disk loses the old votes), or if it comes from a voter whose log dir has changed. A malformed request is rejected
+//! with INVALID_REQUEST. If this node is the only voter, all requests are rejected with INCONSISTENT_VOTER_SET: no
+//! other node can be a leader or candidate, because adding a voter requires this node's consent.
 
 use futures_util::future::BoxFuture;
 use openraft::error::{InstallSnapshotError, RaftError};
@@ -27,7 +26,7 @@ impl Controller {
         if way.target_id != us.id || !(target_dir == own_dir || target_dir.is_zero() || own_dir.is_zero()) {
             return self.reject(way, ErrorCode::INVALID_VOTER_KEY, "it is meant for another controller or log dir");
         }
-        // A stale node may be fetching entries from a time when it was the only voter.
+        // A stale node may only appear to be the sole voter, because it is still replaying old entries.
         if self.core.votes_alone() && !self.core.peers.staleness.is_stale() {
             // Every observer polls the voters when it restarts (`staleness`), so this needs no warning.
             if self.core.observer(way).is_some() {
@@ -40,14 +39,14 @@ impl Controller {
         if !(known == way.sender_directory_id || known.is_zero() || way.sender_directory_id.is_zero()) {
             return self.reject(way, ErrorCode::INVALID_VOTER_KEY, "the log directory id of the sender has changed");
         }
-        // A fetching node keeps the address at which it has reached the leader.
+        // A fetching node keeps using the address that it connected to.
         if !self.core.peers.fetches {
             self.core.peers.learn(way.sender_id, &way.sender_host, way.sender_port);
         }
         Ok(())
     }
 
-    /// Returns the error, and logs it once for each sender and reason: a sender repeats its request many times a second.
+    /// Returns `code` as an error. Logs only once per sender and reason, because senders retry many times a second.
     fn reject(&self, way: &QuorumWay, code: ErrorCode, reason: &'static str) -> Result<(), ErrorCode> {
         if self.core.rejected.lock().insert(way.sender_id, reason) != Some(reason) {
             tracing::warn!(sender = way.sender_id, target = way.target_id, "rejected a quorum request: {reason}");
@@ -80,7 +79,7 @@ impl Controller {
                 .is_some_and(|(own, rival)| own.rejects_rival(rival));
             let policy = staleness.policy();
             if ballot.is_none() || is_rival || !policy.allows(request.last_log_id) {
-                // This waits for the disk, so a vote that is being saved counts.
+                // `own_state` waits for the disk, so it includes a vote that is still being persisted.
                 let Some(mut state) = self.core.own_state().await else {
                     return error_response(ErrorCode::NOT_CONTROLLER);
                 };
@@ -90,7 +89,7 @@ impl Controller {
                 let abstains = policy == VoteGrantPolicy::Abstain;
                 return QuorumVoteResponse {
                     granted: false,
-                    // Earlier releases do not know `abstains`.
+                    // Earlier releases ignore `abstains`, so also report it as `has_leader`.
                     has_leader: abstains || self.core.has_leader(),
                     generations: staleness.to_message(),
                     abstains,
@@ -109,7 +108,7 @@ impl Controller {
         })
     }
 
-    /// Handles a leader's entries.
+    /// Handles an append request (entries or a heartbeat) from a leader.
     pub fn handle_append(&self, request: QuorumAppendRequest) -> BoxFuture<'_, QuorumAppendResponse> {
         Box::pin(async move {
             let error_response = |error_code| QuorumAppendResponse { error_code, ..Default::default() };
@@ -123,7 +122,8 @@ impl Controller {
             };
             let committed = request.leader_commit;
             if self.core.accepts_leader(&request.vote) {
-                // openraft responds when the disk has the entries. A slow disk is no reason for an election.
+                // Record the contact first: openraft only responds after persisting the entries, and a slow disk must
+                // not trigger an election.
                 self.core.note_leader(leader, committed);
                 if wire::is_sign_of_life(&request) {
                     return wire::encode_append_response(&AppendEntriesResponse::Success);

@@ -1,15 +1,16 @@
-//! A node serves only in the quorum that its settings name. It never leads a second cluster under the same id.
+//! Split-brain detection: a node serves only in the quorum named by its settings, and never leads a second cluster with
+//! the same ID.
 //!
-//! | when | the nodes that it asks | what follows |
+//! | when | nodes queried | result |
 //! |---|---|---|
-//! | before it creates a cluster | each node that its settings name | it joins instead, if one of them has a metadata log (`bootstrap`) |
-//! | before the only voter leads again after a start | the same | as in the next row |
-//! | each second while it leads | those of them that do not follow it, and each stranger that has contacted it | of two quorums, the smaller one stops |
-//! | before a voter joins a leader | the node that it would join | it does not join an unknown node of a smaller quorum |
+//! | before creating a cluster | every configured node | joins instead if any has a metadata log (`bootstrap`) |
+//! | before a sole voter leads after a restart | every configured node | same as the next row |
+//! | every second while leading | configured non-followers, and unknown senders | the smaller of two quorums stops |
+//! | before a voter joins a leader | that leader | does not join an unknown node of a smaller quorum |
 //!
-//! A rival is a node with the same cluster id that calls itself the active controller, and is no voter of this quorum. A
-//! deposed leader may do that for a moment, so it must do it twice, a second apart, while this node leads in one term. The
-//! quorum with fewer voters is the mistake, and of two equal ones that with the shorter log.
+//! A rival is a node with the same cluster ID that claims to be the active controller but is not a voter in this
+//! quorum. A deposed leader can make that claim briefly, so a rival must be seen twice, a second apart, within one term
+//! of this node's leadership. The quorum with fewer voters must stop. On a tie, the quorum with the shorter log stops.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -26,27 +27,27 @@ use super::joining::server;
 use super::types::QuorumNode;
 use super::{Controller, ControllerCore};
 
-/// The pause between two rounds of questions.
+/// The interval between checks for a rival leader.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
-/// How many strangers are asked in one round at most.
+/// The maximum number of unknown nodes to query per check.
 const MAX_STRANGERS: usize = 16;
 
-/// What this node knows about other quorums.
+/// State for detecting another quorum with the same cluster ID.
 #[derive(Debug, Default)]
 pub(super) struct QuorumIdentity {
-    /// The other nodes that its settings name.
+    /// The other nodes listed in this node's settings.
     pub(super) named: Vec<QuorumNode>,
-    /// The addresses of nodes that have contacted it since the last round, and may lead another quorum.
+    /// The addresses of unknown nodes that contacted this node since the last check, and may lead another quorum.
     strangers: Mutex<BTreeSet<(String, u16)>>,
     has_strangers: Notify,
-    /// Whether it must not lead yet, or not any more.
+    /// Whether this node must not act as leader, because a rival has been found or not yet ruled out.
     is_in_doubt: AtomicBool,
-    /// Why it has stopped leading for good.
+    /// The reason this node has permanently stopped leading, if it has.
     superseded: watch::Sender<Option<String>>,
 }
 
 impl QuorumIdentity {
-    /// Creates the state of `node`. A node that restarts is in doubt until it has asked the others.
+    /// Creates the state for `node`. A restarted node is in doubt until it has queried the other configured nodes.
     pub(super) fn new(node: &QuorumNode, named: impl Iterator<Item = QuorumNode>, restarts: bool) -> QuorumIdentity {
         let named = other_nodes(node, named);
         QuorumIdentity {
@@ -56,7 +57,7 @@ impl QuorumIdentity {
         }
     }
 
-    /// Returns whether this node must not announce that it leads.
+    /// Returns whether this node must not announce itself as leader.
     pub(super) fn is_in_doubt(&self) -> bool {
         self.is_in_doubt.load(Ordering::Relaxed)
     }
@@ -74,7 +75,7 @@ impl QuorumIdentity {
     }
 }
 
-/// Returns the nodes in `named` besides `node` itself.
+/// Returns the nodes in `named` other than `node`.
 pub(super) fn other_nodes(node: &QuorumNode, named: impl Iterator<Item = QuorumNode>) -> Vec<QuorumNode> {
     named.filter(|other| other.id != node.id && (&other.host, other.port) != (&node.host, node.port)).collect()
 }
@@ -87,17 +88,18 @@ struct ForeignQuorumLeader {
     size: VoterCountAndLogEnd,
 }
 
-/// The number of a quorum's voters, and the end of its log.
+/// A quorum's voter count and log end offset, in the order in which quorums are compared.
 type VoterCountAndLogEnd = (i32, Offset);
 
 impl ControllerCore {
-    /// Returns the size of this quorum.
+    /// Returns this quorum's voter count and applied end offset.
     pub(super) fn size(&self) -> VoterCountAndLogEnd {
         let voters = self.raft().server_metrics().borrow().membership_config.voter_ids().count();
         (i32::try_from(voters).unwrap_or(i32::MAX), self.state.end())
     }
 
-    /// Returns whether a node of this quorum has this id and this log dir.
+    /// Returns whether this quorum has a voter with this node ID and directory ID. A zero directory ID matches any
+    /// directory.
     pub(super) fn is_voter(&self, id: NodeId, directory_id: Uuid) -> bool {
         let is_same = |known: Uuid| known == directory_id || known.is_zero() || directory_id.is_zero();
         self.voter(id).is_some_and(|voter| is_same(voter.directory_id))
@@ -115,7 +117,7 @@ impl ControllerCore {
         })
     }
 
-    /// Asks the nodes that do not follow this one for their leader, and then that leader. Returns the largest rival.
+    /// Asks non-followers for their leader, then queries those leaders. Returns the rival with the largest quorum.
     async fn find_rival(&self) -> Option<ForeignQuorumLeader> {
         let followers: Vec<QuorumNode> =
             self.other_voters().into_iter().filter(|voter| self.answers(voter.id)).collect();
@@ -152,7 +154,7 @@ impl ControllerCore {
         }
     }
 
-    /// Stops leading for good, because a larger quorum has the same cluster id.
+    /// Permanently stops leading, because a larger quorum has the same cluster ID.
     fn yield_to_rival(&self, ForeignQuorumLeader { node, size, .. }: &ForeignQuorumLeader) {
         let reason = format!(
             "this node leads a second cluster under the same id: {node} leads the real one, with {} of the nodes as \
@@ -165,12 +167,12 @@ impl ControllerCore {
     }
 }
 
-/// Looks for another quorum of the same cluster while this node leads, until it finds a larger one.
+/// While this node leads, checks for another quorum with the same cluster ID. Returns when it finds a larger one.
 pub(super) async fn watch(core: Arc<ControllerCore>) {
     if !core.is_only_voter().await {
         core.set_in_doubt(false);
     }
-    // The rival of the last round with its term, and this node's term then.
+    // The rival seen in the previous check and the rival last logged, each as (node, rival's term, this node's term).
     let (mut last, mut logged) = (None, None);
     loop {
         let term = core.leading_term().filter(|_| core.leadership.borrow().is_us || core.identity.is_in_doubt());
@@ -203,8 +205,8 @@ pub(super) async fn watch(core: Arc<ControllerCore>) {
 }
 
 impl Controller {
-    /// Waits until this node finds that it leads a second cluster under the id of the real one, and returns a sentence
-    /// about that. It must then stop serving. Returns `None` if the controller is dropped first.
+    /// Waits until this node detects that it leads a duplicate cluster with the real cluster's ID, and returns an error
+    /// message. The node must then stop serving. Returns `None` if the controller is dropped first.
     pub fn superseded(&self) -> impl Future<Output = Option<String>> + Send + use<> {
         let mut superseded = self.core.identity.superseded.subscribe();
         async move { superseded.wait_for(Option::is_some).await.ok().and_then(|reason| reason.clone()) }

@@ -1,4 +1,4 @@
-//! How a node joins the quorum to receive the metadata log: it finds the leader and sends it a hello request.
+//! Joining the quorum: a node finds the leader and sends it a hello request to start receiving the metadata log.
 //!
 //! ```text
 //! a starting node        sends its id and log dir id to the leader. It finds the leader through the nodes in its log,
@@ -6,11 +6,11 @@
 //! the leader             adds a node without a vote as an observer; records the address and log dir id of a voter
 //! an observer            sends hello again if the leader is silent: it may have been removed, or have moved
 //! ```
-//! A voter whose log dir has changed has lost its votes, and is rejected, because it could vote twice in one term.
-//! After an operator removes its vote (RemoveRaftVoter), it returns as an observer. Some nodes request a vote: those
-//! with `controller.quorum.auto.join.enable`, and those in the list of first voters. For them the leader does all of
-//! this: it removes the old vote if the old log dir no longer responds, and gives the node a new vote after it has
-//! caught up. A node that was drained gets no vote in this way.
+//! A voter whose log dir has changed has lost its vote history and is rejected, because it could vote twice in one
+//! term. After an operator removes it with RemoveRaftVoter, it rejoins as an observer. Initial voters and nodes with
+//! `controller.quorum.auto.join.enable` ask to become voters, and for them the leader automates this: it removes the
+//! old voter if the old log dir no longer responds, and promotes the node once it has caught up. A drained node is not
+//! promoted.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -27,21 +27,21 @@ use super::discovery::reported_leader;
 use super::types::QuorumNode;
 use super::{Controller, ControllerCore, wire};
 
-/// How long to wait for a response before another node is asked.
+/// How long to wait for a hello response before trying another node.
 pub(super) const PATIENCE: Duration = Duration::from_secs(2);
-/// An observer that gets no request from its leader for this long sends hello again.
+/// An observer resends hello after this long without a request from its leader.
 pub(super) const SILENCE: Duration = Duration::from_secs(1);
-/// The pause before the next node is asked: the first one and the longest one.
+/// The initial and maximum backoff before trying the next node.
 const JOIN_BACKOFF: (Duration, Duration) = (Duration::from_millis(20), Duration::from_millis(500));
 
 /// The state of a node that joins the quorum.
 #[derive(Debug, Default)]
 pub(super) struct QuorumJoinState {
-    /// Nodes to ask for the leader, besides those in the log.
+    /// Bootstrap servers to query for the leader, in addition to the nodes in the log.
     pub(super) servers: Vec<QuorumNode>,
-    /// Whether to request a vote whenever this node has none.
+    /// Whether to request promotion whenever this node is not a voter.
     wants_vote: bool,
-    /// Whether to request only a first vote, because the configuration lists this node as a voter and its log is new.
+    /// Whether to request promotion only once, because this node is a configured voter with a new log.
     wants_first_vote: bool,
     /// The leader according to another node's response.
     reported_leader: Mutex<Option<QuorumNode>>,
@@ -59,7 +59,7 @@ impl QuorumJoinState {
     }
 }
 
-/// Returns a bootstrap server as a voter. Its id is not known yet.
+/// Converts a bootstrap server address to a node with an unknown ID (-1).
 pub(super) fn server((host, port): (String, u16)) -> QuorumNode {
     QuorumNode { id: -1, host, port, ..QuorumNode::default() }
 }
@@ -75,16 +75,16 @@ struct QuorumJoinRejection {
 /// The node to ask next.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum QuorumJoinTarget {
-    /// The leader that this node knows.
+    /// The leader known to this node.
     Leader,
-    /// The leader according to the last response. It may be outdated or unreachable too.
+    /// The leader reported in the last response, which may also be outdated or unreachable.
     Reported,
     InTurn,
 }
 
 /// This node's role in the quorum.
 enum QuorumRole {
-    /// It is the leader, or the only voter.
+    /// The leader, or the only voter.
     Leads,
     Votes,
     Observes,
@@ -106,7 +106,8 @@ impl ControllerCore {
         }
     }
 
-    /// Returns the node to ask next: the leader if it is known, otherwise or if that one refuses, all others in turn.
+    /// Returns the node to send hello to: the leader selected by `next` if it is known, otherwise the other nodes in
+    /// round-robin order.
     fn next_node(&self, next: QuorumJoinTarget) -> Option<QuorumNode> {
         let metrics = self.raft().server_metrics();
         let metrics = metrics.borrow();
@@ -135,7 +136,8 @@ impl ControllerCore {
         self.publish_leadership();
     }
 
-    /// Sends hello to a node. Returns whether it is the leader and accepted this node.
+    /// Sends a hello request. Returns `true` if `to` is the leader and accepted this node, or `false` if it redirects
+    /// to another leader.
     async fn send_hello(&self, to: &QuorumNode, wants_vote: bool) -> Result<bool, QuorumJoinRejection> {
         let transient = |problem: String| QuorumJoinRejection { problem, is_lasting: false };
         if self.is_of_smaller_quorum(to).await {
@@ -170,7 +172,7 @@ pub(super) async fn join(core: Arc<ControllerCore>) {
     loop {
         metrics.mark_unchanged();
         let role = core.quorum_role();
-        // A node that was removed must not request again the vote that it was configured to have at first.
+        // An initial voter requests promotion only once, so that it does not undo its own later removal.
         wants_vote &= core.joining.wants_vote || matches!(role, QuorumRole::Observes);
         let silent = core.clock.monotonic().saturating_sub(*core.last_contact.lock()) >= SILENCE;
         let pause = match role {
@@ -191,14 +193,14 @@ pub(super) async fn join(core: Arc<ControllerCore>) {
                         next = QuorumJoinTarget::Reported;
                         Duration::ZERO
                     }
-                    // The nodes disagree about the leader, because an election is not over.
+                    // The nodes disagree about the leader because an election is in progress.
                     Ok(false) => {
                         (next, backoff) = (QuorumJoinTarget::InTurn, (backoff * 2).min(JOIN_BACKOFF.1));
                         backoff
                     }
                     Err(QuorumJoinRejection { problem, is_lasting }) => {
                         tracing::debug!(node = core.node.id, to = %to, problem, "not a member of the quorum yet");
-                        // Log each problem once, because it may persist for long.
+                        // Log each problem once, because it may persist for a long time.
                         if is_lasting && problem != logged {
                             tracing::error!(node = core.node.id, to = %to, problem, "the quorum does not accept this node");
                             logged = problem;
@@ -225,7 +227,7 @@ impl Controller {
         self.core.started_empty
     }
 
-    /// Returns whether this node has caught up with the quorum, and can vote if it is meant to.
+    /// Returns whether this node has caught up with the quorum and, if it should be a voter, is able to vote.
     pub fn is_in_sync(&self) -> bool {
         let core = &self.core;
         let id = core.node.id;
@@ -250,7 +252,7 @@ impl Controller {
                 voters,
                 log_end_offset,
                 term: leadership.epoch,
-                // A hung write holds the journal lock, so only a node that has applied nothing takes it.
+                // A hung write holds the journal lock, so take the lock only if nothing has been applied yet.
                 has_entries: log_end_offset > 0
                     || core.peers.staleness.is_stale()
                     || !core.store.journal.lock().is_pristine(),
@@ -311,7 +313,7 @@ impl Controller {
 }
 
 impl ControllerCore {
-    /// Adds a node as an observer, and as a voter if it requests a vote.
+    /// Adds a node as an observer, and promotes it to voter if `wants_vote` is set.
     async fn admit_node(self: &Arc<Self>, sender: QuorumNode, wants_vote: bool) -> Result<(), ApiError> {
         self.active_term().ok_or_else(|| self.not_controller())?;
         let id = sender.id;
@@ -324,7 +326,7 @@ impl ControllerCore {
                 format!("a joining node has the id {id}: it must be at least 0, and not that of {}", self.node);
             return Err(ApiError::new(ErrorCode::INVALID_REQUEST, sentence));
         }
-        // A drain has cordoned the node, and has taken its vote away on purpose.
+        // Do not promote a drained node: the drain removed it from the voters on purpose.
         let wants_vote = wants_vote && (self.voter(id).is_some() || !self.state.image.read().is_drained(id));
         if let Some(known) = self.voter(id) {
             let (old, new) = (known.directory_id, sender.directory_id);
@@ -339,7 +341,7 @@ impl ControllerCore {
         self.add_observer(sender.clone()).await?;
         if wants_vote {
             let core = self.clone();
-            // Adding a voter takes until the node has caught up.
+            // Promote in the background, because `add_voter` waits for the node to catch up.
             self.spawn(async move {
                 match core.add_voter(sender, core.timing.request).await {
                     Ok(()) => tracing::info!(node = id, "a controller is a voter now"),

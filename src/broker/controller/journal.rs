@@ -1,4 +1,4 @@
-//! The metadata on disk: `__cluster_metadata-0`, a log like any other, and a snapshot beside it.
+//! On-disk metadata storage: the `__cluster_metadata-0` partition log and its snapshot.
 //!
 //! ```text
 //! __cluster_metadata-0/
@@ -8,21 +8,20 @@
 //!   committed-offset                           how far the log is known to be committed (`committed`)
 //!   voter-generations                          how often each voter has run (`generations`)
 //! ```
-//! An entry's index is not its offset. The very first entry has index 0. A snapshot contains the index of its last
-//! entry, and the batches after it are numbered from there. [`MetadataLog`] keeps the term and offset of each of these in
-//! memory. It reads the entries from the log, except for the newest, which are cached because they are needed at once.
+//! Entry indexes are distinct from offsets and start at 0. A snapshot stores the index of its last entry, and the
+//! following batches are numbered from there. [`MetadataLog`] keeps the term and offset of each of those batches in
+//! memory. Entries are read from disk, except the newest, which are cached because they are needed immediately.
 //!
-//! A log dir that was formatted with first voters begins with a snapshot that contains only them (`bootstrap`). This
-//! snapshot is ignored as soon as there is an entry.
+//! A log dir formatted with initial voters starts with a snapshot that contains only those voters (see `bootstrap`).
+//! That snapshot is ignored once the log has an entry.
 //!
-//! A log from an earlier Strandline version or a single Apache Kafka node has no entry indexes. All of it counts as
-//! committed, by a quorum of only this node. Opening it reads the image and writes a snapshot with the missing
-//! information. For Kafka's log, that snapshot begins another log (`from_kafka`).
+//! A log from an earlier Strandline version or a single Apache Kafka node has no entry indexes. The whole log is
+//! treated as committed by a quorum of this node alone. Opening it replays the image and writes a snapshot with the
+//! missing information. For a Kafka log, that snapshot starts a separate log (see `from_kafka`).
 //!
-//! Crash: the log recovers like any other, by truncation at the first incomplete batch. No response had been sent for
-//! the lost entries, neither to a client nor to a leader. A snapshot is written after the log up to it is synced, and
-//! the entries that it replaces are removed after the snapshot itself is synced. If power is lost before that, the log
-//! still has them.
+//! Crash: the log recovers like any other, by truncating at the first incomplete batch. The lost entries were never
+//! acknowledged to a client or a leader. A snapshot is written only after the log it covers is synced, and the entries
+//! it replaces are deleted only after the snapshot is synced, so a power loss never loses both.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Range;
@@ -43,9 +42,9 @@ use super::snapshot::{self, SnapshotId};
 use super::types::{EntryPayload, LogEntry, LogId, QuorumNode, StoredMembership, Vote, log_id, membership};
 use super::{SnapshotThresholds, from_kafka, verify, vote};
 
-/// How many bytes of the log are read at a time.
+/// The maximum size of one log read, in bytes.
 const READ_CHUNK_BYTES: usize = 8 << 20;
-/// How many bytes and how many of the newest entries are cached.
+/// The capacity of the cache of newest entries, as (bytes, entries).
 pub(super) const RECENT: (usize, usize) = (4 << 20, 1024);
 
 /// The metadata log.
@@ -63,12 +62,12 @@ pub(super) struct MetadataLog {
     /// The newest entries.
     recent: VecDeque<LogEntry>,
     recent_bytes: usize,
-    /// The last entry that was removed.
+    /// The last purged entry.
     purged: Option<LogId>,
     snapshot: Option<LatestSnapshot>,
-    /// The time of the snapshot, or of opening the log if there is none.
+    /// When the last snapshot was taken, or when the log was opened if none has been taken since.
     snapshot_time: Timestamp,
-    /// The size of the entries since then, in bytes.
+    /// The bytes appended since the last snapshot.
     since_snapshot: u64,
     committed: RaftCommitPosition,
     /// The committed offset that this process last tried to save.
@@ -105,18 +104,18 @@ pub(super) struct LatestSnapshot {
     unwritten: Option<Bytes>,
 }
 
-/// The state after opening the log: the image of the snapshot, and its position in the log.
+/// The state recovered when the log is opened: the snapshot's image and its position in the log.
 #[derive(Debug, Default)]
 pub(super) struct RestoredMetadataState {
     pub(super) image: MetadataImage,
     pub(super) last: Option<LogId>,
     pub(super) membership: StoredMembership,
     pub(super) end: Offset,
-    /// The first voters, if the log dir was formatted with them and has no entries yet.
+    /// The initial voters, if the log dir was formatted with them and has no entries yet.
     pub(super) founders: Vec<QuorumNode>,
-    /// This node as the snapshot has it.
+    /// This node's entry in the snapshot's membership or initial voters.
     pub(super) own: Option<QuorumNode>,
-    /// What that cluster begins with besides the usual records.
+    /// Extra bootstrap records that the log dir was formatted with.
     pub(super) given: Vec<MetadataRecord>,
 }
 
@@ -177,7 +176,7 @@ impl MetadataLog {
         Ok((journal, restored))
     }
 
-    /// Converts the error of a read to [`ControllerError::Damaged`] if the stored bytes are at fault.
+    /// Converts a read error to [`ControllerError::Damaged`] if it was caused by corrupt data.
     fn classify(&self, error: ControllerError) -> ControllerError {
         match error {
             ControllerError::Read(ReadError::Corrupt { .. })
@@ -187,7 +186,7 @@ impl MetadataLog {
         }
     }
 
-    /// Returns whether the vote is missing although this node has accepted a leader of several voters.
+    /// Returns whether the vote file is missing even though this node has accepted a leader in a multi-voter quorum.
     pub(super) fn has_lost_vote(&self) -> Result<bool, ControllerError> {
         let has_voted = self.voters.len() > 1 && self.slots.back().is_some_and(|slot| slot.term > 0);
         Ok(has_voted && vote::read(self.fs.as_ref(), self.log.dir(), self.node)?.is_none())
@@ -251,8 +250,8 @@ impl MetadataLog {
         Ok(batches::membership_of(&read.records)?.is_some())
     }
 
-    /// Converts a log without entry indexes: reads all of it after the snapshot `id`, and writes a snapshot that has
-    /// them.
+    /// Upgrades a log without entry indexes: replays everything after snapshot `id`, and writes a new snapshot that
+    /// includes the indexes.
     fn adopt(
         &mut self,
         dir: &LogDir,
@@ -263,7 +262,8 @@ impl MetadataLog {
     ) -> Result<RestoredMetadataState, ControllerError> {
         let mut end = id.offset.max(self.log.log_start_offset());
         let reader = self.log.reader();
-        // Only Kafka writes control batches into a log without entry indexes, and records that have no effect here.
+        // A log without entry indexes was written by Kafka if it has control batches or record types that Strandline
+        // ignores.
         let mut written_by_kafka = false;
         let mut cursor = reader.batches(end..Offset::MAX);
         while let Some(batch) = cursor.next_batch()? {
@@ -305,7 +305,7 @@ impl MetadataLog {
         Ok(RestoredMetadataState { image, last: Some(last), membership, end, ..RestoredMetadataState::default() })
     }
 
-    /// Records the term and offset of each batch from `offset` on.
+    /// Indexes the term and offset of each batch, starting at `offset`.
     fn scan(&mut self, mut offset: Offset) -> Result<(), ControllerError> {
         let mut cursor = self.log.reader().batches(offset..Offset::MAX);
         while let Some(batch) = cursor.next_batch()? {
@@ -335,12 +335,12 @@ impl MetadataLog {
         }
     }
 
-    /// The log's folder.
+    /// Returns the log's directory.
     pub(super) fn folder(&self) -> PathBuf {
         self.log.dir().to_owned()
     }
 
-    /// Returns whether the log never had an entry.
+    /// Returns whether the log has never had an entry.
     pub(super) fn is_pristine(&self) -> bool {
         self.last().is_none()
     }
@@ -349,12 +349,12 @@ impl MetadataLog {
         self.first + self.slots.len() as u64
     }
 
-    /// Returns the last entry, or the last removed one if the log is empty.
+    /// Returns the last entry, or the last purged entry if the log is empty.
     pub(super) fn last(&self) -> Option<LogId> {
         self.slots.back().map_or(self.purged, |slot| Some(log_id(slot.term, self.next_index() - 1)))
     }
 
-    /// Returns the last entry that was removed.
+    /// Returns the last purged entry.
     pub(super) fn purged(&self) -> Option<LogId> {
         self.purged
     }
@@ -379,7 +379,8 @@ impl MetadataLog {
         self.log.log_end_offset()
     }
 
-    /// Returns the entries in `range` that the log still has: about `bytes` of them, but at least one.
+    /// Returns the entries in `range` that have not been purged, up to roughly `bytes` in total but always at least
+    /// one.
     pub(super) fn entries(&self, range: Range<u64>, bytes: usize) -> Result<Vec<LogEntry>, ControllerError> {
         self.read_entries(range, bytes).map_err(|error| self.classify(error))
     }
@@ -403,7 +404,7 @@ impl MetadataLog {
             let mut position = 0;
             while position < read.len() && index < range.end {
                 let size = self.slots[(index - self.first) as usize].verify(&read[position..])?;
-                // Copied, so that the map can be released after the read.
+                // Copied, so that the memory map can be released after the read.
                 found.push(batches::entry(Bytes::copy_from_slice(&read[position..position + size]), index)?);
                 (position, index) = (position + size, index + 1);
             }
@@ -464,12 +465,12 @@ impl MetadataLog {
         Ok(self.log.flushed(result, now)?)
     }
 
-    /// Syncs all entries, including those from before the log was opened, which the system may not have written yet.
+    /// Syncs all entries, including any from before the log was opened that may still be only in the page cache.
     pub(super) fn sync(&mut self, now: Timestamp) -> Result<(), ControllerError> {
         Ok(self.log.flush(now)?)
     }
 
-    /// Records that the entries before `offset` are committed. `last` is the last of them.
+    /// Records that the entries before `offset` are committed. `last` is the last committed entry.
     pub(super) fn note_committed(&mut self, offset: Offset, last: Option<LogId>) {
         if offset >= self.committed.end {
             self.committed = RaftCommitPosition { end: offset, last };
@@ -487,7 +488,7 @@ impl MetadataLog {
         }
     }
 
-    /// Logs an error if a log that ends at `end` lacks committed entries.
+    /// If truncating the log to `end` loses committed entries, logs an error and resets the committed position.
     fn report_loss(&mut self, end: Offset) {
         if end < self.committed.end {
             let committed = std::mem::replace(&mut self.committed, RaftCommitPosition { end, last: None }).end;
@@ -497,12 +498,12 @@ impl MetadataLog {
                 committed,
                 "the metadata log is truncated below its committed offset: it loses committed changes"
             );
-            // If the file remains, the next startup repairs the log at worst.
+            // If the removal fails, the worst case is that the next startup repairs the log.
             let _ = remove_if_exists(self.fs.as_ref(), &self.log.dir().join(committed::FILE));
         }
     }
 
-    /// Truncates the log from the entry `since` on, because a new leader has other entries there.
+    /// Removes the entry `since` and all later entries, because they conflict with a new leader's log.
     pub(super) fn truncate(&mut self, since: LogId, now: Timestamp) -> Result<(), ControllerError> {
         let keep = usize::try_from(since.index.saturating_sub(self.first)).unwrap_or(usize::MAX);
         let Some(slot) = self.slots.get(keep).copied() else { return Ok(()) };
@@ -517,8 +518,8 @@ impl MetadataLog {
         Ok(())
     }
 
-    /// Removes the entries up to and including `upto`. They are only removed from disk after a snapshot that replaces
-    /// them was written.
+    /// Purges the entries up to and including `upto`. They stay on disk until a snapshot that covers them has been
+    /// written.
     pub(super) fn purge(&mut self, upto: LogId, now: Timestamp) -> Result<(), ControllerError> {
         if self.purged.is_some_and(|purged| purged >= upto) {
             return Ok(());
@@ -533,15 +534,15 @@ impl MetadataLog {
         self.clean_up(false, now)
     }
 
-    /// Returns whether entries were removed for a snapshot that is not on disk yet. Later entries must wait for it.
+    /// Returns whether entries were purged for a snapshot that is not on disk yet. Appends must wait for that snapshot.
     pub(super) fn awaits_snapshot(&self) -> bool {
         let saved = self.snapshot.as_ref().map(|saved| saved.last);
         self.slots.is_empty() && self.purged > saved
     }
 
-    /// Makes the journal match the disk again after the disk failed. Entries may have been removed for a snapshot that
-    /// could not be written; they still exist on disk. Entries that a written snapshot replaces may still have to be
-    /// removed.
+    /// Reconciles the in-memory state with the disk after a disk failure. Entries purged for a snapshot that could not
+    /// be written are still on disk and are indexed again. Otherwise, retries deleting the entries that the snapshot
+    /// covers.
     pub(super) fn repair(&mut self, now: Timestamp) -> Result<(), ControllerError> {
         if !self.awaits_snapshot() {
             return self.clean_up(false, now);
@@ -559,7 +560,7 @@ impl MetadataLog {
         end > snapshot_offset && (is_expired || self.since_snapshot >= self.limits.bytes)
     }
 
-    /// Restarts the counters for the next snapshot when one begins, whether or not it can be written.
+    /// Resets the snapshot time and size counters. Called when a snapshot starts, whether or not it succeeds.
     pub(super) fn snapshot_begins(&mut self, now: Timestamp) {
         (self.snapshot_time, self.since_snapshot) = (now, 0);
     }
@@ -606,14 +607,14 @@ impl MetadataLog {
         self.voters = membership.voter_ids().collect();
         self.snapshot = Some(LatestSnapshot { id, last, membership, unwritten: None });
         self.snapshot_begins(now);
-        // The snapshot is installed, even if the old entries cannot be removed. `repair` tries that again.
+        // The snapshot is installed even if the old entries cannot be deleted. `repair` retries the deletion.
         if let Err(error) = self.purge(last, now).and_then(|()| self.clean_up(true, now)) {
             tracing::warn!(%error, "could not delete metadata log segments before a snapshot of the leader");
         }
         Ok(())
     }
 
-    /// Removes files that are no longer needed, not even after a restart.
+    /// Deletes the segments and older snapshots that are no longer needed, even for recovery.
     fn clean_up(&mut self, roll: bool, now: Timestamp) -> Result<(), ControllerError> {
         let Some(LatestSnapshot { id, unwritten: None, .. }) = self.snapshot else { return Ok(()) };
         if self.log.log_end_offset() < id.offset {
@@ -644,7 +645,7 @@ impl MetadataLog {
         Ok(Some((saved.clone(), bytes.ok_or_else(missing)?)))
     }
 
-    /// Returns the saved vote. Its term is at least that of the log's last entry.
+    /// Returns the saved vote, with its term raised to the last entry's term if that is higher.
     pub(super) fn vote(&self) -> Result<Option<Vote>, ControllerError> {
         let vote = vote::read(self.fs.as_ref(), self.log.dir(), self.node)?;
         let term = self.last().map_or(0, |last| last.leader_id.term);

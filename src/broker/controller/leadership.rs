@@ -24,7 +24,7 @@ use strandline_metadata::{ApiError, MetadataImage};
 use super::types::{QuorumNode, Vote, epoch};
 use super::{ControllerCore, election};
 
-/// How often to try to restart openraft after a disk failure, if no client requests a change.
+/// How often to retry restarting openraft after a disk failure. A client's change also triggers a retry.
 const RESTART_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The quorum's leader, as far as this node knows.
@@ -34,7 +34,7 @@ pub struct QuorumLeadership {
     pub leader: Option<QuorumNode>,
     /// The newest known term.
     pub epoch: LeaderEpoch,
-    /// Whether this node is the leader and may decide.
+    /// Whether this node is the active controller: the leader, and allowed to propose changes.
     pub is_us: bool,
 }
 
@@ -42,7 +42,7 @@ pub struct QuorumLeadership {
 pub(super) const DISK_STALL_TIMEOUT: Duration = Duration::from_secs(5);
 
 impl ControllerCore {
-    /// Returns whether this node has accepted the leader of this vote or is about to, and its disk works.
+    /// Returns whether this node has accepted, or will accept, the leader in `vote`, and its disk has not failed.
     pub(super) fn accepts_leader(&self, vote: &Vote) -> bool {
         vote.committed && self.raft().server_metrics().borrow().vote <= *vote && self.store.failure.lock().is_none()
     }
@@ -54,7 +54,7 @@ impl ControllerCore {
         (metrics.state == ServerState::Leader).then_some(metrics.vote.leader_id.term)
     }
 
-    /// Returns the term in which this node is the leader, if it may decide.
+    /// Returns the term in which this node leads, once it has applied an entry from that term and can propose changes.
     pub(super) fn active_term(&self) -> Option<u64> {
         let term = self.leading_term()?;
         let applied = *self.state.applied.borrow();
@@ -64,7 +64,7 @@ impl ControllerCore {
     /// Waits until this node is no longer the leader in `term`.
     pub(super) async fn wait_for_term_end(&self, term: u64) {
         let mut metrics = self.raft().server_metrics();
-        // An error means that openraft has stopped, and that ends the term too.
+        // An error means that openraft has stopped, which also ends the term.
         let _ = metrics
             .wait_for(|metrics| metrics.state != ServerState::Leader || metrics.vote.leader_id.term != term)
             .await;
@@ -103,7 +103,7 @@ impl ControllerCore {
         (voters.iter().filter(|voter| has_responded(voter.id)).count() + 1) * 2 > voters.len() + 1
     }
 
-    /// Returns the voters besides this node.
+    /// Returns the voters other than this node.
     pub(super) fn other_voters(&self) -> Vec<QuorumNode> {
         let metrics = self.raft().server_metrics();
         let metrics = metrics.borrow();
@@ -126,7 +126,8 @@ impl ControllerCore {
         }
     }
 
-    /// Asks each voter for its state, and records that it has responded. Unlike a heartbeat, a probe does not delay elections.
+    /// Sends a pre-vote to each voter and records which ones respond. Unlike a heartbeat, a probe does not delay
+    /// elections.
     fn probe_voters(self: &Arc<ControllerCore>) {
         for voter in self.other_voters() {
             let core = self.clone();
@@ -134,7 +135,7 @@ impl ControllerCore {
                 let Some((state, _)) = core.peers.request_vote(&voter, &election::pre_vote()).await else { return };
                 core.peers.probed.lock().insert(voter.id, core.clock.monotonic());
 
-                // A successor may be unable to connect to this node, which then learns of it by resuming.
+                // A successor may be unable to connect to this node, so resume sending requests to discover it.
                 if state.vote.committed && Some(state.vote.leader_id.term) > core.leading_term() {
                     core.reachability.lock().end_resignation();
                 }
@@ -164,7 +165,7 @@ impl ControllerCore {
         QuorumLeadership { leader, epoch: epoch(metrics.vote.leader_id.term), is_us }
     }
 
-    /// Writes the initial records of a new cluster, if this node may decide.
+    /// Writes the initial records of a new cluster, if this node is the leader and can propose changes.
     pub(super) async fn bootstrap(&self) -> Result<(), ApiError> {
         let Some(records) = self.bootstrap.lock().clone().filter(|_| self.active_term().is_some()) else {
             return Ok(());
@@ -253,10 +254,10 @@ pub(super) async fn watch_quorum(core: Arc<ControllerCore>) {
 pub(super) async fn send_heartbeats(core: Arc<ControllerCore>) {
     let mut raft_restarted = core.raft_restarted.subscribe();
     let mut metrics = core.raft().server_metrics();
-    // The disk operation that openraft waits for, and for how many heartbeats it has waited.
+    // The pending disk operation, and the number of heartbeats for which openraft has been waiting on it.
     let mut pending_operation = 0;
     let mut stalled_ticks = 0u32;
-    // For how many heartbeats no majority has responded. Time in which this process is paused does not count.
+    // The number of heartbeats without a majority response. Counting ticks excludes time when this process is paused.
     let mut unanswered_ticks = 0u32;
     let quorum_timeout = core.timing.election.1 * 2;
 
@@ -316,7 +317,7 @@ async fn send_keepalives_if_responsive(core: Arc<ControllerCore>) {
     }
 }
 
-/// Called after openraft has stopped. Waits until it was restarted, or restarts it.
+/// Waits until a stopped openraft is running again, periodically trying to restart it.
 async fn wait_for_restart(core: &Arc<ControllerCore>) {
     let mut raft_restarted = core.raft_restarted.subscribe();
     core.publish_leadership();

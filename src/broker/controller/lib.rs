@@ -7,27 +7,27 @@
 //!
 //! | Topic | Modules |
 //! |---|---|
-//! | what an entry is, and why a change that was decided on an old image is never applied | `types`, `batches` |
-//! | how entries, snapshots and votes are stored, and what a crash leaves | `journal`, `snapshot`, `vote`, `control` |
-//! | how openraft reads and writes them | `storage`, `state_machine` |
-//! | how controllers communicate | [`network`], `transport`, `wire`, `handlers` |
-//! | how a leader is elected | `election` |
-//! | the leader, when it may decide, and when it resigns | `leadership`, `reachability` |
-//! | how old this node's knowledge of the quorum is | `contact` |
-//! | how Apache Kafka's metadata is taken over, and kept | `from_kafka` |
-//! | the voters and observers | `membership` |
-//! | how a cluster begins, and how a node joins it | `bootstrap`, `joining` |
-//! | how a broker-only node receives the log | `discovery`, `fetching`, `relay` |
-//! | why a node never leads a second cluster | `identity` |
-//! | what happens when the disk accepts no writes | `restart` |
-//! | how damaged files are detected and replaced | `verify`, `committed`, `repair` |
-//! | why an old copy of a node cannot outvote newer data | `generations`, `staleness` |
-//! | what is forbidden while the image is read | `read_guard` |
+//! | Raft entries, and why a change computed from a stale image is never applied | `types`, `batches` |
+//! | storage of entries, snapshots and votes; crash recovery | `journal`, `snapshot`, `vote`, `control` |
+//! | the openraft storage adapters | `storage`, `state_machine` |
+//! | communication between controllers | [`network`], `transport`, `wire`, `handlers` |
+//! | leader election | `election` |
+//! | leader activation and resignation | `leadership`, `reachability` |
+//! | quorum contact and metadata age | `contact` |
+//! | takeover of Apache Kafka's metadata | `from_kafka` |
+//! | voters and observers | `membership` |
+//! | creating and joining a cluster | `bootstrap`, `joining` |
+//! | replication to broker-only nodes | `discovery`, `fetching`, `relay` |
+//! | split-brain detection | `identity` |
+//! | recovery from disk write failures | `restart` |
+//! | detection and repair of corrupt files | `verify`, `committed`, `repair` |
+//! | detection of voters restored from an old copy | `generations`, `staleness` |
+//! | debug checks on code that holds the image lock | `read_guard` |
 //!
-//! The quorum's timeouts use the clock of its dialer, and tokio's own time inside openraft. A simulation pauses tokio's
-//! time and passes a clock that follows it. The timestamps in records and snapshots come from another clock.
+//! Quorum timeouts use the dialer's clock, except inside openraft, which uses tokio's time. A simulation pauses tokio's
+//! time and passes a clock that follows it. Record and snapshot timestamps come from a separate clock.
 //!
-//! This module does not know who proposes a change, or why.
+//! This crate is independent of the code that proposes changes.
 
 #![cfg_attr(not(test), deny(clippy::disallowed_methods))]
 
@@ -119,7 +119,7 @@ pub use state_machine::MetadataUpdate;
 pub use types::QuorumNode;
 pub use verify::verify_metadata;
 
-/// The cluster metadata, its log, and this node's part in the quorum.
+/// A handle to the cluster metadata, its log, and this node's membership in the quorum.
 #[derive(Debug)]
 pub struct Controller {
     core: Arc<ControllerCore>,
@@ -149,14 +149,14 @@ struct ControllerCore {
     contact: Notify,
     /// The time of the last such request.
     last_contact: Mutex<Duration>,
-    /// The last other node that sent requests as the leader, and when.
+    /// The last remote leader to send this node a request, and when.
     last_leader_contact: Mutex<Option<(NodeId, Duration)>>,
     /// How current this node's view of the quorum is.
     heard: Mutex<LeaderContactState>,
     reachability: Mutex<LeaderReachability>,
-    /// Why the last rejected request of each node was rejected.
+    /// The last rejection reason for each sender, used to avoid repeated warnings.
     rejected: Mutex<HashMap<NodeId, &'static str>>,
-    /// Locked while a change is decided, written and applied, so that changes run one after another.
+    /// Held while a change is computed, replicated and applied, to serialize changes.
     proposal_lock: Arc<tokio::sync::Mutex<()>>,
     /// Locked during a membership change, because openraft rejects a second one at the same time.
     membership_lock: tokio::sync::Mutex<()>,
@@ -165,18 +165,18 @@ struct ControllerCore {
     bootstrap: Mutex<Option<Vec<MetadataRecord>>>,
 }
 
-/// What a decision returns to its caller.
+/// The type-erased value that a `decide` callback returns to its caller.
 type BoxedControllerResponse = Box<dyn std::any::Any + Send>;
-/// Returns the answer and the records of a change to an image.
+/// A `decide` callback: computes the caller's response and the records to commit from the current image.
 type ControllerWriteOperation =
     Box<dyn FnOnce(&MetadataImage) -> Result<(BoxedControllerResponse, Vec<MetadataRecord>), ApiError> + Send>;
 
 impl Controller {
-    /// Starts this node's part of the quorum with the files in `dir`. A new cluster begins with the `bootstrap`
+    /// Starts this node's controller from the files in `dir`. A new cluster is initialized with the `bootstrap`
     /// records.
     ///
-    /// If this node is the only voter and names no other node, it is the leader when this returns, and the image is
-    /// complete. Otherwise it continues from the last snapshot, and follows [`Controller::leader`].
+    /// If this node is the only voter and no other nodes are configured, it is the leader with a complete image when
+    /// this returns. Otherwise it resumes from the last snapshot and follows [`Controller::leader`].
     ///
     /// # Errors
     /// The log, a snapshot or the vote cannot be read, or is damaged and no peer has a copy.
@@ -188,7 +188,7 @@ impl Controller {
         Controller::start_boxed(dir, options, Box::new(bootstrap)).await
     }
 
-    /// Does the work of [`Controller::start`] without a type parameter, so that openraft is compiled in this crate alone.
+    /// The non-generic body of [`Controller::start`], so that openraft is only monomorphized in this crate.
     fn start_boxed<'a>(
         dir: &'a LogDir,
         options: ControllerOptions,
@@ -235,7 +235,7 @@ impl Controller {
             };
             let generations = in_place(|| staleness::load(dir.file_cache().fs().as_ref(), &journal, &node))?;
 
-            // The machine's own name is only a guess at how others reach it, so a name in the settings comes first.
+            // The machine's hostname is only a guess at how peers reach it, so prefer a name from the settings.
             let is_bootstrap_server = |own: &QuorumNode| {
                 own.host != "localhost" && bootstrap_servers.contains(&(own.host.clone(), node.port))
             };
@@ -327,14 +327,14 @@ impl Controller {
         })
     }
 
-    /// Reads the image, as far as this node has applied it. `reader` must be short, because changes wait for it.
+    /// Calls `reader` with the image that this node has applied. `reader` must be quick, because it blocks changes.
     pub fn read<R>(&self, reader: impl FnOnce(&MetadataImage) -> R) -> R {
         #[cfg(debug_assertions)]
         let _reading = read_guard::MetadataImageReadGuard::begin();
         reader(&self.core.state.image.read())
     }
 
-    /// Returns the supervisor of its tasks, which the rest of the node shares.
+    /// Returns the supervisor of the controller's tasks, which the rest of the node shares.
     pub fn supervisor(&self) -> &Supervisor {
         self.core.tasks.supervisor()
     }
@@ -346,12 +346,12 @@ impl Controller {
 
     /// Commits the records that `decide` returns, and waits until this node has applied them.
     ///
-    /// `decide` gets the newest image. Its change is applied once or not at all, even if the caller stops waiting.
+    /// `decide` is called with the latest image. Its change is applied at most once, even if the caller stops waiting.
     ///
     /// # Errors
-    /// The error of `decide`. NOT_CONTROLLER if this node is not the leader, or lost the leadership during the write:
-    /// the change may be applied or not, and the next leader decides that. REQUEST_TIMED_OUT if no majority responded
-    /// in time, with the same uncertainty. KAFKA_STORAGE_ERROR if this node's log accepts no more writes.
+    /// Any error from `decide`. NOT_CONTROLLER if this node is not the leader, or loses leadership during the write, in
+    /// which case the next leader determines whether the change is applied. REQUEST_TIMED_OUT if no majority responds
+    /// in time, with the same uncertainty. KAFKA_STORAGE_ERROR if this node's log can no longer be written.
     pub async fn propose<T: Send + 'static>(
         &self,
         decide: impl FnOnce(&MetadataImage) -> Result<(T, Vec<MetadataRecord>), ApiError> + Send + 'static,
@@ -363,7 +363,7 @@ impl Controller {
         Ok(*answer.downcast().unwrap_or_else(|_| unreachable!("`decide` returned the answer")))
     }
 
-    /// Does the work of [`Controller::propose`] for answers of any type, so that it is compiled once.
+    /// The type-erased body of [`Controller::propose`], so that it is only compiled once.
     fn propose_any(
         &self,
         decide: ControllerWriteOperation,
@@ -374,7 +374,8 @@ impl Controller {
             // A separate task survives cancellation of the caller. Otherwise the next change could be computed from an
             // image that lacks this one.
             self.core.spawn(async move {
-                // The decision is part of a request. If it stopped the node, the client's retries would stop every controller.
+                // `decide` handles client input. If a panic in it stopped the node, the client's retries would stop
+                // every controller.
                 let decide = |image: &MetadataImage| {
                     let panicked =
                         || ApiError::new(ErrorCode::UNKNOWN_SERVER_ERROR, "internal error: see the controller's log");
@@ -397,18 +398,18 @@ impl Controller {
         })
     }
 
-    /// Returns the number of the disk operation that the metadata log waits for, if there is one.
+    /// Returns the sequence number of the metadata log's pending disk operation, if any.
     pub fn awaited_write(&self) -> Option<u64> {
         Some(self.core.store.awaited.load(std::sync::atomic::Ordering::Relaxed)).filter(|number| *number != 0)
     }
 
-    /// Returns the quorum's leader and its term.
+    /// Subscribes to changes of the quorum's leader and term.
     pub fn leader(&self) -> watch::Receiver<QuorumLeadership> {
         self.core.leadership.subscribe()
     }
 
-    /// Returns the last other node that sent requests as the leader since the previous call, and how long ago
-    /// that was. If this node is the leader now, that node was its predecessor.
+    /// Returns the last remote leader to contact this node since the previous call, and the time since that contact. If
+    /// this node is now the leader, that node is its predecessor.
     pub fn take_predecessor(&self) -> Option<(NodeId, Duration)> {
         let last = self.core.last_leader_contact.lock().take();
         last.map(|(id, received_at)| (id, self.core.clock.monotonic().saturating_sub(received_at)))
@@ -419,8 +420,8 @@ impl Controller {
         self.core.state.deleted.lock().contains(&topic_id)
     }
 
-    /// Subscribes to all records that are applied from now on. The first message is [`MetadataUpdate::Snapshot`]: read the
-    /// whole image first.
+    /// Subscribes to all records applied after this call. The first message is [`MetadataUpdate::Snapshot`], which
+    /// tells the subscriber to read the whole image.
     pub fn subscribe(&self) -> mpsc::UnboundedReceiver<MetadataUpdate> {
         self.core.state.subscribe()
     }
@@ -433,7 +434,7 @@ impl Controller {
         }
     }
 
-    /// Stops this node's part in the quorum, syncs everything, and closes the log.
+    /// Stops this node's controller, then syncs and closes the log.
     ///
     /// # Errors
     /// The log could not be synced or closed.
@@ -444,8 +445,8 @@ impl Controller {
         })
     }
 
-    /// Stops this node's part in the quorum as a crash would: nothing is synced or closed. Only data that was written
-    /// to the system remains.
+    /// Stops this node's controller as a crash would, without syncing or closing anything. Only data already written to
+    /// the OS survives.
     pub fn kill(&self) -> BoxFuture<'_, ()> {
         Box::pin(async move {
             self.core.tasks.begin();
@@ -462,7 +463,7 @@ impl Controller {
 }
 
 impl Drop for Controller {
-    /// The controller is no longer used: its tasks end, and openraft ends with the last of them.
+    /// Cancels the controller's tasks. openraft stops when the last task ends.
     fn drop(&mut self) {
         self.core.tasks.begin();
     }
@@ -497,7 +498,7 @@ impl ControllerCore {
         });
     }
 
-    /// Sends a request in the background, and waits for its response for a limited time.
+    /// Runs a request in the background, abandoning it after the response timeout.
     #[track_caller]
     fn spawn_request(&self, request: impl Future<Output = ()> + Send + 'static) {
         let timeout = self.clock.sleep(self.timing.answer);
@@ -540,8 +541,8 @@ impl ControllerCore {
             self.raft().client_write_ff(proposal).await.map_err(|error| self.stopped_error(&error))?;
         let write_result = tokio::select! {
             result = &mut pending_write => result,
-            // The next leader decides whether this change is applied. Later changes on this node are decided on that
-            // leader's image.
+            // The next leader determines whether this change is applied. Release the lock, because later changes on
+            // this node are computed from that leader's image.
             () = self.wait_for_term_end(term) => {
                 drop(proposal_guard);
                 pending_write.await
@@ -581,7 +582,7 @@ impl ControllerCore {
     }
 }
 
-/// Returns why the quorum has ended. If the storage failed, this is its error.
+/// Builds the error for a stopped quorum, preferring a storage failure as the root cause.
 fn quorum_stopped_error(store: &SharedMetadataLog, error: &dyn std::fmt::Display) -> ControllerError {
     let failure = store.failure.lock().clone();
     ControllerError::Ended(failure.unwrap_or_else(|| error.to_string()))

@@ -1,7 +1,7 @@
-//! The voters and observers of the quorum, their progress, and changes of the membership.
+//! Quorum membership: voters, observers, their replication progress, and membership changes.
 //!
-//! An observer receives the log but has no vote. It is a broker that is not a controller, or a controller that catches
-//! up before it becomes a voter. openraft calls it a learner. A removed voter remains an observer.
+//! An observer (a learner in openraft) receives the log but does not vote. Observers are broker-only nodes, and
+//! controllers that are catching up before becoming voters. A removed voter remains an observer.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -17,7 +17,7 @@ use strandline_protocol::messages::quorum_vote::QuorumWay;
 use super::types::{QuorumNode, RaftTypeConfig, epoch};
 use super::{Controller, ControllerCore};
 
-/// The state of the quorum, as its leader knows it.
+/// The state of the quorum as seen by its leader.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct QuorumStatus {
     /// The leader's node id; -1 if there is none.
@@ -37,11 +37,11 @@ pub struct QuorumStatus {
 pub struct QuorumReplicaStatus {
     /// The node and its address.
     pub voter: QuorumNode,
-    /// Its log end offset; -1 if unknown.
+    /// The replica's log end offset, or -1 if unknown.
     pub log_end_offset: Offset,
-    /// When it last responded; -1 if unknown.
+    /// When the replica last responded, or -1 if unknown.
     pub last_fetch: Timestamp,
-    /// When it last had the whole log; -1 if unknown.
+    /// When the replica was last fully caught up, or -1 if unknown.
     pub last_caught_up: Timestamp,
 }
 
@@ -58,7 +58,7 @@ impl ControllerCore {
         self.raft().server_metrics().borrow().membership_config.voter_ids().eq([self.node.id])
     }
 
-    /// As [`ControllerCore::votes_alone`], also before openraft has published its first state.
+    /// Like [`ControllerCore::votes_alone`], but also correct before openraft has published its first metrics.
     pub(super) async fn is_only_voter(&self) -> bool {
         let us = self.node.id;
         let raft = self.raft();
@@ -104,7 +104,8 @@ impl ControllerCore {
         self.peers.has_answered_within(id, self.timing.election.1 * 2)
     }
 
-    /// Waits for earlier changes of the members. A leader that has lost its vote by one of them makes no further change.
+    /// Takes the membership lock. Fails if this node is not the active leader, or an earlier change removed it from the
+    /// voters.
     async fn begin_change(&self) -> Result<tokio::sync::MutexGuard<'_, ()>, ApiError> {
         let (guard, us) = (self.membership_lock.lock().await, self.node.id);
         let raft = self.raft();
@@ -154,7 +155,8 @@ impl ControllerCore {
             let id = observer.id;
             match membership.nodes().find(|(known, _)| **known == id) {
                 Some((_, known)) if *known == observer => Ok(()),
-                // The progress of the old log dir must not count for the new one.
+                // Remove and re-add the node, so that the old log dir's replication progress is not credited to the new
+                // one.
                 Some((_, known)) if !(known.directory_id == observer.directory_id || known.directory_id.is_zero()) => {
                     self.change(ChangeMembers::RemoveNodes(BTreeSet::from([id]))).await?;
                     let added = self.raft().add_learner(id, observer, false).await;
@@ -210,8 +212,8 @@ impl ControllerCore {
         })
     }
 
-    /// Completes a change of the voters that an earlier leader began. Until then each decision needs a majority of both
-    /// the old and the new voters.
+    /// Completes a voter change that an earlier leader left in joint consensus, where every commit needs a majority of
+    /// both the old and the new voters.
     pub(super) async fn complete_voter_change(&self) -> Result<(), ApiError> {
         let is_joint =
             || self.raft().server_metrics().borrow().membership_config.membership().get_joint_config().len() > 1;

@@ -1,9 +1,9 @@
-//! The communication between controllers.
+//! Communication between controllers.
 //!
-//! [`QuorumNetwork`] is everything that the quorum needs from a network: five requests that may fail. `transport` sends
-//! them over connections. A test or a simulation passes them in memory, and cuts a link by returning errors. `QuorumPeers`
-//! connects it to openraft, and knows the address of each controller: from the configuration, or from its own last
-//! request, or otherwise from the log. Requests to a node without an address go through the `relay`.
+//! [`QuorumNetwork`] is the quorum's entire network interface: five fallible requests. `transport` implements it over
+//! connections, while tests and simulations deliver requests in memory and break links by returning errors.
+//! `QuorumPeers` adapts it to openraft and tracks each controller's address, taken from the configuration or the
+//! controller's last request, with the log as a fallback. Requests to a node without an address go through `relay`.
 
 use std::collections::{HashMap, HashSet};
 use std::fmt;
@@ -41,10 +41,10 @@ use super::staleness::{StaleVoterDetector, VoteGrantPolicy};
 use super::types::{QuorumNode, RaftTypeConfig, Vote};
 use super::wire;
 
-/// The pause before an unreachable controller is tried again: the first one and the longest one.
+/// The initial and maximum backoff before retrying an unreachable controller.
 const BACKOFF: (Duration, Duration) = (Duration::from_millis(5), Duration::from_millis(100));
 
-/// A pending response, or the reason why there is none.
+/// A pending response, or a description of why the request failed.
 pub(crate) type QuorumResponseFuture<'a, R> = Pin<Box<dyn Future<Output = Result<R, String>> + Send + 'a>>;
 
 /// Sends requests to other controllers. A call is dropped if its response is no longer needed.
@@ -85,7 +85,7 @@ pub trait QuorumNetwork: Send + Sync + fmt::Debug + 'static {
     }
 }
 
-/// The other controllers.
+/// The client side of the quorum protocol, with per-peer addresses and contact state.
 #[derive(Debug)]
 pub(super) struct QuorumPeers {
     pub(super) us: QuorumNode,
@@ -96,12 +96,13 @@ pub(super) struct QuorumPeers {
     answered: RwLock<HashMap<NodeId, FollowerContactTimes>>,
     /// The controllers that could not be reached by the last request.
     lost: Mutex<HashSet<NodeId>>,
-    /// The controllers that this node has asked since it last heard from a leader, each with the time of its oldest request
-    /// without a response.
+    /// The controllers contacted since this node last heard from a leader, mapped to the time of the oldest unanswered
+    /// request, if any.
     unanswered: Mutex<HashMap<NodeId, Option<Duration>>>,
-    /// The election in which this node is a candidate.
+    /// This node's election attempt, if one is in progress.
     pub(super) candidacy: Mutex<Option<CandidateStateMachine>>,
-    /// Whether this node leads for openraft, but sends no entries (`leadership`).
+    /// Whether this node has resigned: openraft still considers it the leader, but it sends no entries (see
+    /// `leadership`).
     resigned: AtomicBool,
     /// When each voter last responded to a probe of the resigned leader, on the monotonic clock.
     pub(super) probed: Mutex<HashMap<NodeId, Duration>>,
@@ -110,13 +111,13 @@ pub(super) struct QuorumPeers {
     pub(super) fetches: bool,
     pub(super) fallback_listener: FallbackListener,
     pub(super) relay: ReplicationRelay,
-    /// The members without a vote, whose absence does not affect the quorum.
+    /// The non-voting members, whose absence does not affect the quorum.
     pub(super) observers: Mutex<HashSet<NodeId>>,
     /// Notified when a follower knows of a broker that cannot reach this leader (`reachability`).
     pub(super) disconnection_reported: Notify,
 }
 
-/// When a follower last accepted entries from this node, and when it last had all of them; -1 for never.
+/// When a follower last accepted entries from this node, and when it was last fully caught up. -1 means never.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct FollowerContactTimes {
     pub(super) at: Timestamp,
@@ -162,7 +163,7 @@ impl QuorumPeers {
         self.resigned.load(Ordering::Relaxed)
     }
 
-    /// Records why this node has resigned as the leader, or that it has not.
+    /// Marks this leader as resigned for `reason`, or clears the mark if `reason` is `None`.
     pub(super) fn set_resigned(&self, reason: Option<&str>) {
         let had_resigned = self.resigned.swap(reason.is_some(), Ordering::Relaxed);
         if let Some(reason) = reason.filter(|_| !had_resigned) {
@@ -170,19 +171,19 @@ impl QuorumPeers {
         }
     }
 
-    /// Fails if this node must not send requests as the leader.
+    /// Fails if this node has resigned and must not send leader requests.
     fn check_leads(&self) -> Result<(), Unreachable> {
         if self.has_resigned() { Err(unreachable("this leader has resigned")) } else { Ok(()) }
     }
 
-    /// Returns the vote that a voter has granted to this request already.
+    /// Returns a granted response if `voter` has already granted exactly this request.
     pub(super) fn granted(&self, voter: NodeId, request: &VoteRequest<NodeId>) -> Option<VoteResponse<NodeId>> {
         let has_granted = self.candidacy.lock().as_ref()?.has_granted(voter, election::ballot(request)?);
         has_granted.then_some(VoteResponse { vote: request.vote, vote_granted: true, last_log_id: request.last_log_id })
     }
 
-    /// Requests a vote or a pre-vote, once. Returns the response, and whether the voter has a leader.
-    /// Returns `None` if either node abstains.
+    /// Sends one vote or pre-vote request, without retrying. Returns the response and whether the voter has a leader,
+    /// or `None` if the request fails or either node abstains.
     pub(super) async fn request_vote(
         &self,
         to: &QuorumNode,
@@ -201,7 +202,7 @@ impl QuorumPeers {
         Some((wire::read_vote_response(&response).ok()?, response.has_leader))
     }
 
-    /// Exchanges the generations with a voter through a pre-vote, and returns its state.
+    /// Sends a pre-vote to exchange generations with a voter, and returns the voter's state.
     pub(super) async fn poll(&self, to: &QuorumNode) -> Option<VoteResponse<NodeId>> {
         // The voters of a restored cluster have no addresses in its log yet.
         let to = Some(self.located(to)).filter(|to| !to.host.is_empty())?;
@@ -218,7 +219,7 @@ impl QuorumPeers {
         }
     }
 
-    /// Asks nodes what they know of the quorum, and returns the answers that arrive in time.
+    /// Sends a hello to all `nodes` concurrently, and returns the responses that arrive before the timeout.
     pub(super) async fn ask_all(&self, nodes: Vec<QuorumNode>) -> Vec<(QuorumNode, QuorumHelloResponse)> {
         let ask = |node: QuorumNode| async move {
             // Slow DNS must not make a running cluster look absent.
@@ -258,7 +259,7 @@ impl QuorumPeers {
         })
     }
 
-    /// Returns whether a controller responded within this time.
+    /// Returns whether a controller has responded within the last `time`.
     pub(super) fn has_answered_within(&self, id: NodeId, time: Duration) -> bool {
         let since = self.answered.read().get(&id).map(|answered| answered.since);
         since.is_some_and(|since| self.clock.monotonic().saturating_sub(since) < time)
@@ -269,13 +270,13 @@ impl QuorumPeers {
         self.answered.read().get(&id).map(|answered| answered.since)
     }
 
-    /// Returns how long a controller has left this node's requests unanswered; `None` if it got none.
+    /// Returns how long a controller has left this node's requests unanswered, or `None` if none were sent.
     pub(super) fn silence_of(&self, id: NodeId) -> Option<Duration> {
         let since = *self.unanswered.lock().get(&id)?;
         Some(since.map_or(Duration::ZERO, |since| self.clock.monotonic().saturating_sub(since)))
     }
 
-    /// Forgets all requests, because a follower does not repeat them.
+    /// Clears the unanswered requests. A follower does not retry them, so they would otherwise stay unanswered forever.
     pub(super) fn forget_silences(&self) {
         self.unanswered.lock().clear();
     }
@@ -345,7 +346,7 @@ impl QuorumPeers {
         }
     }
 
-    /// Shows a follower that its leader is alive, and records its response. Waits for no disk.
+    /// Sends a follower a keepalive, which involves no disk I/O, and records the response.
     pub(super) async fn send_keepalive(&self, to: &QuorumNode, vote: Vote) {
         let to = self.located(to);
         let message = wire::encode_append(self.way(&to), &wire::sign_of_life(vote));
@@ -356,7 +357,7 @@ impl QuorumPeers {
         }
     }
 
-    /// Introduces this node, and says whether it wants to receive the log and to have a vote.
+    /// Sends a hello request. `joins` asks to receive the log, and `wants_vote` asks to become a voter.
     pub(super) async fn hello(
         &self,
         to: &QuorumNode,
@@ -432,7 +433,7 @@ fn unreachable(problem: impl fmt::Display) -> Unreachable {
     Unreachable::new(&AnyError::error(problem.to_string()))
 }
 
-/// An error code means that the other controller rejected the whole request.
+/// Fails if the other controller rejected the whole request with an error code.
 fn accepted(code: ErrorCode) -> Result<(), Unreachable> {
     code.ok().map_err(unreachable)
 }
@@ -492,7 +493,7 @@ impl RaftNetwork<RaftTypeConfig> for PeerConnection {
         Ok(InstallSnapshotResponse { vote: wire::read_vote(&response.vote).map_err(unreachable)? })
     }
 
-    /// Repeats the request until there is a response. openraft cancels it when the election is over.
+    /// Retries until the voter responds. openraft cancels the call when the election ends.
     async fn vote(&mut self, request: VoteRequest<NodeId>, _: RPCOption) -> RpcResult<VoteResponse<NodeId>> {
         if let Some(granted) = self.peers.granted(self.target.id, &request) {
             return Ok(granted);

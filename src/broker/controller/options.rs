@@ -12,18 +12,19 @@ use super::error::ControllerError;
 use super::network::QuorumNetwork;
 use super::types::QuorumNode;
 
-/// How many entries that a snapshot replaces are kept for nodes that are only a little behind.
+/// The number of entries kept after a snapshot covers them, so that slightly lagging followers do not need the
+/// snapshot.
 pub(super) const KEPT_FOR_OTHERS: u64 = 1_000;
 
 /// The lower limit of election timeouts.
 const MIN_ELECTION_TIMEOUT: Duration = Duration::from_millis(20);
 
-/// When a snapshot is due.
+/// The thresholds that trigger a snapshot.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct SnapshotThresholds {
     /// `metadata.log.max.record.bytes.between.snapshots`.
     pub bytes: u64,
-    /// `metadata.log.max.snapshot.interval.ms`; 0 for never.
+    /// `metadata.log.max.snapshot.interval.ms`. 0 disables time-based snapshots.
     pub interval_ms: i64,
 }
 
@@ -32,23 +33,22 @@ pub struct SnapshotThresholds {
 pub struct QuorumTimeouts {
     /// How often a leader sends heartbeats.
     pub heartbeat: Duration,
-    /// How long a leader waits for a response before it sends the same again. Controllers with longer round trips
-    /// cannot agree on anything.
+    /// How long a leader waits for a response before resending a request. The quorum cannot make progress if round
+    /// trips take longer.
     pub answer: Duration,
-    /// A leader that was silent for the longer of these two times is given up. Each voter then starts an election after
-    /// another random time, which is at most the shorter one.
+    /// The maximum jitter and the election timeout. Once a leader has been silent for the election timeout, each voter
+    /// starts an election after a random delay of up to the maximum jitter.
     pub election: (Duration, Duration),
-    /// How long a proposed change, and a request on a connection, waits for its response.
+    /// The timeout for a proposed change, and for a request on a connection.
     pub request: Duration,
-    /// The seed of the random times; `None`: from the system. A simulation sets it to get the same run again.
+    /// The seed for the election jitter, or `None` for a random seed. Simulations set it to make runs reproducible.
     pub seed: Option<u64>,
 }
 
 impl QuorumTimeouts {
-    /// Reads the timeouts from the properties that are set: `controller.quorum.fetch.timeout.ms` is how long a leader
-    /// may be silent, and `controller.quorum.election.timeout.ms` the time after that in which each voter starts an
-    /// election. Kafka's defaults are made for followers that poll, so they are not used for properties that are not
-    /// set.
+    /// Derives the timeouts from the configuration. `controller.quorum.fetch.timeout.ms` sets how long a leader may be
+    /// silent, and `controller.quorum.election.timeout.ms` sets the maximum jitter before a voter then starts an
+    /// election. Unset properties do not use Kafka's defaults, which are tuned for polling followers.
     pub fn of(values: &ConfigValues) -> QuorumTimeouts {
         let mut timing = QuorumTimeouts::default();
         let millis = |ms: i64| Duration::from_millis(u64::try_from(ms).unwrap_or(0)).max(MIN_ELECTION_TIMEOUT);
@@ -68,23 +68,23 @@ impl QuorumTimeouts {
         let millis = |duration: Duration| u64::try_from(duration.as_millis()).unwrap_or(u64::MAX);
         let config = Config {
             cluster_name: "strandline".to_owned(),
-            // `leadership::beat` sends heartbeats.
+            // `leadership::send_heartbeats` sends the heartbeats instead.
             enable_heartbeat: false,
             heartbeat_interval: 1,
-            // The first is how long openraft waits for votes, the second how long it rejects other candidates.
+            // openraft waits for votes for the minimum timeout, and rejects other candidates for the maximum timeout.
             election_timeout_min: millis(self.election.1 - Duration::from_millis(1)),
             election_timeout_max: millis(self.election.1),
             install_snapshot_timeout: millis(self.request),
             snapshot_policy: SnapshotPolicy::Never,
-            // `election::run_election_timer` starts elections. openraft draws each node's random time only once, so two nodes with
-            // similar times would split the votes again and again.
+            // `election::run_election_timer` starts elections instead. openraft picks each node's random timeout only
+            // once, so two nodes with similar timeouts would split the vote repeatedly.
             enable_elect: false,
             max_in_snapshot_log_to_keep: if is_sole_voter { 0 } else { KEPT_FOR_OTHERS },
             ..Config::default()
         };
         let config = config.validate().map_err(|error| ControllerError::Ended(error.to_string()))?;
-        // openraft uses this interval as the timeout of its requests. It need not be below the election timeout, because
-        // a follower gets signs of life while its response is awaited.
+        // openraft also uses this interval as its request timeout. It may exceed the election timeout, because
+        // followers receive keepalives while a response is pending.
         Ok(Arc::new(Config { heartbeat_interval: millis(self.answer), ..config }))
     }
 }
@@ -105,29 +105,30 @@ impl Default for QuorumTimeouts {
 /// The options of a controller.
 #[derive(Debug, Clone)]
 pub struct ControllerOptions {
-    /// This node, with the host and port of its controller listener. A quorum of one node uses neither. The host is empty
-    /// for a listener on all addresses.
+    /// This node, with the host and port of its controller listener. A single-node quorum uses neither. The host is
+    /// empty if the listener binds all interfaces.
     pub node: QuorumNode,
-    /// The id of its cluster; `None`: that of the cluster that it finds.
+    /// The cluster ID, or `None` to accept whichever cluster this node finds.
     pub cluster_id: Option<String>,
-    /// The first voters of a new cluster. A formatted log dir takes precedence. A node that is not in the list is an
-    /// observer.
+    /// The initial voters of a new cluster. The voters in a formatted log dir take precedence. A node that is not
+    /// listed is an observer.
     pub voters: Vec<QuorumNode>,
     /// `controller.quorum.bootstrap.servers`: nodes that can be asked for the leader.
     pub bootstrap_servers: Vec<(String, u16)>,
-    /// Whether it joins the voters if it is not one of the first (`controller.quorum.auto.join.enable`).
+    /// Whether this node asks to become a voter even if it is not an initial voter
+    /// (`controller.quorum.auto.join.enable`).
     pub wants_vote: bool,
-    /// Whether it has no controller listener, and fetches the log from the leader.
+    /// Whether this node has no controller listener and fetches the log from the leader.
     pub fetches: bool,
     /// How to connect to other nodes.
     pub dialer: NodeDialer,
-    /// A network that replaces connections through this dialer.
+    /// A network to use instead of `dialer`'s connections.
     pub network: Option<Arc<dyn QuorumNetwork>>,
     /// The clock for the timestamps in records and snapshots.
     pub clock: SharedClock,
-    /// Whether an entry must be synced to disk before it counts.
+    /// Whether an entry must be synced to disk before it is acknowledged.
     pub durable: bool,
-    /// When a snapshot is due.
+    /// The thresholds that trigger a snapshot.
     pub limits: SnapshotThresholds,
     /// The timeouts of the quorum.
     pub timing: QuorumTimeouts,

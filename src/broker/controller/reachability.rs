@@ -8,8 +8,8 @@
 //! a follower   passes the report on in its responses to the leader
 //! the leader   resigns if reports persist, no broker contacts it, and the other voters can elect a successor
 //! ```
-//! Dead brokers report nothing, so they are fenced on time and cause no election. A node that has resigned does not do so
-//! again until a broker has reached it or a cooldown has passed, which doubles each time.
+//! Dead brokers report nothing, so they are fenced on time and cause no election. After resigning, a node does not
+//! resign again until a broker has reached it or a cooldown has passed. The cooldown doubles each time.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,17 +22,17 @@ use super::{Controller, ControllerCore};
 const REPORT_INTERVAL: Duration = Duration::from_millis(500);
 const REPORT_LIFETIME: Duration = Duration::from_secs(1);
 const MIN_COOLDOWN: Duration = Duration::from_secs(60);
-/// For how many election timeouts a leader waits for a successor before it resumes.
+/// How many election timeouts a resigned leader waits for a successor before resuming.
 const RESIGNATION_TIMEOUTS: u32 = 16;
 
-/// Whether brokers can reach the leader: a state machine without I/O. Times are on the monotonic clock.
+/// Tracks whether brokers can reach the leader, as a state machine without I/O. Times are monotonic.
 #[derive(Debug, Default)]
 pub(super) struct LeaderReachability {
-    /// Until when this node passes a broker's report on to the leader.
+    /// The time until which this node forwards a broker's report to the leader.
     forwards_until: Duration,
     /// When a broker last contacted this node, or when this node became the active controller.
     silent_since: Duration,
-    /// The first and the last time of the current series of reports from followers.
+    /// The times of the first and last report in the current run of follower reports.
     reports: Option<(Duration, Duration)>,
     resigned_until: Duration,
     cooldown: Duration,
@@ -141,7 +141,8 @@ impl Controller {
 mod tests {
     use super::*;
 
-    /// Returns the seconds of a ten-minute run at which a leader resigns. The predicates receive tenths of a second.
+    /// Simulates ten minutes and returns the seconds at which the leader resigns. The predicates take the time in
+    /// tenths of a second.
     fn resignations(has_report: fn(u64) -> bool, has_contact: fn(u64) -> bool) -> Vec<u64> {
         let mut state = LeaderReachability::default();
         let mut seconds = Vec::new();

@@ -1,5 +1,5 @@
-//! Detects nested reads of the image, which can deadlock. If a writer waits between the two, the inner read waits for
-//! the writer, and the writer for the outer read. This is rare, so a debug build checks each read.
+//! Detects nested reads of the image, which can deadlock: if a writer queues between the two reads, the inner read
+//! waits for the writer, which waits for the outer read. The deadlock is rare, so debug builds check every read.
 
 use std::cell::Cell;
 
@@ -7,11 +7,11 @@ thread_local! {
     static READS: Cell<bool> = const { Cell::new(false) };
 }
 
-/// A read of this thread, until it is dropped.
+/// Marks the current thread as reading the image until the guard is dropped.
 pub(super) struct MetadataImageReadGuard(());
 
 impl MetadataImageReadGuard {
-    /// Begins a read. Panics inside another read.
+    /// Starts a read. Panics if this thread is already reading the image.
     pub(super) fn begin() -> MetadataImageReadGuard {
         assert!(
             !READS.replace(true),

@@ -28,10 +28,10 @@ use super::transport::VERSION;
 /// How long a fetch waits for a call.
 const MAX_FETCH_WAIT: Duration = Duration::from_millis(250);
 
-/// The calls for one node.
+/// The queued and in-flight calls for one fetching node.
 #[derive(Debug, Default)]
 struct RelaySession {
-    /// Calls fail immediately from this time on, so that openraft does not wait for a node that has stopped.
+    /// After this time, calls fail immediately, so that openraft does not wait for a node that has stopped.
     expires_at: Duration,
     next_call_id: i64,
     queued: VecDeque<(QuorumFetchResponse, oneshot::Sender<Bytes>)>,

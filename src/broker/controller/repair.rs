@@ -1,11 +1,11 @@
-//! Replaces a metadata log that is damaged at startup with a copy from the peers.
+//! Replaces a metadata log found corrupt at startup with a copy from the peers.
 //!
-//! The node waits until a peer leads the quorum, or has every entry that this node knows to be committed. Only then does it
-//! rename its directory to `__cluster_metadata-0.ID-stray`, so the last copy is never touched. It continues with an empty log
-//! as a stale node (`staleness`), and keeps its directory id, its vote and its partitions.
+//! The node waits until a peer either leads the quorum or has every entry that this node knows to be committed. Only
+//! then does it rename its directory to `__cluster_metadata-0.ID-stray`, so the last copy is never touched. It
+//! continues as a stale node with an empty log (see `staleness`), and keeps its directory ID, vote and partitions.
 //!
-//! Crash: before the rename, the next startup finds the same damage. Between the rename and the record of the staleness, it
-//! finds a lost metadata log (`bootstrap`).
+//! Crash: after a crash before the rename, the next startup finds the same damage. After a crash between the rename and
+//! persisting the stale flag, it detects a lost metadata log (see `bootstrap`).
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -27,7 +27,7 @@ use super::{from_kafka, vote, wire};
 
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 
-/// The search for a peer that can replace this node's metadata.
+/// Waits for a peer that can replace this node's metadata.
 pub(super) struct MetadataRepairPeerFinder {
     pub(super) peers: QuorumPeers,
     /// The other nodes in this node's settings.
@@ -42,7 +42,8 @@ impl MetadataRepairPeerFinder {
         let fs = log_dir.file_cache().fs().as_ref();
         let dir = from_kafka::own_dir(fs, &metadata_dir(log_dir.root()))?;
         if log_dir.was_clean() {
-            // If this startup ends here, the next one must not take the damage for a torn write and truncate it.
+            // Restore the clean-shutdown marker, or after an aborted startup the next one would mistake the damage for
+            // a torn write and truncate the log.
             in_place(|| log_dir.mark_clean(log_dir.previous_broker_epoch().unwrap_or(-1)))?;
         }
         if self.named.is_empty() || self.timeout.is_zero() {
@@ -96,7 +97,7 @@ impl MetadataRepairPeerFinder {
     }
 }
 
-/// Returns the error for damage that no peer can repair. `advice` ends with the verb "restore".
+/// Builds the error for damage that no peer can repair. `advice` must end with the verb "restore".
 fn unrecoverable_error(damage: &ControllerError, advice: &str) -> ControllerError {
     let mut message = format!(
         "{damage}. {advice} the data directory from a backup, or export its records with strandline.open_log()"
@@ -113,7 +114,8 @@ fn unrecoverable_error(damage: &ControllerError, advice: &str) -> ControllerErro
     ControllerError::Unrecoverable(message)
 }
 
-/// Replaces the metadata directory with one that has no entries. `own_dir` contains the log. Returns the new name.
+/// Renames the metadata directory and creates a new one without entries. `own_dir` is the directory that contains the
+/// log. Returns the renamed directory's path.
 fn set_aside(fs: &dyn FileSystem, root: &Path, own_dir: &Path, us: &QuorumNode) -> Result<PathBuf, ControllerError> {
     let saved_vote = vote::read(fs, own_dir, us.id).unwrap_or_default();
     let mut generations = VoterGenerations::read(fs, own_dir, us)?;

@@ -8,10 +8,10 @@ use super::journal::MetadataLog;
 use super::types::EntryPayload;
 use super::{ControllerError, QuorumNode, SnapshotThresholds, batches};
 
-/// Returns the image after all entries of the metadata log. Opening the log may repair it.
+/// Replays the whole metadata log and returns the resulting image. Opening the log may repair it.
 ///
 /// # Errors
-/// File system errors, and damage.
+/// Fails on a file system error or corrupt metadata.
 pub fn replay_metadata(dir: &LogDir, node: &QuorumNode, now: Timestamp) -> Result<MetadataImage, ControllerError> {
     let (journal, restored) =
         MetadataLog::open(dir, node, now, SnapshotThresholds { bytes: u64::MAX, interval_ms: 0 })?;

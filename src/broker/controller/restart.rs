@@ -1,15 +1,16 @@
 //! Recovery from disk failures: openraft stops, and is restarted from the state on disk.
 //!
-//! openraft stops for good at the first write that fails. Pending changes get KAFKA_STORAGE_ERROR. They never reached
-//! the log, so they are not applied. Then a new openraft instance continues with the existing log, vote and image. It
-//! starts with the next proposed change, and is also tried regularly, because a follower gets no proposals. In a quorum
-//! of several voters this looks like a leader that steps down, or a follower that falls behind and catches up. openraft
-//! assumes that all entries in the log are synced, and a leader counts them, so all of them are synced first. If the
-//! log itself accepts no more writes (after a failed sync, the content of the disk is unknown), openraft is not
-//! restarted until the log is reopened.
+//! openraft stops permanently at the first failed write. Pending changes fail with KAFKA_STORAGE_ERROR, and are not
+//! applied because they never reached the log. A new openraft instance then resumes from the existing log, vote and
+//! image. The next proposal triggers the restart, and so does a timer, because followers receive no proposals. To the
+//! other voters this looks like a leader stepping down, or a follower falling behind and catching up.
 //!
-//! openraft also stops if it reads a damaged entry or snapshot, so that no peer receives it. The image in memory is intact,
-//! so a snapshot of it replaces the damaged file before the restart.
+//! The log is synced before the restart, because openraft assumes that existing entries are durable and a leader counts
+//! them toward a majority. If the log itself rejects writes (a failed sync leaves the disk contents unknown), openraft
+//! is not restarted until the log is reopened.
+//!
+//! openraft also stops on reading a corrupt entry or snapshot, so that no peer receives the corrupt data. The in-memory
+//! image is intact, so a snapshot of it replaces the corrupt file before the restart.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -81,7 +82,7 @@ impl ControllerCore {
         Ok(())
     }
 
-    /// If this node is the only voter, starts an election and waits until it may decide.
+    /// If this node is the only voter, starts an election and waits until it can propose changes.
     pub(super) async fn lead_alone(&self) -> Result<(), ControllerError> {
         if self.peers.staleness.is_stale() {
             return Ok(());
@@ -95,7 +96,7 @@ impl ControllerCore {
         });
         match sole_voter_elected.await.map_err(|error| quorum_stopped_error(&self.store, &error))? {
             None => return Ok(()),
-            // It was elected when the cluster was created.
+            // Already elected when the cluster was created.
             Some(true) => {}
             Some(false) => raft.trigger().elect().await.map_err(|error| quorum_stopped_error(&self.store, &error))?,
         }

@@ -1,19 +1,21 @@
-//! Broker sessions: which brokers are alive, as far as the active controller knows.
+//! Broker sessions: the active controller's view of which brokers are alive.
 //!
-//! A broker's session begins with its last heartbeat and lasts for `broker.session.timeout.ms`. When it expires, the
-//! broker is fenced. A new active controller has received no heartbeats yet, so it gives every broker a full session.
-//! The exception is its predecessor: its last requests were those of the leader, so its session began then. If a
-//! broker is known to be gone (its connection broke, and nothing listens on its address), its session ends at once. If
-//! only its connection broke, a new process with the same id can register without waiting for the session to expire.
+//! Each heartbeat extends a broker's session by `broker.session.timeout.ms`. When the session expires, the broker is
+//! fenced. A new active controller has received no heartbeats yet, so it grants every broker a full session, except the
+//! previous leader, whose session is measured from its last request as leader.
 //!
-//! This is a pure state machine: the time is an argument, and nothing is sent from here.
+//! If a broker is known to be gone (its connection broke and nothing listens on its address), its session ends
+//! immediately. If only the connection broke, a new process with the same ID can register without waiting for the
+//! session to expire.
+//!
+//! This is a pure state machine: the caller passes in the time, and it performs no I/O.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use strandline_common::ids::NodeId;
 
-/// How often the sessions are checked during one session timeout.
+/// The number of session checks per session timeout.
 const CHECKS_PER_TIMEOUT: u32 = 16;
 
 /// The sessions of all brokers that are not fenced.
@@ -34,7 +36,8 @@ struct BrokerSession {
 }
 
 impl BrokerSessions {
-    /// Starts as the active controller at `now`. These brokers are not fenced, and each gets a session of `timeout`.
+    /// Resets the sessions when this node becomes the active controller, granting each unfenced broker in `brokers` a
+    /// full `timeout`.
     pub fn begin(&mut self, brokers: impl IntoIterator<Item = NodeId>, timeout: Duration, now: Duration) {
         self.timeout = timeout;
         self.alive =
@@ -42,8 +45,8 @@ impl BrokerSessions {
         self.broken.clear();
     }
 
-    /// Shortens a broker's session, because its last request arrived earlier. It could not send heartbeats to anyone in
-    /// the meantime, so at least half a session remains.
+    /// Backdates a broker's session because its last request arrived `silent` ago. At least half the session remains,
+    /// because the broker had no controller to send heartbeats to in the meantime.
     pub fn silent_for(&mut self, id: NodeId, silent: Duration) {
         if let Some(session) = self.alive.get_mut(&id) {
             let silent = silent.min(self.timeout / 2);
@@ -52,8 +55,8 @@ impl BrokerSessions {
         }
     }
 
-    /// Extends all sessions, because this controller itself was suspended for `late`, until `now`, and has not read the
-    /// heartbeats from that time yet. This does not count as a heartbeat.
+    /// Extends all sessions after this controller was suspended for `late`, because heartbeats from that period have
+    /// not been read yet. The extension does not count as a heartbeat.
     pub fn stood_still(&mut self, late: Duration, now: Duration) {
         let latest = now + self.timeout;
         self.alive.values_mut().for_each(|session| session.ends = (session.ends + late).min(latest));
@@ -98,8 +101,8 @@ impl BrokerSessions {
         expired
     }
 
-    /// Returns when to check the sessions next, at the latest. A controller that was suspended can detect the delay
-    /// from this time. Returns `None` if there are no sessions.
+    /// Returns the deadline for the next session check, or `None` if there are no sessions. Waking up well after this
+    /// time tells the controller that it was suspended.
     pub fn next_look(&self, now: Duration) -> Option<Duration> {
         self.next_deadline().map(|at| at.min(now + self.timeout / CHECKS_PER_TIMEOUT).max(now))
     }

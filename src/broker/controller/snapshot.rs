@@ -7,13 +7,13 @@
 //! | header, voters | the image  |     | the image  | footer         |
 //! +----------------+------------+-----+------------+----------------+
 //! ```
-//! The batches have their own offsets, beginning at 0. The header contains, in a tag of Strandline's, the term and
-//! index of the last entry in the snapshot and of the entry with the voters; `control` shows both. A snapshot without
-//! the tag was written by Apache Kafka or by an earlier Strandline version, for a quorum of one node. `format` writes a
-//! snapshot at offset 0, whose voters create the cluster (`bootstrap`). It may have the passwords of the first users.
+//! Batches have their own offsets, starting at 0. A Strandline tagged field in the header stores the term and index of
+//! the snapshot's last entry and of its membership entry (see `control`). A snapshot without the tag was written by
+//! Apache Kafka or an earlier Strandline version, for a single-node quorum. `format` writes a snapshot at offset 0 that
+//! lists the initial voters (see `bootstrap`) and may contain the initial users' credentials.
 //!
-//! Crash: a snapshot is written as `.checkpoint.part`, synced and renamed, and its name is synced. Only then are older
-//! snapshots and the log before it removed. A leftover part is removed when the log is opened.
+//! Crash: a snapshot is written as `.checkpoint.part`, synced and renamed, and then the directory is synced. Only then
+//! are older snapshots and the preceding log deleted. A leftover `.part` file is deleted when the log is opened.
 
 use std::io::{self, IoSlice};
 use std::path::Path;
@@ -32,7 +32,7 @@ use super::types::{LogId, Membership, QuorumNode, StoredMembership};
 
 /// The size limit of a snapshot.
 pub(super) const MAX_LEN: usize = 1 << 30;
-/// The size of its batches.
+/// The target size of each batch in a snapshot.
 const BATCH_BYTES: usize = 1 << 20;
 const EXTENSION: &str = ".checkpoint";
 const PART: &str = ".part";
@@ -56,20 +56,20 @@ impl SnapshotId {
     }
 }
 
-/// The snapshot of an empty log.
+/// The ID of the bootstrap snapshot that formatting writes for an empty log.
 pub(super) const FOUNDING: SnapshotId = SnapshotId { offset: 0, epoch: 0 };
 
 /// The content of a snapshot.
 #[derive(Debug)]
 pub(super) struct SnapshotContent {
     pub(super) image: MetadataImage,
-    /// The last entry and the voters; `None` if the snapshot has no entry index.
+    /// The last entry and the membership, or `None` if the snapshot has no entry index.
     pub(super) position: Option<(LogId, StoredMembership)>,
-    /// The voters, if Apache Kafka wrote the snapshot or the log dir was formatted with it.
+    /// The voters, if the snapshot was written by Apache Kafka or by formatting the log dir.
     pub(super) founders: Vec<QuorumNode>,
 }
 
-/// Returns the bytes of a snapshot.
+/// Encodes a snapshot.
 pub(super) fn encode(
     id: SnapshotId,
     records: &[MetadataRecord],
@@ -100,8 +100,7 @@ pub(super) fn encode(
     Ok(out.bytes)
 }
 
-/// Returns the bytes of the snapshot of an empty log, with the first voters, and the records that the cluster begins
-/// with besides the usual ones.
+/// Encodes the bootstrap snapshot of an empty log, with the initial voters and any extra bootstrap `records`.
 pub(super) fn encode_founders(
     voters: &[QuorumNode],
     records: &[MetadataRecord],
@@ -193,7 +192,7 @@ pub(super) fn apply(image: &mut MetadataImage, value: &[u8], offset: Offset) -> 
     image.apply(&record).map_err(|source| ControllerError::Image { offset, source })
 }
 
-/// Writes a snapshot. When this returns, the file and its name are synced.
+/// Writes a snapshot atomically, and syncs both the file and its directory.
 pub(super) fn write(fs: &dyn FileSystem, dir: &Path, id: SnapshotId, bytes: &[u8]) -> Result<(), ControllerError> {
     let path = dir.join(id.name());
     let part = with_suffix(&path, PART);
@@ -207,7 +206,7 @@ pub(super) fn write(fs: &dyn FileSystem, dir: &Path, id: SnapshotId, bytes: &[u8
     steps().map_err(failed(&id.name()))
 }
 
-/// Returns the newest snapshot, if there is one. Removes unfinished ones.
+/// Returns the newest snapshot, if any, and deletes partially written snapshots.
 pub(super) fn newest(fs: &dyn FileSystem, dir: &Path) -> Result<Option<(SnapshotId, Bytes)>, ControllerError> {
     let mut newest = None;
     for entry in fs.list(dir).map_err(failed("the metadata log directory"))?.into_iter().filter(is_log_file) {

@@ -1,4 +1,5 @@
-//! Keeps a stale voter, which may have lost entries that it acknowledged, from electing a leader that lacks them.
+//! Prevents a stale voter, which may have lost entries that it acknowledged, from electing a leader without those
+//! entries.
 //!
 //! A node is stale after a rollback (`generations`), a repair (`repair`) or the loss of its vote, until it has caught up with
 //! a leader.
@@ -7,7 +8,7 @@
 //! |---|---|
 //! | restarted, and still asking the other voters | for nobody |
 //! | stale | for nobody |
-//! | stale, and all other voters have responded | for a log as complete as all of theirs, so that a restored cluster starts |
+//! | stale, and all other voters responded | for a log as up to date as all of theirs, so a restored cluster can start |
 //! | stale, and an operator has created [`FORCE_VOTE`] | likewise, but ignores the voters that do not respond |
 
 use std::sync::Arc;
@@ -27,7 +28,7 @@ use super::journal::MetadataLog;
 use super::storage::SharedMetadataLog;
 use super::types::{LogId, MetadataProposal, QuorumNode};
 
-/// The file by which an operator accepts the loss of whatever only the unreachable voters have.
+/// The file that an operator creates to accept losing any entries held only by unreachable voters.
 pub(super) const FORCE_VOTE: &str = "force-vote";
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
@@ -36,7 +37,7 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 pub(super) enum VoteGrantPolicy {
     #[default]
     Abstain,
-    /// Those whose log reaches this entry.
+    /// Candidates whose log is at least as up to date as this entry.
     Require(Option<LogId>),
 }
 
@@ -46,7 +47,7 @@ impl VoteGrantPolicy {
     }
 }
 
-/// What this node knows about its own staleness.
+/// Tracks whether this node is stale, and the resulting voting policy.
 #[derive(Debug, Default)]
 pub(super) struct StaleVoterDetector {
     state: Mutex<StaleVoterDetectorState>,
@@ -85,7 +86,7 @@ impl StaleVoterDetector {
         self.state.lock().generations.to_message()
     }
 
-    /// Adds the generations that a peer knows.
+    /// Merges the generations reported by a peer.
     pub(super) fn merge(&self, reported: &[QuorumGeneration]) {
         let mut state = self.state.lock();
         let was_stale = state.generations.is_stale();
@@ -119,12 +120,12 @@ pub(super) fn load(
     Ok(generations)
 }
 
-/// Exchanges and saves the generations, until the controller stops. `saved` is the content of their file.
+/// Exchanges and persists voter generations until the controller stops. `saved` is the state currently on disk.
 pub(super) async fn watch(core: Arc<ControllerCore>, mut saved: VoterGenerations) {
     let tracker = &core.peers.staleness;
     let mut applied = core.state.applied.subscribe();
 
-    // The first call also waits until openraft has published the voters.
+    // `is_only_voter` also waits until openraft has published the voters.
     if !core.is_only_voter().await && tracker.policy() == VoteGrantPolicy::Abstain {
         core.poll_voters(core.other_voters()).await;
     }
@@ -173,16 +174,16 @@ pub(super) async fn watch(core: Arc<ControllerCore>, mut saved: VoterGenerations
     }
 }
 
-/// The responses of several voters.
+/// The combined result of polling the voters.
 #[derive(Default)]
 struct VoterLogEndResponses {
-    /// The last entry of the most complete log.
+    /// The last entry of the most up-to-date log among the responses.
     last: Option<LogId>,
     silent: Vec<QuorumNode>,
 }
 
 impl ControllerCore {
-    /// Exchanges the generations with these voters.
+    /// Exchanges generations with `voters`, and collects their log positions.
     async fn poll_voters(&self, voters: Vec<QuorumNode>) -> VoterLogEndResponses {
         let requests = voters.into_iter().map(|voter| async move {
             let state = tokio::select! {
@@ -219,7 +220,8 @@ impl ControllerCore {
         VoteGrantPolicy::Abstain
     }
 
-    /// Saves the generations if they differ from `saved`. With `advances`, this node begins its next generation.
+    /// Persists the generations if they differ from `saved`. If `advances` is set, first increments this node's
+    /// generation.
     async fn save_generations(&self, saved: &mut VoterGenerations, advances: bool) -> Result<(), ControllerError> {
         let mut generations = self.peers.staleness.state.lock().generations.clone();
         let ends_staleness = advances && generations.is_stale();
@@ -243,7 +245,7 @@ impl ControllerCore {
 
         if advances {
             let mut state = self.peers.staleness.state.lock();
-            // Peers may have reported more during the write.
+            // Keep any generations that peers reported during the write.
             let reported = std::mem::replace(&mut state.generations, saved.clone()).to_message();
             state.generations.merge(&reported);
             state.policy_if_stale = VoteGrantPolicy::Abstain;
@@ -260,7 +262,7 @@ impl ControllerCore {
 
     /// Appends an empty entry, because openraft only notices that a follower's log has shrunk when it sends entries.
     pub(super) fn append_no_op(self: &Arc<Self>) {
-        // A proposal of another term is written as a no-op.
+        // Term 0 never matches the leader's term, so this proposal is written as a no-op.
         let proposal = MetadataProposal { term: 0, records: Arc::from([]), batch: bytes::Bytes::new() };
         let raft = self.raft();
         self.spawn_request(async move { _ = raft.client_write_ff(proposal).await });

@@ -1,7 +1,7 @@
 //! openraft's state machine: applies committed entries to the image, creates snapshots of it, and notifies subscribers.
 //!
-//! The image changes by one entry at a time, under a lock that readers share. Subscribers get the records of an entry
-//! after they are in the image, in order. A leader's snapshot replaces the image as a whole.
+//! Entries are applied one at a time under the image's write lock. Subscribers receive each entry's records in order,
+//! after they have been applied. A snapshot from the leader replaces the whole image.
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -34,14 +34,14 @@ pub enum MetadataUpdate {
         /// The records, in order.
         records: Arc<[MetadataRecord]>,
     },
-    /// The whole image was replaced, so read all of it. This is the first message of each subscription.
+    /// The whole image was replaced and must be reread. This is the first message of every subscription.
     Snapshot,
 }
 
-/// How many deleted topics are remembered. A broker asks for them once, when it has caught up.
+/// The maximum number of deleted topic IDs to remember. A broker queries them once, after catching up.
 pub(super) const MAX_DELETED: usize = if cfg!(test) { 4 } else { 100_000 };
 
-/// The applied state.
+/// The metadata image and the position up to which the log has been applied.
 #[derive(Debug)]
 pub(super) struct AppliedMetadataState {
     pub(super) image: RwLock<MetadataImage>,
@@ -51,7 +51,7 @@ pub(super) struct AppliedMetadataState {
     pub(super) applied: watch::Sender<Option<LogId>>,
     /// Notified when a snapshot is due.
     pub(super) snapshot_due: Notify,
-    /// The ids of the first [`MAX_DELETED`] topics that were deleted by the entries since the start.
+    /// The IDs of the first [`MAX_DELETED`] topics deleted since startup.
     pub(super) deleted: Mutex<HashSet<Uuid>>,
 }
 
@@ -81,7 +81,7 @@ impl AppliedMetadataState {
         self.progress.lock().end
     }
 
-    /// Subscribes to everything that is applied from now on.
+    /// Subscribes to all subsequently applied records.
     pub(super) fn subscribe(&self) -> mpsc::UnboundedReceiver<MetadataUpdate> {
         let (sender, receiver) = mpsc::unbounded_channel();
         // Nothing is applied while this lock is held.
@@ -135,7 +135,7 @@ impl AppliedMetadataState {
     }
 }
 
-/// Returns whether these records replace a change that came too late.
+/// Returns whether `records` is the no-op that replaces a proposal from an earlier term.
 fn is_no_op(records: &[MetadataRecord]) -> bool {
     matches!(records, [MetadataRecord::Other { key: 20, .. }])
 }

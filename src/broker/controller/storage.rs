@@ -1,7 +1,7 @@
 //! openraft's log storage on top of the [`MetadataLog`]: appends, reads, truncates and purges entries, and saves the vote.
 //!
 //! Disk operations run on a blocking thread, and the journal is not locked during a sync. On a single-threaded runtime,
-//! as in simulations and tests, everything runs in place, so that the same seed gives the same run.
+//! as in simulations and tests, they run inline to keep runs deterministic.
 
 use std::ops::{Bound, Range, RangeBounds};
 use std::path::PathBuf;
@@ -23,7 +23,7 @@ use super::journal::MetadataLog;
 use super::types::{LogEntry, LogId, QuorumNode, RaftStorageError, RaftTypeConfig, Vote};
 use super::vote;
 
-/// How many bytes of entries are sent at once.
+/// The approximate maximum size of the entries in one replication request.
 const MAX_APPEND_BYTES: usize = 1 << 20;
 
 /// The journal, shared by openraft's log storage and state machine.
@@ -31,11 +31,11 @@ const MAX_APPEND_BYTES: usize = 1 << 20;
 pub(super) struct SharedMetadataLog {
     pub(super) journal: DiskMutex<MetadataLog>,
     pub(super) fs: SharedFs,
-    /// The log's folder.
+    /// The log's directory.
     pub(super) dir: PathBuf,
     pub(super) clock: SharedClock,
     pub(super) durable: bool,
-    /// Ends when the controller stops.
+    /// The controller's tasks and shutdown signal.
     pub(super) tasks: Shutdown,
     /// Notified when a snapshot was installed, or the storage failed.
     pub(super) installed: Notify,
@@ -43,16 +43,16 @@ pub(super) struct SharedMetadataLog {
     pub(super) failure: Mutex<Option<String>>,
     /// Whether a read has found damage, which a new snapshot must replace (`restart`).
     pub(super) is_damaged: AtomicBool,
-    /// The first voters, with their directory ids.
+    /// The initial voters, with their directory IDs.
     pub(super) voters: Vec<QuorumNode>,
-    /// The number of the disk operation that openraft waits for, or 0.
+    /// The sequence number of the disk operation that openraft is waiting for, or 0 if there is none.
     pub(super) awaited: AtomicU64,
-    /// How long each sync of such an operation takes.
+    /// The simulated latency of each sync that openraft waits for.
     #[cfg(test)]
     pub(super) delay: Mutex<std::time::Duration>,
 }
 
-/// openraft waits for a disk operation until this is dropped.
+/// Marks openraft as blocked on a disk operation until the guard is dropped.
 struct PendingRaftIoGuard<'a>(&'a SharedMetadataLog);
 
 impl PendingRaftIoGuard<'_> {
@@ -84,7 +84,8 @@ impl SharedMetadataLog {
         done.unwrap_or_else(|| Err(ControllerError::Ended("its runtime is gone".to_owned())))
     }
 
-    /// Runs a disk operation with this many `syncs` that openraft waits for: it does nothing else meanwhile.
+    /// Runs a disk operation that blocks openraft. `syncs` is the number of syncs it performs, which tests use to
+    /// simulate a slow disk.
     async fn work_awaited(
         self: &Arc<Self>,
         #[cfg_attr(not(test), expect(unused_variables))] syncs: u32,
@@ -101,7 +102,7 @@ impl SharedMetadataLog {
         self.work(job).await
     }
 
-    /// Runs a disk operation, and waits until all tasks have ended.
+    /// Runs a final disk operation, then waits for all tasks to end.
     pub(super) async fn work_at_last<T: Send + 'static>(
         self: &Arc<Self>,
         job: impl FnOnce(&SharedMetadataLog) -> Result<T, ControllerError> + Send + 'static,
@@ -111,7 +112,8 @@ impl SharedMetadataLog {
         done
     }
 
-    /// Returns whether the committed offset is saved continuously. That needs synced entries, and would cost a bucket uploads.
+    /// Returns whether the committed offset is saved on every append. This requires synced entries, and is skipped on
+    /// object storage to avoid extra uploads.
     pub(super) fn tracks_committed(&self) -> bool {
         self.durable && self.fs.remote().is_none()
     }
@@ -139,7 +141,7 @@ impl RaftLogStore {
         self.0.journal.lock().entries(range, bytes)
     }
 
-    /// Waits for the round that stores the log, if the data dir is in an object store.
+    /// If the data directory is in an object store, waits for the upload round that persists the log.
     async fn until_stored(&self) -> Result<(), RaftStorageError> {
         let Some(remote) = self.0.fs.remote() else { return Ok(()) };
         let _awaited = PendingRaftIoGuard::begin(&self.0);

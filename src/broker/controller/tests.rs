@@ -1,7 +1,6 @@
-//! Tests of the quorum, with a network in memory that can be cut, and disks in memory that lose power.
+//! Quorum tests, using an in-memory network that can be partitioned and in-memory disks that can lose power.
 //!
-//! Time is paused, and only advances when all tasks wait. So the tests are fast, and ten seconds in a test are ten
-//! seconds for the quorum.
+//! tokio's clock is paused and only advances when all tasks are idle, so long quorum timeouts take almost no real time.
 
 mod alone;
 mod capacities;
@@ -47,12 +46,12 @@ const FOLDER: &str = "/data/__cluster_metadata-0";
 const OFTEN: SnapshotThresholds = SnapshotThresholds { bytes: 400, interval_ms: 0 };
 const NEVER: SnapshotThresholds = SnapshotThresholds { bytes: u64::MAX, interval_ms: 0 };
 
-/// A network in memory.
+/// An in-memory network.
 #[derive(Debug, Default)]
 struct Net {
     nodes: Mutex<HashMap<NodeId, Weak<Controller>>>,
     cut: Mutex<HashSet<(NodeId, NodeId)>>,
-    /// The delay in each direction.
+    /// The one-way latency.
     way: Mutex<Duration>,
 }
 
@@ -66,7 +65,7 @@ impl Net {
         self.cut.lock().clear();
     }
 
-    /// Sends a request as bytes, as over a connection. Both directions must work.
+    /// Delivers a request and its response, serializing both as a connection would. Fails if either direction is cut.
     async fn deliver<R: Request, F: Future<Output = R::Response>>(
         &self,
         from: NodeId,
@@ -75,7 +74,7 @@ impl Net {
         handler: impl FnOnce(Arc<Controller>, R) -> F,
     ) -> Result<R::Response, String> {
         tokio::task::yield_now().await;
-        // A node is reached only by its name.
+        // Route by hostname rather than by node ID.
         let to: NodeId = to.host.trim_start_matches("host-").parse().map_err(|_| format!("{to} has no known host"))?;
         let way = *self.way.lock();
         let travel = async || {
@@ -148,7 +147,7 @@ fn voter(id: NodeId) -> QuorumNode {
     QuorumNode { id, directory_id: Uuid([id as u8; 16]), host: format!("host-{id}"), port: 9093 }
 }
 
-/// Starts a controller in a quorum with these first voters.
+/// Starts controller `id` in a quorum with the given initial voters.
 async fn start(
     fs: &MemoryFs,
     clock: &Arc<ManualClock>,
@@ -159,7 +158,7 @@ async fn start(
     start_with(fs, net, ControllerOptions { clock: clock.clone(), limits, ..options }).await
 }
 
-/// Returns the options of a controller that knows no other node yet.
+/// Returns the options for a controller with no configured peers.
 fn options(net: &Arc<Net>, node: QuorumNode) -> ControllerOptions {
     let runtime = tokio::runtime::Handle::current();
     let connector = ConnectionFactory {
@@ -186,7 +185,7 @@ fn options(net: &Arc<Net>, node: QuorumNode) -> ControllerOptions {
     }
 }
 
-/// Starts a controller. The lock on its log dir is released, because no other process uses it here.
+/// Starts a controller. The log dir's lock is not kept, because no other process uses the directory.
 async fn start_with(
     fs: &MemoryFs,
     net: &Arc<Net>,
@@ -216,7 +215,7 @@ fn image(controller: &Controller) -> MetadataImage {
     controller.read(MetadataImage::clone)
 }
 
-/// Waits until a topic is in this controller's image.
+/// Waits until the topic appears in the controller's image.
 async fn arrived(controller: &Controller, name: &str) {
     let mut applied = controller.subscribe();
     while !has(controller, name) {
@@ -236,7 +235,7 @@ async fn leader<'a>(controllers: &[&'a Arc<Controller>]) -> &'a Arc<Controller> 
     select_all(leads).await.0
 }
 
-/// Waits for `future`, and panics if it takes longer than `timeout`.
+/// Awaits `future`, and panics if it takes longer than `timeout`.
 async fn within<T>(timeout: Duration, future: impl Future<Output = T>) -> T {
     tokio::select! {
         found = future => found,
@@ -244,12 +243,12 @@ async fn within<T>(timeout: Duration, future: impl Future<Output = T>) -> T {
     }
 }
 
-/// Waits for `future` for up to ten seconds of the quorum's time.
+/// Awaits `future` for up to ten simulated seconds.
 async fn soon<T>(future: impl Future<Output = T>) -> T {
     within(Duration::from_secs(10), future).await
 }
 
-/// Lets the quorum's time pass.
+/// Sleeps for `seconds` of simulated time.
 async fn pass(seconds: u64) {
     SystemClock::shared().sleep(Duration::from_secs(seconds)).await;
 }

@@ -1,10 +1,11 @@
-//! The default [`QuorumNetwork`]: controllers communicate over connections.
+//! The default [`QuorumNetwork`], which sends quorum requests over network connections.
 //!
-//! There is one connection to each peer, opened on first use. It is replaced if it is closed, or owes a response for too
-//! long. Requests in flight then keep the old one, because a slow disk may still answer them.
+//! Each peer has one connection, opened on first use. The connection is replaced if it closes or a response is overdue.
+//! In-flight requests keep using the old connection, because a peer with a slow disk may still respond.
 //!
-//! A connection attempt outlives the request that began it, and the next request continues it. Requests queue up for a silent
-//! peer, and each has only a heartbeat interval left when its turn comes, which is too short for a handshake on a slow link.
+//! A connection attempt outlives the request that started it, and the next request resumes it. Requests to a silent
+//! peer queue up, so each has only one heartbeat interval left when its turn comes: too little for a handshake on a
+//! slow link.
 //!
 //! The messages are Strandline's own, and their versions are not negotiated: a node that does not know them closes the
 //! connection.
@@ -30,8 +31,8 @@ use super::types::QuorumNode;
 
 /// The version of the messages.
 pub(super) const VERSION: i16 = 0;
-/// How much longer than connecting each handshake step may take. A peer that has accepted the connection is reachable, so
-/// starting over would only add to its load.
+/// The timeout of each handshake step, as a multiple of the connect timeout. A peer that accepted the connection is
+/// reachable, so starting over would only add to its load.
 const HANDSHAKE_TIMEOUT_FACTOR: u32 = 4;
 
 type SharedConnectionSlot = Arc<Mutex<QuorumConnectionSlot>>;
@@ -60,7 +61,8 @@ impl fmt::Debug for QuorumConnectionSlot {
 }
 
 impl QuorumConnections {
-    /// A connection is closed if a response takes longer than `timeout`, and gets no new requests after `patience`.
+    /// Creates the pool. A connection is closed if a response takes longer than `timeout`, and is not used for new
+    /// requests once a response has been pending for `patience`.
     pub(super) fn new(dialer: NodeDialer, timeout: Duration, patience: Duration) -> QuorumConnections {
         QuorumConnections { dialer, timeout, patience, slots: parking_lot::Mutex::default() }
     }
@@ -198,7 +200,7 @@ mod tests {
     use super::*;
     use crate::QuorumTimeouts;
 
-    /// Requests a connection like a leader's keepalives do, for six seconds. Returns whether the last request got one.
+    /// Requests a connection at the keepalive rate for six seconds. Returns whether the last request got a connection.
     async fn connects_for_keepalives(peer: &Arc<FakeBroker>) -> bool {
         let timing = QuorumTimeouts::default();
         let (connector, clock) = connector(peer);

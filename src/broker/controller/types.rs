@@ -1,11 +1,11 @@
 //! The quorum's types for openraft: voters, entries, proposed changes and their outcomes.
 //!
-//! An [`LogEntry`] is one batch of the metadata log. Its term is the batch's leader epoch. Its index is its number in the
-//! log, counted from the very first entry. Offsets count records, so they differ from indexes (`journal` knows both).
+//! A [`LogEntry`] is one batch of the metadata log, and its term is the batch's leader epoch. Its index counts entries
+//! from the start of the log, whereas offsets count records. `journal` maps between the two.
 //!
-//! A proposed change ([`MetadataProposal`]) contains the term in which it was decided. openraft gives its entry the term of the
-//! current leader when it is written. This may be the same node in a later term, after other changes. Such an entry is
-//! written as a no-op (`batches`), so that no reader of the log ever applies it.
+//! A [`MetadataProposal`] records the term in which it was computed, but openraft assigns its entry the term that is
+//! current when it is appended. That may be a later term of the same leader, after other changes. Such an entry is
+//! written as a no-op (see `batches`), so no reader of the log ever applies it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -29,16 +29,16 @@ use super::snapshot::MAX_LEN;
 pub struct QuorumNode {
     /// `node.id`
     pub id: NodeId,
-    /// The id of its metadata log dir; zero if unknown.
+    /// The ID of the node's metadata log dir, or zero if unknown.
     pub directory_id: Uuid,
-    /// The host of its controller listener; empty for an observer that fetches the log.
+    /// The host of the node's controller listener. Empty for an observer that fetches the log.
     pub host: String,
-    /// The port of its controller listener.
+    /// The port of the node's controller listener.
     pub port: u16,
 }
 
 impl QuorumNode {
-    /// Returns its ID; `None` for a bootstrap server.
+    /// Returns the node ID, or `None` for a bootstrap server.
     pub fn known_id(&self) -> Option<NodeId> {
         (self.id >= 0).then_some(self.id)
     }
@@ -83,7 +83,7 @@ pub(super) fn epoch(term: u64) -> LeaderEpoch {
     LeaderEpoch::try_from(term).unwrap_or(LeaderEpoch::MAX)
 }
 
-/// Returns the membership of these voters. `nodes` must contain all of them.
+/// Builds a membership from one or two voter sets. `nodes` must contain every voter.
 pub(super) fn membership(voters: &[BTreeSet<NodeId>], nodes: BTreeMap<NodeId, QuorumNode>) -> Membership {
     Membership::new(voters.to_vec(), nodes)
 }
@@ -91,20 +91,20 @@ pub(super) fn membership(voters: &[BTreeSet<NodeId>], nodes: BTreeMap<NodeId, Qu
 /// A proposed change with its records.
 #[derive(Debug, Clone)]
 pub(super) struct MetadataProposal {
-    /// The term in which it was decided.
+    /// The term in which the change was computed.
     pub(super) term: u64,
-    /// Its records.
+    /// The records to apply.
     pub(super) records: Arc<[MetadataRecord]>,
-    /// The records as a batch without a stamp.
+    /// The records encoded as a batch, without a base offset or leader epoch yet.
     pub(super) batch: Bytes,
 }
 
 /// The outcome of an applied entry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum RaftApplyOutcome {
-    /// Its records were applied to the image.
+    /// The entry's records were applied to the image.
     Applied,
-    /// It had no records, or came too late.
+    /// The entry had no metadata records, or was a no-op replacing an outdated proposal.
     Nothing,
 }
 
@@ -113,7 +113,7 @@ pub(super) enum RaftApplyOutcome {
 pub(super) enum EntryPayload {
     /// A leader's first entry.
     Blank,
-    /// The voters from this entry on.
+    /// A membership change, effective from this entry.
     Membership(Membership),
     /// A proposed change that is not in the log yet.
     Proposal(MetadataProposal),
@@ -135,7 +135,7 @@ impl LogEntry {
         LogEntry { log_id, content, batch: Bytes::new() }
     }
 
-    /// Returns the term of the leader that wrote it.
+    /// Returns the entry's term as a Kafka leader epoch.
     pub(super) fn epoch(&self) -> LeaderEpoch {
         epoch(self.log_id.leader_id.term)
     }
@@ -192,8 +192,7 @@ impl RaftEntry<NodeId, QuorumNode> for LogEntry {
     }
 }
 
-/// The bytes of a snapshot that is being received. They must be written in order from the start, and their size is
-/// limited.
+/// A buffer for snapshot data. Writes may not leave gaps, and the total size is limited.
 #[derive(Debug, Default)]
 pub(super) struct SnapshotBytes(Cursor<Vec<u8>>);
 

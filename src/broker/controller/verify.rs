@@ -1,4 +1,4 @@
-//! Checks the metadata files before the log is opened, because crash recovery would truncate the log at damage.
+//! Checks the metadata files before the log is opened, because crash recovery would truncate the log at any corruption.
 //!
 //! | File | It is damaged if |
 //! |---|---|
@@ -25,7 +25,7 @@ use super::snapshot::{self, SnapshotId};
 use super::types::epoch;
 use super::{from_kafka, vote};
 
-/// Returns [`ControllerError::Damaged`] for the first damaged file. Changes no file.
+/// Returns [`ControllerError::Damaged`] for the first damaged file. Does not modify any file.
 pub fn verify_metadata(fs: &dyn FileSystem, root: &Path, was_clean: bool) -> Result<(), ControllerError> {
     let outer_dir = metadata_dir(root);
     let dir = from_kafka::own_dir(fs, &outer_dir)?;
@@ -54,7 +54,7 @@ pub fn verify_metadata(fs: &dyn FileSystem, root: &Path, was_clean: bool) -> Res
     let mut scan = MetadataLogVerifier { end: log_start, snapshot_end, term: None, vote_term };
     let invalid = scan.run(fs, &segments)?;
 
-    // In a data directory of Kafka, the clean shutdown may have been Kafka's.
+    // In a data directory taken over from Kafka, the clean-shutdown marker may have been written by Kafka.
     let was_clean = was_clean && dir == outer_dir;
     let end = scan.end.max(snapshot_end);
 
@@ -88,7 +88,8 @@ struct MetadataLogVerifier {
 }
 
 impl MetadataLogVerifier {
-    /// Returns the file and a description of the first invalid data. Fails instead if no crash could have left it.
+    /// Returns the file and a description of the first invalid data. Returns an error instead if a crash cannot explain
+    /// it.
     fn run(
         &mut self,
         fs: &dyn FileSystem,
@@ -104,7 +105,7 @@ impl MetadataLogVerifier {
             for batch in batches(&bytes) {
                 match batch.and_then(|batch| batch.verify_crc().map(|()| batch)) {
                     Err(error) => return Ok(Some((path.clone(), self.describe(&error.to_string())))),
-                    // A torn write can zero the offset alone.
+                    // A torn write can zero just the base offset, which the CRC does not cover.
                     Ok(batch) if batch.base_offset() < self.end => {
                         return Ok(Some((
                             path.clone(),

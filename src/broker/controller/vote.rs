@@ -1,16 +1,15 @@
-//! The vote: the newest term that this node knows, and the leader or candidate that it supports in this term.
+//! The persisted vote: the latest term known to this node, and the leader or candidate that it supports in that term.
 //!
 //! ```text
 //! __cluster_metadata-0/quorum-state
 //! {"leaderId":-1,"leaderEpoch":7,"votedId":2,"votedDirectoryId":"...","data_version":1}     voted for 2 in term 7
 //! {"leaderId":2,"leaderEpoch":7,"votedId":-1,"votedDirectoryId":"AAAA...","data_version":1}  2 is the leader in term 7
 //! ```
-//! This is Kafka's own file. It is replaced as a whole, and synced before the vote counts. So a node votes only once in
-//! a term.
+//! The file uses Kafka's format. It is replaced atomically and synced before the vote counts, so a node votes at most
+//! once per term.
 //!
-//! Crash: either the old or the new file exists. If it is the old one, no response was sent for the new vote, because
-//! the response waits for the sync. A restarted leader is no longer the leader: it must be elected again, in a new
-//! term.
+//! Crash: either the old or the new file survives. If the old file survives, the new vote was never announced, because
+//! the response waits for the sync. A restarted leader loses its leadership and must be elected again in a new term.
 
 use std::path::{Path, PathBuf};
 
@@ -25,7 +24,8 @@ use super::types::{QuorumNode, Vote, epoch};
 pub(super) const FILE: &str = "quorum-state";
 const MAX_LEN: usize = 64 << 10;
 
-/// Reads the vote in `dir`, if there is one. For a node that was the leader, it is only the node's vote for itself.
+/// Reads the vote in `dir`, if any. If this node was the leader, the result is downgraded to an uncommitted vote for
+/// itself.
 pub(super) fn read(fs: &dyn FileSystem, dir: &Path, us: NodeId) -> Result<Option<Vote>, ControllerError> {
     let path = dir.join(FILE);
     let bytes = read_file(fs, &path, MAX_LEN).map_err(|error| failed(&path, error.to_string()))?;
@@ -44,14 +44,14 @@ pub(super) fn read(fs: &dyn FileSystem, dir: &Path, us: NodeId) -> Result<Option
     }))
 }
 
-/// Returns the vote for a term without a supported candidate.
+/// Returns a vote in `term` for no candidate.
 pub(super) fn undecided(term: u64) -> Vote {
     let mut vote = Vote::default();
     vote.leader_id.term = term;
     vote
 }
 
-/// Saves the vote, and syncs it if `durability` requires that. `directory` is the directory id of the supported node.
+/// Saves the vote, syncing it if `durability` requires. `directory` is the directory ID of the node voted for.
 pub(super) fn write(
     fs: &dyn FileSystem,
     dir: &Path,
@@ -73,7 +73,7 @@ pub(super) fn write(
     replace_file(fs, &path, state.to_string().as_bytes(), durability).map_err(|error| failed(&path, error.to_string()))
 }
 
-/// Returns the directory id of the supported node, if it is among the voters.
+/// Returns the directory ID of the node voted for, or zero if that node is not in `voters`.
 pub(super) fn directory_of<'a>(vote: &Vote, mut voters: impl Iterator<Item = &'a QuorumNode>) -> Uuid {
     let voted_for = vote.leader_id.voted_for;
     voters.find(|voter| Some(voter.id) == voted_for).map_or(Uuid::ZERO, |voter| voter.directory_id)

@@ -1,7 +1,7 @@
-//! Converts openraft's requests and responses to messages between controllers, and back.
+//! Converts between openraft's requests and responses and the quorum protocol's messages.
 //!
-//! Everything that is received is checked here. Negative terms and indexes, batches with a wrong CRC, and records that
-//! cannot be decoded are rejected. Entries that pass can be written to the log.
+//! All received data is validated here. Negative terms and indexes, CRC mismatches and undecodable records are
+//! rejected, so accepted entries are safe to write to the log.
 
 use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, InstallSnapshotRequest, VoteRequest, VoteResponse};
 use strandline_common::ids::NodeId;
@@ -19,7 +19,7 @@ use super::types::{
 };
 use super::{batches, control, vote};
 
-/// A quorum never gets this far. The limit ensures that each election has a next term.
+/// The highest accepted term. No real quorum reaches it, and the limit leaves room for later elections.
 const MAX_TERM: u64 = 1 << 30;
 
 fn invalid(problem: impl Into<String>) -> ControllerError {
@@ -105,7 +105,7 @@ pub(super) fn encode_append(way: QuorumWay, request: &AppendEntriesRequest<RaftT
     }
 }
 
-/// Returns the request by which a leader shows that it is alive. It does not depend on a log.
+/// Builds a keepalive: an empty append request that does not refer to any log position.
 pub(super) fn sign_of_life(vote: Vote) -> AppendEntriesRequest<RaftTypeConfig> {
     AppendEntriesRequest { vote, prev_log_id: None, leader_commit: None, entries: Vec::new() }
 }

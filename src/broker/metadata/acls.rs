@@ -1,4 +1,4 @@
-//! Access control lists, and the decision that Kafka's `StandardAuthorizer` makes with them.
+//! Access control lists (ACLs), evaluated with the same rules as Kafka's `StandardAuthorizer`.
 //!
 //! ```text
 //! an entry     User:alice  is allowed to  READ  the  TOPIC  whose name is  flights  from  10.0.0.1
@@ -8,7 +8,7 @@
 //!              the name equals the entry's, the entry has *, or (PREFIXED) the name begins with the entry's
 //! decision     an entry that denies wins; then one that allows; then any other entry for the resource denies
 //! ```
-//! The entries are found by name, so that a decision does not depend on their total number.
+//! Entries are indexed by resource name, so the cost of a decision does not depend on the total number of entries.
 
 use std::collections::{BTreeMap, HashMap};
 use std::net::IpAddr;
@@ -20,7 +20,7 @@ use strandline_protocol::acl::{Acl, Operation, PatternType, Permission, Resource
 
 use super::records::{AccessControlEntryRecord, MetadataRecord};
 
-/// Returns the record that stores the entry.
+/// Converts an ACL to its metadata record.
 pub(super) fn record(acl: &Acl, id: Uuid) -> MetadataRecord {
     MetadataRecord::AccessControlEntry(AccessControlEntryRecord {
         id,
@@ -34,7 +34,7 @@ pub(super) fn record(acl: &Acl, id: Uuid) -> MetadataRecord {
     })
 }
 
-/// Reads a record; `None` if it has a value that this version does not know.
+/// Converts a record to an ACL, or returns `None` if it contains a value unknown to this version.
 fn read(record: &AccessControlEntryRecord) -> Option<Acl> {
     Some(Acl {
         kind: ResourceKind::from_code(record.resource_type)?,
@@ -47,23 +47,23 @@ fn read(record: &AccessControlEntryRecord) -> Option<Acl> {
     })
 }
 
-/// What the entries say about a request.
+/// The result of evaluating the ACLs for a request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum AclDecision {
-    /// An entry allows it, and none denies it.
+    /// An entry allows the request, and none denies it.
     Allowed,
-    /// An entry denies it, or there are entries for the resource and none allows it.
+    /// An entry denies the request, or the resource has entries and none of them allows it.
     Denied,
     /// There are no entries for the resource.
     NoEntry,
 }
 
-/// The entries of a cluster.
+/// A cluster's ACL entries.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Acls {
     entries: BTreeMap<Uuid, Acl>,
     by_name: HashMap<(ResourceKind, PatternType), HashMap<String, Vec<Uuid>>>,
-    /// How many prefixes of each length there are, so that only those lengths are looked up.
+    /// The number of prefixed entries for each prefix length, so that only those lengths are looked up.
     prefix_lengths: BTreeMap<usize, usize>,
 }
 
@@ -73,12 +73,12 @@ impl Acls {
         self.entries.iter().map(|(id, acl)| (*id, acl))
     }
 
-    /// Returns whether there is such an entry.
+    /// Returns whether an entry equal to `acl` exists.
     pub fn contains(&self, acl: &Acl) -> bool {
         self.named(acl.kind, acl.pattern, &acl.name).any(|known| known == acl)
     }
 
-    /// Decides whether a client may carry out an operation on a resource.
+    /// Decides whether a client may perform an operation on a resource.
     pub fn decide(
         &self,
         (principal, host): (&Principal, IpAddr),
@@ -97,7 +97,7 @@ impl Acls {
         decision
     }
 
-    /// Decides whether there may be a resource of this type on which a client may carry out an operation.
+    /// Decides whether a client may perform an operation on at least one resource of this type.
     pub fn decide_for_any(
         &self,
         client: (&Principal, IpAddr),
@@ -135,7 +135,7 @@ impl Acls {
         ids.into_iter().flatten().filter_map(|id| self.entries.get(id))
     }
 
-    /// Adds the entry of a record. Returns whether this version understands it.
+    /// Adds the entry in `record`. Returns `false`, adding nothing, if this version cannot interpret it.
     pub(super) fn add(&mut self, record: &AccessControlEntryRecord) -> bool {
         let Some(acl) = read(record) else { return false };
         self.remove(record.id);

@@ -1,6 +1,6 @@
-//! The metadata of a copy of a cluster: the same topics, configs, users and permissions, on brokers that have never registered.
+//! Builds the metadata for a copy of a cluster: the same topics, configs, users and ACLs, but no registered brokers.
 //!
-//! All replicas of a partition are equal in a copy, so all of them are in sync. Reassignments are complete.
+//! In a copy, all replicas of a partition are identical, so all are in sync. Pending reassignments are completed.
 
 use std::collections::HashSet;
 
@@ -14,15 +14,15 @@ use super::ResourceType;
 use super::image::{MetadataImage, MetadataImageError};
 use super::records::{ConfigRecord, MetadataRecord, PartitionRecord, ProducerIdsRecord};
 
-/// Returns the brokers with a replica of a partition.
+/// Returns the replica assignment for a topic name and partition index.
 type ReplicaAssignmentFn<'a> = &'a dyn Fn(&str, i32) -> Vec<NodeId>;
 
 impl MetadataImage {
-    /// Returns the metadata of a copy with the topics for which `is_copied` returns `true`. By default their replicas stay
-    /// where they are. `epoch` returns the latest leader epoch in a partition's log, if it has one.
+    /// Returns the metadata for a copy that contains the topics accepted by `is_copied`. Replica assignments are kept
+    /// unless `replicas` overrides them. `epoch` returns the latest leader epoch in a partition's log, if any.
     ///
     /// # Errors
-    /// A record contradicts another one, which no valid image contains.
+    /// Fails if the records contradict each other, which cannot happen with a valid image.
     pub fn copy(
         &self,
         is_copied: impl Fn(&str) -> bool,
@@ -44,7 +44,8 @@ impl MetadataImage {
                 {
                     continue;
                 }
-                // The partitions move to other brokers, which only happen to have the same ids.
+                // Drop cordons when partitions are reassigned: the target brokers are different nodes that may reuse
+                // the same IDs.
                 MetadataRecord::Config(config) if replicas.is_some() && *config.name == *CORDONED_LOG_DIRS.name() => {
                     continue;
                 }
@@ -63,10 +64,10 @@ impl MetadataImage {
         Ok(copy)
     }
 
-    /// Sets a config without a check, or deletes it.
+    /// Sets a config without validating it, or deletes it if `value` is `None`.
     ///
     /// # Errors
-    /// None for this record.
+    /// Never fails for a config record.
     pub fn set_config(
         &mut self,
         (kind, resource): (ResourceType, &str),
@@ -81,27 +82,27 @@ impl MetadataImage {
         }))
     }
 
-    /// Returns the value of a config that is set on a topic itself.
+    /// Returns a topic's explicit override for a config, ignoring broker defaults.
     pub fn topic_config(&self, topic: &str, name: &str) -> Option<&str> {
         self.configs(ResourceType::Topic, topic)?.get(name).map(String::as_str)
     }
 
-    /// Returns the life that a topic continues, if it was forked or restored.
+    /// Returns the topic incarnation that `topic` was forked or restored from, if any.
     pub fn origin_of(&self, topic: &str) -> Option<TopicOrigin> {
         TopicOrigin::parse(self.topic_config(topic, key::REMOTE_LOG_RESTORE_FROM.name())?)
     }
 
-    /// Sets the first producer id that was not assigned yet.
+    /// Advances the next unassigned producer ID to `next_producer_id`. Never lowers it.
     ///
     /// # Errors
-    /// None for this record.
+    /// Never fails for a producer ID record.
     pub fn set_next_producer_id(&mut self, next_producer_id: ProducerId) -> Result<(), MetadataImageError> {
         let ids = ProducerIdsRecord { broker_id: -1, broker_epoch: -1, next_producer_id };
         if next_producer_id > self.next_producer_id() { self.apply(&MetadataRecord::ProducerIds(ids)) } else { Ok(()) }
     }
 }
 
-/// Makes all replicas in sync, with a leader.
+/// Completes any reassignment, puts all replicas in the ISR, and ensures that the partition has a leader.
 fn reset_partition(partition: &mut PartitionRecord, placed: Option<Vec<NodeId>>, latest: Option<LeaderEpoch>) {
     match placed {
         Some(placed) => partition.replicas = placed,

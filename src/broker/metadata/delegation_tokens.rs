@@ -5,7 +5,8 @@
 //!    |------- valid -------|------- valid ----- - - -------|----------|       end of its lifetime
 //!                          a renewal moves the expiry, but never beyond the end of the lifetime
 //! ```
-//! The image has no HMACs: [`DelegationTokenSecretKey`](strandline_security::delegation::DelegationTokenSecretKey) derives them from the ids.
+//! The image stores no HMACs: [`DelegationTokenSecretKey`](strandline_security::delegation::DelegationTokenSecretKey)
+//! derives them from the token IDs.
 
 use std::collections::BTreeMap;
 
@@ -18,34 +19,34 @@ use super::records::DelegationTokenRecord;
 /// A delegation token.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct DelegationToken {
-    /// Its id, which is the user in a login.
+    /// The token ID, used as the username when logging in.
     pub id: String,
-    /// The principal that it acts for.
+    /// The principal that the token acts for.
     pub owner: Principal,
-    /// The principal that created it.
+    /// The principal that created the token.
     pub requester: Principal,
-    /// The principals that may renew and delete it besides the owner.
+    /// The principals, besides the owner, that may renew or delete the token.
     pub renewers: Vec<Principal>,
-    /// When it was created.
+    /// When the token was created.
     pub issued: Timestamp,
-    /// When it expires, unless it is renewed.
+    /// When the token expires, unless it is renewed.
     pub expires: Timestamp,
-    /// The end of its lifetime.
+    /// The end of the token's maximum lifetime, beyond which it cannot be renewed.
     pub max: Timestamp,
 }
 
 impl DelegationToken {
-    /// Returns whether it has expired.
+    /// Returns whether the token has expired.
     pub fn is_expired(&self, now: Timestamp) -> bool {
         self.expires < now || self.max < now
     }
 
-    /// Returns whether the principal is its owner or one of its renewers.
+    /// Returns whether `principal` is the token's owner or one of its renewers.
     pub fn is_of(&self, principal: &Principal) -> bool {
         self.owner == *principal || self.renewers.contains(principal)
     }
 
-    /// Reads a record; `None` if one of its texts is not a principal.
+    /// Converts a record to a token, or returns `None` if a principal cannot be parsed.
     fn read(record: &DelegationTokenRecord) -> Option<DelegationToken> {
         Some(DelegationToken {
             id: record.token_id.to_string(),
@@ -58,7 +59,7 @@ impl DelegationToken {
         })
     }
 
-    /// Returns the record that stores it.
+    /// Converts the token to its metadata record.
     pub fn record(&self) -> DelegationTokenRecord {
         let text = |principal: &Principal| Str::from(principal.to_string());
         DelegationTokenRecord {
@@ -83,12 +84,12 @@ impl DelegationTokens {
         self.0.get(id)
     }
 
-    /// Iterates over the tokens, by id.
+    /// Iterates over the tokens in ID order.
     pub fn iter(&self) -> impl Iterator<Item = &DelegationToken> {
         self.0.values()
     }
 
-    /// Stores a new or changed token. Returns whether the record was understood.
+    /// Stores a new or updated token. Returns `false`, storing nothing, if this version cannot interpret the record.
     pub(super) fn set(&mut self, record: &DelegationTokenRecord) -> bool {
         let token = DelegationToken::read(record);
         token.map(|token| self.0.insert(token.id.clone(), token)).is_some()

@@ -1,10 +1,10 @@
-//! The state of the cluster according to its records: topics, partitions, configs, brokers, features, producer
-//! ids, access control lists.
+//! The cluster state derived from the metadata records: topics, partitions, configs, brokers, features, producer IDs
+//! and ACLs.
 //!
-//! [`MetadataImage::apply`] takes one record and changes the image; nothing else does. So three brokers have the same image:
-//! one that replays the records from the start, a follower that receives them one by one, and the controller that wrote
-//! them. A record that contradicts the image (for example a partition of an unknown topic) is an error: its log belongs
-//! to another cluster, or is damaged.
+//! The image only changes through [`MetadataImage::apply`], one record at a time. A broker that replays the log, a
+//! follower that receives records incrementally, and the controller that wrote them therefore all have the same image.
+//! A record that contradicts the image (such as a partition of an unknown topic) is an error, because the log is
+//! corrupt or belongs to another cluster.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
@@ -19,17 +19,17 @@ use super::records::{
     PartitionRecord, RegisterBrokerRecord,
 };
 
-/// The type of a resource with configs, by Kafka's number.
+/// The type of a configurable resource. The discriminants are Kafka's type codes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
 #[repr(i8)]
 pub enum ResourceType {
-    /// A topic; its name is the topic's.
+    /// A topic. The resource name is the topic name.
     Topic = 2,
-    /// A broker; its name is the node id, or empty for the default of all brokers.
+    /// A broker. The resource name is the node ID, or empty for the cluster-wide default.
     Broker = 4,
-    /// A subscription to the metrics of clients.
+    /// A client metrics subscription.
     ClientMetrics = 16,
-    /// A group; its name is the group's id.
+    /// A group. The resource name is the group ID.
     Group = 32,
 }
 
@@ -52,11 +52,11 @@ pub type ResourceConfigMap = BTreeMap<String, String>;
 /// One topic.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TopicImage {
-    /// Its name.
+    /// The topic name.
     pub name: String,
-    /// Its id, new with each creation.
+    /// The topic ID. A recreated topic gets a new ID.
     pub id: Uuid,
-    /// Its partitions, by index.
+    /// The partitions, in index order.
     pub partitions: Vec<PartitionImage>,
 }
 
@@ -69,9 +69,9 @@ pub struct PartitionImage {
     pub isr: Vec<NodeId>,
     /// The leader's broker id, -1 if there is none.
     pub leader: NodeId,
-    /// Increases with each election.
+    /// Incremented on each leader election.
     pub leader_epoch: LeaderEpoch,
-    /// Increases with each change.
+    /// Incremented on each change to the partition.
     pub partition_epoch: i32,
     /// The log dir of each replica; zero if unknown.
     pub directories: Vec<Uuid>,
@@ -79,11 +79,12 @@ pub struct PartitionImage {
     pub adding: Vec<NodeId>,
     /// The replicas that are removed when a reassignment is complete.
     pub removing: Vec<NodeId>,
-    /// Whether its leader was elected although it may lack acknowledged records, and has not recovered its log since.
+    /// Whether the leader was elected uncleanly (it may be missing acknowledged records) and has not yet finished
+    /// recovery.
     pub recovering: bool,
-    /// The replicas that are not in sync but have every acknowledged record (KIP-966).
+    /// The eligible leader replicas (ELR, KIP-966): outside the ISR, but known to have every acknowledged record.
     pub eligible: Vec<NodeId>,
-    /// The last leader, while no replica is in sync.
+    /// The last known leader. Only set while the ISR is empty.
     pub last_known_eligible: Vec<NodeId>,
 }
 
@@ -103,7 +104,7 @@ pub struct EndpointImage {
     pub host: String,
     /// The advertised port.
     pub port: u16,
-    /// Kafka's number for the security protocol.
+    /// Kafka's numeric code for the security protocol.
     pub security_protocol: i16,
 }
 
@@ -121,44 +122,45 @@ impl From<&BrokerEndpoint> for EndpointImage {
 /// A registered broker.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct BrokerImage {
-    /// Its node id.
+    /// The broker's node ID.
     pub id: NodeId,
-    /// The broker epoch of its registration.
+    /// The broker epoch assigned at registration.
     pub epoch: i64,
-    /// Whether it is fenced: it cannot be a leader, and clients do not see it.
+    /// Whether the broker is fenced. A fenced broker cannot lead partitions and is hidden from clients.
     pub fenced: bool,
-    /// Whether it is shutting down: it keeps its replicas, and gets no new ones.
+    /// Whether the broker is in controlled shutdown. It keeps its replicas but is assigned no new ones.
     pub in_controlled_shutdown: bool,
-    /// Its rack, if it has one.
+    /// The broker's rack, if configured.
     pub rack: Option<String>,
     /// The advertised address of each listener.
     pub endpoints: Vec<EndpointImage>,
-    /// A new id for each start of the broker.
+    /// An ID that changes each time the broker process starts.
     pub incarnation_id: Uuid,
-    /// Its log dirs.
+    /// The IDs of the broker's log dirs.
     pub log_dirs: Vec<Uuid>,
-    /// The features that it supports, with the lowest and highest level of each.
+    /// The supported features, as (name, minimum level, maximum level).
     pub features: Vec<(String, i16, i16)>,
-    /// Whether its properties have `cordoned.log.dirs`. [`MetadataImage::is_cordoned`] also knows the dynamic config.
+    /// Whether the broker's static config sets `cordoned.log.dirs`. [`MetadataImage::is_cordoned`] also checks the
+    /// dynamic config.
     pub starts_cordoned: bool,
-    /// Whether its disk has no room for records.
+    /// Whether the broker's disk is full.
     pub is_full: bool,
 }
 
 impl BrokerImage {
-    /// Returns whether it may be a leader or in sync.
+    /// Returns whether the broker may lead a partition or join an ISR.
     pub fn is_active(&self) -> bool {
         !self.fenced && !self.in_controlled_shutdown
     }
 
-    /// Returns the address of the listener with this name, for clients that connected to a listener of the same name on
-    /// any broker. An empty name, which no external client has, returns the first address.
+    /// Returns the broker's endpoint for `listener`, to advertise to clients that connected through a listener of that
+    /// name. An empty name, which never comes from an external client, selects the first endpoint.
     pub fn endpoint(&self, listener: &str) -> Option<&EndpointImage> {
         self.endpoints.iter().find(|endpoint| listener.is_empty() || endpoint.listener == listener)
     }
 }
 
-/// Why a record contradicts the image.
+/// An error for a record that contradicts the image.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum MetadataImageError {
     /// The topic does not exist.
@@ -186,36 +188,36 @@ pub enum MetadataImageError {
     TopicExists(String),
 }
 
-/// The state of the whole cluster according to its records.
+/// The state of the whole cluster, built by applying metadata records.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct MetadataImage {
     topics: HashMap<String, TopicImage>,
     names: HashMap<Uuid, String>,
     pub(super) configs: HashMap<(ResourceType, String), ResourceConfigMap>,
     brokers: BTreeMap<NodeId, BrokerImage>,
-    /// The highest epoch that a broker ever had. The next registration gets a higher one, even if that broker was
-    /// unregistered.
+    /// The highest broker epoch ever assigned, including to brokers that were since unregistered. The next registration
+    /// gets a higher epoch.
     broker_epoch: i64,
     features: BTreeMap<String, i16>,
-    /// The features that were set to level 0, unlike those that never had a level.
+    /// The features explicitly set to level 0, as opposed to those that were never set.
     pub(super) disabled: BTreeSet<String>,
     next_producer_id: ProducerId,
     partitions: usize,
     acls: Acls,
     quotas: ClientQuotasImage,
-    /// The credentials of users for SCRAM, by user and Kafka's number of the mechanism.
+    /// SCRAM credentials, keyed by user name and Kafka's mechanism code.
     pub(super) scram: BTreeMap<(String, i8), StoredScramCredential>,
     delegation_tokens: DelegationTokens,
     /// Records from Apache Kafka that this cluster does not use, in order. A snapshot keeps them.
     pub(super) foreign: Vec<OpaqueMetadataRecord>,
 }
 
-/// Returns the hash function of a mechanism of SCRAM by Kafka's number.
+/// Returns the hash algorithm for one of Kafka's SCRAM mechanism codes.
 pub fn scram_hash(code: i8) -> Option<ScramHashAlgorithm> {
     [ScramHashAlgorithm::Sha256, ScramHashAlgorithm::Sha512].into_iter().find(|hash| scram_code(*hash) == code)
 }
 
-/// Returns Kafka's number for a mechanism of SCRAM.
+/// Returns Kafka's SCRAM mechanism code for a hash algorithm.
 pub fn scram_code(hash: ScramHashAlgorithm) -> i8 {
     match hash {
         ScramHashAlgorithm::Sha256 => 1,
@@ -223,18 +225,18 @@ pub fn scram_code(hash: ScramHashAlgorithm) -> i8 {
     }
 }
 
-/// Kafka's value for a partition whose leader may lack acknowledged records.
+/// Kafka's leader recovery state for a partition whose leader may be missing acknowledged records.
 pub(super) const RECOVERING: i8 = 1;
 
-/// A record without effect here, unchanged.
+/// A record that Strandline does not interpret, preserved byte for byte.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct OpaqueMetadataRecord {
     pub(super) key: i16,
     pub(super) value: bytes::Bytes,
 }
 
-/// Kafka's records that a snapshot need not keep: the old format for fencing, from before it was part of a registration
-/// change (7, 8), and NoOpRecord (20), which an idle controller writes twice a second.
+/// The Kafka record types that snapshots omit: the legacy fence and unfence records (7 and 8), and NoOpRecord (20),
+/// which an idle Kafka controller writes twice a second.
 const DISCARDED_RECORD_TYPES: [i16; 3] = [7, 8, 20];
 
 impl MetadataImage {
@@ -258,7 +260,7 @@ impl MetadataImage {
         self.topics.values()
     }
 
-    /// Returns the number of partitions of all topics.
+    /// Returns the total number of partitions across all topics.
     pub fn partitions(&self) -> usize {
         self.partitions
     }
@@ -284,12 +286,13 @@ impl MetadataImage {
         self.brokers.get(&id)
     }
 
-    /// Returns whether a broker gets no new replicas, because its only log dir is in `cordoned.log.dirs` (KIP-1066).
+    /// Returns whether a broker is excluded from new replica assignments, because its only log dir is in
+    /// `cordoned.log.dirs` (KIP-1066).
     pub fn is_cordoned(&self, id: NodeId) -> bool {
         self.dynamic_cordon(id).unwrap_or_else(|| self.broker(id).is_some_and(|broker| broker.starts_cordoned))
     }
 
-    /// Returns whether a broker was cordoned while it ran, as a drain does it.
+    /// Returns whether a broker was cordoned through its dynamic config, as a drain does.
     pub fn is_drained(&self, id: NodeId) -> bool {
         self.dynamic_cordon(id) == Some(true)
     }
@@ -315,12 +318,12 @@ impl MetadataImage {
         &self.features
     }
 
-    /// Returns the credential of a user for SCRAM.
+    /// Returns a user's SCRAM credential for the given hash algorithm.
     pub fn scram(&self, hash: ScramHashAlgorithm, user: &str) -> Option<&StoredScramCredential> {
         self.scram.get(&(user.to_owned(), scram_code(hash)))
     }
 
-    /// Iterates over the credentials for SCRAM: user, Kafka's number of the mechanism, credential.
+    /// Iterates over all SCRAM credentials, as (user, Kafka's mechanism code, credential).
     pub fn scram_users(&self) -> impl Iterator<Item = (&str, i8, &StoredScramCredential)> {
         self.scram.iter().map(|((user, mechanism), credential)| (user.as_str(), *mechanism, credential))
     }
@@ -330,7 +333,7 @@ impl MetadataImage {
         &self.delegation_tokens
     }
 
-    /// Returns the first producer id that was not assigned to a broker yet.
+    /// Returns the first producer ID that has not been allocated to a broker.
     pub fn next_producer_id(&self) -> ProducerId {
         self.next_producer_id
     }
@@ -340,7 +343,7 @@ impl MetadataImage {
         &self.acls
     }
 
-    /// Returns the quotas of clients.
+    /// Returns the client quotas.
     pub fn quotas(&self) -> &ClientQuotasImage {
         &self.quotas
     }
@@ -386,7 +389,7 @@ impl MetadataImage {
             }
             MetadataRecord::ClientQuota(quota) => self.quotas.apply(quota),
             MetadataRecord::AccessControlEntry(entry) => {
-                // An entry that only a later version understands is kept.
+                // Preserve an entry that only a later version can interpret.
                 if !self.acls.add(entry)
                     && let Ok(value) = record.encode()
                 {
@@ -411,7 +414,7 @@ impl MetadataImage {
                 self.scram.remove(&(user.name.to_string(), user.mechanism));
             }
             MetadataRecord::DelegationToken(token) => {
-                // A token for principals that only a later version understands is kept.
+                // Preserve a token whose principals only a later version can parse.
                 if !self.delegation_tokens.set(token)
                     && let Ok(value) = record.encode()
                 {
@@ -505,7 +508,7 @@ impl MetadataImage {
     }
 
     fn apply_config(&mut self, record: &ConfigRecord) {
-        // Configs of resources that this cluster does not serve: client metrics.
+        // Preserve configs of unknown resource types without interpreting them.
         let Some(kind) = ResourceType::from_code(record.resource_type) else {
             if let Ok(value) = MetadataRecord::Config(record.clone()).encode() {
                 self.foreign.push(OpaqueMetadataRecord { key: 4, value });
@@ -570,13 +573,13 @@ impl MetadataImage {
     }
 }
 
-/// Returns whether a record of a later version is the ACL with this id.
+/// Returns whether a preserved record is the ACL entry with this ID.
 fn is_entry(other: &OpaqueMetadataRecord, id: Uuid) -> bool {
     let record = (other.key == 18).then(|| MetadataRecord::decode(other.value.clone()));
     matches!(record, Some(Ok(MetadataRecord::AccessControlEntry(entry))) if entry.id == id)
 }
 
-/// Returns whether a record of a later version is the delegation token with this id.
+/// Returns whether a preserved record is the delegation token with this ID.
 fn is_token(other: &OpaqueMetadataRecord, id: &str) -> bool {
     let record = (other.key == 10).then(|| MetadataRecord::decode(other.value.clone()));
     matches!(record, Some(Ok(MetadataRecord::DelegationToken(token))) if &*token.token_id == id)

@@ -1,10 +1,10 @@
 //! The cluster metadata image and the records that change it: a pure state machine.
 //!
-//! The state of a cluster (topics, partitions, configs, brokers, features, producer ids, [`acls`], [`quotas`],
-//! [`delegation_tokens`]) is the result of its metadata [`records`], in Kafka's format. [`image`] applies them one by one, and answers queries. [`plan`] returns the
-//! records for a request (create this topic, alter that config), or the reason to reject it. `snapshot` converts the
-//! image to the smallest list of records that creates it. None of them knows where the records are stored, or who sends
-//! the request.
+//! The cluster state (topics, partitions, configs, brokers, features, producer IDs, [`acls`], [`quotas`] and
+//! [`delegation_tokens`]) is derived from metadata [`records`] in Kafka's format. [`image`] applies the records and
+//! answers queries. [`plan`] turns a request, such as creating a topic or altering a config, into records or an error.
+//! `snapshot` converts the image to the minimal list of records that rebuilds it. Record storage and request handling
+//! are outside this crate.
 
 #![cfg_attr(not(test), deny(clippy::disallowed_methods))]
 

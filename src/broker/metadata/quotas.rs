@@ -1,7 +1,7 @@
-//! Client quotas: the limits of users, client ids and addresses, and which one applies to a client.
+//! Client quotas: limits per user, client ID or IP address, and the lookup of the limit that applies to a client.
 //!
-//! A quota belongs to an entity: an address, a user, a client id, or the last two together. Each part is a name or the
-//! default for all names. The most exact entity that sets a key applies:
+//! A quota belongs to an entity: an IP address, a user, a client ID, or a user and client ID together. Each component
+//! is either a specific name or the default. The most specific entity that sets a key applies, in this order:
 //!
 //! ```text
 //! 1  this user, this client id       4  default user, this client id        7  this client id
@@ -17,50 +17,50 @@ use strandline_protocol::{ErrorCode, Str};
 use super::plan::{ApiError, MetadataRecordsResult};
 use super::records::{ClientQuotaEntity, ClientQuotaRecord, MetadataRecord};
 
-/// The type of users in an entity.
+/// The entity type for users.
 pub const USER: &str = "user";
-/// The type of client ids in an entity.
+/// The entity type for client IDs.
 pub const CLIENT_ID: &str = "client-id";
-/// The type of addresses in an entity, which has no other types then.
+/// The entity type for IP addresses. It cannot be combined with other types.
 pub const IP: &str = "ip";
 /// The limit for produce requests, in bytes per second.
 pub const PRODUCER_BYTE_RATE: &str = "producer_byte_rate";
 /// The limit for fetches, in bytes per second.
 pub const CONSUMER_BYTE_RATE: &str = "consumer_byte_rate";
 
-/// The limit for the partitions that clients create and delete, per second.
+/// The limit on partitions created and deleted per second.
 pub const CONTROLLER_MUTATION_RATE: &str = "controller_mutation_rate";
-/// The limit for the time for which a client's requests keep threads busy; 100 is one whole thread.
+/// The limit on request handling time, as a percentage of one thread.
 pub const REQUEST_PERCENTAGE: &str = "request_percentage";
-/// The limit for the connections that an address opens, per second.
+/// The limit on new connections per second from one IP address.
 pub const CONNECTION_CREATION_RATE: &str = "connection_creation_rate";
 
-/// The keys of users and client ids, and whether their values are whole numbers.
+/// The quota keys for users and client IDs, each with whether its value must be an integer.
 const CLIENT_KEYS: [(&str, bool); 4] = [
     (PRODUCER_BYTE_RATE, true),
     (CONSUMER_BYTE_RATE, true),
     (CONTROLLER_MUTATION_RATE, false),
     (REQUEST_PERCENTAGE, false),
 ];
-/// The keys of addresses.
+/// The quota keys for IP addresses, in the same form.
 const ADDRESS_KEYS: [(&str, bool); 1] = [(CONNECTION_CREATION_RATE, true)];
 
-/// An entity: for each type the name, or `None` for the default.
+/// A quota entity: maps each entity type to a name, or to `None` for the default.
 pub type QuotaEntity = BTreeMap<String, Option<String>>;
 
-/// A change of an entity's quotas: for each key the new value, or `None` to remove it.
+/// A change to one entity's quotas.
 #[derive(Debug, Clone, PartialEq)]
 pub struct QuotaChange {
-    /// The entity.
+    /// The entity, as (type, name) pairs.
     pub entity: Vec<(String, Option<String>)>,
-    /// The keys.
+    /// The new value for each key, or `None` to remove it.
     pub values: Vec<(String, Option<f64>)>,
 }
 
 /// The quotas of a cluster.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct ClientQuotasImage {
-    /// The values are stored as bits, because floats are not equal to themselves in all cases.
+    /// Values are stored as bit patterns, because `f64` does not implement `Eq`.
     entities: BTreeMap<QuotaEntity, BTreeMap<String, u64>>,
 }
 
@@ -72,13 +72,13 @@ impl ClientQuotasImage {
             .map(|(entity, values)| (entity, values.iter().map(|(key, value)| (key.as_str(), f64::from_bits(*value)))))
     }
 
-    /// Returns whether there are none.
+    /// Returns whether no quotas are set.
     pub fn is_empty(&self) -> bool {
         self.entities.is_empty()
     }
 
-    /// Returns the value of `key` for a client, with the entity that sets it. Clients for which the entity has the same
-    /// names share the limit.
+    /// Returns the most specific entity that sets `key` for a client, and its value. Clients that match the entity with
+    /// the same names share the limit.
     pub fn find(&self, key: &str, user: &str, client_id: &str) -> Option<(&QuotaEntity, f64)> {
         if self.entities.is_empty() {
             return None;
@@ -96,7 +96,7 @@ impl ClientQuotasImage {
         })
     }
 
-    /// Returns how many connections an address may open per second; `None` without a limit.
+    /// Returns the connections-per-second limit for `address`, or `None` if it is unlimited.
     pub fn connection_rate(&self, address: IpAddr) -> Option<f64> {
         if self.entities.is_empty() {
             return None;
@@ -145,7 +145,7 @@ fn record(entity: &QuotaEntity, key: &str, value: Option<f64>) -> MetadataRecord
     })
 }
 
-/// Returns the records for a change.
+/// Validates a quota change and returns its records.
 ///
 /// # Errors
 /// INVALID_REQUEST for an unknown entity or key, or a value that is not positive.
@@ -167,7 +167,7 @@ pub fn alter_quotas(change: &QuotaChange) -> MetadataRecordsResult {
     let keys = if entity.contains_key(IP) { &ADDRESS_KEYS[..] } else { &CLIENT_KEYS[..] };
     if let Some(Some(name)) = entity.get_mut(IP) {
         match name.parse::<IpAddr>() {
-            // An address can be written in several ways.
+            // Normalize the address, which can be written in several ways.
             Ok(address) => *name = address.to_canonical().to_string(),
             Err(_) => return reject(format!("the {IP} of a quota is {name:?}: it must be an address like 192.0.2.1")),
         }

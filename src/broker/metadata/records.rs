@@ -7,10 +7,10 @@
 //! +------------------+-------------+--------------+------------ - -
 //! ```
 //!
-//! Each one is the value of a log record with a null key. The types that Strandline uses are defined in the table
-//! below. Other types in a log from Apache Kafka are kept unchanged as [`MetadataRecord::Other`], and have no effect.
+//! Each metadata record is the value of a log record with a null key. The types that Strandline uses are defined in the
+//! table below. Other types in an Apache Kafka log are preserved as [`MetadataRecord::Other`] and have no effect.
 //!
-//! Crash: records that belong together are one batch, which is written as a whole or not at all.
+//! Crash: the records of one change form a single batch, which is written atomically.
 
 use bytes::Bytes;
 use strandline_common::ids::Uuid;
@@ -33,9 +33,10 @@ message! {
         in_controlled_shutdown: bool [1+],
         log_dirs: Vec<Uuid> [3+] tag 0,
         cordoned_log_dirs: Option<Vec<Uuid>> [4+] tag 1,
-        /// Not Kafka's: whether its properties have `cordoned.log.dirs`. Earlier releases skip it.
+        /// Strandline extension: whether the broker's static config sets `cordoned.log.dirs`. Earlier releases ignore
+        /// it.
         is_cordoned: bool [0+] tag 10000,
-        /// Not Kafka's: whether its disk has no room for records.
+        /// Strandline extension: whether the broker's disk is full.
         is_full: bool [0+] tag 10001,
     }
 
@@ -115,14 +116,14 @@ message! {
     DelegationTokenRecord (versions 0, flexible 0+) {
         /// The principal that the token acts for, such as `User:alice`.
         owner: Str,
-        /// The principal that created it.
+        /// The principal that created the token.
         requester: Str,
-        /// The principals that may renew it besides the owner.
+        /// The principals, besides the owner, that may renew the token.
         renewers: Vec<Str>,
         issue_timestamp: i64,
-        /// The end of its lifetime: it cannot be renewed beyond that.
+        /// The end of the token's maximum lifetime, beyond which it cannot be renewed.
         max_timestamp: i64,
-        /// When it expires, unless it is renewed.
+        /// When the token expires, unless it is renewed.
         expiration_timestamp: i64,
         token_id: Str,
     }
@@ -132,7 +133,7 @@ message! {
         token_id: Str,
     }
 
-    /// The password of a user was set, for one mechanism of SCRAM. It has neither the password nor what replaces it.
+    /// A user's credential for one SCRAM mechanism was set. Neither the password nor the salted password is stored.
     UserScramCredentialRecord (versions 0, flexible 0+) {
         name: Str,
         /// 1: SCRAM-SHA-256, 2: SCRAM-SHA-512.
@@ -143,7 +144,7 @@ message! {
         iterations: i32,
     }
 
-    /// The password of a user was deleted, for one mechanism of SCRAM.
+    /// A user's credential for one SCRAM mechanism was deleted.
     RemoveUserScramCredentialRecord (versions 0, flexible 0+) {
         name: Str,
         mechanism: i8,
@@ -155,14 +156,14 @@ message! {
         feature_level: i16,
     }
 
-    /// A broker got a block of producer ids: all below `next_producer_id` are used.
+    /// A broker was allocated a block of producer IDs. All IDs below `next_producer_id` are allocated.
     ProducerIdsRecord (versions 0, flexible 0+) {
         broker_id: i32,
         broker_epoch: i64 = -1,
         next_producer_id: i64,
     }
 
-    /// A quota of clients was set or removed.
+    /// A client quota was set or removed.
     ClientQuotaRecord (versions 0, flexible 0+) {
         entity: Vec<ClientQuotaEntity>,
         key: Str,
@@ -170,13 +171,13 @@ message! {
         remove: bool,
     }
 
-    /// A part of the entity that a quota is for; without a name, the default for all names.
+    /// One component of a quota entity. A null name means the default entity.
     ClientQuotaEntity {
         entity_type: Str,
         entity_name: Option<Str>,
     }
 
-    /// An entry of an access control list was created.
+    /// An ACL entry was created.
     AccessControlEntryRecord (versions 0, flexible 0+) {
         id: Uuid,
         resource_type: i8,
@@ -188,12 +189,12 @@ message! {
         permission_type: i8,
     }
 
-    /// An entry of an access control list was deleted.
+    /// An ACL entry was deleted.
     RemoveAccessControlEntryRecord (versions 0, flexible 0+) {
         id: Uuid,
     }
 
-    /// A broker's registration changed. 1: fenced, -1: unfenced, 0: unchanged.
+    /// A broker's registration changed. For `fenced`, 1 fences, -1 unfences and 0 leaves it unchanged.
     BrokerRegistrationChangeRecord (versions 0-3, flexible 0+) {
         broker_id: i32,
         broker_epoch: i64,
@@ -201,12 +202,12 @@ message! {
         in_controlled_shutdown: i8 [1+] tag 1,
         log_dirs: Vec<Uuid> [2+] tag 2,
         cordoned_log_dirs: Option<Vec<Uuid>> [3+] tag 3,
-        /// Not Kafka's: 1 if its disk has become full, -1 if it has room again.
+        /// Strandline extension: 1 if the broker's disk has become full, -1 if it has free space again.
         is_full: i8 [0+] tag 10000,
     }
 }
 
-/// Why bytes are not a valid metadata record.
+/// An error decoding a metadata record.
 #[derive(Debug, thiserror::Error)]
 pub enum RecordError {
     /// The frame around the record has an unknown version.
@@ -220,7 +221,7 @@ pub enum RecordError {
     Decode(#[from] DecodeError),
 }
 
-/// One line for each record: its name in the enum, its struct, its type on disk, and the version that is written.
+/// Generates [`MetadataRecord`] from a table of variant name, struct, on-disk record type and written version.
 macro_rules! records {
     ($($name:ident($record:ident) = $key:literal, written as $version:literal;)+) => {
         /// A change of the cluster metadata.
@@ -230,11 +231,11 @@ macro_rules! records {
                 #[doc = concat!("[`", stringify!($record), "`].")]
                 $name($record),
             )+
-            /// A record of Apache Kafka that has no effect here.
+            /// An Apache Kafka record that Strandline preserves but does not interpret.
             Other {
-                /// Its type.
+                /// The record type.
                 key: i16,
-                /// Its bytes, including the frame.
+                /// The encoded record, including its frame.
                 value: Bytes,
             },
         }

@@ -1,4 +1,4 @@
-//! Converts the image to the smallest list of records that creates it. A snapshot contains these records.
+//! Converts the image to the minimal list of records that rebuilds it, which is the content of a snapshot.
 
 use strandline_common::ids::NodeId;
 use strandline_protocol::Str;
@@ -11,11 +11,11 @@ use super::records::{
     ProducerIdsRecord, RegisterBrokerRecord, TopicRecord,
 };
 
-/// The feature with the format of the other records. It must be the first record.
+/// The feature that versions the record format. Its level must be the first record.
 const METADATA_VERSION: &str = "metadata.version";
 
 impl MetadataImage {
-    /// Returns the records that create this image from an empty one, in Kafka's order.
+    /// Returns the records that rebuild this image from an empty one, in the order Kafka uses.
     pub fn records(&self) -> Vec<MetadataRecord> {
         let (first, others): (Vec<_>, Vec<_>) = self.features().iter().partition(|(name, _)| *name == METADATA_VERSION);
         let mut records: Vec<MetadataRecord> = first.into_iter().chain(others).map(feature).collect();
@@ -112,7 +112,7 @@ fn partition(topic: &TopicImage, index: i32, partition: &PartitionImage) -> Meta
     })
 }
 
-/// Kafka omits the field if the list is empty.
+/// Returns `None` for an empty list, because Kafka omits the field in that case.
 fn non_empty(nodes: &[NodeId]) -> Option<Vec<NodeId>> {
     (!nodes.is_empty()).then(|| nodes.to_vec())
 }

@@ -1,4 +1,4 @@
-//! Requests for topics and configs become records, and records become the image.
+//! Tests that plan topic and config requests and apply the resulting records to the image.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -244,7 +244,7 @@ fn a_snapshot_restores_the_same_image() {
     apply(&mut image, vec![MetadataRecord::PartitionChange(moved)]);
     let (_, _, ids) = plan::allocate_producer_ids(&image, 1, 0);
     apply(&mut image, vec![ids]);
-    // Records of Apache Kafka that Strandline does not use: a controller's registration and a group's config. NoOpRecord is not kept.
+    // Add records from Apache Kafka: a controller registration, a group config, and a NoOpRecord, which snapshots drop.
     let controller = Bytes::from_static(&[1, 27, 0, 42, 42]);
     let group = ConfigRecord { resource_type: 32, resource_name: "gulls".into(), name: "a".into(), value: None };
     let foreign = vec![

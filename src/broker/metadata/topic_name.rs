@@ -6,7 +6,7 @@ const MAX_LENGTH: usize = 249;
 /// Kafka's internal topics. Clients see them marked as internal.
 pub const INTERNAL_TOPICS: [&str; 3] = ["__consumer_offsets", "__transaction_state", "__share_group_state"];
 
-/// The topic with the cluster metadata. Clients do not see it as a topic.
+/// The topic that stores the cluster metadata. It is not visible to clients.
 pub const METADATA_TOPIC: &str = "__cluster_metadata";
 
 /// Returns whether `name` is one of [`INTERNAL_TOPICS`].
@@ -14,7 +14,7 @@ pub fn is_internal(name: &str) -> bool {
     INTERNAL_TOPICS.contains(&name)
 }
 
-/// Checks `name` by Kafka's rules. The error is a full sentence.
+/// Validates `name` against Kafka's rules. The error is a complete, user-facing message.
 ///
 /// ```
 /// use strandline_metadata::topic_name::validate;
@@ -42,7 +42,7 @@ pub fn validate(name: &str) -> Result<(), String> {
     }
 }
 
-/// Returns whether two topic names have the same metric names, in which '.' and '_' are equal.
+/// Returns whether two topic names collide in metric names, where '.' and '_' are equivalent.
 pub fn collide(one: &str, other: &str) -> bool {
     one.len() == other.len()
         && one.bytes().zip(other.bytes()).all(|(a, b)| a == b || (matches!(a, b'.' | b'_') && matches!(b, b'.' | b'_')))

@@ -1,16 +1,17 @@
-//! The log cleaner: compacts the logs that are due one after another, the dirtiest first.
+//! The log cleaner: compacts eligible logs one at a time, dirtiest first.
 //!
-//! The log decides what is due ([`Log::compaction`](strandline_log::Log::compaction)). It is only locked for that decision,
-//! and while a group of segments is put in place. In between, its segments are read and rewritten without the lock.
-//! After each log, `cleaner-offset-checkpoint` is written, so that a restart knows what is compacted.
+//! Each log decides whether it needs compaction ([`Log::compaction`](strandline_log::Log::compaction)). The log is
+//! locked only for that decision and while a group of segments is swapped in. Segments are read and rewritten without
+//! the lock. `cleaner-offset-checkpoint` is written after each log, so that progress survives a restart.
 //!
-//! A log with a damaged segment is reported once and skipped until it is repaired. If the disk is the problem, for
-//! example because it is full, the log is tried again in the next round.
+//! A log with a corrupt segment is reported once and skipped until it is repaired. After a disk error, such as a full
+//! disk, the log is retried in the next round.
 //!
-//! Tombstones and transaction markers stay while a replica is outside the ISR. It may have the records that they delete
-//! or abort, and would keep those for ever. Followers keep them too, because each may become its leader.
+//! Tombstones and transaction markers are retained while any replica is outside the ISR. That replica may hold the
+//! records that they delete or abort, and would otherwise keep those records forever. Followers retain them too,
+//! because any follower may become the leader.
 //!
-//! A log that is not open yet is only opened for this if it has closed segments.
+//! An unopened log is opened for compaction only if it has closed segments.
 
 use std::collections::HashSet;
 use std::sync::{Arc, OnceLock};
@@ -27,7 +28,7 @@ use super::{Partition, PartitionSpec, ReplicaManager};
 pub(super) struct LogCleaner {
     /// Logs that cannot be compacted, by topic id and partition.
     set_aside: Mutex<HashSet<(Uuid, i32)>>,
-    /// Logs that are not open and have nothing to compact until they are opened.
+    /// Unopened logs with no closed segments, which have nothing to compact until they are opened.
     at_rest: Mutex<HashSet<TopicPartition>>,
     limit: OnceLock<CompactionOffsetLimit>,
 }
@@ -39,7 +40,7 @@ impl LogCleaner {
     }
 }
 
-/// Returns the offset below which records of a partition may be compacted, or deleted by their age.
+/// Returns the offset below which a partition's records may be compacted or deleted by time-based retention.
 type CompactionLimitFn = Box<dyn Fn(&Partition) -> Offset + Send + Sync>;
 
 struct CompactionOffsetLimit(CompactionLimitFn);
@@ -54,8 +55,8 @@ impl fmt::Debug for CompactionOffsetLimit {
 type CleanerCancelCheck<'a> = &'a dyn Fn() -> bool;
 
 impl ReplicaManager {
-    /// Compacts the logs that are due, the dirtiest first, until none is left or `stop` returns `true`. Keeps up to
-    /// `max_key_bytes` bytes of keys in memory at a time. `spec` returns the description of a partition that is not open.
+    /// Compacts the eligible logs, dirtiest first, until none is left or `stop` returns `true`. Holds at most
+    /// `max_key_bytes` of keys in memory. `spec` looks up the spec of an unopened partition.
     pub fn clean(
         &self,
         max_key_bytes: usize,
@@ -66,7 +67,7 @@ impl ReplicaManager {
         let mut tried = HashSet::new();
         while let Some((partition, compaction)) = self.dirtiest(&tried).filter(|_| !stop()) {
             let key = key_of(&partition);
-            // Whatever the result, the rest is left for the next round.
+            // Compact each log at most once per round, whatever the result.
             tried.insert(key);
             match self.compact(&partition, compaction, max_key_bytes, stop) {
                 Ok(report) => {
@@ -88,8 +89,8 @@ impl ReplicaManager {
         }
     }
 
-    /// Makes the cleaner and `retention.ms` leave the records from an offset on, which `limit` returns for each partition.
-    /// Only the first call counts.
+    /// Protects each partition's records at or above the offset returned by `limit` from compaction and `retention.ms`.
+    /// Only the first call has an effect.
     pub fn limit_removal(&self, limit: CompactionLimitFn) {
         self.cleaner.limit.get_or_init(|| CompactionOffsetLimit(limit));
     }
@@ -104,7 +105,7 @@ impl ReplicaManager {
         self.shared_state.clock_check.get().is_none_or(|is_trusted| is_trusted())
     }
 
-    /// Returns the offset below which records of a partition may be compacted, or deleted by their age.
+    /// Returns the offset below which a partition's records may be compacted or deleted by time-based retention.
     pub fn removable(&self, partition: &Partition) -> Offset {
         if !self.trusts_clock() {
             return 0;
@@ -117,7 +118,7 @@ impl ReplicaManager {
         self.cleaner.set_aside.lock().len()
     }
 
-    /// Returns the due log with the largest dirty part, except those in `tried`.
+    /// Returns the compactable log with the highest dirty ratio, excluding those in `tried`.
     fn dirtiest(&self, tried: &HashSet<(Uuid, i32)>) -> Option<(Arc<Partition>, CompactionJob)> {
         let now = self.clock.now();
         let mut dirtiest: Option<(Arc<Partition>, CompactionJob)> = None;
@@ -160,7 +161,7 @@ impl ReplicaManager {
             let (before, after) = cleaned.bytes();
             let (removed, delay) = partition
                 .with_log(|log| log.install(cleaned).map(|removed| (removed, log.config().file_delete_delay_ms)))?;
-            // The segments changed in the meantime. The next round looks at the new ones.
+            // The segments changed during the rewrite. The next round will handle the new ones.
             let Some(removed) = removed else { return Ok(report) };
             (report.bytes_before, report.bytes_after) = (report.bytes_before + before, report.bytes_after + after);
             self.trash.put(removed, self.clock.now().saturating_add(delay));
@@ -181,7 +182,7 @@ impl ReplicaManager {
             let at_rest = self.cleaner.at_rest.lock();
             self.closed.lock().iter().filter(|id| !at_rest.contains(*id)).cloned().collect()
         };
-        // In order, so that the partitions of a topic are adjacent.
+        // The list is sorted, so the partitions of a topic are adjacent.
         for topic in closed.chunk_by(|a, b| a.topic == b.topic) {
             if !spec(&topic[0]).is_some_and(|spec| spec.config.compact) {
                 continue;
@@ -204,7 +205,7 @@ fn key_of(partition: &Partition) -> (Uuid, i32) {
     (partition.topic_id(), partition.id().partition)
 }
 
-/// Returns whether the log itself is damaged. Otherwise the disk has a problem that may pass.
+/// Returns whether the error means that the log is corrupt, rather than a possibly transient disk problem.
 fn is_damage(error: &StorageError) -> bool {
     match error {
         StorageError::Io { source, .. } => source.kind() == io::ErrorKind::InvalidData,

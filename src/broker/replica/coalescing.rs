@@ -9,12 +9,12 @@ use super::error::PartitionAppendError;
 use super::partition::{NON_TRANSACTIONAL, Partition, PendingProduceAck};
 
 impl Partition {
-    /// Appends single batches of producers without transactions, and returns for each what
-    /// [`Partition::append_as_leader`] would. If one of them is refused or a duplicate, it appends nothing and returns no
-    /// results: then each must be appended alone.
+    /// Appends several non-transactional batches with one write, and returns what [`Partition::append_as_leader`] would
+    /// return for each. If any batch is rejected or is a duplicate, appends nothing and returns an empty list, and the
+    /// caller must append the batches individually.
     ///
     /// # Errors
-    /// The disk has failed, for all of them.
+    /// A storage error, which applies to all of the batches.
     pub fn append_coalesced(
         &self,
         batches: &[Bytes],
@@ -26,7 +26,7 @@ impl Partition {
         });
         let (whole, replication) = match appended {
             Ok((whole, replication)) if !whole.duplicate => (whole, replication),
-            // They may be in the log although its sync has failed, so they must not be appended again.
+            // The batches may be in the log even though the sync failed, so they must not be appended again.
             Err(error @ PartitionAppendError::Log(AppendError::Storage(_))) => return Err(error),
             _ => return Ok(Vec::new()),
         };
@@ -37,7 +37,7 @@ impl Partition {
             let appended = AppendInfo { first_offset, last_offset: next - 1, size: batch.size_in_bytes(), ..whole };
             (appended, replication.map(|replication| PendingProduceAck { offset: next, ..replication }))
         };
-        // The log has parsed each of them.
+        // Parsing cannot fail, because the log has already parsed every batch.
         Ok(batches.iter().filter_map(|frame| Batch::parse(frame).ok()).map(part).collect())
     }
 }

@@ -1,15 +1,15 @@
-//! Decides from the duration of writes whether a disk is slow. The caller passes the time of a monotonic clock.
+//! Detects a slow disk from write durations. Callers pass in monotonic times.
 
 use std::collections::VecDeque;
 use std::time::Duration;
 
-/// A write that takes this long is slow.
+/// The duration at which a write counts as slow.
 const SLOW_WRITE: Duration = Duration::from_millis(250);
 /// How long a slow write counts after it has completed.
 const WINDOW: Duration = Duration::from_secs(30);
-/// The disk is slow if the window contains this many slow writes,
+/// The minimum number of slow writes in the window for the disk to be considered slow.
 const MIN_COUNT: u32 = 3;
-/// and they took this long in total.
+/// The minimum total duration of those slow writes. Both thresholds must be met.
 const MIN_TOTAL: Duration = Duration::from_secs(5);
 
 /// The writes in progress, and the recent slow writes.

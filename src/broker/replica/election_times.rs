@@ -1,5 +1,5 @@
-//! When this broker was elected for partitions that are not open yet. A leader opens a partition on first use, which can be
-//! long after the leader change.
+//! Records when this broker became leader of partitions that are not open yet. A leader opens a partition on first use,
+//! which can be long after the leader change.
 
 use std::collections::BTreeMap;
 
@@ -13,7 +13,8 @@ use super::{PartitionSpec, ReplicaManager};
 pub(super) struct ElectionTimes(Mutex<BTreeMap<TopicPartition, (LeaderEpoch, Timestamp)>>);
 
 impl ReplicaManager {
-    /// Records that this broker leads an unopened partition. The first leader of a partition is not a leader change.
+    /// Records that this broker became leader of an unopened partition. Epoch 0 is ignored, because it is not a leader
+    /// change.
     pub fn record_election(&self, partition: TopicPartition, leader_epoch: LeaderEpoch) {
         let mut times = self.shared_state.election_times.0.lock();
         let known_epoch = times.get(&partition).map_or(0, |(epoch, _)| *epoch);
@@ -24,7 +25,7 @@ impl ReplicaManager {
 }
 
 impl ElectionTimes {
-    /// Forgets a partition. Returns when its current leader epoch began, if that was recorded.
+    /// Removes a partition's entry, and returns when its current leader epoch started, if that was recorded.
     pub(super) fn take(&self, spec: &PartitionSpec) -> Option<Timestamp> {
         let (epoch, time) = self.0.lock().remove(&spec.id)?;
         (epoch == spec.leader_epoch).then_some(time)

@@ -1,4 +1,4 @@
-//! The errors of a partition.
+//! Errors from partition appends and fetches.
 
 use strandline_common::ids::{LeaderEpoch, NodeId, Offset};
 use strandline_log::{AppendError, ReadError, StorageError};
@@ -27,30 +27,30 @@ pub enum PartitionAppendError {
         /// The required number.
         needed: usize,
     },
-    /// The topic is a read-only mirror, or a mirror appends to a topic that is not.
+    /// A producer wrote to a read-only mirror topic, or a mirror wrote to a topic that is not a mirror.
     #[error("{0}")]
     Mirror(String),
-    /// A mirror has expected another end of the log.
+    /// A mirror's append expected a different log end offset.
     #[error("the log ends at offset {end}")]
     OtherEnd {
-        /// The end of the log.
+        /// The actual log end offset.
         end: Offset,
         /// The source's leader epoch of the last batch; -1 if it is not known.
         source_epoch: LeaderEpoch,
     },
-    /// A mirror appends to a topic that is in a failover.
+    /// A mirror appended to a topic that is being failed over.
     #[error("the topic is in a failover")]
     Stopping {
-        /// The final end of the copy; -1 until all in-sync replicas have it.
+        /// The final end offset of the mirrored log, or -1 until all in-sync replicas have reached it.
         end: Offset,
     },
-    /// The disk of this broker, or of a replica that acks=all needs, has no room.
+    /// The disk is full on this broker, or on a replica that acks=all requires.
     #[error("the disk of {0} is full: delete topics, or enlarge it")]
     DiskFull(String),
-    /// The log dir is in an object store, and the local disk has no room for records that wait to be stored.
+    /// The log dir is in an object store, and the local cache has no space for records awaiting upload.
     #[error("the disk that holds bucket.cache.dir is full: free up space, or move the cache to a larger disk")]
     CacheFull,
-    /// The log dir is in an object store, and too many bytes wait to be stored.
+    /// The log dir is in an object store, and the upload backlog is too large.
     #[error("the object store holding the data directory is unreachable, or slower than the producers")]
     StoreBehind,
     /// The log rejected the batch.
@@ -59,7 +59,7 @@ pub enum PartitionAppendError {
 }
 
 impl PartitionAppendError {
-    /// Returns the error code that the response to a client contains.
+    /// Returns the error code to send to the client.
     pub fn code(&self) -> ErrorCode {
         let error = match self {
             PartitionAppendError::NotLeader(_) => return ErrorCode::NOT_LEADER_OR_FOLLOWER,
@@ -110,13 +110,13 @@ pub enum FetchError {
     NotReplica {
         /// The fetching broker.
         node: NodeId,
-        /// Whether its request contained a leader epoch.
+        /// Whether the fetch request included a leader epoch.
         has_epoch: bool,
     },
     /// The epoch of the client's last record is unknown here, so its fetch position cannot be checked.
     #[error("this broker does not know leader epoch {0} of the client's last record")]
     UnknownEpoch(LeaderEpoch),
-    /// The leader's disk no longer has the offset, but the object store has it.
+    /// The offset is no longer on the leader's disk, but is in the object store.
     #[error("offset {0} is in the object store")]
     Tiered(Offset),
     /// The offset is not in the log, or the log cannot be read.
@@ -159,13 +159,13 @@ impl FetchError {
 /// Why a follower cannot use a leader's response.
 #[derive(Debug, thiserror::Error)]
 pub enum FollowerAppendError {
-    /// The response came too late: the partition is no longer followed, or from another epoch or offset.
+    /// The response is stale: the partition's role, leader epoch or log end offset changed while it was in flight.
     #[error("the partition changed its leader or offset during the fetch")]
     Overtaken,
-    /// The batches are damaged, or do not follow the follower's log. They must be fetched again.
+    /// The batches are corrupt or not contiguous with the follower's log, and must be fetched again.
     #[error("could not append the leader's batches: {0}")]
     Refused(AppendError),
-    /// The disk failed. Unless it is only full, the partition is not followed until the next leader epoch.
+    /// A disk error. Unless the disk is merely full, fetching stops until the next leader epoch.
     #[error(transparent)]
     Storage(#[from] StorageError),
 }

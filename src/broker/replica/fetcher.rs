@@ -1,11 +1,13 @@
 //! Replica fetching: tasks for each leader that this broker follows.
 //!
-//! [`FetcherManager`] knows the leader of each followed partition, and notifies that leader's task of changes. A task sends a
-//! fetch request, waits for the response, applies it to each partition, and repeats. Its [`FollowerFetchPlan`] decides what to
-//! fetch. If a new partition is added while the leader waits for records, a second request is sent, and the leader
-//! answers the first one. To leave CPU time to other work, lagging partitions pause regularly (see [`FollowerCatchUpThrottle`]) while the
-//! others are fetched, but only if they still catch up. If a leader is unreachable or returns an error, the partitions
-//! pause for up to `replica.fetch.backoff.ms`, because the next metadata image may name another leader.
+//! [`FetcherManager`] tracks the leader of each followed partition and notifies that leader's task of changes. Each
+//! task sends a fetch request, applies the response to its partitions, and repeats. Its [`FollowerFetchPlan`] decides
+//! what to fetch. If a partition is added during a long poll, the task sends a second request, which makes the leader
+//! answer the first.
+//!
+//! To leave CPU time for other work, lagging partitions pause periodically while the others are fetched, as long as
+//! they are still catching up (see [`FollowerCatchUpThrottle`]). If a leader is unreachable or returns an error, its
+//! partitions back off for up to `replica.fetch.backoff.ms`, because the next metadata image may name a new leader.
 //!
 //! The [`LeaderConnector`] trait hides how a leader is reached: over a connection ([`link`](super::link)), or in tests by a
 //! function call.
@@ -62,18 +64,19 @@ pub trait LeaderConnector: Send + Sync + fmt::Debug {
     fn link(&self, leader: NodeId) -> Arc<dyn LeaderClient>;
 }
 
-/// The pending start of a log.
+/// A pending lookup of where a follower's log should restart.
 pub type RemoteLogStartFuture = Pin<Box<dyn Future<Output = Result<TieredLogStart, String>> + Send>>;
 
-/// Returns the start of a partition's log after an offset.
+/// Looks up the state with which a partition's log restarts at an offset whose preceding records are in tiered storage.
 pub type RemoteLogStartLookup = Arc<dyn Fn(&Arc<Partition>, Offset) -> RemoteLogStartFuture + Send + Sync>;
 
 /// Determines where a follower restarts its log when the records it needs are in tiered storage.
 #[derive(Clone)]
 pub struct RemoteLogSource {
-    /// Returns the start after the segment in the object store that has the record before an offset.
+    /// Returns the log start state that follows the remote segment containing the record just before the given offset.
     pub start_behind: RemoteLogStartLookup,
-    /// `follower.fetch.last.tiered.offset.enable`: only what is not in the object store is fetched from the leader.
+    /// `follower.fetch.last.tiered.offset.enable`: fetch from the leader only the records that are not in the object
+    /// store.
     pub skips_tiered_records: bool,
 }
 
@@ -92,7 +95,7 @@ pub(super) struct FetcherConfig {
     pub(super) fetchers: i32,
     pub(super) limits: FetchLimits,
     pub(super) old_records: Option<RemoteLogSource>,
-    /// Saves the log start offsets.
+    /// Used to checkpoint the log start offsets.
     pub(super) manager: std::sync::Weak<super::ReplicaManager>,
 }
 
@@ -147,7 +150,7 @@ impl FetcherHandle {
 }
 
 impl FetcherManager {
-    /// Starts to fetch all followed partitions, including those that are added later.
+    /// Starts fetching all followed partitions, including any added later.
     pub(super) fn start(&self, rules: FetcherConfig) {
         let mut state = self.state.lock();
         state.rules = Some(Arc::new(rules));
@@ -233,7 +236,7 @@ fn fetcher_index(id: &TopicPartition, fetchers: i32) -> i32 {
     // Java's hash of the name, times 31, plus the partition index.
     let name = id.topic.encode_utf16().fold(0i32, |hash, unit| hash.wrapping_mul(31).wrapping_add(i32::from(unit)));
     let hash = name.wrapping_mul(31).wrapping_add(id.partition);
-    // Java's `abs`, except that the smallest integer gives 0.
+    // Like Kafka's `Utils.abs`, which maps `i32::MIN` to 0.
     hash.checked_abs().unwrap_or(0) % fetchers.max(1)
 }
 
@@ -247,7 +250,7 @@ struct FetcherTask {
     plan: FollowerFetchPlan,
     partitions: HashMap<PartitionKey, Arc<Partition>>,
     pauses: FollowerCatchUpThrottle,
-    /// The partitions whose start is being read from the object store.
+    /// The partitions whose new log start state is being read from the object store.
     restarting: HashSet<PartitionKey>,
 }
 
@@ -275,7 +278,7 @@ impl FetcherTask {
             // With lagging partitions, a second request would fetch the same records again, because the first response
             // is not applied yet.
             let can_pipeline = in_flight.len() < MAX_IN_FLIGHT && !in_flight.iter().any(|fetch| fetch.catches_up);
-            // `has_more` also clears expired backoffs, which would otherwise end every wait below immediately.
+            // `has_more` also clears expired backoffs, which would otherwise make every wait below return immediately.
             if in_flight.is_empty() || (self.plan.has_more(now) && can_pipeline) {
                 let local_replica = (self.rules.local, (self.rules.local_epoch)());
                 match self.plan.request(local_replica, now) {
@@ -311,7 +314,7 @@ impl FetcherTask {
         }
     }
 
-    /// Pauses the lagging partitions if this task has worked on them for long enough, to leave CPU time to others.
+    /// Pauses the lagging partitions once this task has spent long enough on them, to leave CPU time for other work.
     fn pause_lagging_partitions(&mut self) {
         if let Some(pause) = self.pauses.due(self.plan.lagging()) {
             self.plan.rest_from_catching_up(self.rules.waits.monotonic() + pause);
@@ -333,7 +336,8 @@ impl FetcherTask {
         }
     }
 
-    /// Waits until throttled partitions may be fetched again. Never returns if none is held back.
+    /// Waits until the quota allows fetching throttled partitions again. Never returns if no partition is being
+    /// throttled.
     async fn wait_for_quota(&self) {
         if !self.plan.holds_back() {
             return pending().await;
@@ -446,7 +450,7 @@ impl FetcherTask {
         response.error_code.is_none()
     }
 
-    /// Applies the response to one partition.
+    /// Applies one partition's part of a fetch response.
     async fn handle_partition_data(
         &mut self,
         key: PartitionKey,
@@ -490,7 +494,7 @@ impl FetcherTask {
             // The leader could not serve the offset, although its log contains it. There may be a new leader.
             Ok(position) if out_of_range && position == requested => self.back_off(key),
             Ok(position) => self.plan.moved(key, position),
-            // The change that made the response outdated is or will be in `changes`.
+            // The response is stale. The command for the partition's new state is, or soon will be, in `changes`.
             Err(FollowerAppendError::Overtaken) => self.back_off(key),
             Err(error @ FollowerAppendError::Refused(_)) => {
                 let id = partition.id();
@@ -580,7 +584,7 @@ impl FetcherTask {
                 tracing::warn!(partition = %partition.id(), reason, "cannot begin after the records in the object store yet");
             }
 
-            // The position is read from the log again.
+            // Following again rereads the fetch position from the log.
             fetcher.send(FetcherCommand::Follow(partition));
         };
 

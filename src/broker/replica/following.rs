@@ -1,9 +1,9 @@
-//! The follower side of a partition: applies what the leader returned.
+//! The follower side of a partition: applies the leader's fetch responses.
 //!
 //! A follower's log is a copy of its leader's. Batches are appended unchanged, with the leader's offsets, epochs and
-//! producer ids. If an epoch ended at a lower offset on the leader, the later records of the follower were never
-//! replicated to the current leader, and the follower truncates them. Records below the high watermark are truncated
-//! only after an unclean election.
+//! producer IDs. If an epoch ended at a lower offset on the leader, the follower's later records never reached the
+//! current leader, and the follower truncates them. Records below the high watermark are truncated only after an
+//! unclean election.
 //!
 //! Each operation receives the [`FetchPosition`] that was requested, so that a stale response is rejected.
 
@@ -31,14 +31,14 @@ pub struct FetchPosition {
     pub last_fetched_epoch: LeaderEpoch,
     /// The follower's log start offset.
     pub log_start_offset: Offset,
-    /// The high watermark that the follower knows.
+    /// The follower's high watermark.
     pub high_watermark: Offset,
 }
 
 /// A leader's response for a partition.
 #[derive(Debug, Clone, Default)]
 pub struct LeaderFetchData {
-    /// Batches. The last one may be incomplete.
+    /// The record batches. The last batch may be incomplete.
     pub records: Bytes,
     /// The leader's high watermark.
     pub high_watermark: Offset,
@@ -141,12 +141,12 @@ impl Partition {
         match result {
             Err(AppendError::Storage(error)) => Err(error.into()),
             Err(error) if !has_appended => Err(error.into()),
-            // The valid batches are kept. The rest is fetched again, and the bad batch is then the first one.
+            // Keep the valid batches. The next fetch starts at the bad batch.
             _ => Ok(position),
         }
     }
 
-    /// Truncates the records that the leader lacks. The leader's log has `epoch` ending at `leader_end`.
+    /// Truncates the records that diverge from the leader's log, in which `epoch` ends at `leader_end`.
     ///
     /// # Errors
     /// [`FollowerAppendError`].
@@ -198,7 +198,7 @@ impl Partition {
         Ok(self.position(&inner))
     }
 
-    /// Removes all records, and restarts the log after those in the object store.
+    /// Discards all local records, and restarts the log at the end of the records in the object store.
     ///
     /// # Errors
     /// [`FollowerAppendError`].

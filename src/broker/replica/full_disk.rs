@@ -1,8 +1,8 @@
-//! What partitions do while a disk is full: that of this broker, or that of another replica.
+//! Partition behavior when the disk of this broker or of another replica is full.
 //!
-//! A leader refuses the records of producers before it writes them. Internal topics and transaction markers go on, and what
-//! is deleted frees its space without `file.delete.delay.ms`. The metadata decides who leads and who is in sync
-//! ([`DiskFullReplicas`]).
+//! A leader rejects produced records before writing them. Internal topics and transaction markers are still written,
+//! and deleted segments are unlinked without waiting for `file.delete.delay.ms`. The controller decides the leader and
+//! the ISR (see [`DiskFullReplicas`]).
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -16,14 +16,14 @@ use strandline_metadata::topic_name::is_internal;
 
 use super::{Partition, PartitionAppendError, ReplicaManager};
 
-/// Returns the replicas of a partition that have no room, according to the metadata.
+/// Looks up a partition's replicas with full disks in the metadata.
 pub(super) type DiskFullReplicasLookup = Box<dyn Fn(&TopicPartition) -> Option<DiskFullReplicas> + Send + Sync>;
 
-/// What the partitions of a broker know about disks.
+/// Disk space information shared by a broker's partitions.
 #[derive(Default)]
 pub(super) struct DiskStatus {
     known: OnceLock<(Arc<DiskSpace>, DiskFullReplicasLookup)>,
-    /// Whether the metadata has any full broker. Otherwise an append need not read it.
+    /// Whether the metadata marks any broker as full. If not, appends skip the metadata lookup.
     is_any_full: AtomicBool,
 }
 
@@ -38,14 +38,15 @@ impl DiskStatus {
         space.is_none_or(|space| space.free.saturating_sub(space.reserve) > bytes)
     }
 
-    /// Returns the room of this broker if its disk is full.
+    /// Returns this broker's disk space tracker if the disk is full.
     fn own_if_full(&self) -> Option<&DiskSpace> {
         self.known.get().map(|(room, _)| &**room).filter(|room| room.is_full())
     }
 }
 
 impl Partition {
-    /// Checks that this disk has room for a producer's batch, and with `all` that enough in-sync replicas have.
+    /// Checks that this broker's disk has space for a produced batch and, if `all` (acks=all), that enough in-sync
+    /// replicas do too.
     pub(super) fn check_room(&self, origin: AppendOrigin, all: bool) -> Result<(), PartitionAppendError> {
         let disks = &self.shared_state.disks;
         if origin != AppendOrigin::Client {
@@ -61,14 +62,15 @@ impl Partition {
             return Err(PartitionAppendError::StoreBehind);
         }
         let shortage = disks.shortage(&self.id).filter(|shortage| all && !shortage.has_enough);
-        // This broker knows its own disk better than the metadata does.
+        // Ignore the metadata's view of this broker, whose disk was checked directly above.
         match shortage.and_then(|shortage| shortage.full.into_iter().find(|id| *id != self.local)) {
             Some(id) => Err(PartitionAppendError::DiskFull(format!("broker {id}, which has a replica,"))),
             None => Ok(()),
         }
     }
 
-    /// Returns whether a follower must stay out of the ISR, because it has no room and enough others have.
+    /// Returns whether a follower must stay out of the ISR, because its disk is full and enough other replicas have
+    /// space.
     pub(super) fn is_kept_out(&self, node: NodeId) -> bool {
         let shortage = self.shared_state.disks.shortage(&self.id);
         shortage.is_some_and(|shortage| shortage.has_enough && shortage.full.contains(&node))
@@ -76,21 +78,22 @@ impl Partition {
 }
 
 impl ReplicaManager {
-    /// Makes the partitions heed the room of this broker and of others. Only the first call counts.
+    /// Enables disk space checks for this broker and for other replicas. Only the first call has an effect.
     pub fn heed_disks(&self, room: Arc<DiskSpace>, shortage: DiskFullReplicasLookup) {
         self.shared_state.disks.known.get_or_init(|| (room, shortage));
     }
 
-    /// Sets whether the metadata has a broker whose disk is full.
+    /// Sets whether the metadata marks any broker's disk as full.
     pub fn set_any_full(&self, is_any_full: bool) {
         self.shared_state.disks.is_any_full.store(is_any_full, Ordering::Relaxed);
     }
 
-    /// Frees the space of all records that are deleted or due for retention.
+    /// Frees disk space by removing all records that are deleted or past their retention limit.
     pub fn free_space(&self, now: Timestamp) {
         self.empty_trash(Timestamp::MAX);
         for partition in self.all_open() {
-            // Retention keeps an active segment unless it is too old.
+            // Roll a log whose records are all deleted, because retention only removes the active segment once it
+            // expires.
             let rolled =
                 partition.with_log(|log| match log.size() > 0 && log.log_start_offset() == log.log_end_offset() {
                     true => log.roll(now),
@@ -107,10 +110,10 @@ impl ReplicaManager {
         }
     }
 
-    /// Applies `retention.bytes` inside the first segment of a partition, while the disk is still full.
+    /// If the disk is still full, enforces `retention.bytes` by trimming the partition's first segment.
     fn trim(&self, partition: &Partition, now: Timestamp) {
         let Some((room, _)) = self.shared_state.disks.known.get().filter(|(room, _)| room.was_full()) else { return };
-        // Copies of segments may use the upper half of the reserve.
+        // Trimming copies the segment, and may use up to half of the reserved space for that.
         let usable = room.last_measured().map_or(0, |space| space.free.saturating_sub(space.reserve / 2));
         let high_watermark = partition.high_watermark();
         match partition.with_log(|log| log.trim_to_retention(high_watermark, usable, now)) {
@@ -133,7 +136,7 @@ impl ReplicaManager {
         }
     }
 
-    /// Returns a partition whose log accepts no writes until it is opened again.
+    /// Returns a partition whose log has failed and rejects writes until it is reopened, if any.
     pub fn failed_log(&self) -> Option<TopicPartition> {
         let failed = self.all_open().into_iter().find(|partition| partition.with_log(|log| log.needs_reopening()));
         failed.map(|partition| partition.id().clone())

@@ -1,7 +1,7 @@
 //! The in-sync replicas and the high watermark of a partition: a state machine without I/O.
 //!
-//! A [`LeaderState`] is the state that a leader keeps about its followers. Its inputs are appends, fetches, the time and
-//! the controller's responses. It returns [`IsrUpdateOutcome`]: whether the high watermark moved, and which ISR to request from
+//! [`LeaderState`] is a leader's view of its followers. Its inputs are appends, fetches, the time and controller
+//! responses. Each returns an [`IsrUpdateOutcome`]: whether the high watermark advanced, and which ISR to request from
 //! the controller.
 //!
 //! ```text
@@ -9,17 +9,17 @@
 //!            ▲             └── time: a follower was behind for too long ──────▶ request: ISR - follower ──┤
 //!            └── response or metadata image: the next partition epoch ◀─────────────────────────────────────┘
 //! ```
-//! - **The high watermark** is the smallest log end offset of the *maximal* ISR: the in-sync replicas and those that
-//!   the leader has asked the controller to add. It never decreases. It does not move while fewer than
-//!   `min.insync.replicas` are in sync, so that records below it are on as many disks as the topic requires. It also
-//!   waits for a follower that is at the log's end and may join the ISR. Otherwise a busy leader would be ahead of that
-//!   follower at each of its fetches, and the follower could never join.
+//! - **The high watermark** is the smallest log end offset in the *maximal* ISR: the in-sync replicas plus any that the
+//!   leader has asked the controller to add. It never decreases. It does not advance while fewer than
+//!   `min.insync.replicas` are in sync, so records below it are on as many disks as the topic requires. It also waits
+//!   for a caught-up follower that is eligible to join the ISR. Otherwise a busy leader would be ahead of that follower
+//!   at every fetch, and the follower could never join.
 //! - **A follower is caught up** while its fetch offset equals the leader's log end offset, so it stays in the ISR of
 //!   an idle partition without fetching. A follower that reaches the log end offset seen at its previous fetch counts
 //!   as caught up at the time of that fetch, so continuous appends do not evict it.
 //! - **ISR changes** are requested one at a time. If the controller's error only means that the leader's metadata is
-//!   outdated, the request stays pending, because the change may have been applied. The next image decides. After any
-//!   other error, the leader requests the change again after a pause.
+//!   stale, the change may have been applied, so the request stays pending until the next image. After any other error,
+//!   the leader retries after a backoff.
 //!
 //! The rules are Kafka's (its `Partition`). Times come from a monotonic clock.
 
@@ -28,14 +28,14 @@ use std::time::Duration;
 use strandline_common::ids::{LeaderEpoch, NodeId, Offset};
 use strandline_protocol::ErrorCode;
 
-/// How long to wait after a request was rejected or could not be sent.
+/// The backoff after an ISR request was rejected or could not be sent.
 const RETRY_BACKOFF: Duration = Duration::from_secs(1);
 
 /// Returns whether a broker may join the ISR: it is registered with this broker epoch, not fenced and not shutting
 /// down.
 pub(super) type IsrEligibilityFn<'a> = &'a dyn Fn(NodeId, i64) -> bool;
 
-/// The metadata image's state of a partition that this broker leads.
+/// The state of a partition that this broker leads, according to the metadata image.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct LeaderAndIsr {
     pub(super) leader_epoch: LeaderEpoch,
@@ -77,11 +77,11 @@ pub struct IsrState {
     pub isr: Vec<NodeId>,
 }
 
-/// The fields of a fetch that show the follower's state.
+/// The fields of a fetch request that describe the follower's state.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct FollowerFetch {
     pub(super) node: NodeId,
-    /// The broker epoch of its registration; -1 if the fetch has none.
+    /// The follower's broker epoch, or -1 if the request has none.
     pub(super) broker_epoch: i64,
     /// The next offset that the follower needs.
     pub(super) offset: Offset,
@@ -118,7 +118,7 @@ struct InFlightIsrProposal {
     proposal: IsrProposal,
     /// The replica that would join; `None` if the request removes replicas.
     joining_replica: Option<NodeId>,
-    /// When to send the request again, because no controller could be reached.
+    /// When to resend the request, after a failure with an unknown outcome.
     retry_at: Option<Duration>,
 }
 
@@ -193,8 +193,8 @@ impl LeaderState {
         self.min_in_sync_replicas = metadata.min_in_sync_replicas;
 
         if is_newer {
-            // The high watermark no longer waits for a replica that was removed from the ISR, for its lag or because
-            // its broker is gone. Its last fetch must not count either, or writes would wait while it catches up.
+            // Stop holding the high watermark back for a replica that was removed from the ISR, whether it lagged or
+            // its broker is gone. Clear its last fetch too, or writes would stall while it catches up.
             for follower in &mut self.followers {
                 if self.isr.contains(&follower.node) && !metadata.isr.contains(&follower.node) {
                     follower.last_caught_up = None;
@@ -213,8 +213,8 @@ impl LeaderState {
             self.epoch_start_offset = self.log_end;
             for follower in &mut self.followers {
                 let in_sync = metadata.isr.contains(&follower.node);
-                // Another broker may have been the leader in between, without this one noticing, and may have made the
-                // follower truncate its log.
+                // Another broker may have led in between without this broker noticing, and the follower may have
+                // truncated its log since.
                 follower.log_end = -1;
                 follower.last_caught_up = in_sync.then_some(self.now);
                 follower.last_fetch = in_sync.then_some((self.log_end, self.now));
@@ -234,7 +234,7 @@ impl LeaderState {
         }
     }
 
-    /// The log grew to `log_end`. In-sync replicas that were at its end were caught up until now.
+    /// Handles the log growing to `log_end`. In-sync replicas that were at the old end count as caught up as of now.
     pub(super) fn handle_append(
         &mut self,
         log_end: Offset,
@@ -252,7 +252,7 @@ impl LeaderState {
         self.advance_high_watermark(eligible)
     }
 
-    /// Returns whether there is no other replica.
+    /// Returns whether this broker is the partition's only replica.
     pub(super) fn is_sole_replica(&self) -> bool {
         self.followers.is_empty()
     }
@@ -407,7 +407,7 @@ impl LeaderState {
         proposal
     }
 
-    /// Returns the request that reached no controller, if its backoff has elapsed.
+    /// Returns the pending proposal for resending, if its outcome was unknown and its backoff has elapsed.
     fn retry_proposal(&mut self) -> Option<IsrProposal> {
         let pending_proposal = self.pending_proposal.as_mut()?;
         pending_proposal.retry_at.take_if(|retry_at| *retry_at <= self.now)?;
@@ -449,7 +449,7 @@ impl LeaderState {
             || self.pending_proposal.as_ref().is_some_and(|pending| pending.joining_replica == Some(node))
     }
 
-    /// Returns how many replicas must be in sync. It is at most the number of replicas.
+    /// Returns `min.insync.replicas`, capped at the number of replicas.
     pub(super) fn effective_min_isr(&self) -> usize {
         usize::try_from(self.min_in_sync_replicas).unwrap_or(0).min(self.followers.len() + 1)
     }
@@ -497,8 +497,7 @@ impl LeaderState {
         self.followers.iter().any(|follower| follower.node == node)
     }
 
-    /// Returns the in-sync followers that have `offset`, with their log end offset and the time when they were last
-    /// caught up.
+    /// Returns the in-sync followers whose log contains `offset`, as (node, log end offset, time last caught up).
     pub(super) fn in_sync_followers_with(
         &self,
         offset: Offset,
@@ -512,7 +511,7 @@ impl LeaderState {
             .map(|follower| (follower.node, follower.log_end, follower.last_caught_up))
     }
 
-    /// Returns the smallest log start offset of the followers for which `is_live` is true, but at most `log_start`.
+    /// Returns the minimum of `log_start` and the log start offsets of the live followers.
     pub(super) fn low_watermark(&self, log_start: Offset, is_live: impl Fn(NodeId) -> bool) -> Offset {
         let followers = self.followers.iter().filter(|follower| is_live(follower.node));
         followers.map(|follower| follower.log_start).fold(log_start, Offset::min)

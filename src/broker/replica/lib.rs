@@ -1,23 +1,23 @@
-//! The partitions of this broker, as leader or follower: appends, reads and waiting requests.
+//! This broker's partition replicas, as leader or follower: appends, reads and delayed requests.
 //!
-//! | to know | read |
+//! | Topic | Where to look |
 //! |---|---|
-//! | the partitions of this broker and their log folders | [`ReplicaManager`]; `roles` for changes in the metadata |
-//! | the state of one partition, and how it is written | [`Partition`] |
+//! | the broker's partitions and their log directories | [`ReplicaManager`]; `roles` for metadata changes |
+//! | partition state and the write path | [`Partition`] |
 //! | the in-sync replicas and the high watermark | `isr`, a state machine without I/O |
-//! | how consumers and followers read | `reading`, and `waiters` for requests that wait for records |
-//! | how a follower applies its leader's responses | `following` |
-//! | how a follower fetches | `fetcher`, with the plan of `session`, over a `link`; `lost` if that breaks |
-//! | how replication is throttled | `throttle`, with its `quota`s |
-//! | how logs are compacted, and files unlinked | `cleaner`, `trash` |
-//! | what happens if an append takes long | `stalls`, and `disk_latency` for when a disk counts as slow |
-//! | how damaged logs are found and replaced | `scrub`, `repair` |
-//! | what changes while a disk is full | `full_disk` |
-//! | what waits for a log dir in an object store | `remote_dir` |
-//! | the state of all logs at one moment, for a copy | `snapshot` |
+//! | consumer and follower reads | `reading`; `waiters` for delayed requests |
+//! | applying fetch responses on a follower | `following` |
+//! | replica fetching | `fetcher`; `session` plans requests, `link` sends them, `lost` tracks failures |
+//! | replication throttling | `throttle` |
+//! | compaction and file deletion | `cleaner`, `trash` |
+//! | slow appends | `stalls`; `disk_latency` for slow disk detection |
+//! | detection and repair of corrupt logs | `scrub`, `repair` |
+//! | full disks | `full_disk` |
+//! | log dirs in an object store | `remote_dir` |
+//! | point-in-time snapshots of all logs, for cluster copies | `snapshot` |
 //!
-//! This module does not know about groups, authorization or the controller. Requests to change the ISR are sent through
-//! a channel.
+//! This crate is independent of groups, authorization and the controller. ISR change requests leave it through a
+//! channel.
 
 #![cfg_attr(not(test), deny(clippy::disallowed_methods))]
 

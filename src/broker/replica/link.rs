@@ -1,4 +1,4 @@
-//! The connection to a leader, opened on first use and reopened after it was closed.
+//! The connection to a leader, opened on first use and reopened after it closes.
 
 use std::fmt;
 use std::sync::Arc;
@@ -12,11 +12,12 @@ use strandline_protocol::{ApiKey, Request, Str};
 
 use super::fetcher::{LeaderClient, LeaderConnector, LeaderRequestError, LeaderResponseFuture};
 
-/// The first version of Fetch that names topics by their ids, as a follower does.
+/// The first Fetch version that identifies topics by ID, which followers require.
 const FIRST_VERSION_WITH_TOPIC_IDS: i16 = 13;
 /// The first version of Fetch that contains the follower's broker epoch.
 const FIRST_VERSION_WITH_BROKER_EPOCH: i16 = 15;
-/// How long connecting may take. After a network cut, a new attempt succeeds sooner than one that TCP keeps repeating.
+/// The connect timeout. After a network outage, a fresh attempt succeeds sooner than one stuck in TCP retransmission
+/// backoff.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Returns the address of a broker.
@@ -62,7 +63,7 @@ impl LeaderConnection {
             ))
         })?;
         let address: Arc<str> = format!("{host}:{port}").into();
-        // A restarted broker may have another address.
+        // A restarted broker may have a different address.
         if let Some(connection) = known.as_ref().filter(|known| !known.is_closed() && *known.address() == address) {
             return Ok(connection.clone());
         }

@@ -1,4 +1,4 @@
-//! What a broker reports about its logs, so that the controller elects no replica that has lost records.
+//! Reports the state of a broker's logs, so that the controller does not elect a replica that has lost records.
 
 use std::collections::BTreeSet;
 
@@ -8,7 +8,7 @@ use strandline_metadata::plan::{LeaderlessPartition, ReportedReplicaLogEnd};
 
 use super::manager::ReplicaManager;
 
-/// Returns whether a log dir may be new, or lacks the folder of one that had records.
+/// Returns whether the log dir may be new, or is missing the directory of a partition that had records.
 pub(super) fn are_logs_lost(
     partition_dirs: &BTreeSet<TopicPartition>,
     missing: &CheckpointOffsets,
@@ -26,15 +26,16 @@ pub(super) fn are_logs_lost(
 }
 
 impl ReplicaManager {
-    /// Counts the logs whose end is missing or damaged as lost. After an unclean shutdown no log is trusted anyway.
+    /// Marks logs with a missing or corrupt tail as lost. Does nothing after an unclean shutdown, when no log is
+    /// trusted anyway.
     ///
-    /// Reads the end of each log with records, which only a broker with other replicas needs to do.
+    /// This reads the tail of every non-empty log, so call it only on a broker whose partitions have other replicas.
     pub fn find_short_logs(&mut self) {
         if !self.dir.was_clean() {
             return;
         }
         for partition in self.closed.get_mut().iter() {
-            // A folder that cannot be read is reported when its log is opened.
+            // An unreadable directory is reported when its log is opened.
             if let Ok(Some(problem)) = self.dir.lost_end(partition) {
                 tracing::error!(%partition, problem, "a log has lost records since the last shutdown");
                 self.short_logs.get_mut().insert(partition.clone());
@@ -42,13 +43,13 @@ impl ReplicaManager {
             } else if matches!(self.dir.topic_id(partition), Ok(None))
                 && matches!(self.dir.holds_records(partition), Ok(true))
             {
-                // The folder may be set aside, so this replica must not stay eligible.
+                // The directory may be set aside as a stray, so this replica must not remain an eligible leader.
                 tracing::warn!(%partition, "a partition directory has records but no topic id");
                 self.has_lost_logs = true;
             }
         }
         if self.has_lost_logs {
-            // If the broker stops before it has reported the loss, its next start must not count as clean.
+            // If the broker stops before reporting the loss, the next startup must not treat the shutdown as clean.
             self.registered(-1);
         }
     }
@@ -61,12 +62,12 @@ impl ReplicaManager {
         }
     }
 
-    /// Returns whether the log dir was empty at the start, or lacked logs that it had.
+    /// Returns whether the log dir was empty at startup, or was missing logs that it used to contain.
     pub fn has_lost_logs(&self) -> bool {
         self.has_lost_logs
     }
 
-    /// Returns where the log of a partition without a leader ends. Does not open it.
+    /// Returns the log end of a leaderless partition, without opening its log.
     pub fn log_end(
         &self,
         LeaderlessPartition { id, topic_id, leader_epoch, .. }: &LeaderlessPartition,

@@ -1,9 +1,9 @@
-//! The leaders that this broker's fetchers have just lost contact with.
+//! Tracks the leaders that this broker's fetchers have recently lost contact with.
 //!
-//! When a broker process ends, its followers notice it before the controller has elected a new leader. A client that
-//! lost the same broker and requests metadata in between gets a better answer a moment later. So for a moment
-//! ([`PRESUMED_GONE_PERIOD`]) an unreachable leader counts as probably gone. It must not count for longer, because only this
-//! connection may have failed, and other brokers may still reach the leader.
+//! When a broker process exits, its followers notice before the controller elects a new leader. A client that requests
+//! metadata in that window gets a better answer by waiting briefly. An unreachable leader is therefore presumed gone
+//! for [`PRESUMED_GONE_PERIOD`], but no longer: only this connection may have failed, while other brokers can still
+//! reach the leader.
 
 use std::collections::HashMap;
 use std::time::Duration;
@@ -11,15 +11,15 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use strandline_common::ids::NodeId;
 
-/// How long an unreachable leader counts as gone. The controller needs less time if it is available.
+/// How long an unreachable leader is presumed gone. An available controller elects a successor sooner than this.
 const PRESUMED_GONE_PERIOD: Duration = Duration::from_secs(2);
-/// If an unreachable leader was not tried for this long, the next failure counts as a new loss.
+/// After this long without an attempt to reach a leader, the next failure counts as a new outage.
 const FAILURE_RESET_AFTER: Duration = Duration::from_secs(10);
 
-/// The leaders that are unreachable; see the module.
+/// The leaders that this broker's fetchers cannot reach.
 #[derive(Debug, Default)]
 pub(super) struct UnreachableLeaders {
-    /// The time of the loss and of the last attempt.
+    /// For each leader, the times of the first and the latest failed attempt.
     lost: Mutex<HashMap<NodeId, (Duration, Duration)>>,
 }
 
@@ -39,12 +39,12 @@ impl UnreachableLeaders {
         }
     }
 
-    /// Records that a leader responded. Returns whether it was lost.
+    /// Records that a leader responded. Returns whether it had been unreachable.
     pub(super) fn found(&self, leader: NodeId) -> bool {
         self.lost.lock().remove(&leader).is_some()
     }
 
-    /// Returns whether a leader counts as gone.
+    /// Returns whether a leader is presumed gone.
     pub(super) fn is_lost(&self, leader: NodeId, now: Duration) -> bool {
         self.lost.lock().get(&leader).is_some_and(|(since, _)| now < *since + PRESUMED_GONE_PERIOD)
     }
@@ -66,7 +66,7 @@ mod tests {
         assert!(lost.is_lost(1, start + PRESUMED_GONE_PERIOD));
         lost.found(1);
         assert!(!lost.is_lost(1, start + PRESUMED_GONE_PERIOD));
-        // Other brokers reached it again, and this broker did not follow it in the meantime.
+        // A failure after a long gap without attempts starts a new outage.
         lost.lost(1, start);
         assert!(lost.lost(1, start + 2 * FAILURE_RESET_AFTER));
         assert!(lost.is_lost(1, start + 2 * FAILURE_RESET_AFTER));

@@ -11,7 +11,7 @@ use super::ReplicaManager;
 /// How a broker knows that a partition has lost committed records.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum RecordLoss {
-    /// These offsets were below the high watermark, and a newly elected leader lacked them.
+    /// These offsets were below the high watermark, but missing from a newly elected leader.
     Offsets(Range<Offset>),
     /// This broker started with a new data directory, and no other replica was known to be complete.
     NoCompleteReplica,

@@ -1,13 +1,12 @@
 //! All partitions of a broker, opened on first use.
 //!
-//! A partition that was never used costs nothing: no file, no lock, no entry.
+//! A partition that has never been used costs nothing: it has no files, locks or map entries.
 //!
-//! A shutdown is only marked as clean if no log can still be damaged from an earlier unclean shutdown. For that, every
-//! partition with a folder must have been opened, and so recovered, since then ([`ReplicaManager::recover_all`] does
-//! that).
+//! A shutdown is marked clean only if no log can still be damaged by an earlier unclean shutdown. Every partition with
+//! a directory must therefore have been opened, and thus recovered, since then (see [`ReplicaManager::recover_all`]).
 //!
-//! Folders of partitions that are not in the cluster metadata are renamed with Kafka's suffix `-stray`, because the
-//! metadata may be wrong (`strays`).
+//! Directories of partitions that are not in the cluster metadata are renamed with Kafka's `-stray` suffix rather than
+//! deleted, because the metadata may be wrong (see `strays`).
 
 use std::collections::{BTreeSet, HashMap};
 use std::path::Path;
@@ -36,7 +35,7 @@ use super::trash::FileDeletionQueue;
 /// A partition's state in the metadata image, with everything that is needed to open its log.
 #[derive(Debug, Clone)]
 pub struct PartitionSpec {
-    /// Its topic and partition index.
+    /// The topic and partition index.
     pub id: TopicPartition,
     /// The topic's id.
     pub topic_id: Uuid,
@@ -46,22 +45,21 @@ pub struct PartitionSpec {
     pub leader: NodeId,
     /// The leader epoch.
     pub leader_epoch: LeaderEpoch,
-    /// The partition epoch. It increases with each change of this state.
+    /// The partition epoch, which increases with each change to the partition's metadata.
     pub partition_epoch: i32,
     /// The brokers with a replica.
     pub replicas: Vec<NodeId>,
     /// The in-sync replicas.
     pub isr: Vec<NodeId>,
-    /// The topic's configuration for the log.
+    /// The topic's log configuration.
     pub config: LogConfig,
     /// `min.insync.replicas`.
     pub min_in_sync_replicas: i32,
-    /// Whether `*.replication.throttled.replicas` contain this broker.
+    /// Whether `*.replication.throttled.replicas` lists this replica, as leader and as follower.
     pub throttled: ThrottledReplicaRoles,
 }
 
-/// Up to this many logs are synced one by one at shutdown. More are synced at once, with everything else on their
-/// volume.
+/// The maximum number of logs to sync individually at shutdown. With more, the whole volume is synced at once.
 const MAX_INDIVIDUAL_SYNCS: usize = 32;
 
 /// All partitions of a broker.
@@ -71,7 +69,7 @@ pub struct ReplicaManager {
     pub(super) clock: SharedClock,
     pub(super) open: RwLock<HashMap<String, HashMap<i32, Arc<Partition>>>>,
     pub(super) openings: PartitionsBeingOpened,
-    /// The partitions that have a folder and are not open yet.
+    /// The partitions that have a directory but are not open yet.
     pub(super) closed: Mutex<BTreeSet<TopicPartition>>,
     /// The checkpointed offsets of the partitions that are not open. Lock this before a partition, never after it.
     pub(super) kept: Arc<Mutex<OffsetCheckpoints>>,
@@ -83,22 +81,22 @@ pub struct ReplicaManager {
     pub(super) role_changes: Mutex<()>,
     pub(super) repairs: ReplicaRepairTracker,
     pub(super) scrubbed_bytes: AtomicU64,
-    /// From the newest registration; -1 before the first one.
+    /// The broker epoch of the latest registration, or -1 if there is none.
     broker_epoch: AtomicI64,
     pub(super) has_lost_logs: bool,
     /// See [`ReplicaManager::lost_logs`].
     pub(super) lost_logs: Mutex<CheckpointOffsets>,
-    /// The logs whose end was missing or damaged at the start, until they are opened.
+    /// The unopened logs whose tail was missing or corrupt at startup.
     pub(super) short_logs: Mutex<BTreeSet<TopicPartition>>,
-    /// The open logs without a topic id that wait for a leader (`strays`).
+    /// The open logs without a topic ID that are waiting for a leader (see `strays`).
     pub(super) unidentified: Mutex<BTreeSet<TopicPartition>>,
-    /// The partitions that are not opened until the metadata is current; `None` if it is current (`strays`).
+    /// The partitions whose opening is deferred until the metadata is current, or `None` once it is (see `strays`).
     pub(super) deferred: Mutex<Option<BTreeSet<TopicPartition>>>,
     /// The last error of each log that cannot be opened.
     pub(super) open_failures: Mutex<HashMap<TopicPartition, String>>,
 }
 
-/// The offsets that a broker saves for each partition.
+/// The offsets that a broker checkpoints for each partition.
 #[derive(Debug, Default, Clone)]
 pub(super) struct OffsetCheckpoints {
     recovery_points: CheckpointOffsets,
@@ -109,7 +107,7 @@ pub(super) struct OffsetCheckpoints {
 }
 
 impl OffsetCheckpoints {
-    /// Returns all offsets with their file names.
+    /// Returns each checkpoint with its file name.
     fn all(&mut self) -> [(&'static str, &mut CheckpointOffsets); 4] {
         [
             (checkpoint::RECOVERY_POINT, &mut self.recovery_points),
@@ -121,12 +119,12 @@ impl OffsetCheckpoints {
 }
 
 impl ReplicaManager {
-    /// Creates the manager for the partitions that have a folder in `dir`. None is open yet.
+    /// Creates a manager for the partitions that have a directory in `dir`, without opening any of them.
     pub fn new(dir: LogDir, clock: SharedClock) -> Result<ReplicaManager, StorageError> {
         ReplicaManager::measured(dir, clock.clone(), clock, Metrics::default())
     }
 
-    /// As [`ReplicaManager::new`], and counts the traffic of the partitions. Appends are timed on `socket_clock`.
+    /// Like [`ReplicaManager::new`], but records partition traffic in `metrics`. Appends are timed with `socket_clock`.
     pub fn measured(
         mut dir: LogDir,
         clock: SharedClock,
@@ -162,7 +160,7 @@ impl ReplicaManager {
         if dir.is_remote() {
             shared_state.set_bucket(fs);
         }
-        // Until the broker registers again, the controller knows it by the epoch of its previous registration.
+        // Until the broker registers again, the controller identifies it by its previous broker epoch.
         let known_epoch = dir.previous_broker_epoch().unwrap_or(-1);
         Ok(ReplicaManager {
             repairs: ReplicaRepairTracker::load(&dir)?,
@@ -188,8 +186,8 @@ impl ReplicaManager {
         })
     }
 
-    /// Renames the folders for which `is_known` returns `false`, by name and topic id. Call it after the image is
-    /// complete.
+    /// Renames as strays the directories whose partition and topic ID `is_known` rejects. Call it only once the image
+    /// is complete.
     pub fn set_strays_aside(
         &self,
         is_known: impl Fn(&TopicPartition, Option<Uuid>) -> bool,
@@ -200,7 +198,7 @@ impl ReplicaManager {
         let closed: Vec<TopicPartition> = self.closed.lock().iter().cloned().collect();
         for partition in closed {
             let topic_id = self.dir.topic_id(&partition)?;
-            // A partition that was opened in the meantime is known.
+            // A partition that was opened concurrently is not a stray.
             if !is_known(&partition, topic_id) && self.closed.lock().remove(&partition) {
                 set_aside(&self.dir, &partition)?;
                 unknown.insert(partition);
@@ -214,7 +212,8 @@ impl ReplicaManager {
         self.open.read().get(topic)?.get(&partition).cloned()
     }
 
-    /// As [`ReplicaManager::get`] for several partitions of a topic. Excludes those of another topic with the same name.
+    /// Like [`ReplicaManager::get`], for several partitions of one topic. A partition with a different topic ID yields
+    /// `None`.
     pub fn get_many(&self, topic: &str, id: Uuid, indexes: impl Iterator<Item = i32>) -> Vec<Option<Arc<Partition>>> {
         let open = self.open.read();
         let partitions = open.get(topic);
@@ -223,7 +222,7 @@ impl ReplicaManager {
 
     /// Returns whether this broker has the partition, open or not.
     pub fn has(&self, id: &TopicPartition) -> bool {
-        // In this order, because a partition that is being opened is added to the open ones first.
+        // Check `closed` first, because an opening partition is added to `open` before it is removed from `closed`.
         let is_closed = self.closed.lock().contains(id);
         is_closed || self.get(&id.topic, id.partition).is_some()
     }
@@ -232,7 +231,7 @@ impl ReplicaManager {
     pub fn holds_records(&self, id: &TopicPartition) -> bool {
         match self.get(&id.topic, id.partition) {
             Some(partition) => partition.log_end_offset() > partition.local_log_start_offset(),
-            // Opening it will report what is wrong with it.
+            // On an error, assume that there are records. Opening the log will report the problem.
             None => self.closed.lock().contains(id) && self.dir.holds_records(id).unwrap_or(true),
         }
     }
@@ -260,8 +259,8 @@ impl ReplicaManager {
         self.open.read().get(topic).map(|partitions| partitions.values().cloned().collect()).unwrap_or_default()
     }
 
-    /// Removes partitions, and deletes their folders after `file.delete.delay.ms`. Existing readers of a partition can
-    /// finish. A failure does not stop the removal of the other partitions; the first error is returned.
+    /// Removes partitions, and deletes their directories after `file.delete.delay.ms` so that existing readers can
+    /// finish. Continues after a failure, and returns the first error.
     pub fn remove(&self, specs: Vec<PartitionSpec>) -> Result<(), StorageError> {
         let mut removed = BTreeSet::new();
         let mut result = Ok(());
@@ -283,7 +282,7 @@ impl ReplicaManager {
         let id = spec.id.clone();
         let _claim = self.openings.claim(&id);
         self.fetchers.unfollow(&id);
-        // A new topic with this name keeps its records.
+        // Do not remove a newer topic that has the same name.
         let is_removed = match self.get(&id.topic, id.partition) {
             Some(open) => open.topic_id() == spec.topic_id,
             None if !self.closed.lock().contains(&id) => return Ok(self.lost_logs.lock().contains_key(&id)),
@@ -308,8 +307,8 @@ impl ReplicaManager {
         Ok(true)
     }
 
-    /// Removes partitions from the checkpoints. Otherwise a new topic with the same name would count as synced, or as
-    /// compacted, up to the old offsets.
+    /// Removes partitions from the checkpoints. Otherwise a new topic with the same name would be treated as synced or
+    /// compacted up to the old topic's offsets.
     pub(super) fn forget(&self, removed: &BTreeSet<TopicPartition>) -> Result<(), StorageError> {
         self.lost_logs.lock().retain(|id, _| !removed.contains(id));
         let mut kept = self.kept.lock();
@@ -346,7 +345,8 @@ impl ReplicaManager {
         }
     }
 
-    /// Applies local retention to the uploaded segments of earlier runs. This deletes no records.
+    /// Applies local retention to uploaded segments written before this startup. The records remain in the object
+    /// store.
     pub fn drop_tiered_copies_of_earlier_runs(&self, now: Timestamp) {
         self.enforce_retention_below(now, |partition| {
             let is_tiered = partition.with_log(|log| log.config().tiered.is_some());
@@ -386,7 +386,8 @@ impl ReplicaManager {
                         tracing::info!(%partition, segments, bytes, "deleted old segments");
                     }
                     self.trash.put(removed, now.saturating_add(delay));
-                    // The topic may become tiered, and then the first segment does not give the log start offset.
+                    // Checkpoint the log start offset: if the topic later becomes tiered, it cannot be derived from the
+                    // first segment.
                     self.shared_state.note_log_start();
                 }
                 Err(error) => tracing::warn!(partition = %partition.id(), %error, "could not apply retention"),
@@ -394,7 +395,7 @@ impl ReplicaManager {
         }
     }
 
-    /// Saves the log start offsets and returns them, if a tiered log has one.
+    /// If any tiered log has a non-zero start offset, checkpoints and returns all log start offsets.
     fn save_tiered_starts(&self) -> Result<CheckpointOffsets, StorageError> {
         let has_start = |log: &mut strandline_log::Log| log.config().tiered.is_some() && log.log_start_offset() > 0;
         if !self.all_open().iter().any(|partition| partition.with_log(has_start)) {
@@ -403,13 +404,13 @@ impl ReplicaManager {
         self.save_log_starts()
     }
 
-    /// Unlinks the files whose delay is over.
+    /// Unlinks the deleted files whose delay has expired.
     pub fn empty_trash(&self, now: Timestamp) {
         self.trash.empty(now);
     }
 
-    /// Syncs one log after another, so that crash recovery has little to scan, until `should_stop` returns `true`. A log is
-    /// not locked during its sync.
+    /// Syncs the open logs one at a time until `should_stop` returns `true`, to shorten crash recovery. A log is not
+    /// locked while it syncs.
     pub fn advance_recovery_points(&self, now: Timestamp, should_stop: impl Fn() -> bool) {
         let sync = |partition: &Partition| {
             let Some(job) = partition.with_log(|log| log.checkpoint_job())? else { return Ok(()) };
@@ -431,8 +432,8 @@ impl ReplicaManager {
             let (recovery_point, log_start) = partition.with_log(|log| (log.recovery_point(), log.confirm_log_start()));
             all.recovery_points.insert(id.clone(), recovery_point);
             all.high_watermarks.insert(id.clone(), partition.high_watermark());
-            // The log start offset is only saved if it is inside a segment. Otherwise the first segment's name gives
-            // it.
+            // The log start offset is saved only if it falls inside a segment. Otherwise it is derived from the first
+            // segment's name.
             put_or_remove(&mut all.log_starts, id, log_start?);
         }
         self.dir.write_checkpoint(checkpoint::RECOVERY_POINT, &all.recovery_points)?;
@@ -440,8 +441,8 @@ impl ReplicaManager {
         self.dir.write_checkpoint(checkpoint::LOG_START, &all.log_starts)
     }
 
-    /// Saves the log start offsets if that of a replicated partition has moved. A replica that returns from a kill with
-    /// an older one must empty its log, and forgets its producers.
+    /// Checkpoints the log start offsets if a replicated partition's start has moved. A replica that restarts after a
+    /// crash with an older start offset must empty its log, which loses its producer state.
     pub fn checkpoint_log_starts(&self) -> Result<(), StorageError> {
         if !self.shared_state.has_new_log_start.swap(false, Ordering::AcqRel) {
             return Ok(());
@@ -449,8 +450,8 @@ impl ReplicaManager {
         self.save_log_starts().map(drop)
     }
 
-    /// Saves the log start offsets before a deletion is acknowledged. A failure only postpones that, because deleting records
-    /// must work on a full disk.
+    /// Checkpoints the log start offsets before a deletion is acknowledged. A failure only postpones the checkpoint,
+    /// because deleting records must work on a full disk.
     pub(super) fn save_log_starts_or_warn(&self) {
         if let Err(error) = self.save_log_starts() {
             tracing::warn!(%error, "could not save the log start offsets: deleted records may reappear after a crash");
@@ -468,8 +469,8 @@ impl ReplicaManager {
         self.dir.write_checkpoint(checkpoint::LOG_START, &all.log_starts).map(|()| all.log_starts.clone())
     }
 
-    /// Sets the broker epoch of the registration. At the next start it shows the controller that this shutdown was
-    /// clean.
+    /// Records the broker epoch of the current registration. At the next startup, it proves to the controller that the
+    /// shutdown was clean.
     pub fn registered(&self, epoch: i64) {
         self.broker_epoch.store(epoch, Ordering::Release);
     }
@@ -519,10 +520,10 @@ impl ReplicaManager {
     }
 }
 
-/// Lowers the saved recovery point of a log before the log is truncated, and prevents others from raising it until the
-/// truncation is done.
+/// Returns a hook that lowers a log's checkpointed recovery point before the log is truncated, and prevents it from
+/// being raised until the truncation is done.
 fn truncation_hook(dir: &Arc<LogDir>, kept: Arc<Mutex<OffsetCheckpoints>>) -> LogTruncationHook {
-    // A reader that still uses a partition must not keep the log dir of a stopped broker locked.
+    // Use a weak reference, so that a lingering reader does not keep a stopped broker's log dir locked.
     let dir = Arc::downgrade(dir);
     Box::new(move |id, to, cut| {
         let Some(dir) = dir.upgrade() else { return Ok(()) };
@@ -535,7 +536,7 @@ fn truncation_hook(dir: &Arc<LogDir>, kept: Arc<Mutex<OffsetCheckpoints>>) -> Lo
             None => Ok(()),
         };
         lower(to)?;
-        // A batch that contains the offset is removed as a whole.
+        // Truncation removes whole batches, so the log may end before `to`. Lower the recovery point again if so.
         cut().map_or(Ok(()), lower)
     })
 }
@@ -592,7 +593,7 @@ mod tests {
         let manager = start(&fs);
         append(&manager).with_log(|log| log.flush(0)).unwrap();
         manager.checkpoint().unwrap();
-        // Its folder is renamed, and everything after that fails.
+        // Let the directory rename succeed, and fail every operation after it.
         let (at, kind) = (fs.operations() + 1, std::io::ErrorKind::StorageFull);
         fs.fail_at(Some(MemoryFsFault { at, kind, stays: true, written: 0 }));
         assert!(manager.remove(vec![spec()]).is_err());
@@ -612,7 +613,7 @@ mod tests {
         manager.remove(removed()).unwrap();
         assert!(manager.get("flights", 0).is_some_and(|open| Arc::ptr_eq(&open, &partition)));
         drop((partition, manager));
-        // The same with a partition that is not open.
+        // The same holds for a partition that is not open.
         let manager = start(&fs);
         manager.remove(removed()).unwrap();
         assert!(manager.has(&spec().id));
@@ -629,7 +630,7 @@ mod tests {
         std::thread::scope(|scope| {
             let current = || {
                 let removal = scope.spawn(|| manager.remove(vec![old()]).unwrap());
-                // A thread is woken only once the removal waits for this opening.
+                // `notify_one` returns `true` only once the removal is waiting for this opening.
                 while !manager.openings.ended.notify_one() && !removal.is_finished() {
                     std::thread::yield_now();
                 }

@@ -1,4 +1,4 @@
-//! The leader of a partition of a mirror topic: only a mirror appends to it, and only at the end that it expects.
+//! The leader side of a mirror topic's partition: only the mirror may append, and only at the log end that it expects.
 
 use bytes::Bytes;
 use strandline_common::ids::{Offset, Timestamp};
@@ -11,13 +11,13 @@ use super::error::PartitionAppendError;
 use super::partition::{Partition, PendingProduceAck, ReplicaRole};
 
 impl Partition {
-    /// Returns why this partition refuses producers, if it belongs to a mirror topic.
+    /// Returns the error message for producers if this partition belongs to a mirror topic.
     pub fn mirror_refusal(&self) -> Option<String> {
         self.inner.lock().log.config().mirror_of.as_deref().map(|cluster_id| read_only(&self.id.topic, cluster_id))
     }
 
-    /// Refuses an ordinary append. The marker of a transaction is acknowledged and not written, so that the transaction of a
-    /// producer that was refused can end.
+    /// Rejects a client append. A transaction marker is acknowledged without being written, so that a rejected
+    /// producer's transaction can still end.
     pub(super) fn refuse_as_mirror(
         &self,
         log: &Log,
@@ -40,13 +40,13 @@ impl Partition {
         })
     }
 
-    /// Appends the batches of a mirror if the log ends at `expected_end`, and moves the log start towards `log_start`: up to
-    /// the high watermark, or past the end, which empties the log. Returns the new end, and what to wait for until all in-sync
-    /// replicas have it.
+    /// Appends mirrored batches if the log ends at `expected_end`. Also advances the log start offset toward
+    /// `log_start`, up to the high watermark; a `log_start` beyond the log end empties the log. Returns the new log end
+    /// offset and a handle for awaiting replication.
     ///
     /// # Errors
-    /// [`PartitionAppendError::OtherEnd`], [`PartitionAppendError::Stopping`], [`PartitionAppendError::Mirror`] for an ordinary topic, and the errors of any
-    /// append with `acks=all`.
+    /// [`PartitionAppendError::OtherEnd`], [`PartitionAppendError::Stopping`], [`PartitionAppendError::Mirror`] if the
+    /// topic is not a mirror, or any error of an `acks=all` append.
     pub fn append_mirrored(
         &self,
         records: &Bytes,
@@ -65,7 +65,8 @@ impl Partition {
         }
         let (start, end) = (log.log_start_offset(), log.log_end_offset());
         if log.config().is_mirror_stopping {
-            // Another leader may lack the records after the high watermark.
+            // The end is not final until it is committed, because a new leader may be missing records above the high
+            // watermark.
             let is_final = leadership.high_watermark() >= end;
             return Err(PartitionAppendError::Stopping { end: if is_final { end } else { -1 } });
         }
@@ -89,7 +90,8 @@ impl Partition {
             log.assign_leader_epoch(epoch);
         }
         log.delete_records(log_start.min(leadership.high_watermark()));
-        // The log may have grown in spite of an error.
+        // The log may have grown even if the append fails, so the error is returned only after updating the leader
+        // state.
         let appended = stalls.append(log, lock_wait, |log| log.append_mirrored(records, epoch, now));
         if log.log_start_offset() != start {
             self.shared_state.note_log_start();

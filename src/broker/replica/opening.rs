@@ -1,10 +1,11 @@
 //! Opens the logs of partitions.
 //!
-//! Opening a log reads from disk, and after an unclean shutdown it recovers the log. So it runs outside the async
+//! Opening a log reads from disk and, after an unclean shutdown, runs recovery. It therefore runs outside the async
 //! workers, and other requests for the same partition wait for it.
 //!
-//! Changes of the metadata only reach open partitions. None is missed, because an opening is listed before it reads the
-//! partition's state, and a change is carried out after the listed openings ([`ReplicaManager::until_opened`]).
+//! Metadata changes are applied only to open partitions. No change is missed, because an opening is registered before
+//! it reads the partition's state, and a change is applied only after all registered openings finish (see
+//! [`ReplicaManager::until_opened`]).
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -24,7 +25,7 @@ pub(super) struct PartitionsBeingOpened {
     pub(super) ended: Condvar,
 }
 
-/// The right to open or remove a partition, which one thread has at a time.
+/// An exclusive permit to open or remove one partition.
 pub(super) struct PartitionOpenPermit<'a> {
     openings: &'a PartitionsBeingOpened,
     id: &'a TopicPartition,
@@ -52,20 +53,21 @@ impl ReplicaManager {
         self.openings.begun.lock().iter().cloned().collect()
     }
 
-    /// Blocks until the current opening of each of these partitions has ended.
+    /// Blocks until any opening in progress for these partitions has finished.
     pub fn until_opened(&self, partitions: &[TopicPartition]) {
         partitions.iter().for_each(|id| drop(self.openings.claim(id)));
     }
 
-    /// Returns a partition, and opens it if necessary. Only the caller that carries out the changes of the metadata may
-    /// use this, because no change can overtake its `spec`. Blocks on disk I/O, so call it on a blocking thread.
+    /// Returns a partition, opening it if necessary. Only the task that applies metadata changes may call this, because
+    /// only its `spec` cannot become stale. Blocks on disk I/O, so call it on a blocking thread.
     pub fn open_blocking(&self, spec: PartitionSpec) -> Result<Arc<Partition>, StorageError> {
         let _claim = self.openings.claim(&spec.id);
         self.open_claimed(&spec, None)
     }
 
-    /// As [`ReplicaManager::open_blocking`], for all other callers: `current` reads the state from the image. Returns
-    /// `None` if there is none, or this broker has no replica. A log without a folder begins at `start`.
+    /// Like [`ReplicaManager::open_blocking`], for all other callers: `current` reads the spec from the image. Returns
+    /// `None` if the partition does not exist or this broker has no replica. A log that has no directory yet starts at
+    /// `start`.
     pub fn open_current(
         &self,
         id: &TopicPartition,
@@ -77,7 +79,8 @@ impl ReplicaManager {
         Some(self.open_claimed(&spec, start))
     }
 
-    /// As [`ReplicaManager::open_current`], but leaves out a folder that an outdated image cannot judge.
+    /// Like [`ReplicaManager::open_current`], but skips a directory whose handling is deferred until the metadata is
+    /// current.
     pub(super) fn open_in_background(
         &self,
         id: &TopicPartition,
@@ -102,7 +105,7 @@ impl ReplicaManager {
             accept_missing_start(&mut log)?;
         }
         let high_watermark = self.kept.lock().high_watermarks.get(id).copied().unwrap_or(0);
-        // What the object store has is committed.
+        // Records in the object store are committed.
         let high_watermark = high_watermark.max(start.map_or(0, |start| start.offset));
         let (shared_state, now) = (self.shared_state.clone(), self.clock.monotonic());
         let partition = Arc::new(Partition::new(spec, log, high_watermark, shared_state, now));
@@ -120,14 +123,15 @@ impl ReplicaManager {
         let unidentified = topic_id.is_none().then(|| self.decide_on(spec));
         self.unidentified.lock().remove(&spec.id);
         if topic_id.is_some_and(|id| id != spec.topic_id) || unidentified == Some(MissingTopicIdPolicy::SetAside) {
-            // The topic was deleted and created again while this broker was offline, or may have been.
+            // The topic was, or may have been, deleted and recreated while this broker was offline.
             set_aside(&self.dir, &spec.id)?;
             self.closed.lock().remove(&spec.id);
             is_new = true;
         }
         if is_new {
             let lost_end = self.lost_logs.lock().get(&spec.id).copied();
-            // The checkpoints may still have a deleted partition of this name, if the disk was full then.
+            // The checkpoints may still list a deleted partition with this name, if the disk was full when it was
+            // deleted.
             self.forget(&BTreeSet::from([spec.id.clone()]))?;
             let mut log = self.dir.create_log(spec.id.clone(), spec.topic_id, spec.config.clone(), now)?;
             if let Some(start) = start {
@@ -166,15 +170,15 @@ impl ReplicaManager {
         Ok(log)
     }
 
-    /// Opens all partitions that have a folder, if the last shutdown was not clean. `spec` returns the state of each. Logs in an
-    /// object store stay closed, because opening one loads its last segment.
+    /// After an unclean shutdown, opens and recovers every partition that has a directory. `spec` looks up each
+    /// partition's spec. Logs in an object store stay closed, because opening them downloads their last segment.
     pub fn recover_all(&self, spec: impl Fn(&TopicPartition) -> Option<PartitionSpec>) {
         if !self.dir.was_clean() && !self.dir.is_remote() {
             self.open_stored(spec);
         }
     }
 
-    /// Opens all partitions that have a folder.
+    /// Opens every partition that has a directory.
     pub fn open_stored(&self, spec: impl Fn(&TopicPartition) -> Option<PartitionSpec>) {
         let closed: Vec<TopicPartition> = self.closed.lock().iter().cloned().collect();
         for partition in closed {

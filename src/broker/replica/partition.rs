@@ -1,7 +1,7 @@
-//! One partition of this broker: the leader's or a follower's replica.
+//! This broker's replica of one partition, as leader or follower.
 //!
-//! The log has one writer, behind a lock. Readers have their own handle and never wait for the writer. The replica's
-//! role is behind the same lock, so an append and its effect on the high watermark are one step:
+//! The log has a single writer, guarded by a lock. Readers have their own handle and never wait for the writer. The
+//! same lock guards the replica's role, so an append and its effect on the high watermark are atomic:
 //!
 //! | role | written by | the high watermark moves |
 //! |---|---|---|
@@ -10,8 +10,8 @@
 //!
 //! If the leader is the only replica, the high watermark moves with each append.
 //!
-//! There are two lists of waiting requests: followers wait for the log to grow; consumers, and produce requests with
-//! acks=all, wait for the high watermark. [`reading`](super::reading) serves followers and consumers.
+//! Waiting requests are kept in two lists. Followers wait for the log to grow, while consumers and acks=all produce
+//! requests wait for the high watermark. [`reading`](super::reading) serves followers and consumers.
 
 mod append;
 
@@ -52,16 +52,16 @@ pub(super) enum ReplicaRole {
     Following,
 }
 
-/// What an append with acks=all waits for.
+/// Identifies an acks=all append that is waiting for replication.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct PendingProduceAck {
     /// The high watermark at which all in-sync replicas have the append.
     pub(super) offset: Offset,
-    /// The period in which this broker was the leader. Between two periods, the log may have been truncated.
+    /// The leadership period of the append. The log may have been truncated between two periods.
     pub(super) leadership_period: u32,
 }
 
-/// The log, and the state that decides who may write it.
+/// The log, and the role that determines who may write to it.
 #[derive(Debug)]
 pub(super) struct PartitionInner {
     pub(super) log: Log,
@@ -88,7 +88,7 @@ pub struct Partition {
     leader_epoch: AtomicI32,
     partition_epoch: AtomicI32,
     pub(super) high_watermark: AtomicI64,
-    /// How far the log is in the object store ([`remote_dir`](super::remote_dir)).
+    /// The offset up to which the log is durable in the object store (see [`remote_dir`](super::remote_dir)).
     pub(super) stored_end: AtomicI64,
     /// The log end offset when the log was opened. The records before it are from earlier runs of the broker.
     pub(super) initial_end: Offset,
@@ -154,8 +154,8 @@ impl Partition {
         partition
     }
 
-    /// Applies the state in a new metadata image, and becomes leader or follower accordingly. An older or known state
-    /// changes nothing. `now` is the time of a monotonic clock.
+    /// Applies the state from a new metadata image, becoming leader or follower accordingly. A state with an older
+    /// epoch is ignored. `now` is a monotonic time.
     pub fn apply(&self, spec: &PartitionSpec, now: Duration) {
         let mut inner = self.inner.lock();
         if spec.leader_epoch < self.leader_epoch() || spec.partition_epoch < self.partition_epoch() {
@@ -225,7 +225,8 @@ impl Partition {
         }
     }
 
-    /// Records that this replica has become the leader, and reports any committed records that it is known to lack.
+    /// Records that this replica has become the leader, and reports any committed records that it is known to be
+    /// missing.
     fn record_election(&self, inner: &mut PartitionInner, spec: &PartitionSpec) {
         if spec.leader_epoch > 0 {
             let elected_at = self.shared_state.election_times.take(spec);
@@ -259,8 +260,8 @@ impl Partition {
         }
     }
 
-    /// Wakes the requests that waited for an event, and sends the requested ISR to the controller. Call it without the
-    /// lock, because the woken requests need it.
+    /// Wakes the affected waiters and sends any ISR proposal to the controller. Call it without holding the lock,
+    /// because the woken requests need it.
     pub(super) fn apply_effects(&self, effects: IsrUpdateOutcome) {
         if effects.low_watermark_changed {
             self.commit_waiters.wake_all();
@@ -279,7 +280,7 @@ impl Partition {
         }
     }
 
-    /// Wakes the followers' requests.
+    /// Wakes the followers' waiting fetches.
     pub(super) fn wake_followers(&self) {
         self.append_waiters.wake_all();
         self.watches.mark();
@@ -369,7 +370,7 @@ impl Partition {
         LeaderHint { leader_id: self.leader_id(), leader_epoch: self.leader_epoch() }
     }
 
-    /// How many replicas must be in sync for acks=all (`min.insync.replicas`).
+    /// Returns `min.insync.replicas`, the ISR size that acks=all requires.
     pub fn min_in_sync_replicas(&self) -> i32 {
         self.min_in_sync_replicas.load(Ordering::Relaxed)
     }
@@ -469,14 +470,14 @@ impl Partition {
         let inner = self.inner.lock();
         let start = inner.log.log_start_offset();
         match inner.log.leader_epochs().end_offset_for(epoch, inner.log.log_end_offset()) {
-            // For a deleted epoch, the log start offset is returned instead of its end.
+            // For an epoch whose records were all deleted, return the log start offset.
             (found_epoch, end) if found_epoch >= 0 && end <= start => (epoch, start),
             found => found,
         }
     }
 
-    /// Returns whether a new leader does not know yet which of its records are committed: its leader epoch began after
-    /// the high watermark.
+    /// Returns whether this is a new leader whose high watermark has not reached the start of its epoch, so it does not
+    /// yet know which records are committed.
     pub fn is_catching_up(&self) -> bool {
         match &self.inner.lock().role {
             ReplicaRole::Leading(leadership) => leadership.epoch_start_offset() > leadership.high_watermark(),
@@ -494,8 +495,8 @@ impl Partition {
         self.reader.max_timestamp_offset()
     }
 
-    /// Moves the log start offset up to `offset` (-1: the high watermark) and returns the new log start offset. The
-    /// followers do the same later ([`Partition::low_watermark`]).
+    /// Advances the log start offset to `offset` (-1 for the high watermark), and returns the new log start offset.
+    /// Followers catch up asynchronously (see [`Partition::low_watermark`]).
     pub fn delete_records(&self, offset: Offset) -> Result<Offset, ErrorCode> {
         let mut inner = self.inner.lock();
         if !matches!(inner.role, ReplicaRole::Leading(_)) {
@@ -527,7 +528,7 @@ impl Partition {
         Ok(log_start)
     }
 
-    /// Returns the smallest log start offset of all replicas, except those whose brokers are gone.
+    /// Returns the smallest log start offset among the replicas on live brokers.
     ///
     /// # Errors
     /// NOT_LEADER_OR_FOLLOWER if this broker is not the leader.
@@ -584,12 +585,12 @@ impl Partition {
         self.throttled_as_follower.load(Ordering::Relaxed)
     }
 
-    /// Returns whether its log accepts no more writes, because the topic was deleted or the broker is shutting down.
+    /// Returns whether the log is closed to writes, because the topic was deleted or the broker is shutting down.
     pub fn is_closed(&self) -> bool {
         self.inner.lock().log.is_closed()
     }
 
-    /// Runs `action` on the log itself, for periodic tasks and the shutdown.
+    /// Runs `action` on the locked log. Used by periodic tasks and at shutdown.
     pub fn with_log<R>(&self, action: impl FnOnce(&mut Log) -> R) -> R {
         action(&mut self.inner.lock().log)
     }

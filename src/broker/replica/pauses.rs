@@ -1,22 +1,22 @@
-//! Computes pauses for lagging partitions, so that a broker that catches up leaves CPU time to current producers and
+//! Computes pauses for lagging partitions, so that a broker that is catching up leaves CPU time for producers and
 //! consumers.
 //!
-//! The pauses depend on the work: lagging partitions pause for as long as their task has worked on them. On a busy
-//! machine the same work takes longer, and so does the pause. A broker that only catches up still does so half of the
-//! time. (Longer pauses were tested next to a producer at full speed. It lost as much throughput, and for longer. Kafka
-//! has no such pauses. For the operator's throttle, KIP-73, see [`throttle`](super::throttle).)
+//! Lagging partitions pause for as long as their task has spent on them. On a busy machine the same work takes longer,
+//! and so does the pause. An otherwise idle broker still spends half of its time catching up. Longer pauses do not
+//! help: in tests, a producer at full speed lost just as much throughput, and for longer. Kafka has no such pauses. For
+//! operator-configured throttling (KIP-73), see [`throttle`](super::throttle).
 //!
-//! This module reads no clock. The caller passes the time that it worked, and gets the time to pause.
+//! This module reads no clock: the caller reports the time worked and receives the time to pause.
 
 use std::time::Duration;
 
-/// Shorter pauses are combined, because timers are not that precise.
+/// The minimum pause. Shorter pauses accumulate, because timers are not precise enough for them.
 const MIN_PAUSE: Duration = Duration::from_millis(2);
-/// The minimum work for each lagging partition before a pause. Removing it from the fetch session and adding it again
-/// is work too, and should be a small part of the total.
+/// The minimum work per lagging partition between pauses. This amortizes the cost of removing the partition from the
+/// fetch session and adding it back.
 const MIN_WORK_PER_PARTITION: Duration = Duration::from_micros(20);
 
-/// The state of one task.
+/// The pause accounting of one fetcher task.
 #[derive(Debug, Default)]
 pub(super) struct FollowerCatchUpThrottle {
     /// How long the task has worked on lagging partitions since the last pause.

@@ -1,10 +1,11 @@
 //! Reads from a partition: consumers read up to the high watermark, followers up to the end of the log.
 //!
-//! A fetch may contain the client's current leader epoch, and is rejected if that differs from this broker's. It may
-//! also contain the epoch of the client's last record. If the client has records beyond the end of that epoch, the
-//! response contains the end offset, and the client must truncate them: they were never replicated to this leader. A
-//! follower's fetch offset shows how far it has replicated. So this is recorded before the read, and the response
-//! already has the high watermark that results from it.
+//! A fetch may carry the client's current leader epoch, and is rejected if it differs from this broker's. A fetch may
+//! also carry the epoch of the client's last record. If the client has records beyond the end of that epoch, they never
+//! reached this leader, so the response returns the epoch's end offset and the client must truncate to it.
+//!
+//! A follower's fetch offset shows how far it has replicated. That progress is recorded before the read, so the
+//! response already carries the resulting high watermark.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -29,29 +30,29 @@ pub struct PartitionReadParams {
     pub last_fetched_epoch: LeaderEpoch,
     /// The maximum number of bytes.
     pub max_bytes: usize,
-    /// Whether to return the first batch even if it is larger.
+    /// Whether to return the first batch even if it exceeds `max_bytes`.
     pub min_one: bool,
     /// Whether to stop at the first open transaction.
     pub read_committed: bool,
 }
 
-/// The follower that fetches.
+/// The state of the follower that sent a fetch.
 #[derive(Debug, Clone, Copy)]
 pub struct FetchRequestReplicaState {
-    /// Its broker id.
+    /// The follower's broker ID.
     pub node: NodeId,
-    /// The broker epoch of its registration, -1 if it sent none.
+    /// The follower's broker epoch, or -1 if it sent none.
     pub broker_epoch: i64,
-    /// Its log start offset.
+    /// The follower's log start offset.
     pub log_start_offset: Offset,
 }
 
 /// The result of a fetch.
 #[derive(Debug, Clone)]
 pub struct FetchResult {
-    /// Complete batches, mapped from the segment.
+    /// Complete batches, memory-mapped from the segment.
     pub records: Bytes,
-    /// Whether the client can read more batches now. If so, waiting would not make this response larger.
+    /// Whether more batches are already available. If so, waiting would not make this response larger.
     pub has_more: bool,
     /// The high watermark.
     pub high_watermark: Offset,
@@ -61,16 +62,16 @@ pub struct FetchResult {
     pub log_start_offset: Offset,
     /// The end of the client's last epoch on this broker, if the client has records beyond it.
     pub diverging_epoch: Option<(LeaderEpoch, Offset)>,
-    /// The aborted transactions that have records here; empty unless the fetch is for read_committed.
+    /// The aborted transactions that overlap `records`. Empty unless the fetch is read_committed.
     pub aborted: Vec<AbortedTxn>,
     /// Whether the fetching follower is in sync. Always true for other clients.
     pub is_in_sync: bool,
-    /// Whether the records are in the object store, and not here.
+    /// Whether the requested records are only in the object store.
     pub is_remote: bool,
 }
 
 impl Partition {
-    /// Reads from the leader, beginning at `from`, up to the high watermark, or the last stable offset for
+    /// Serves a consumer fetch on the leader, reading up to the high watermark, or the last stable offset for
     /// read_committed.
     ///
     /// # Errors
@@ -81,7 +82,7 @@ impl Partition {
         self.fetch_committed(from)
     }
 
-    /// As [`Partition::fetch`], but also works on a follower, up to the high watermark that it knows.
+    /// Like [`Partition::fetch`], but also works on a follower, which reads up to its own high watermark.
     ///
     /// # Errors
     /// [`FetchError`].
@@ -151,7 +152,7 @@ impl Partition {
         Ok(FetchResult { is_in_sync, ..self.read(from, Offset::MAX)? })
     }
 
-    /// As [`Partition::fetch_as_replica`], for a waiting fetch whose progress was already recorded.
+    /// Like [`Partition::fetch_as_replica`], for retrying a delayed fetch whose progress was already recorded.
     ///
     /// # Errors
     /// [`FetchError`].
@@ -178,9 +179,9 @@ impl Partition {
         offset < self.local_log_start_offset() && offset >= self.log_start_offset()
     }
 
-    /// Returns until when a follower gets no records of this partition, because the partition is throttled, the
-    /// leader's quota is exceeded, and the follower is not in sync. Returns `None` if it may get records now. `now` is
-    /// the time of a monotonic clock.
+    /// Returns the time until which a follower is throttled, or `None` if it may receive records now. A follower is
+    /// throttled if it is out of sync, the partition is throttled, and the leader's quota is exceeded. `now` is a
+    /// monotonic time.
     pub fn withheld_from(&self, node: NodeId, now: Duration) -> Option<Duration> {
         if !self.is_throttled_as_leader() {
             return None;
@@ -189,9 +190,8 @@ impl Partition {
         (!self.is_in_sync(node)).then_some(free_at)
     }
 
-    /// Returns the follower from which a consumer should read `offset`. Of the followers that are `near` the consumer,
-    /// it is the one that has replicated the most. Returns `None` if this broker is not the leader, or if no near
-    /// follower has the offset.
+    /// Returns the preferred read replica for `offset`: the most up-to-date in-sync follower that is `near` the
+    /// consumer. Returns `None` if this broker is not the leader, or no such follower has the offset.
     pub fn nearest(&self, offset: Offset, near: impl Fn(NodeId) -> bool) -> Option<NodeId> {
         let inner = self.inner.lock();
         let ReplicaRole::Leading(leadership) = &inner.role else { return None };
@@ -204,7 +204,8 @@ impl Partition {
         self.commit_waiters.add(waiter, self.high_watermark() + 1);
     }
 
-    /// Returns a number that changes after each event that concerns a waiting consumer, such as a new high watermark or leader.
+    /// Returns a counter that changes on every event relevant to a waiting consumer, such as a new high watermark or
+    /// leader.
     pub fn commit_version(&self) -> u64 {
         self.commit_waiters.version()
     }
@@ -214,12 +215,12 @@ impl Partition {
         self.commit_waiters.add(waiter, Offset::MIN)
     }
 
-    /// Registers `waiter` to be woken when there is something new for a follower.
+    /// Registers `waiter` to be woken when a follower's fetch may return new data or state.
     pub fn wait_as_replica(&self, waiter: &Arc<PartitionWaiter>) {
         self.append_waiters.add(waiter, 0);
     }
 
-    /// Marks `watch` whenever there may be something new for a follower.
+    /// Registers `watch` to be marked whenever a follower's fetch may return new data or state.
     pub fn watch_as_replica(&self, watch: &Arc<FetchSessionPartitionWatch>) {
         self.watches.add(watch);
     }
@@ -243,13 +244,13 @@ impl Partition {
         if self.is_leader() { Ok(()) } else { Err(FetchError::NotLeader(self.leader_hint())) }
     }
 
-    /// Returns whether the client's last record has another epoch than the current one. A client with a record of the
-    /// current epoch cannot have diverged.
+    /// Returns whether the client's last record is from an epoch other than the current one. A client with a record
+    /// from the current epoch cannot have diverged.
     fn may_have_diverged(&self, from: &PartitionReadParams) -> bool {
         from.last_fetched_epoch >= 0 && from.last_fetched_epoch != self.leader_epoch()
     }
 
-    /// Returns the end of the epoch of the client's last record, if the client has records beyond it.
+    /// Returns the diverging epoch and its end offset, if the client has records that this log does not.
     fn diverging_epoch(
         &self,
         log: &Log,

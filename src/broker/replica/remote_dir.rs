@@ -1,6 +1,8 @@
-//! Partitions whose log dir is in an object store ([`RemoteFs`]). The high watermark waits for the store, as for a slow follower.
+//! Partitions whose log dir is in an object store ([`RemoteFs`]). The high watermark waits for the store as it would
+//! for a slow follower.
 //!
-//! Before a round notes the files, the end of each log is noted. When the round is confirmed, the leader may commit up to there.
+//! Each log's end offset is captured before an upload round collects its files. Once the round is confirmed, the leader
+//! may commit up to that offset.
 
 use std::io;
 use std::sync::Arc;
@@ -13,16 +15,17 @@ use strandline_log::fs::RemoteFs;
 use super::ReplicaManager;
 use super::partition::{Partition, ReplicaRole};
 
-/// The stored end of a log on a disk, which waits for nothing.
+/// The `stored_end` of a log on a local disk, which never limits the high watermark.
 pub(super) const ON_DISK: Offset = Offset::MAX;
 
 impl Partition {
-    /// Returns whether its log is in an object store. Then `acks=1` waits for the high watermark too.
+    /// Returns whether the log is in an object store, in which case `acks=1` also waits for the high watermark.
     pub fn is_in_bucket(&self) -> bool {
         self.stored_end.load(Ordering::Relaxed) != ON_DISK
     }
 
-    /// Returns how far the leader may commit a log that ends at `log_end`, and asks for a round that stores the rest.
+    /// Returns the offset up to which the leader may commit a log ending at `log_end`, and requests an upload round for
+    /// the rest.
     #[inline]
     pub(super) fn committable(&self, log_end: Offset) -> Offset {
         let stored_end = self.stored_end.load(Ordering::Relaxed);
@@ -33,7 +36,7 @@ impl Partition {
         stored_end
     }
 
-    /// Lets the leader commit up to `end`, because a round has stored that.
+    /// Allows the leader to commit up to `end`, after an upload round has stored those records.
     fn confirm(&self, end: Offset) {
         let mut inner = self.inner.lock();
         let stored_end = self.stored_end.fetch_max(end, Ordering::Relaxed).max(end);
@@ -46,12 +49,12 @@ impl Partition {
 }
 
 impl ReplicaManager {
-    /// Returns the rounds of the log dir, if it is in an object store.
+    /// Returns the remote file system, if the log dir is in an object store.
     pub fn remote(&self) -> Option<&dyn RemoteFs> {
         self.shared_state.remote()
     }
 
-    /// Lets each round of the store move the high watermarks.
+    /// Registers a hook that advances the high watermarks after each upload round.
     pub fn follow_rounds(self: &Arc<Self>) {
         let Some(remote) = self.remote() else { return };
         let manager = Arc::downgrade(self);
@@ -66,7 +69,7 @@ impl ReplicaManager {
     /// Waits until the current log start offsets are durable, on disk or in the object store.
     ///
     /// # Errors
-    /// They will not be stored.
+    /// The offsets could not be written or uploaded to the object store.
     pub async fn store_log_starts(&self) -> io::Result<()> {
         let Some(remote) = self.remote() else {
             in_place(|| self.save_log_starts_or_warn());

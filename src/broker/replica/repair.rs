@@ -1,11 +1,12 @@
-//! Repairs a damaged replica by treating it as a lost one: its log is set aside, and fetched again from the leader.
+//! Repairs a corrupt replica by treating it as lost: its log is set aside and refetched from the leader.
 //!
 //! The controller decides when that is safe (`metadata/plan/repair.rs`). The old directory is renamed to
 //! `TOPIC-PARTITION.damaged_HIGHWATERMARK_UNIQUE-stray`, and is deleted only when the new log is in sync. It is kept if
 //! the leader was salvaged, because it may then contain the only copy of some records.
 //!
-//! Crash: before the rename, the damage is found and reported again. After it, the replica is an empty follower outside the
-//! ISR, and the name of the old directory says when it may be deleted.
+//! Crash: after a crash before the rename, the damage is detected and reported again. After the rename, the replica is
+//! an empty follower outside the ISR, and the high watermark in the old directory's name determines when that directory
+//! may be deleted.
 
 use std::collections::HashMap;
 use std::path::PathBuf;
@@ -19,11 +20,11 @@ use strandline_metadata::plan::{CorruptReplicaReport, ReplicaRepairAction};
 
 use super::{Partition, PartitionSpec, ReplicaManager};
 
-/// A replica that needs more repairs than this within [`REPAIR_WINDOW`] needs a new disk.
+/// The maximum number of repairs per replica within [`REPAIR_WINDOW`]. More than that indicates a failing disk.
 const MAX_REPAIRS: usize = 3;
 const REPAIR_WINDOW: Duration = Duration::from_secs(24 * 60 * 60);
 
-/// The repairs of a broker's replicas.
+/// Tracks the repairs of a broker's replicas.
 #[derive(Debug, Default)]
 pub(super) struct ReplicaRepairTracker {
     set_aside: Mutex<Vec<QuarantinedLog>>,
@@ -40,14 +41,14 @@ struct QuarantinedLog {
     high_watermark: Offset,
 }
 
-/// A replica of this broker that has damage.
+/// A corrupt replica on this broker.
 #[derive(Debug, Clone)]
 pub struct CorruptReplica {
     /// The replica.
     pub partition: Arc<Partition>,
-    /// Its first damaged range.
+    /// The first corrupt range in its log.
     pub damage: CorruptSegmentRange,
-    /// Why this broker cannot fetch a new copy, and what to do about it.
+    /// The reason this broker cannot fetch a new copy, with advice. `None` if it can.
     pub obstacle: Option<&'static str>,
 }
 
@@ -67,7 +68,8 @@ impl ReplicaRepairTracker {
 }
 
 impl CorruptReplica {
-    /// Returns the report for the controller. The replica then fetches in no later leader epoch until it has a decision.
+    /// Builds the report for the controller. The replica then does not fetch in later leader epochs until the
+    /// controller decides.
     pub fn report(&self) -> CorruptReplicaReport {
         let partition = &self.partition;
         let max_fetch_epoch = *partition.max_fetch_epoch.lock().get_or_insert_with(|| {
@@ -107,7 +109,7 @@ pub(super) fn accept_missing_start(log: &mut Log) -> Result<(), StorageError> {
 }
 
 impl ReplicaManager {
-    /// Returns the damaged replicas, in order. Does not wait for the disk.
+    /// Returns the corrupt replicas, sorted by partition. Never waits for disk I/O.
     pub fn damaged(&self) -> Vec<CorruptReplica> {
         if !self.dir.file_cache().integrity().has_found_damage() {
             return Vec::new();
@@ -137,7 +139,7 @@ impl ReplicaManager {
         }
     }
 
-    /// Returns the replicas that are being fetched again.
+    /// Returns the replicas that are being refetched after a repair.
     pub fn repairing(&self) -> Vec<TopicPartition> {
         self.unfinished_repairs().into_iter().map(|(partition, _)| partition.id().clone()).collect()
     }
@@ -169,8 +171,8 @@ impl ReplicaManager {
         set_aside.into_iter().filter_map(|old| Some((open.get(&(old.topic_id, old.partition))?.clone(), old))).collect()
     }
 
-    /// Carries out the controller's decision about a damaged replica. `current` reads the partition's state from the
-    /// image. Blocks on disk I/O.
+    /// Executes the controller's decision for a corrupt replica. `current` reads the partition's spec from the image.
+    /// Blocks on disk I/O.
     ///
     /// # Errors
     /// File system errors.
@@ -194,13 +196,13 @@ impl ReplicaManager {
                     |spec: &PartitionSpec| spec.topic_id == partition.topic_id() && spec.leader_epoch == epoch;
                 match current().filter(is_current) {
                     Some(spec) if has_kept_promise && !spec.isr.contains(&spec.local) => self.replace(partition, &spec),
-                    // The next heartbeat gets a new decision.
+                    // The decision is stale. The next heartbeat will get a new one.
                     _ => Ok(()),
                 }
             }
             ReplicaRepairAction::Keep => {
                 self.resume_fetching(partition, Some(partition.leader_epoch()));
-                // The manifest remembers the damage across a crash.
+                // Persist the damage in the manifest, so that it survives a crash.
                 partition.with_log(Log::save_manifest)
             }
             ReplicaRepairAction::AcceptMissingStart => {
@@ -226,7 +228,7 @@ impl ReplicaManager {
         let id = partition.id();
         let high_watermark = partition.high_watermark();
         let name = format!("{id}.damaged_{high_watermark}_{:032x}-stray", u128::from_be_bytes(Uuid::random().0));
-        // A directory's name has at most 255 bytes.
+        // Directory names are limited to 255 bytes.
         let path = self.root().join(&name[name.len().saturating_sub(255)..]);
 
         self.fetchers.unfollow(id);
@@ -286,7 +288,7 @@ impl ReplicaManager {
         Ok(())
     }
 
-    /// Deletes a replaced log, or turns it into an ordinary stray directory if its replacement may lack records.
+    /// Deletes a replaced log, or keeps it as an ordinary stray directory if its replacement may be missing records.
     fn release_old_log(&self, partition: &Partition, old: &QuarantinedLog) -> Result<(), StorageError> {
         if matches!(partition.reader.was_salvaged(partition.high_watermark()), Ok(false)) {
             return self.dir.remove_folder(&old.path);

@@ -1,5 +1,5 @@
-//! Applies metadata images to this broker's partitions (leader, follower, or removed), and passes on their ISR
-//! requests.
+//! Applies metadata images to this broker's partitions (making them leader, follower, or removing them), and forwards
+//! their ISR change requests.
 
 use std::fmt;
 use std::sync::Arc;
@@ -20,14 +20,14 @@ use super::shared_state::{IsrChangeRequest, IsrEligibility};
 use super::throttle::ReplicationThrottleRates;
 use super::{IsrState, Partition, PartitionSpec, ReplicaManager};
 
-/// The options for following.
+/// Options for the replica fetchers.
 #[derive(Clone)]
 pub struct FetcherOptions {
     /// The id of this broker.
     pub local: NodeId,
-    /// Returns the current broker epoch of its registration; -1 if there is none.
+    /// Returns this broker's current epoch, or -1 if it is not registered.
     pub local_epoch: Arc<dyn Fn() -> i64 + Send + Sync>,
-    /// How to connect to leaders. Its clock is used for waiting.
+    /// Connects to leaders. Its clock also times the fetchers' waits.
     pub dialer: NodeDialer,
     /// Returns the address of a broker.
     pub address_of: BrokerAddressLookup,
@@ -39,7 +39,7 @@ pub struct FetcherOptions {
     pub limits: FetchLimits,
     /// `replica.socket.timeout.ms`
     pub socket_timeout: Duration,
-    /// How a log begins if the leader's first records are in the object store.
+    /// Determines where a follower restarts its log when the records it needs are in tiered storage.
     pub old_records: Option<RemoteLogSource>,
 }
 
@@ -53,11 +53,11 @@ impl fmt::Debug for FetcherOptions {
 }
 
 impl ReplicaManager {
-    /// Applies the partitions' state in a new metadata image. Images must be applied in the order of their versions.
-    /// Blocks on disk I/O, so call it on a blocking thread.
+    /// Applies the partition states from a new metadata image. Images must be applied in order. Blocks on disk I/O, so
+    /// call it on a blocking thread.
     ///
-    /// If this broker is the leader, the partition is opened on first use. If it is a follower, the partition is opened
-    /// and fetched. If it no longer has a replica, the partition is removed.
+    /// A partition that this broker leads is opened on first use. A partition that it follows is opened and fetched
+    /// immediately. A partition that it no longer replicates is removed.
     pub fn apply(&self, specs: Vec<PartitionSpec>) {
         let mut removed = Vec::new();
         for spec in specs {
@@ -80,14 +80,14 @@ impl ReplicaManager {
         let leads = spec.leader == spec.local;
         let partition = match self.get(&spec.id.topic, spec.id.partition) {
             Some(partition) => partition,
-            // The partition was not used yet. It is opened as the leader's replica on first use. If no replica is
-            // in sync, the next leader may be elected by the ends of the logs.
+            // Leave an unused partition closed if this broker leads it or it has no leader. The exception is a
+            // leaderless partition with an empty ISR, whose log end is needed for the election.
             None if leads || spec.leader < 0 && !(spec.isr.is_empty() && self.has(&spec.id)) => return Ok(()),
             None if self.defers(&spec) => return Ok(()),
             None => self.open_blocking(spec.clone())?,
         };
         if partition.topic_id() != spec.topic_id {
-            // The topic was deleted since `spec` was read, and a request has opened a new one with its name.
+            // The topic was deleted after `spec` was read, and a request has opened a new topic with the same name.
             return Ok(());
         }
         let partition = self.identify(partition, &spec)?;
@@ -104,13 +104,13 @@ impl ReplicaManager {
         }
     }
 
-    /// Sets which brokers may join the ISR, by id and broker epoch: those that are registered with this epoch, not
-    /// fenced and not shutting down. By default all may, and the controller rejects the wrong ones.
+    /// Sets the check for whether a broker may join an ISR: it must be registered with the given epoch, unfenced, and
+    /// not shutting down. By default every broker passes, and the controller rejects ineligible ones.
     pub fn set_eligibility(&self, eligible: IsrEligibility) {
         self.shared_state.set_eligible(eligible);
     }
 
-    /// Sets how long a follower may be behind the log's end and stay in sync (`replica.lag.time.max.ms`).
+    /// Sets how long a follower may lag behind the log end and remain in sync (`replica.lag.time.max.ms`).
     pub fn set_max_lag(&self, max_lag: Duration) {
         self.shared_state.set_max_lag(max_lag);
     }
@@ -125,23 +125,24 @@ impl ReplicaManager {
         self.shared_state.throttles.set_rates(rates);
     }
 
-    /// Call it after rates or throttled partitions have changed, because throttled fetches may continue now.
+    /// Notifies the fetchers that throttle rates or throttled partitions have changed, so that throttled fetches can
+    /// resume.
     pub fn throttles_changed(&self) {
         self.fetchers.throttles_changed();
     }
 
-    /// Counts bytes of throttled partitions that are sent to followers.
+    /// Charges bytes sent to followers of throttled partitions against the leader quota.
     pub fn gave_throttled(&self, bytes: usize, now: Duration) {
         self.shared_state.throttles.leader.record(bytes, now);
     }
 
-    /// Returns the ISR requests of the leaders on this broker. Each must be answered with
-    /// [`ReplicaManager::isr_answered`], once and in order. Returns `None` if it was already called.
+    /// Takes the receiver for the ISR change requests of partitions led by this broker, or returns `None` if it was
+    /// already taken. Each request must be answered exactly once, in order, with [`ReplicaManager::isr_answered`].
     pub fn isr_requests(&self) -> Option<mpsc::UnboundedReceiver<IsrChangeRequest>> {
         self.shared_state.take_isr_requests()
     }
 
-    /// Handles the controller's answer to an ISR request. After a temporary error, the request is sent again
+    /// Handles the controller's response to an ISR change request. After a transient error, the request is retried
     /// automatically.
     pub fn isr_answered(&self, id: &TopicPartition, response: Result<IsrState, ErrorCode>) {
         if let Some(partition) = self.get(&id.topic, id.partition) {
@@ -149,15 +150,15 @@ impl ReplicaManager {
         }
     }
 
-    /// Requests to remove followers that lagged for too long from the ISRs. Call it every half of
-    /// `replica.lag.time.max.ms`, with the broker's monotonic clock.
+    /// Requests the removal of lagging followers from the ISRs. Call it every `replica.lag.time.max.ms` / 2, with the
+    /// broker's monotonic time.
     pub fn shrink_isrs(&self, now: Duration) {
         for partition in self.all_open() {
             partition.shrink_isr(now);
         }
     }
 
-    /// Starts to fetch the followed partitions, until the shutdown.
+    /// Starts fetching the followed partitions, until shutdown.
     pub fn start_fetchers(self: &Arc<Self>, options: FetcherOptions) {
         let FetcherOptions {
             local,
@@ -188,17 +189,17 @@ impl ReplicaManager {
         });
     }
 
-    /// Returns whether a leader could not be reached just now, so that it is probably gone.
+    /// Returns whether `leader` has just become unreachable, and is therefore probably gone.
     pub fn has_lost(&self, leader: NodeId, now: Duration) -> bool {
         self.fetchers.lost.is_lost(leader, now)
     }
 
-    /// Returns for how long each leader of followed partitions has not answered, if it owes a response.
+    /// Returns how long each leader with an outstanding fetch has been unresponsive.
     pub fn silences_of_leaders(&self, now: Duration) -> Vec<(NodeId, Duration)> {
         Vec::from_iter(self.fetchers.response_delays(now))
     }
 
-    /// Runs a small write whose duration counts towards the disk's latency, like that of an append.
+    /// Runs a small write, and includes its duration in the disk latency tracking, as for an append.
     pub fn time_write<T>(&self, write: impl FnOnce() -> T) -> T {
         self.shared_state.stalls.time_write(write).0
     }
@@ -213,7 +214,7 @@ impl ReplicaManager {
         self.shared_state.stalls.slow_write_time()
     }
 
-    /// As [`ReplicaManager::start_fetchers`], with links to the leaders that need not be connections.
+    /// Like [`ReplicaManager::start_fetchers`], with a custom leader connector, such as an in-memory one for tests.
     pub(super) fn start_fetchers_over(&self, rules: FetcherConfig) {
         self.fetchers.start(rules);
     }

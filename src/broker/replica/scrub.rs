@@ -1,4 +1,4 @@
-//! The background scrub: one rate-limited pass over the open logs of a broker, whether it leads or follows them.
+//! The background scrub: a rate-limited verification pass over a broker's open logs, as leader or follower.
 
 use std::sync::atomic::Ordering;
 

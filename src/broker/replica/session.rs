@@ -1,23 +1,23 @@
-//! The fetch requests of a follower to one leader: a state machine without I/O, and the client side of a fetch session
-//! (KIP-227).
+//! Plans a follower's fetch requests to one leader. This is the client side of a fetch session (KIP-227), as a state
+//! machine without I/O.
 //!
-//! A [`FollowerFetchPlan`] has the partitions that are fetched from one leader, with their positions. [`FollowerFetchPlan::request`]
-//! returns the next request. Without a session, it contains all partitions that are ready. With a session, it contains
-//! only those that have changed since the leader got their position, and those to remove from the session.
-//! [`FollowerFetchPlan::answered`] handles the session in a response, and [`FollowerFetchPlan::requested_position`] returns the position that a
-//! partition's data belongs to.
+//! A [`FollowerFetchPlan`] tracks the partitions fetched from one leader and their positions.
+//! [`FollowerFetchPlan::request`] builds the next request. Without a session, the request lists every ready partition.
+//! With a session, it lists only the partitions whose position changed since it was last sent, and the partitions to
+//! remove. [`FollowerFetchPlan::answered`] updates the session from a response, and
+//! [`FollowerFetchPlan::requested_position`] returns the position that a partition's data was requested at.
 //!
-//! A request can be sent before the previous one is answered, so that a new partition does not wait while the leader
-//! waits for records. Requests are numbered. A response is ignored for a partition that a later request has changed.
-//! The leader must answer the first request of a session at once, because no other request can be sent until then.
+//! Requests can be pipelined, so that a new partition does not wait for a long poll to end. They are numbered, and a
+//! response is ignored for any partition that a later request has updated. The first request of a session does not
+//! long-poll, because no other request can be sent until it is answered.
 //!
-//! A partition whose fetch failed pauses, and is removed from the session during that time. A partition whose log
-//! failed is not fetched until it is followed again. While the follower's quota is exceeded, a throttled partition is
-//! held back and removed from the session too ([`FollowerFetchPlan::hold_back`]), unless it had reached the high watermark with
-//! its last records.
+//! A partition whose fetch failed backs off, and is removed from the session during the backoff. A partition whose log
+//! failed is not fetched until it is followed again. While the follower's quota is exceeded, throttled partitions are
+//! also removed from the session ([`FollowerFetchPlan::hold_back`]), unless their last records brought them up to the
+//! high watermark.
 //!
-//! Lagging partitions can pause for a while ([`FollowerFetchPlan::rest_from_catching_up`]), so that catching up leaves CPU time
-//! to other work. Partitions that have reached the high watermark are still fetched.
+//! Lagging partitions can be paused briefly ([`FollowerFetchPlan::pause_lagging`]), so that catching up leaves CPU time
+//! for other work. Partitions that have reached the high watermark are still fetched.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::time::Duration;
@@ -74,60 +74,59 @@ impl FetchLimits {
     }
 }
 
-/// A partition that is fetched.
+/// The fetch state of one followed partition.
 #[derive(Debug, Clone)]
 struct FollowedPartition {
     position: FetchPosition,
     /// The last position that was sent to the leader.
     sent: Option<FetchPosition>,
-    /// The number of the request with that position.
+    /// The sequence number of the request that carried `sent`.
     sent_in: u64,
     /// Whether the partition is in the session.
     in_session: bool,
     /// The partition is not fetched before this time.
     paused_until: Option<Duration>,
-    /// How often it has paused since its last progress.
+    /// The number of backoffs since the partition last made progress.
     pauses: u32,
-    /// Whether it is held back.
+    /// Whether the partition is throttled because the quota is exceeded.
     is_held: bool,
-    /// How far it was behind the high watermark after its last records.
+    /// How far the partition was behind the high watermark after it last received records.
     lag: Option<Offset>,
 }
 
 impl FollowedPartition {
-    /// Returns whether it may be fetched.
+    /// Returns whether the partition is neither paused nor throttled.
     fn is_ready(&self) -> bool {
         self.paused_until.is_none() && !self.is_held
     }
 }
 
-/// The first pause of a partition after an error. Each further one is twice as long, up to `replica.fetch.backoff.ms`.
-/// Kafka's followers always pause for the full time. But most often the leader is only about to learn that it is the
-/// leader.
+/// The initial backoff after a partition's fetch fails. It doubles on each failure, up to `replica.fetch.backoff.ms`.
+/// Kafka always waits the full backoff, but usually the new leader has simply not yet seen its own election.
 const INITIAL_BACKOFF: Duration = Duration::from_millis(5);
 
-/// The plan of what to fetch from one leader.
+/// Decides what to fetch from one leader.
 #[derive(Debug)]
 pub(super) struct FollowerFetchPlan {
     limits: FetchLimits,
-    /// The session id, 0 if there is none, and the epoch of the next request.
+    /// The session ID (0 if there is no session) and the session epoch of the next request.
     session: (i32, i32),
-    /// Whether the leader has answered the request for a session, with or without one.
+    /// Whether the leader has answered the request to create a session, whether or not it created one.
     settled: bool,
-    /// The number of the last request.
+    /// The sequence number of the last request.
     number: u64,
     followed: HashMap<PartitionKey, FollowedPartition, RandomState>,
     /// The partitions whose position differs from the one in the session, in the order of their changes.
     changed: Vec<PartitionKey>,
     /// The partitions to remove from the session.
     left: HashSet<PartitionKey, RandomState>,
-    /// The paused partitions, by the end of their pause.
+    /// The paused partitions, keyed by when their pause ends.
     resting: BTreeMap<Duration, Vec<PartitionKey>>,
-    /// The partitions that are held back while the quota is exceeded.
+    /// The partitions subject to the follower quota.
     throttled: HashSet<PartitionKey>,
-    /// How many partitions are held back now.
+    /// The number of partitions currently held back by the quota.
     held: usize,
-    /// The partitions that were behind the high watermark after their last records.
+    /// The partitions that were behind the high watermark after they last received records.
     lagging: HashSet<PartitionKey, RandomState>,
 }
 
@@ -148,7 +147,7 @@ impl FollowerFetchPlan {
         }
     }
 
-    /// Adds a partition that is fetched from `position` on.
+    /// Starts fetching a partition from `position`.
     pub(super) fn follow(&mut self, key: PartitionKey, position: FetchPosition, is_throttled: bool) {
         let in_session = self.leave(key) || self.left.contains(&key);
         self.left.remove(&key);
@@ -190,8 +189,9 @@ impl FollowerFetchPlan {
         }
     }
 
-    /// Records that a response had `fetched` records for a partition, which is now `lag` records behind the high
-    /// watermark. Returns whether it catches up well: fewer than half as many records were written in the meantime.
+    /// Records that a response delivered `fetched` records, leaving the partition `lag` records behind the high
+    /// watermark. Returns whether it is catching up quickly: the leader committed fewer than half that many records in
+    /// the meantime.
     pub(super) fn lags(&mut self, key: PartitionKey, lag: Offset, fetched: Offset) -> bool {
         let Some(followed) = self.followed.get_mut(&key).filter(|known| fetched > 0 || known.lag.is_none()) else {
             return false;
@@ -205,7 +205,7 @@ impl FollowerFetchPlan {
         before.is_some_and(|before| before - lag > fetched / 2)
     }
 
-    /// Returns whether the last request fetches lagging partitions, because some are in its session.
+    /// Returns whether any lagging partition is in the session, and thus in the last request.
     pub(super) fn catches_up(&self) -> bool {
         let is_in_session = |key| self.followed.get(key).is_some_and(|followed| followed.in_session);
         self.lagging.iter().any(is_in_session)
@@ -230,7 +230,7 @@ impl FollowerFetchPlan {
         }
     }
 
-    /// Holds back throttled partitions that lag if the quota `is_exceeded`. Otherwise releases them.
+    /// Holds back the lagging throttled partitions if the quota `is_exceeded`, and releases them otherwise.
     pub(super) fn hold_back(&mut self, is_exceeded: impl FnOnce() -> bool) {
         if self.throttled.is_empty() {
             return;
@@ -259,7 +259,7 @@ impl FollowerFetchPlan {
         }
     }
 
-    /// Returns whether a partition is held back.
+    /// Returns whether any partition is held back by the quota.
     pub(super) fn holds_back(&self) -> bool {
         self.held > 0
     }
@@ -267,7 +267,7 @@ impl FollowerFetchPlan {
     /// Updates the position of a partition after progress.
     pub(super) fn moved(&mut self, key: PartitionKey, position: FetchPosition) {
         if let Some(followed) = self.followed.get_mut(&key) {
-            // A new high watermark alone is not sent to the leader, because it came from the leader.
+            // Do not resend a position if only its high watermark changed, because that value came from the leader.
             let same = FetchPosition { high_watermark: position.high_watermark, ..followed.position };
             followed.position = position;
             followed.pauses = 0;
@@ -277,7 +277,7 @@ impl FollowerFetchPlan {
         }
     }
 
-    /// Pauses a partition that could not be fetched.
+    /// Backs off a partition whose fetch failed.
     pub(super) fn rest(&mut self, key: PartitionKey, now: Duration) {
         if let Some(followed) = self.followed.get_mut(&key) {
             let until = now + (INITIAL_BACKOFF * 2u32.saturating_pow(followed.pauses.min(16))).min(self.limits.backoff);
@@ -290,7 +290,7 @@ impl FollowerFetchPlan {
         }
     }
 
-    /// Pauses all partitions and ends the session, because the leader could not be reached.
+    /// Ends the session and backs off all partitions, after a request failed.
     pub(super) fn rest_all(&mut self, now: Duration) {
         self.restart();
         for key in self.followed.keys().copied().collect::<Vec<_>>() {
@@ -303,7 +303,7 @@ impl FollowerFetchPlan {
         self.resting.keys().next().copied()
     }
 
-    /// Returns whether another request can be sent before the last one is answered, and has new content.
+    /// Returns whether there are changes to send and a session that allows pipelining another request.
     pub(super) fn has_more(&mut self, now: Duration) -> bool {
         self.resume_due_partitions(now);
         let ready = |key| self.followed.get(key).is_some_and(FollowedPartition::is_ready);
@@ -334,8 +334,8 @@ impl FollowerFetchPlan {
                 continue;
             };
             let position = followed.position;
-            // A leader first adds and then removes partitions. If a request had both for the same partition, it would
-            // be missing in the session.
+            // The leader processes additions before removals, so a partition listed as both would drop out of the
+            // session.
             self.left.remove(&key);
             (followed.sent, followed.sent_in, followed.in_session) = (Some(position), self.number + 1, true);
             let partition = FetchPartition {
@@ -390,7 +390,7 @@ impl FollowerFetchPlan {
     fn resume_due_partitions(&mut self, now: Duration) {
         while let Some(entry) = self.resting.first_entry().filter(|entry| *entry.key() <= now) {
             for key in entry.remove() {
-                // It may have been followed again, or paused again, since.
+                // The partition may have been followed or paused again since this entry was added.
                 if let Some(followed) = self.followed.get_mut(&key)
                     && followed.paused_until.is_some_and(|until| until <= now)
                 {
@@ -401,11 +401,11 @@ impl FollowerFetchPlan {
         }
     }
 
-    /// Handles the session in a response.
+    /// Updates the session from a response's error code and session ID.
     ///
     /// # Errors
-    /// The error code of the whole request. If the leader does not know the session, a new one is begun at once, and
-    /// this is not an error.
+    /// The response's top-level error code. Session errors are not returned: they reset the session, and the next
+    /// request starts a new one.
     pub(super) fn answered(&mut self, code: ErrorCode, session_id: i32) -> Result<(), ErrorCode> {
         match code {
             ErrorCode::NONE => {
@@ -433,8 +433,8 @@ impl FollowerFetchPlan {
         self.followed.values_mut().for_each(|followed| followed.in_session = false);
     }
 
-    /// Returns the position that a partition's data in the response to request `number` belongs to. Returns `None` if
-    /// the partition is no longer followed, or no longer at that position.
+    /// Returns the position at which request `number` fetched a partition. Returns `None` if the response is stale,
+    /// because the partition is no longer followed or no longer at that position.
     pub(super) fn requested_position(&self, key: PartitionKey, number: u64) -> Option<FetchPosition> {
         let followed = self.followed.get(&key).filter(|followed| followed.sent_in <= number)?;
         let sent = followed.sent.filter(|_| followed.paused_until.is_none())?;

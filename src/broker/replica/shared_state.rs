@@ -23,11 +23,11 @@ use super::lost_records::RecordLosses;
 use super::stalls::DiskStallMonitor;
 use super::throttle::ReplicationThrottles;
 
-/// Returns whether a broker may join an ISR, by its id and the broker epoch that it sent (-1 for any).
+/// Returns whether a broker may join an ISR, given its ID and the broker epoch that it sent (-1 matches any epoch).
 pub type IsrEligibility = Arc<dyn Fn(NodeId, i64) -> bool + Send + Sync>;
 
-/// Lowers a log's saved recovery point to an offset, and keeps it there while the callback truncates the log. The
-/// callback returns the log's new end.
+/// Lowers a log's checkpointed recovery point to an offset, and holds it there while the callback truncates the log.
+/// The callback returns the new log end offset.
 pub(super) type LogTruncationHook =
     Box<dyn Fn(&TopicPartition, Offset, &mut dyn FnMut() -> Option<Offset>) -> Result<(), StorageError> + Send + Sync>;
 
@@ -43,7 +43,7 @@ pub struct IsrChangeRequest {
     pub topic_id: Uuid,
     /// This broker's leader epoch.
     pub leader_epoch: LeaderEpoch,
-    /// The last partition epoch that it knows.
+    /// The latest partition epoch known to this broker.
     pub partition_epoch: i32,
     /// The in-sync replicas with their broker epochs; -1 for this broker itself, and for followers that did not send
     /// one.
@@ -72,7 +72,7 @@ pub(super) struct SharedReplicaState {
 }
 
 impl SharedReplicaState {
-    /// Creates the defaults: every broker may join an ISR, and may lag for Kafka's thirty seconds.
+    /// Creates the state with defaults: every broker may join an ISR, and the maximum lag is Kafka's 30 seconds.
     pub(super) fn new(clock: SharedClock, socket_clock: SharedClock, metrics: Metrics) -> Arc<SharedReplicaState> {
         let (isr_requests, isr_receiver) = mpsc::unbounded_channel();
         Arc::new(SharedReplicaState {
@@ -99,7 +99,7 @@ impl SharedReplicaState {
         self.has_new_log_start.store(true, Ordering::Release);
     }
 
-    /// The time for measuring lags.
+    /// Returns the monotonic time used to measure follower lag.
     pub(super) fn now(&self) -> Duration {
         self.clock.monotonic()
     }
@@ -121,7 +121,7 @@ impl SharedReplicaState {
         *self.eligible.write() = eligible;
     }
 
-    /// Counts a change of a partition's ISR, by its sizes before and after the change.
+    /// Counts an ISR shrink or expansion in the metrics, given the ISR sizes before and after.
     pub(super) fn count_isr_change(&self, before: usize, after: usize) {
         let Some(counters) = self.metrics.counters() else { return };
         match before.cmp(&after) {
@@ -140,7 +140,7 @@ impl SharedReplicaState {
         let _ = self.bucket.set(fs);
     }
 
-    /// Returns the rounds of the log dir, if it is in an object store.
+    /// Returns the remote file system, if the log dir is in an object store.
     pub(super) fn remote(&self) -> Option<&dyn RemoteFs> {
         self.bucket.get()?.remote()
     }
@@ -149,8 +149,8 @@ impl SharedReplicaState {
         let _ = self.cutting.set(cutting);
     }
 
-    /// Truncates a log at `to`, and lowers its saved recovery point first. Otherwise new records after `to` would count
-    /// as synced after a crash, and recovery would neither scan nor sync them.
+    /// Runs `cut` to truncate a log at `to`, after lowering its checkpointed recovery point. Otherwise new records
+    /// after `to` would be treated as synced after a crash, and recovery would neither scan nor sync them.
     ///
     /// # Errors
     /// [`FollowerAppendError::Storage`] if the checkpoint cannot be written, and the errors of `cut`.
@@ -169,7 +169,7 @@ impl SharedReplicaState {
             Some(cutting) => cutting(id, to, &mut once)?,
             None => _ = once(),
         }
-        // The log was not truncated, because the broker is shutting down.
+        // `cut` did not run, because the broker is shutting down.
         done.unwrap_or(Err(FollowerAppendError::Overtaken))
     }
 

@@ -1,12 +1,13 @@
-//! A cut through the partitions that a broker leads: their state at one moment.
+//! Takes a consistent cut (a point-in-time snapshot) of the partitions that a broker leads.
 //!
-//! All their logs are locked at the same time, and no partition can be opened. So appends wait until the locks are
-//! released, and cost nothing otherwise. While they are locked, the positions are only noted; the files are copied later
-//! ([`LogSnapshot`]). A log may be in use for long, because an append waits for the disk. All others are released meanwhile.
+//! All of their logs are locked at once, and no partition can be opened. Appends wait until the locks are released, but
+//! pay no cost at other times. Only positions are captured under the locks, and the files are copied later (see
+//! [`LogSnapshot`]). If one log stays busy, because an append is waiting for the disk, the other locks are released
+//! until it is free.
 //!
-//! For a cut through several brokers, the locks of the first are held until the last has noted its own: then there is a
-//! moment at which all of them were locked. A record that was sent because of another one is never in the cut without
-//! it.
+//! For a cut across several brokers, each broker holds its locks until the last has captured its positions, so there is
+//! an instant at which all logs are locked. The cut is therefore causally consistent: if it contains a record that was
+//! sent in reaction to another record, it contains both.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,42 +19,42 @@ use strandline_log::LogSnapshot;
 use super::partition::{PartitionInner, ReplicaRole};
 use super::{Partition, ReplicaManager};
 
-/// How long to wait for a log that is in use, while others are locked.
+/// How long to wait for a busy log while holding the other logs' locks.
 const LOCK_TIMEOUT: Duration = Duration::from_millis(1);
-/// How many logs may make a cut wait before it begins again.
+/// The number of busy logs that one attempt waits for before starting over.
 const MAX_WAITS: usize = 4;
-/// How often a cut begins again before it waits for each log as long as it takes.
+/// The number of attempts before a cut falls back to waiting indefinitely for each log.
 const MAX_ATTEMPTS: usize = 200;
 
-/// A led partition at the moment of a cut.
+/// The state, at the time of a cut, of a partition that this broker leads.
 #[derive(Debug)]
 pub struct LeaderPartitionSnapshot {
-    /// Its topic and partition index.
+    /// The topic and partition index.
     pub id: TopicPartition,
     /// The topic id.
     pub topic_id: Uuid,
-    /// The leader epoch in which this broker led it.
+    /// The leader epoch at the time of the cut.
     pub leader_epoch: LeaderEpoch,
-    /// Its log.
+    /// The snapshot of the partition's log.
     pub log: LogSnapshot,
 }
 
-/// The partitions of a broker at the moment of a cut.
+/// A broker's partitions at the time of a cut.
 #[derive(Debug, Default)]
 pub struct ReplicaManagerSnapshot {
-    /// Those that it led.
+    /// The partitions that the broker led.
     pub led: Vec<LeaderPartitionSnapshot>,
-    /// The others that have records.
+    /// The other open partitions that have records.
     pub followed: Vec<TopicPartition>,
 }
 
 impl ReplicaManager {
-    /// Returns the state of all open partitions at a moment during which `locked` runs. Blocks until the logs of those
-    /// that this broker leads can be locked. Appends wait until `locked` returns.
+    /// Locks the logs of all partitions that this broker leads, captures their state, and runs `locked` before
+    /// releasing them. Blocks until all locks are acquired. Appends wait until `locked` returns.
     pub fn cut<R>(&self, locked: impl FnOnce() -> R) -> (ReplicaManagerSnapshot, R) {
         let mut attempts = 0;
         loop {
-            // No partition is opened as long as this is locked.
+            // Holding this lock prevents partitions from being opened.
             let open = self.open.read();
             let (led, others): (Vec<&Arc<Partition>>, Vec<_>) =
                 open.values().flat_map(|partitions| partitions.values()).partition(|partition| partition.is_leader());
@@ -95,7 +96,8 @@ impl ReplicaManagerSnapshot {
     }
 }
 
-/// Locks all logs. If that takes too long and `is_last` is not set, returns the one that is in use, and locks none.
+/// Locks all logs. Unless `is_last` is set, gives up if a log stays busy, releasing all locks and returning that
+/// partition.
 fn lock_all<'a>(
     partitions: &[&'a Arc<Partition>],
     is_last: bool,

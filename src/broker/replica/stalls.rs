@@ -1,8 +1,8 @@
-//! Appends and syncs that take long: they are counted and logged, and the other threads of the runtime go on meanwhile.
+//! Counts and logs slow appends and syncs, and keeps the async runtime responsive during a slow append.
 //!
-//! An append writes on a thread of the runtime, because handing it over would cost more than the write. But while that
-//! thread waits for the disk, the idle ones sleep, and none of them watches the sockets and timers. So a watchdog thread
-//! wakes one of them every [`TICK`] while an append is in progress. It sleeps while there are no appends.
+//! An append writes directly on a runtime worker, because a thread handoff would cost more than the write. But while
+//! that worker waits for the disk, the idle workers are parked, and nothing polls sockets and timers. A watchdog thread
+//! therefore wakes an idle worker every [`TICK`] while an append is in progress. The watchdog is parked at other times.
 
 use std::panic::{self, AssertUnwindSafe};
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -21,23 +21,23 @@ use tokio::runtime::{Handle, RuntimeFlavor};
 
 use super::disk_latency::DiskLatency;
 
-/// How often the watchdog looks for appends in progress.
+/// How often the watchdog checks for appends in progress.
 const TICK: Duration = Duration::from_millis(5);
 
-/// Measures the appends of one broker.
+/// Measures the duration of one broker's appends and syncs.
 pub(super) struct DiskStallMonitor {
     clock: SharedClock,
     metrics: Metrics,
     appends: Arc<InFlightAppendCounter>,
     latency: Mutex<DiskLatency>,
-    /// Started by the first append on a runtime; `None` if that has only one thread.
+    /// The watchdog thread, started by the first append on a runtime. `None` for a single-threaded runtime.
     watchdog: OnceLock<Option<Thread>>,
 }
 
 #[derive(Default)]
 struct InFlightAppendCounter {
     in_progress: AtomicUsize,
-    /// Whether the broker is gone.
+    /// Set when the monitor is dropped, to stop the watchdog.
     have_ended: AtomicBool,
 }
 
@@ -51,7 +51,7 @@ impl Drop for InFlightAppendGuard<'_> {
 }
 
 impl DiskStallMonitor {
-    /// Creates it. `clock` is the one for sockets, which a test does not advance.
+    /// Creates a monitor. `clock` must be the socket clock, which tests do not advance manually.
     pub(super) fn new(clock: SharedClock, metrics: Metrics) -> DiskStallMonitor {
         DiskStallMonitor {
             clock,
@@ -62,7 +62,7 @@ impl DiskStallMonitor {
         }
     }
 
-    /// Takes the lock of a partition, and returns for how long it has waited.
+    /// Locks a partition, and returns the guard and the time spent waiting.
     pub(super) fn lock<'a, T>(&self, mutex: &'a DiskMutex<T>) -> (MutexGuard<'a, T>, Duration) {
         if let Some(guard) = mutex.try_lock() {
             return (guard, Duration::ZERO);
@@ -71,7 +71,7 @@ impl DiskStallMonitor {
         (mutex.lock(), self.clock.monotonic().saturating_sub(began))
     }
 
-    /// Runs an append that has waited `lock_wait` already, and reports it if both together took too long.
+    /// Runs an append that has already waited `lock_wait`, and reports a stall if the total time is too long.
     pub(super) fn append<T>(&self, log: &mut Log, lock_wait: Duration, append: impl FnOnce(&mut Log) -> T) -> T {
         let _in_progress = self.begin();
         let before = progress_markers(log);
@@ -106,7 +106,8 @@ impl DiskStallMonitor {
         self.latency.lock().slow_write_time(self.clock.monotonic())
     }
 
-    /// Runs a sync, and reports it if it took too long. No append waits for it, but each thread that needs the disk may.
+    /// Runs a sync, and reports a stall if it takes too long. Appends do not wait for it, but it can delay any other
+    /// disk I/O.
     pub(super) fn sync<T>(&self, partition: &TopicPartition, sync: impl FnOnce() -> T) -> T {
         let began = self.clock.monotonic();
         let result = sync();
@@ -151,7 +152,7 @@ fn watch(runtime: Handle, appends: Arc<InFlightAppendCounter>) -> Option<Thread>
     }
     let run = move || {
         while !appends.have_ended.load(Ordering::SeqCst) {
-            // Not the broker's clock, whose timers wait for the thread that has stalled.
+            // Do not use the broker's clock: its timers depend on the stalled worker.
             thread::sleep(TICK);
             match appends.in_progress.load(Ordering::SeqCst) {
                 0 => thread::park(),
@@ -163,12 +164,12 @@ fn watch(runtime: Handle, appends: Arc<InFlightAppendCounter>) -> Option<Thread>
     Supervisor::default().spawn_thread("watchdog", run).ok().map(|started| started.thread().clone())
 }
 
-/// Returns what a roll and a sync change: the number of segments, and the recovery point.
+/// Returns the segment count and the recovery point, which reveal whether an append rolled or synced the log.
 fn progress_markers(log: &Log) -> (usize, i64) {
     (log.segment_count(), log.recovery_point())
 }
 
-/// Returns what an append has waited for, from the [`progress_markers`] before and after it.
+/// Determines what an append waited for, from the [`progress_markers`] before and after it.
 fn stall_cause(is_lock: bool, before: (usize, i64), after: (usize, i64)) -> &'static str {
     match (is_lock, after.0 > before.0, after.1 > before.1) {
         (true, ..) => "the lock of the partition",
@@ -251,7 +252,7 @@ mod tests {
                 timer.await;
                 fired.send(())
             });
-            // The thread that watches the timers continues this task, and the other one sleeps.
+            // The worker that drives the timers resumes this task, while the other worker stays parked.
             clock.sleep(Duration::from_millis(20)).await;
             stalls.append(&mut log, Duration::ZERO, |_| has_fired.recv_timeout(Duration::from_secs(60)))
         });

@@ -1,8 +1,10 @@
-//! Folders that may belong to another topic: they are renamed with the suffix `-stray`. One is only removed if this node has
-//! read the record that deletes its topic id. That the metadata lacks a topic is no reason.
+//! Handles partition directories that may belong to another topic, by renaming them with a `-stray` suffix. A directory
+//! is deleted only if this node has read the record that deletes its topic ID, never merely because the topic is absent
+//! from the metadata.
 //!
-//! A folder has no topic id after a power loss, or if an old version of Apache Kafka wrote it. It may then be that of a
-//! deleted topic with the same name. Leader epochs do not show this, because they begin at 0 in each topic.
+//! A directory can be missing its topic ID after a power loss, or if an old Apache Kafka version wrote it. It may then
+//! belong to a deleted topic with the same name. Leader epochs cannot reveal this, because they start at 0 in every
+//! topic.
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -13,30 +15,31 @@ use strandline_log::{Log, LogDir, StorageError, ownership, partition_metadata};
 
 use super::{Partition, PartitionSpec, ReplicaManager};
 
-/// What happens to a folder without a topic id.
+/// How to handle a partition directory without a topic ID.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum MissingTopicIdPolicy {
-    /// It gets the topic's id, because the cluster relies on this replica's records.
+    /// Assign it the topic's ID, because the cluster relies on this replica's records.
     Adopt,
-    /// It is set aside, and the replica copies the leader's log.
+    /// Set it aside, and refetch the log from the leader.
     SetAside,
-    /// It is kept until the partition has a leader, because the other replicas may have lost more.
+    /// Keep it until the partition has a leader, because the other replicas may have lost more.
     Wait,
 }
 
 impl ReplicaManager {
-    /// Announces that the first metadata images may be outdated. Until [`ReplicaManager::end_deferring`], a folder is
-    /// only opened in the background if it has the image's topic id.
+    /// Marks the first metadata images as possibly outdated. Until [`ReplicaManager::end_deferring`], a directory is
+    /// opened in the background only if its topic ID matches the image.
     pub fn begin_deferring(&mut self) {
         *self.deferred.get_mut() = Some(BTreeSet::new());
     }
 
-    /// Returns the partitions that were left closed. Call it when the image is current, and apply their state again.
+    /// Returns the partitions whose opening was deferred. Call it once the image is current, then apply their state
+    /// again.
     pub fn end_deferring(&self) -> BTreeSet<TopicPartition> {
         self.deferred.lock().take().unwrap_or_default()
     }
 
-    /// Returns whether a partition must stay closed until the image is current, and notes it if so.
+    /// Returns whether a partition must stay closed until the image is current, and records it as deferred if so.
     pub(super) fn defers(&self, spec: &PartitionSpec) -> bool {
         if self.deferred.lock().is_none() || !self.closed.lock().contains(&spec.id) {
             return false;
@@ -45,7 +48,7 @@ impl ReplicaManager {
         is_doubtful && self.deferred.lock().as_mut().map(|deferred| deferred.insert(spec.id.clone())).is_some()
     }
 
-    /// Removes the folders that are not open, set aside or not, for whose topic id `is_deleted` returns `true`.
+    /// Deletes the unopened and stray directories whose topic ID `is_deleted` accepts.
     ///
     /// # Errors
     /// File system errors.
@@ -79,7 +82,7 @@ impl ReplicaManager {
         strandline_log::manifest::contradicts_topic_id(self.dir.file_cache().fs().as_ref(), &self.dir.path_of(id))
     }
 
-    /// Decides on a folder without a topic id.
+    /// Chooses how to handle a directory without a topic ID.
     pub(super) fn decide_on(&self, spec: &PartitionSpec) -> MissingTopicIdPolicy {
         let may_be_eligible = self.dir.was_clean() && !self.has_lost_logs;
         if spec.replicas == [spec.local] || spec.leader == spec.local {
@@ -93,7 +96,8 @@ impl ReplicaManager {
         }
     }
 
-    /// Decides on an open log that has waited for a leader. Returns the partition, with a new log if it was set aside.
+    /// Resolves an open log without a topic ID that was waiting for a leader. Returns the partition, with a new log if
+    /// the old one was set aside.
     ///
     /// # Errors
     /// File system errors.
@@ -121,7 +125,7 @@ impl ReplicaManager {
     }
 }
 
-/// Writes the topic id into a log's folder. The log stays usable if that fails, as on a full disk.
+/// Writes the topic ID to a log's directory. The log remains usable if the write fails, as on a full disk.
 pub(super) fn adopt(log: &Log, spec: &PartitionSpec) {
     if let Err(error) = log.set_topic_id(spec.topic_id) {
         tracing::warn!(partition = %spec.id, %error, "could not write the topic id of a partition");
@@ -135,10 +139,10 @@ pub(super) fn set_aside(dir: &LogDir, partition: &TopicPartition) -> Result<(), 
     renamed.map_err(|source| StorageError::Io { what: "renaming", path: from, source })
 }
 
-/// Returns a new path for a partition's folder, and logs it.
+/// Generates a unique stray path for a partition's directory, and logs it.
 fn stray_path(dir: &LogDir, partition: &TopicPartition) -> PathBuf {
     let name = format!("{partition}.{:032x}-stray", u128::from_be_bytes(Uuid::random().0));
-    // A folder's name has at most 255 bytes.
+    // Directory names are limited to 255 bytes.
     let name = name.get(name.len().saturating_sub(255)..).unwrap_or(&name);
     tracing::warn!(
         %partition,

@@ -1,13 +1,13 @@
-//! Throttled replication (KIP-73) with two quotas for the throttled partitions: one for the bytes that this broker
-//! sends to followers, and one for the bytes that it fetches from leaders.
+//! Replication throttling (KIP-73). Throttled partitions share two quotas: one for the bytes that this broker sends to
+//! followers, and one for the bytes that it fetches from leaders.
 //!
-//! | side | a partition is throttled by | over the quota | never held back |
+//! | side | throttled partitions | when over quota | exempt |
 //! |---|---|---|---|
-//! | leader | `leader.replication.throttled.replicas` | a follower gets no records of it | a replica in the ISR |
-//! | follower | `follower.replication.throttled.replicas` | it is not fetched | one caught up at its last fetch |
+//! | leader | `leader.replication.throttled.replicas` | followers receive no records | replicas in the ISR |
+//! | follower | `follower.replication.throttled.replicas` | the partition is not fetched | caught up at the last fetch |
 //!
-//! The traffic of in-sync replicas counts too, so that all replication of throttled partitions stays within the limit
-//! as far as possible. The limits are `leader.replication.throttled.rate` and `follower.replication.throttled.rate`.
+//! Traffic from exempt replicas still counts against the quota, to keep the total within the limit as far as possible.
+//! The limits are `leader.replication.throttled.rate` and `follower.replication.throttled.rate`.
 
 use std::time::Duration;
 
@@ -17,13 +17,13 @@ use strandline_common::quota::{ByteRateQuota, QuotaWindows};
 /// The roles in which this broker throttles a partition.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct ThrottledReplicaRoles {
-    /// As leader.
+    /// Whether the partition is throttled when this broker leads it.
     pub as_leader: bool,
-    /// As follower.
+    /// Whether the partition is throttled when this broker follows it.
     pub as_follower: bool,
 }
 
-/// The limits of a broker, in bytes per second.
+/// A broker's replication rate limits, in bytes per second.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ReplicationThrottleRates {
     /// `leader.replication.throttled.rate`
@@ -32,7 +32,7 @@ pub struct ReplicationThrottleRates {
     pub follower: u64,
 }
 
-/// The throttles of both sides of a broker.
+/// A broker's leader-side and follower-side throttles.
 #[derive(Debug, Default)]
 pub(super) struct ReplicationThrottles {
     pub(super) leader: ReplicationThrottle,
@@ -51,14 +51,14 @@ impl ReplicationThrottles {
     }
 }
 
-/// One side: a quota that all throttled partitions share.
+/// The quota that all throttled partitions share on one side (leader or follower).
 #[derive(Debug, Default)]
 pub(super) struct ReplicationThrottle {
     quota: Mutex<ByteRateQuota>,
 }
 
 impl ReplicationThrottle {
-    /// Returns when bytes may be transferred again, or `None` if they may now.
+    /// Returns when the quota next allows a transfer, or `None` if it allows one now.
     pub(super) fn free_at(&self, now: Duration) -> Option<Duration> {
         self.quota.lock().free_at(now)
     }

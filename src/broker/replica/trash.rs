@@ -1,4 +1,4 @@
-//! Files that are unlinked after a delay, so that readers that open them by name can finish.
+//! Delayed file deletion, which lets readers that open the files by name finish first.
 
 use std::fmt;
 
@@ -33,12 +33,12 @@ pub(super) struct FileDeletionQueue {
 }
 
 impl FileDeletionQueue {
-    /// Unlinks `removed` at the time `due`.
+    /// Schedules `removed` to be unlinked at `due`.
     pub(super) fn put(&self, removed: impl RemovedLogFiles + 'static, due: Timestamp) {
         self.waiting.lock().push((due, Box::new(removed)));
     }
 
-    /// Unlinks the files that are due. If that fails, the next start finds them by their names.
+    /// Unlinks the files that are due. Any that fail are recognized by their names at the next startup.
     pub(super) fn empty(&self, now: Timestamp) {
         let (due, waiting) = std::mem::take(&mut *self.waiting.lock()).into_iter().partition(|(due, _)| *due <= now);
         let due: Vec<_> = due;

@@ -1,13 +1,13 @@
 //! Requests that wait for a partition to grow.
 //!
-//! A request that finds too few records registers a [`PartitionWaiter`] with each partition that it needs, checks once more, and
-//! sleeps. It is registered with the offset that it waits for. When that offset is reached, the waiter is woken and
-//! removed. A request that still has too few records registers again. The lists hold weak references, and waiters that
-//! gave up are removed before a list would grow.
+//! A request that finds too few records registers a [`PartitionWaiter`] and a target offset with each partition that it
+//! needs, checks once more, and sleeps. When that offset is reached, the waiter is woken and removed. A request that
+//! still has too few records registers again. The lists hold weak references, and abandoned waiters are pruned before a
+//! list would reallocate.
 //!
-//! A follower reads thousands of partitions, and few of them have new records. So its session registers a [`FetchSessionPartitionWatch`]
-//! with each partition once. A change puts the watch's number on the session's [`ChangedSessionPartitions`], and only those partitions are
-//! read.
+//! A follower may fetch thousands of partitions, few of which have new records. Its session therefore registers a
+//! [`FetchSessionPartitionWatch`] with each partition once. A change adds the watch's number to the session's
+//! [`ChangedSessionPartitions`], and only those partitions are read.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
@@ -28,7 +28,7 @@ impl PartitionWaiter {
         Arc::default()
     }
 
-    /// Waits until the waiter is woken. Returns at once if that has happened since the last call.
+    /// Waits until the waiter is woken. Returns immediately if it was woken since the last call.
     pub async fn woken(&self) {
         self.notify.notified().await;
     }
@@ -63,7 +63,7 @@ impl PartitionWaiters {
         self.version()
     }
 
-    /// Wakes and removes the waiters for `offset` or less.
+    /// Wakes and removes the waiters whose target offset is at most `offset`.
     pub(super) fn wake(&self, offset: Offset) {
         let mut list = self.list.lock();
         self.version.store(self.version() + 1, Ordering::Release);
@@ -76,7 +76,7 @@ impl PartitionWaiters {
         });
     }
 
-    /// Wakes and removes all waiters, because something else has changed.
+    /// Wakes and removes all waiters, regardless of their target offsets.
     pub(super) fn wake_all(&self) {
         self.wake(Offset::MAX);
     }
@@ -90,7 +90,7 @@ pub struct ChangedSessionPartitions {
 }
 
 impl ChangedSessionPartitions {
-    /// Creates the marks of a session that watches nothing yet.
+    /// Creates an empty set for a new session.
     pub fn new() -> Arc<ChangedSessionPartitions> {
         Arc::default()
     }
@@ -100,18 +100,18 @@ impl ChangedSessionPartitions {
         std::mem::take(&mut *self.marked.lock())
     }
 
-    /// Waits until something is marked. Returns at once if that has happened since the last call.
+    /// Waits until a watch is marked. Returns immediately if one was marked since the last call.
     pub async fn woken(&self) {
         self.waiter.woken().await;
     }
 
-    /// Ends the wait for a mark.
+    /// Wakes the session without marking a partition.
     pub fn wake(&self) {
         self.waiter.wake();
     }
 }
 
-/// A partition of a session. It is watched as long as this value exists.
+/// A fetch session's watch on one partition. Dropping it ends the watch.
 #[derive(Debug)]
 pub struct FetchSessionPartitionWatch {
     marks: Arc<ChangedSessionPartitions>,
@@ -120,12 +120,13 @@ pub struct FetchSessionPartitionWatch {
 }
 
 impl FetchSessionPartitionWatch {
-    /// Creates the watch with this number in `marks`. It begins marked, because the partition was not read yet.
+    /// Creates a watch that reports `number` to `marks`. It starts out marked, because the partition has not been read
+    /// yet.
     pub fn new(marks: &Arc<ChangedSessionPartitions>, number: usize) -> Arc<FetchSessionPartitionWatch> {
         Arc::new(FetchSessionPartitionWatch { marks: marks.clone(), number, is_marked: AtomicBool::new(true) })
     }
 
-    /// Call it before reading the partition, so that later changes are marked again.
+    /// Clears the mark. Call it before reading the partition, so that later changes mark the watch again.
     pub fn begin(&self) {
         self.is_marked.store(false, Ordering::SeqCst);
     }

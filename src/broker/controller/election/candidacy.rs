@@ -5,24 +5,25 @@
 //!     │         (if it is behind)     │                │                       │                  │
 //!     ▼ Refused                       ▼ Lost           ▼ Lost                  ▼ Lost             ▼ Won or Lost
 //! ```
-//! openraft gets a collected vote only for exactly the request that the voter has granted: the same term, candidate and last
-//! entry ([`CandidateStateMachine::has_granted`]). So it cannot tell that vote from a response to its own request, and Raft's rules hold.
-//! `model_check` checks this for every message ordering between three voters.
+//! A collected vote is passed to openraft only for the exact request that the voter granted: the same term, candidate
+//! and last entry (see [`CandidateStateMachine::has_granted`]). To openraft it is indistinguishable from a response to
+//! its own request, so Raft's safety rules hold. `model_check` verifies this for every message ordering among three
+//! voters.
 
 use std::collections::BTreeSet;
 
 use strandline_common::ids::NodeId;
 
-/// The term and the index of a log's last entry; `None` for an empty log. The greater one is the more complete log.
+/// The term and index of a log's last entry, or `None` for an empty log. A greater value means a more up-to-date log.
 pub(crate) type LastLogTermAndIndex = Option<(u64, u64)>;
 
-/// A voter's vote and log, as persisted.
+/// A voter's persisted vote and last log entry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) struct VoterState {
     pub(crate) term: u64,
-    /// The candidate or leader that it supports in this term.
+    /// The candidate or leader that the voter supports in this term.
     pub(crate) voted_for: Option<NodeId>,
-    /// Whether that node has won the election.
+    /// Whether `voted_for` has won the election.
     pub(crate) has_leader: bool,
     pub(crate) last: LastLogTermAndIndex,
 }
@@ -35,7 +36,7 @@ pub(crate) struct CandidateVoteRequest {
     pub(crate) last: LastLogTermAndIndex,
 }
 
-/// How an attempt ended.
+/// The outcome of an election attempt.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) enum ElectionOutcome {
     Won,
@@ -45,12 +46,12 @@ pub(crate) enum ElectionOutcome {
     Lost,
 }
 
-/// What the candidate must do. Each effect but the last is answered by one [`CandidacyEvent`].
+/// An action for the candidate to perform. Every effect except `End` produces one [`CandidacyEvent`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) enum CandidacyEffect {
     /// Asks a voter for its state.
     RequestPreVote(NodeId),
-    /// Advances this node's term without a vote, because openraft's election is for the term after its own.
+    /// Advances this node's term without voting, because openraft always campaigns for its current term plus one.
     AdvanceTerm(u64, LastLogTermAndIndex),
     RequestVote(NodeId, CandidateVoteRequest),
     /// Reads this node's state.
@@ -62,16 +63,16 @@ pub(crate) enum CandidacyEffect {
     End(ElectionOutcome),
 }
 
-/// The answer to an [`CandidacyEffect`].
+/// The result of a [`CandidacyEffect`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) enum CandidacyEvent {
-    /// A voter's state; `None` if it has a leader or did not respond.
+    /// A voter's state, or `None` if the voter has a leader or did not respond.
     PreVote(NodeId, Option<VoterState>),
     /// Whether a voter has granted its vote.
     Vote(NodeId, bool),
-    /// This node's state after an effect on openraft; `None` if openraft has stopped.
+    /// This node's state after a call to openraft, or `None` if openraft has stopped.
     State(Option<VoterState>),
-    /// Whether this node leads.
+    /// Whether this node won the election.
     Result(bool),
 }
 
@@ -91,9 +92,9 @@ enum CandidacyPhase {
 pub(crate) struct CandidateStateMachine {
     /// The voters. Joint consensus has two sets, and requires a majority of each.
     voter_sets: Vec<BTreeSet<NodeId>>,
-    /// This node's state that the ballot is based on.
+    /// The state of this node on which the ballot is based.
     own_state: VoterState,
-    /// Until the pre-votes are over, its term is one above the highest that is known so far.
+    /// The vote request. During the pre-vote, its term is one above the highest term seen so far.
     ballot: CandidateVoteRequest,
     phase: CandidacyPhase,
     /// This node and the voters that have not rejected the pre-vote.
@@ -105,7 +106,7 @@ pub(crate) struct CandidateStateMachine {
 }
 
 impl CandidateStateMachine {
-    /// Begins an attempt of the voter `id`, whose state is `own_state`.
+    /// Starts an election attempt for voter `id`, and returns the first effects to execute.
     pub(crate) fn begin(
         id: NodeId,
         voter_sets: Vec<BTreeSet<NodeId>>,
@@ -128,7 +129,7 @@ impl CandidateStateMachine {
         (candidacy, effects)
     }
 
-    /// Handles the answer to an effect. `has_contact` is whether a leader or a candidate has recently sent a request.
+    /// Handles the result of an effect. `has_contact` is whether a leader or a candidate has recently sent a request.
     pub(crate) fn handle(&mut self, event: CandidacyEvent, has_contact: bool) -> Vec<CandidacyEffect> {
         let CandidateVoteRequest { term, candidate, last } = self.ballot;
         let term_and_vote = |state: &VoterState| (state.term, state.voted_for);
@@ -137,7 +138,7 @@ impl CandidateStateMachine {
             (CandidacyPhase::CollectingPreVotes, CandidacyEvent::PreVote(voter, state)) => {
                 self.count_pre_vote(voter, state, has_contact)
             }
-            // The majority was complete without this voter.
+            // A late pre-vote: a majority was already reached without this voter.
             (_, CandidacyEvent::PreVote(..)) => Vec::new(),
             (CandidacyPhase::AdvancingTerm, CandidacyEvent::State(Some(state)))
                 if term_and_vote(&state) == (term - 1, None) =>
@@ -154,7 +155,7 @@ impl CandidateStateMachine {
             {
                 self.enter(CandidacyPhase::Electing, CandidacyEffect::Elect)
             }
-            // A leader has appended its first entry already.
+            // If this node already leads, it has appended its first entry, so the last entry may differ.
             (CandidacyPhase::Electing, CandidacyEvent::State(Some(state)))
                 if term_and_vote(&state) == (term, Some(candidate)) && (state.has_leader || state.last == last) =>
             {
@@ -229,12 +230,13 @@ impl CandidateStateMachine {
         voters.iter().copied().filter(|voter| *voter != self.ballot.candidate)
     }
 
-    /// Returns whether the pre-votes are over, so that this node asks for votes.
+    /// Returns whether this node has finished the pre-vote and moved on to the real election.
     pub(crate) fn is_campaigning(&self) -> bool {
         self.phase != CandidacyPhase::CollectingPreVotes
     }
 
-    /// Returns the requests to repeat like a heartbeat, so that the voters that have granted them start no election.
+    /// Returns the granted vote requests. They are resent as heartbeats so that those voters do not start their own
+    /// election.
     pub(crate) fn requests_to_repeat(&self) -> Vec<(NodeId, CandidateVoteRequest)> {
         self.peers_in(&self.votes).map(|voter| (voter, self.ballot)).collect()
     }

@@ -1,4 +1,4 @@
-//! Elections: when a voter becomes a candidate, and how it wins on slow disks and slow links.
+//! Leader election: decides when a voter becomes a candidate, and tolerates slow disks and links.
 //!
 //! ```text
 //! timeout               no leader has made contact for the election timeout plus random jitter
@@ -55,7 +55,7 @@ fn voter_state(VoteResponse { vote, last_log_id, .. }: VoteResponse<NodeId>) -> 
     VoterState { term, voted_for, has_leader: vote.committed, last: last_entry(last_log_id) }
 }
 
-/// Returns the ballot of a request; `None` for a pre-vote.
+/// Extracts the ballot from a vote request, or returns `None` for a pre-vote.
 pub(super) fn ballot(request: &VoteRequest<NodeId>) -> Option<CandidateVoteRequest> {
     let leader = &request.vote.leader_id;
     Some(CandidateVoteRequest {
@@ -69,7 +69,7 @@ fn vote_request(ballot: CandidateVoteRequest) -> VoteRequest<NodeId> {
     VoteRequest { vote: Vote::new(ballot.term, ballot.candidate), last_log_id: last_log_id(ballot.last) }
 }
 
-/// Returns the request of a pre-vote.
+/// Builds a pre-vote request.
 pub(super) fn pre_vote() -> VoteRequest<NodeId> {
     VoteRequest { vote: vote::undecided(0), last_log_id: None }
 }
@@ -94,10 +94,10 @@ pub(super) async fn run_election_timer(core: Arc<ControllerCore>) {
 
         let backoff = 1 << lost_elections.min(MAX_BACKOFF_EXPONENT);
         let jitter = (max_jitter * backoff).mul_f64(rng.random_range(0.0..1.0));
-        // The full timeout only protects a leader that may still be alive.
+        // Wait the full timeout only if a leader may still be alive.
         let may_have_leader = core.has_contact() || had_leader && !has_tried;
         let wait = if may_have_leader { election_timeout + jitter } else { max_jitter / 2 + jitter };
-        // A node that brokers could not reach lets the other voters go first.
+        // If brokers recently could not reach this node, let the other voters campaign first.
         let was_unreachable = core.reachability.lock().is_cooling_down(core.clock.monotonic());
         let wait = if was_unreachable { wait + 2 * (election_timeout + max_jitter) } else { wait };
 
@@ -126,7 +126,8 @@ impl ControllerCore {
         !last.is_zero() && self.clock.monotonic().saturating_sub(last) < self.timing.election.1
     }
 
-    /// Returns whether this node rejects a pre-vote: it leads, follows a leader, or takes part in an election.
+    /// Returns whether this node must reject pre-votes, because it is the leader, follows a leader, or is in an
+    /// election.
     pub(super) fn has_leader(&self) -> bool {
         let leads = self.leading_term().is_some() && !self.peers.has_resigned();
         leads
@@ -134,12 +135,12 @@ impl ControllerCore {
             || self.peers.candidacy.lock().as_ref().is_some_and(CandidateStateMachine::is_campaigning)
     }
 
-    /// Returns this node's vote and last entry, after its disk has them; `None` if openraft has stopped.
+    /// Returns this node's vote and last entry once they are persisted, or `None` if openraft has stopped.
     pub(super) async fn own_state(&self) -> Option<VoteResponse<NodeId>> {
         self.raft().vote(pre_vote()).await.ok()
     }
 
-    /// Tries once to become the leader. `timeout` is that of the pre-vote.
+    /// Makes one attempt to become the leader. `timeout` limits the pre-vote phase.
     async fn attempt_election(self: &Arc<Self>, timeout: Duration) -> ElectionOutcome {
         let Some(own_state) =
             self.own_state().await.filter(|state| self.peers.staleness.policy().allows(state.last_log_id))
@@ -228,7 +229,7 @@ impl ControllerCore {
         CandidacyEvent::State(own_state.map(voter_state))
     }
 
-    /// Sends the request again to the voters that have granted it.
+    /// Resends the vote request to the voters that have granted it.
     fn repeat_requests(self: &Arc<Self>, voters: &[QuorumNode]) {
         let requests_to_repeat =
             self.peers.candidacy.lock().as_ref().map(CandidateStateMachine::requests_to_repeat).unwrap_or_default();

@@ -1,10 +1,10 @@
-//! Tries all orders of an election's messages between three voters.
+//! Explores every ordering of election messages among three voters.
 //!
-//! The candidacies are the real ones, and openraft is a model of Raft's rules. At the start, node 2 leads term 1, and has
-//! sent an entry that has not arrived yet. Any message may be delivered next, or never, and a candidate may give up at any
-//! moment. No voter refuses a pre-vote because it has a leader, since each timeout may be over.
+//! The candidate state machine is the real implementation, while openraft is replaced by a model of Raft's rules.
+//! Initially node 2 leads term 1 and has an entry in flight. Any message may be delivered next or lost, and a candidate
+//! may give up at any time. Voters never reject a pre-vote for having a leader, because any timeout may have expired.
 //!
-//! In each state, a term has at most one leader, and a new leader has every entry that is committed in an earlier term.
+//! Invariants: each term has at most one leader, and a new leader has every entry committed in an earlier term.
 
 use std::collections::{BTreeSet, HashSet};
 use std::hash::{BuildHasher, RandomState};
@@ -22,11 +22,11 @@ type ModelCheckerRaftLog = [u8; 6];
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 enum ModelCheckerRaftMessage {
-    /// What a candidate has to do.
+    /// An effect that a candidate has yet to execute.
     Effect(NodeId, CandidacyEffect),
-    /// An answer on its way to a candidate.
+    /// A response in flight to a candidate.
     Event(NodeId, CandidacyEvent),
-    /// A leader's whole log on its way to a follower.
+    /// A leader's entire log, in flight to a follower.
     Append { to: NodeId, leader: NodeId, term: u64, log: ModelCheckerRaftLog },
 }
 
@@ -36,7 +36,7 @@ struct ModelCheckerRaftNode {
     voted_for: Option<NodeId>,
     has_leader: bool,
     log: ModelCheckerRaftLog,
-    /// Whether it has yet to begin its attempt.
+    /// Whether this node can still start its election attempt.
     may_begin: bool,
     candidacy: Option<CandidateStateMachine>,
 }
@@ -52,7 +52,7 @@ impl ModelCheckerRaftNode {
         VoterState { term: self.term, voted_for: self.voted_for, has_leader: self.has_leader, last }
     }
 
-    /// Raft's rule for a vote. Without a candidate, it only raises the term.
+    /// Applies Raft's voting rule and returns whether the vote is granted. With no candidate, only the term advances.
     fn vote(&mut self, term: u64, candidate: Option<NodeId>, last: Option<(u64, u64)>) -> bool {
         let is_free = !self.has_leader && (self.voted_for.is_none() || self.voted_for == candidate);
         let grants = last >= self.state().last && (term > self.term || term == self.term && is_free);
@@ -66,13 +66,13 @@ impl ModelCheckerRaftNode {
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 struct ModelCheckerQuorumState {
     nodes: [ModelCheckerRaftNode; 3],
-    /// In their sorted order, so that equal worlds have equal lists.
+    /// In-flight messages, sorted so that equivalent states compare equal.
     messages: Vec<ModelCheckerRaftMessage>,
-    /// The terms that have a leader, with its log.
+    /// Each term that elected a leader, with that leader's log.
     elected: Vec<(u64, ModelCheckerRaftLog)>,
-    /// The terms in which a follower has accepted its leader's log, which is committed then.
+    /// Each term in which a follower accepted the leader's log, which commits that log.
     committed: Vec<(u64, ModelCheckerRaftLog)>,
-    /// A rule that is broken on purpose: openraft gets the collected votes for any request.
+    /// Injects a bug: collected votes count for any openraft request, not just the granted one.
     reuses_votes: bool,
 }
 
@@ -101,7 +101,7 @@ impl ModelCheckerQuorumState {
         &mut self.nodes[usize::try_from(id).unwrap()]
     }
 
-    /// Returns the worlds after each step that is possible.
+    /// Returns every state reachable in one step.
     fn successors(&self) -> Vec<ModelCheckerQuorumState> {
         let after = |step: &dyn Fn(&mut ModelCheckerQuorumState)| {
             let mut next = self.clone();
@@ -130,7 +130,7 @@ impl ModelCheckerQuorumState {
         self.messages.extend(effects.into_iter().map(|effect| ModelCheckerRaftMessage::Effect(id, effect)));
     }
 
-    /// Ends an attempt. Only its requests that change a state may still arrive.
+    /// Ends an election attempt. Only its state-changing requests remain in flight.
     fn end(&mut self, id: NodeId) {
         self.node(id).candidacy = None;
         self.messages.retain(|message| match message {
@@ -161,7 +161,7 @@ impl ModelCheckerQuorumState {
     fn handle(&mut self, id: NodeId, event: CandidacyEvent) {
         let Some(candidacy) = &mut self.node(id).candidacy else { return };
         let (effects, is_campaigning) = (candidacy.handle(event, false), candidacy.is_campaigning());
-        // A pre-vote changes no state, and its answer is ignored from here on.
+        // Pre-votes change no state, and their responses are ignored once the campaign has started.
         self.messages.retain(|message| match message {
             ModelCheckerRaftMessage::Effect(owner, CandidacyEffect::RequestPreVote(_))
             | ModelCheckerRaftMessage::Event(owner, CandidacyEvent::PreVote(..)) => *owner != id || !is_campaigning,
@@ -209,7 +209,8 @@ impl ModelCheckerQuorumState {
         }
     }
 
-    /// openraft's election with the collected votes. Its own requests are plain Raft, and are left out.
+    /// Models openraft's election using the collected votes. The requests openraft sends itself are standard Raft and
+    /// are omitted.
     fn elect(&mut self, id: NodeId) {
         let reuses_votes = self.reuses_votes;
         let node = self.node(id);
@@ -230,7 +231,7 @@ impl ModelCheckerQuorumState {
         }
     }
 
-    /// Returns the rule that this world breaks.
+    /// Returns the invariant that this state violates, if any.
     fn violation(&self) -> Option<&'static str> {
         let misses_committed = |(term, log): &(u64, ModelCheckerRaftLog)| {
             self.committed.iter().any(|(since, entries)| since < term && !log.starts_with(&entries[..length(entries)]))
@@ -241,7 +242,7 @@ impl ModelCheckerQuorumState {
     }
 }
 
-/// Visits every world that follows from one. Returns the most leaders that any of them has had, or the first fault.
+/// Visits every state reachable from `first`. Returns the maximum number of leaders elected, or the first violation.
 fn explore(first: ModelCheckerQuorumState) -> Result<usize, String> {
     let (hasher, mut seen, mut leaders) = (RandomState::new(), HashSet::new(), 0);
     let mut open = vec![first];
@@ -258,8 +259,8 @@ fn explore(first: ModelCheckerQuorumState) -> Result<usize, String> {
 
 #[test]
 fn no_order_of_messages_elects_two_leaders_or_loses_an_entry() {
-    // Nodes 0 and 1 begin alike, so these are all pairs. With all three as candidates at once, the search
-    // does not end within minutes.
+    // Nodes 0 and 1 start in the same state, so these two pairs cover all cases. With three concurrent candidates, the
+    // search does not finish within minutes.
     for candidates in [[0, 1], [1, 2]] {
         assert_eq!(
             explore(ModelCheckerQuorumState::new(&candidates, false)),

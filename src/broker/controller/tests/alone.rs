@@ -1,4 +1,4 @@
-//! A quorum of one node: the metadata log and its snapshots preserve all changes, whenever power is lost.
+//! Single-node quorum tests: the metadata log and its snapshots survive a power loss at any point.
 
 use strandline_common::ids::TopicPartition;
 use strandline_log::fs::memory::{MemoryFsFault, choices};
@@ -19,7 +19,7 @@ async fn remove(controller: &Controller, name: &str) {
     controller.propose(move |image| Ok(((), vec![MetadataRecord::RemoveTopic(gone(image))]))).await.unwrap();
 }
 
-/// Waits until all tasks have run, so that snapshots that are due are written.
+/// Lets all tasks run, so that any due snapshot is written.
 async fn settled() {
     SystemClock::shared().sleep(Duration::from_millis(1)).await;
 }
@@ -42,7 +42,7 @@ async fn snapshots_keep_the_log_size_bounded() {
     drop(controller);
     let mut controller = open(&fs, &clock, OFTEN).await;
     assert_eq!(image(&controller), before);
-    // It continues where it ended, even when the whole log is in the snapshot.
+    // A restarted controller accepts new changes, even when the snapshot covers the whole log.
     for name in ["a", "b", "c", "d", "e", "f", "g", "h"] {
         make(&controller, name).await.unwrap();
         let before = image(&controller);
@@ -57,7 +57,7 @@ async fn snapshots_keep_the_log_size_bounded() {
     }
 }
 
-/// The response that a change waits for may never come. The caller then gets an error, and the shutdown is not delayed.
+/// A pending change may never get its response. Shutdown then fails the change instead of waiting for it.
 #[tokio::test(start_paused = true)]
 async fn a_pending_change_does_not_delay_the_shutdown() {
     let (fs, clock) = (MemoryFs::new(), ManualClock::new(NOW));
@@ -90,7 +90,7 @@ async fn a_snapshot_is_written_when_the_last_one_is_old() {
     controller.snapshot_if_due();
     settled().await;
     let first = files(&fs, ".checkpoint");
-    // The voters are two records. Then come the blank entry, the features and the topic.
+    // Two membership records, then the blank entry, the features and the topic.
     assert_eq!(first, ["00000000000000000005-0000000001.checkpoint"]);
     clock.advance(Duration::from_secs(10));
     controller.snapshot_if_due();
@@ -132,7 +132,7 @@ async fn snapshot_has_kafka_header_footer_and_voters() {
 async fn a_crash_at_any_write_loses_no_acknowledged_change() {
     let (fs, clock) = (MemoryFs::new(), ManualClock::new(NOW));
     let controller = open(&fs, &clock, OFTEN).await;
-    // The number of disk operations when each change was answered, and the image at that time.
+    // For each acknowledged change, the disk operation count and the image at that point.
     let mut history = vec![(fs.operations(), image(&controller))];
     let begin = fs.operations();
     for n in 0..12 {
@@ -154,7 +154,7 @@ async fn a_crash_at_any_write_loses_no_acknowledged_change() {
             assert!(reached, "at {at}, seed {seed}: what was answered last is not there");
             snapshots.extend(files(&crashed, ".checkpoint"));
             assert!(files(&crashed, ".part").is_empty());
-            // It continues, and later changes are preserved as well.
+            // The recovered controller accepts new changes and persists them too.
             make(&found, "last").await.unwrap();
             let after = image(&found);
             found.kill().await;
@@ -170,7 +170,7 @@ async fn a_crash_at_any_write_loses_no_acknowledged_change() {
 async fn snapshot_write_failure_does_not_block_changes() {
     let (fs, clock) = (MemoryFs::new(), ManualClock::new(NOW));
     let controller = open(&fs, &clock, OFTEN).await;
-    // Folders block the names of the files to write.
+    // Create directories at the snapshots' temporary paths, so that writing them fails.
     for offset in 1..60 {
         let name = snapshot::SnapshotId { offset, epoch: 1 }.name();
         fs.create_dir_all(&Path::new(FOLDER).join(format!("{name}.part"))).unwrap();

@@ -1,4 +1,4 @@
-//! The controller's bounded structures, filled beyond their capacity.
+//! Tests that fill the controller's bounded structures beyond their capacity.
 
 use futures_util::future::join_all;
 use strandline_metadata::records::RemoveTopicRecord;

@@ -1,4 +1,4 @@
-//! Damaged metadata files: they are detected, kept, and replaced from the peers or from memory.
+//! Tests that corrupt metadata files are detected, preserved, and replaced from peers or from memory.
 
 use std::collections::BTreeMap;
 use std::io::IoSlice;
@@ -103,7 +103,7 @@ async fn a_damaged_voter_keeps_its_files_and_recovers_from_its_peers() {
         let kept: Vec<_> = strays(&quorum.disks[&id]).iter().map(|dir| contents(&quorum.disks[&id], dir)).collect();
         assert!(kept == [damaged], "{name}");
 
-        // The next election needs its vote.
+        // The next election needs the repaired node's vote.
         pass(2).await;
         quorum.kill(3).await;
         quorum.kill(3 - id).await;
@@ -132,7 +132,7 @@ async fn the_first_voter_of_a_grown_quorum_recovers_with_its_vote() {
     let mut coast = Coast::default();
     coast.format(&[1]);
     coast.run(1, &servers).await;
-    // More entries than one request carries name it as the only voter.
+    // Write more entries than fit in one request while node 1 is still the only voter.
     for number in 0..400 {
         make(coast.leader(&[1]).await, &format!("topic {number}")).await.unwrap();
     }
@@ -176,7 +176,7 @@ async fn last_copy_of_damaged_metadata_is_never_modified() {
 async fn failed_startup_does_not_make_damage_look_like_a_torn_write() {
     let quorum = stopped_cleanly().await;
     let disk = &quorum.disks[&1];
-    // A single node of an earlier release has no such file.
+    // A single node from an earlier release has no `committed-offset` file.
     disk.remove_file(&newest(disk, committed::FILE)).unwrap();
     disk.damage(&newest(disk, ".log"), 70);
 
@@ -201,7 +201,7 @@ async fn a_power_loss_during_a_repair_never_leaves_a_trusted_partial_log() {
 
     for at in begin..=disk.operations() {
         let crashed = disk.crash(at, &mut choices(at as u64));
-        // The broker gives such a node a new directory id.
+        // The broker assigns a new directory ID to a node that has lost its metadata.
         if has_lost_metadata(&crashed, Path::new("/data")).unwrap() {
             continue;
         }

@@ -14,7 +14,7 @@ fn epoch(quorum: &Quorum, id: NodeId) -> u64 {
     quorum.nodes[&id].core.raft().server_metrics().borrow().vote.leader_id.term
 }
 
-/// Kills the leader. Returns how long it takes until its successor may decide.
+/// Kills the leader and returns how long it takes for a successor to become active.
 async fn fail_over(quorum: &mut Quorum) -> Duration {
     let clock = SystemClock::shared();
     let leader = quorum.leader(&quorum.ids).await;
@@ -43,7 +43,7 @@ async fn failover_time_is_bounded_by_disk_and_link_latency() {
                 took.push(fail_over(&mut quorum).await);
             }
             took.sort();
-            // On slow links, candidates sometimes split the votes, and each lost election takes its time again.
+            // On slow links, candidates sometimes split the vote, and each lost election adds another round.
             let longest = if latency == 0 { limit } else { limit * 5 / 2 };
             let is_in_time = took[5] < millis(limit) && took[9] < millis(longest);
             assert!(is_in_time, "{voters} voters, syncs of {sync} ms, {latency} ms each way: {took:?}");
@@ -62,7 +62,7 @@ async fn voters_with_a_fast_and_a_slow_disk_elect_a_leader() {
     quorum.stop().await;
 }
 
-/// The tests of slow disks must notice candidates that start openraft's election after each timeout.
+/// Validates the slow-disk tests: they must fail if candidates simply start openraft's election after every timeout.
 #[tokio::test(start_paused = true)]
 #[should_panic(expected = "it takes longer than")]
 async fn candidates_that_do_not_wait_for_slow_disks_never_win() {

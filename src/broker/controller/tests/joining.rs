@@ -1,16 +1,16 @@
-//! How nodes join a quorum: with a formatted log dir, through a bootstrap server, and after the loss of a disk.
+//! Tests of joining a quorum: from a formatted log dir, through a bootstrap server, and after losing a disk.
 
 use strandline_config::listener::place;
 
 use super::*;
 
-/// Controllers that only know each other through bootstrap servers. Each has its own disk.
+/// A cluster of controllers that find each other only through bootstrap servers. Each has its own disk.
 #[derive(Default)]
 pub(super) struct Coast {
     pub(super) net: Arc<Net>,
     pub(super) disks: HashMap<NodeId, MemoryFs>,
     pub(super) nodes: HashMap<NodeId, Arc<Controller>>,
-    /// How often a node's log dir id has changed; 0 if missing.
+    /// The number of times each node's directory ID has changed. A missing key means 0.
     dirs: HashMap<NodeId, u8>,
 }
 
@@ -20,7 +20,7 @@ impl Coast {
         QuorumNode { directory_id: Uuid([id as u8 + 4 * nth; 16]), ..voter(id) }
     }
 
-    /// Formats the disks of these nodes, with them as the first voters.
+    /// Creates formatted disks for `ids`, with those nodes as the initial voters.
     pub(super) fn format(&mut self, ids: &[NodeId]) {
         let voters: Vec<QuorumNode> = ids.iter().map(|id| self.node(*id)).collect();
         let user =
@@ -115,7 +115,7 @@ async fn nodes_join_a_single_node_cluster_through_a_bootstrap_address() {
     coast.kill(1).await;
     let next = coast.leader(&[2, 3]).await;
     make(next, "after").await.unwrap();
-    // It restarts with its old log, and finds the new leader.
+    // Node 1 restarts with its old log and finds the new leader.
     coast.run(1, &["host-1:9093"]).await;
     soon(arrived(&coast.nodes[&1], "after")).await;
     coast.stop().await;
@@ -174,14 +174,14 @@ async fn voter_with_lost_disk_rejoins_instead_of_creating_a_cluster() {
         coast.run(id, &["host-1:9093", "host-2:9093", "host-3:9093"]).await;
     }
     make(coast.leader(&[1, 2, 3]).await, "tide").await.unwrap();
-    // The node with the lowest id would create the cluster.
+    // Pick the node with the lowest ID, because it is the one that would create a new cluster.
     coast.kill(1).await;
     let old = coast.node(1);
     coast.lose_disk(1);
     let voters: Vec<QuorumNode> = [1, 2, 3].iter().map(|id| coast.node(*id)).collect();
     format_dir(&coast.disks[&1], Path::new("/data"), &voters, &[], NOW).unwrap();
     let lead = coast.leader(&[2, 3]).await.clone();
-    // Only the node itself requests its vote, and only once.
+    // No operator is involved: the node itself requests promotion, once.
     coast.run(1, &["host-2:9093", "host-3:9093"]).await;
     coast.wait_for_members(&lead, &[1, 2, 3], &[]).await;
     soon(arrived(&coast.nodes[&1], "tide")).await;
@@ -230,7 +230,7 @@ async fn a_controller_with_auto_join_becomes_a_voter() {
         coast.run_with(id, &["host-1:9093"], |options| options.wants_vote = true).await;
     }
     coast.wait_for_members(&lead, &[1, 2, 3], &[]).await;
-    // The same with another new disk.
+    // Auto-join also works after the node's disk is replaced.
     coast.kill(2).await;
     coast.lose_disk(2);
     coast.run_with(2, &["host-1:9093"], |options| options.wants_vote = true).await;

@@ -1,15 +1,15 @@
-//! Random tests of a quorum of three whose faults are an operator's mistakes.
+//! Randomized tests that apply operator mistakes to a three-node quorum.
 //!
 //! | mistake | |
 //! |---|---|
-//! | a node is formatted again | with any option, also while it reaches no other node |
-//! | the list of voters changes | in the settings of a node that has its data |
+//! | a node is reformatted | with any format option, possibly while it is partitioned |
+//! | the voter list changes | in the settings of a node that still has its data |
 //! | all nodes restart | in any order, with long pauses |
 //! | the cluster is restored | its voters then have no addresses in the log |
 //!
-//! After each of them the nodes reach each other again, and a node that reports a second cluster is formatted as it says.
-//! Then there is one leader, all three nodes vote and have each acknowledged change, and each stored host is a name from the
-//! settings.
+//! After each mistake the network heals, and any node that reports a duplicate cluster is reformatted as its error
+//! message advises. There must then be exactly one leader, all three nodes must be voters with every acknowledged
+//! change, and every stored host must be a name from the settings.
 
 use rand::rngs::StdRng;
 use rand::seq::SliceRandom;
@@ -25,10 +25,10 @@ const SERVERS: [&str; 3] = ["host-1:9093", "host-2:9093", "host-3:9093"];
 struct Operator {
     coast: Coast,
     random: StdRng,
-    /// How often the cluster was restored, which gives it a new id.
+    /// The number of times the cluster was restored. Each restore assigns a new cluster ID.
     restores: usize,
     acknowledged: Vec<String>,
-    /// How often a node has found that it leads a second cluster.
+    /// The number of times a node detected that it leads a duplicate cluster.
     superseded: usize,
 }
 
@@ -41,7 +41,7 @@ impl Operator {
         operator
     }
 
-    /// Starts a node with these voters in its settings.
+    /// Starts node `id` with `voters` in its settings.
     async fn run(&mut self, id: NodeId, voters: &[NodeId]) {
         let cluster_id = Some(format!("cluster {}", self.restores));
         let voters = voters.iter().map(|id| QuorumNode { directory_id: Uuid::ZERO, ..voter(*id) }).collect();

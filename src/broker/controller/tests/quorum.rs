@@ -1,8 +1,8 @@
-//! A quorum of several voters on one network. Each has its own disk.
+//! A test fixture for a multi-voter quorum.
 
 use super::*;
 
-/// Several voters. Each has its own disk.
+/// Several voters on one in-memory network, each with its own disk.
 pub(super) struct Quorum {
     pub(super) net: Arc<Net>,
     pub(super) clock: Arc<ManualClock>,
@@ -10,7 +10,7 @@ pub(super) struct Quorum {
     pub(super) disks: HashMap<NodeId, MemoryFs>,
     pub(super) nodes: HashMap<NodeId, Arc<Controller>>,
     pub(super) limits: SnapshotThresholds,
-    /// How long a sync of each disk takes.
+    /// The sync latency of each node's disk.
     syncs: HashMap<NodeId, Duration>,
 }
 
@@ -40,7 +40,7 @@ impl Quorum {
         self.nodes.insert(id, node);
     }
 
-    /// Sets how long a sync of a node's disk takes, also after a restart.
+    /// Sets the sync latency of a node's disk. The setting survives restarts.
     pub(super) fn slow_down(&mut self, id: NodeId, sync: Duration) {
         self.syncs.insert(id, sync);
         if let Some(node) = self.nodes.get(&id) {

@@ -9,14 +9,14 @@ use super::*;
 async fn controllers_with_slow_links_agree_and_keep_their_leader() {
     let mut quorum = Quorum::start(3, NEVER).await;
     quorum.leader(&[1, 2, 3]).await;
-    // As between continents: a response takes longer than the heartbeat interval.
+    // Intercontinental latency: a round trip takes longer than the heartbeat interval.
     *quorum.net.way.lock() = Duration::from_millis(45);
     let leader = quorum.leader(&[1, 2, 3]).await;
     let epoch = quorum.nodes[&leader].leader().borrow().epoch;
     for number in 0..50 {
         soon(make(&quorum.nodes[&leader], &format!("tide-{number}"))).await.unwrap();
     }
-    // An idle leader also sends heartbeats often enough.
+    // An idle leader must also send heartbeats often enough to prevent an election.
     SystemClock::shared().sleep(Duration::from_secs(60)).await;
     assert_eq!(quorum.nodes[&leader].leader().borrow().epoch, epoch, "no other node started an election");
     quorum.arrived("tide-49").await;
@@ -134,7 +134,7 @@ async fn a_change_without_a_majority_times_out_and_may_be_applied_later() {
     let quorum = Quorum::start(3, NEVER).await;
     let leader = quorum.leader(&[1, 2, 3]).await;
     for id in quorum.others(leader) {
-        // They receive no requests and cannot elect a leader.
+        // Isolate each follower, so that it neither receives requests nor can elect a leader.
         quorum.net.cut(id, &quorum.others(id));
     }
     let refused = make(&quorum.nodes[&leader], "late").await.unwrap_err();
@@ -208,7 +208,7 @@ async fn a_voter_that_is_far_behind_installs_a_snapshot() {
     quorum.run(gone).await;
     let mut applied = quorum.nodes[&gone].subscribe();
     assert!(matches!(applied.recv().await, Some(MetadataUpdate::Snapshot)), "the first is to look at all");
-    // First come its own records, then the image as a whole.
+    // The node first replays its own records, then installs the leader's snapshot.
     while let MetadataUpdate::Records { offset, .. } = soon(applied.recv()).await.unwrap() {
         assert!(offset < 200, "{offset} came as records");
     }
@@ -245,8 +245,8 @@ async fn a_snapshot_that_could_not_be_written_is_sent_again() {
     quorum.stop().await;
 }
 
-/// A write of a follower fails, possibly its sync, and the leader needs this follower for a majority. Changes that were
-/// acknowledged anyway must survive a power loss.
+/// One disk operation (possibly the sync) fails on a follower that the leader needs for a majority. Any change that is
+/// still acknowledged must survive a power loss.
 #[tokio::test(start_paused = true)]
 async fn a_follower_does_not_acknowledge_entries_that_it_could_not_sync() {
     for (operation, restarts) in (0..8).flat_map(|operation| [(operation, false), (operation, true)]) {
@@ -351,7 +351,7 @@ async fn a_node_joins_as_an_observer_becomes_a_voter_and_leaves() {
     assert_eq!((ids(&view.voters), view.leader), (vec![1, 2, 3], 1));
     assert!(view.voters.iter().all(|replica| replica.log_end_offset == view.high_watermark), "{view:?}");
 
-    // They are voters now: if one stops, the others elect a leader.
+    // Nodes 2 and 3 are voters, so they elect a new leader when node 1 stops.
     quorum.kill(1).await;
     let next = quorum.leader(&[2, 3]).await;
     make(&quorum.nodes[&next], "two").await.unwrap();
@@ -400,7 +400,7 @@ async fn malformed_quorum_request_is_rejected_without_effect() {
         let request = QuorumVoteRequest { way: way.clone(), vote: of_term(term), ..Default::default() };
         assert_eq!(node.handle_vote(request).await.error_code, ErrorCode::INVALID_REQUEST);
     }
-    // A truncated batch, or one with a wrong byte. The bytes that a leader stamps are not covered by the CRC.
+    // Truncate or corrupt the batch at each position. Skip the first 16 bytes, which the CRC does not cover.
     let good = batches::records_batch(&topic("ebb"), NOW).unwrap();
     for at in 16..good.len() {
         let mut damaged = good.to_vec();

@@ -1,20 +1,21 @@
-//! Random tests of a quorum. Links fail in one or both directions, nodes are killed with and without a power loss,
-//! also all at once, disks fail, syncs take up to 500 ms and links up to 100 ms, and voters are added and removed. During all of this, changes are proposed.
+//! Randomized fault-injection tests of a quorum. While changes are being proposed, links fail in one or both
+//! directions, nodes are killed (with or without a power loss, sometimes all together), disks fail, and voters are
+//! added and removed. Syncs take up to 500 ms, and link latency is up to 100 ms.
 //!
 //! Each run checks:
-//! - an epoch has one leader;
-//! - no node takes a crash for damage or for a rollback;
+//! - each epoch has at most one leader;
+//! - no node mistakes a crash for corruption or a rollback;
 //! - every acknowledged change is in every image at the end, and all images are the same;
-//! - after all faults are repaired, a leader is elected within a bound, and new changes succeed. Disks and links stay
-//!   slow, and one node of three or more voters may go on receiving nothing.
+//! - once all faults are repaired, a leader is elected within a time limit and new changes succeed. Disks and links
+//!   stay slow, and with three or more voters, one node may still receive no messages.
 //!
-//! With two voters, none is removed. The remaining one must save that it is the only voter. If its disk fails at just
-//! that write, and the leader then stops, it needs the vote of the other node. That node knows that it is no longer a
-//! voter, and has the longer log. So no leader can be elected any more: openraft uses the newest voters in a log,
-//! committed or not, and lets no other node become a candidate.
+//! A voter is never removed from a two-voter quorum, because that can block elections permanently. The remaining node
+//! must persist that it is the only voter. If exactly that write fails and the leader then stops, the remaining node
+//! needs the removed node's vote, but the removed node has the longer log. The removed node cannot campaign either:
+//! openraft uses the latest membership in the log, committed or not, and only lets voters become candidates.
 //!
-//! `STRANDLINE_STORMS` is the number of runs (50), `STRANDLINE_FIRST_STORM` the first one, and `STRANDLINE_STORM`
-//! prints the events of one run.
+//! `STRANDLINE_STORMS` sets the number of runs (default 50), and `STRANDLINE_FIRST_STORM` the first seed.
+//! `STRANDLINE_STORM` replays one seed and prints its events.
 
 use std::collections::BTreeMap;
 
@@ -29,7 +30,7 @@ use super::*;
 
 const STEPS: usize = 80;
 
-/// The leader of each epoch according to the nodes, and all contradictions.
+/// The leader observed in each epoch, and a message for each epoch that had two leaders.
 type Leaders = Arc<Mutex<(BTreeMap<LeaderEpoch, NodeId>, Vec<String>)>>;
 
 struct Storm {
@@ -93,7 +94,7 @@ impl Storm {
         self.story.push(event);
     }
 
-    /// Adds the state of each node to the story.
+    /// Adds the state of each node to the event log.
     fn note_nodes(&mut self) {
         let mut nodes: Vec<_> = self.quorum.nodes.iter().collect();
         nodes.sort_by_key(|(id, _)| **id);
@@ -178,7 +179,7 @@ impl Storm {
             return;
         }
         self.note(format!("{} {} a vote", one.id, if votes { "loses" } else { "gets" }));
-        // It may succeed or fail like any other change, but it is not part of the image.
+        // The change may succeed or fail. Its result is not checked, because membership is not part of the image.
         tokio::spawn(async move {
             let done = match votes {
                 true => node.remove_voter(one.id, one.directory_id).await,
@@ -246,9 +247,10 @@ impl Storm {
         assert!(wrong.is_empty(), "{wrong:?}");
     }
 
-    /// After a failed sync, a log accepts no writes until it is reopened. So the broker must be restarted.
+    /// Restarts the nodes whose storage is still failed. After a failed sync, a log rejects writes until it is
+    /// reopened.
     async fn restart(&mut self) {
-        // Nodes that can recover by themselves have done so after this time.
+        // Give nodes that can recover automatically time to do so.
         SystemClock::shared().sleep(Duration::from_secs(3)).await;
         for id in self.up() {
             let has_stopped = self.quorum.nodes[&id].core.store.failure.lock().is_some();
@@ -271,7 +273,7 @@ impl Storm {
         }
     }
 
-    /// Repairs all faults. Returns how many changes were acknowledged.
+    /// Repairs all faults and checks the final state. Returns the number of acknowledged changes.
     async fn end(&mut self) -> usize {
         self.heal();
         self.repair_disks();
@@ -308,7 +310,7 @@ impl Storm {
     }
 }
 
-/// Runs one storm. Returns how many changes were acknowledged.
+/// Runs one randomized scenario and returns the number of acknowledged changes.
 fn run_seed(seed: u64, verbose: bool) -> usize {
     let result = std::panic::catch_unwind(|| {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().start_paused(true).build().unwrap();

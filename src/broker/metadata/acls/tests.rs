@@ -1,4 +1,4 @@
-//! Tests of the decision: the rules of Kafka's `StandardAuthorizer`.
+//! Tests that ACL decisions follow the rules of Kafka's `StandardAuthorizer`.
 
 use proptest::prelude::*;
 use strandline_protocol::acl::{AclFilter, AclPatternFilter};
@@ -7,7 +7,7 @@ use super::*;
 
 const HOST: IpAddr = IpAddr::V4(std::net::Ipv4Addr::new(10, 0, 0, 1));
 
-/// Reads `allow User:alice READ TOPIC flights*` (PREFIXED with a star at the end), from any address.
+/// Parses an entry such as `allow User:alice READ TOPIC flights*`, valid for any host. A trailing `*` means PREFIXED.
 fn acl(text: &str) -> Acl {
     let words: Vec<&str> = text.split(' ').collect();
     let [permission, principal, operation, kind, name] = words[..] else { panic!("{text}") };
@@ -112,7 +112,7 @@ fn acl_filters_match_like_kafka() {
     assert_eq!(found(AclPatternFilter::Any, None, Some("User:bob")), [false, true, true]);
 }
 
-/// Decides by looking at every entry.
+/// A reference implementation that scans every entry.
 fn decide_slowly(entries: &[Acl], client: &Principal, operation: Operation, name: &str) -> AclDecision {
     let covers = |acl: &&Acl| match acl.pattern {
         PatternType::Literal => acl.name == name || acl.name == WILDCARD,

@@ -1,4 +1,4 @@
-//! Access control lists: which entries may be created, and which ones a filter deletes.
+//! Validates ACL entries, and plans their creation and deletion.
 
 use std::collections::HashSet;
 
@@ -11,14 +11,14 @@ use crate::acls;
 use crate::image::MetadataImage;
 use crate::records::{MetadataRecord, RemoveAccessControlEntryRecord};
 
-/// Returns the records that create these entries. An entry that exists needs none.
+/// Returns the records that create `acls`, skipping duplicates and entries that already exist.
 pub fn create_acls<'a>(image: &MetadataImage, acls: impl IntoIterator<Item = &'a Acl>) -> Vec<MetadataRecord> {
     let mut added = HashSet::new();
     let new = acls.into_iter().filter(|acl| !image.acls().contains(acl) && added.insert(*acl));
     new.map(|acl| acls::record(acl, Uuid::random())).collect()
 }
 
-/// Returns the entries that the filters select, one list for each filter, and the records that delete them.
+/// Returns the entries matched by each filter, and the records that delete them.
 pub fn delete_acls(image: &MetadataImage, filters: &[AclFilter]) -> (Vec<Vec<Acl>>, Vec<MetadataRecord>) {
     let mut deleted = HashSet::new();
     let mut records = Vec::new();
@@ -38,7 +38,7 @@ pub fn delete_acls(image: &MetadataImage, filters: &[AclFilter]) -> (Vec<Vec<Acl
 /// Checks an entry that a client wants to create.
 ///
 /// # Errors
-/// INVALID_REQUEST, as in Kafka; UNSUPPORTED_VERSION for a range of addresses.
+/// INVALID_REQUEST for an invalid entry, as in Kafka. UNSUPPORTED_VERSION for an address range.
 pub fn check_acl(acl: &Acl) -> Result<(), ApiError> {
     let reject = |sentence: String| Err(ApiError::new(ErrorCode::INVALID_REQUEST, sentence));
     if acl.name.is_empty() {

@@ -1,15 +1,15 @@
-//! Preferred leader election: the first replica of each partition becomes the leader again when it can
+//! Preferred leader election: moves each partition's leadership back to its first replica when possible
 //! (`auto.leader.rebalance.enable`).
 //!
-//! A broker that was offline leads no partitions when it comes back, and the others do its work. The controller
-//! regularly looks for partitions whose preferred leader is in sync and available, and makes it the leader. It changes
-//! only some partitions at a time, because clients must learn of each new leader.
+//! A broker that was offline leads no partitions when it returns, which leaves the load unbalanced. The controller
+//! periodically moves leadership to preferred leaders that are in sync and available. It limits the number of
+//! partitions per round, because clients must discover each new leader.
 
 use super::failover::{each, first_ready};
 use crate::image::{MetadataImage, PartitionImage};
 use crate::records::MetadataRecord;
 
-/// Returns the records that make preferred replicas leaders, for at most `max_partitions` partitions.
+/// Returns the records that move leadership to the preferred replica, for up to `max_partitions` partitions.
 pub fn prefer_leaders(image: &MetadataImage, max_partitions: usize) -> Vec<MetadataRecord> {
     let preferred = |partition: &PartitionImage| {
         let first = partition.replicas.first().filter(|first| **first != partition.leader)?;

@@ -1,11 +1,12 @@
 //! Broker registration and removal, and the allocation of producer ids.
 //!
-//! A broker registers each time it starts, and gets a new, unique epoch. It is fenced until its heartbeats report that
-//! it has caught up (`heartbeat`). Registration removes it from the ISR of its partitions, and moves their leadership
-//! to other brokers, because it may have lost the end of its logs. If it sends the epoch from before a clean shutdown,
-//! it has lost nothing and stays eligible. None of this is necessary for the only broker of a cluster, because no other
-//! broker can take over or could have been the leader in the meantime. After a crash it only begins a new leader epoch in
-//! each partition, by which consumers notice that the end of a log was lost (KIP-320).
+//! A broker registers on every startup and gets a new, unique epoch. It stays fenced until its heartbeats report that
+//! it has caught up (see `heartbeat`). Registration removes the broker from every ISR and moves its leaderships to
+//! other brokers, because it may have lost the tail of its logs. If it presents the epoch from a clean shutdown, it has
+//! lost nothing and remains an eligible leader replica.
+//!
+//! A cluster's only broker skips all of this, because no other broker can take over or could have led in the meantime.
+//! After a crash it just bumps each partition's leader epoch, which lets consumers detect log truncation (KIP-320).
 
 use strandline_common::ids::{NodeId, ProducerId, Uuid};
 use strandline_protocol::{ErrorCode, Str};
@@ -21,37 +22,37 @@ use crate::records::{
 /// The size of a block of producer ids.
 const PRODUCER_ID_BLOCK: i64 = 1_000;
 
-/// The registration of a started broker (BrokerRegistration).
+/// A broker's registration request (BrokerRegistration).
 #[derive(Debug, Clone, PartialEq)]
 pub struct NewBrokerRegistration {
-    /// Its broker id.
+    /// The broker ID.
     pub id: NodeId,
-    /// A new id for each start.
+    /// An ID that changes each time the broker process starts.
     pub incarnation_id: Uuid,
     /// The address of each listener.
     pub endpoints: Vec<BrokerEndpoint>,
     /// `broker.rack`
     pub rack: Option<Str>,
-    /// Its log dirs.
+    /// The IDs of the broker's log dirs.
     pub log_dirs: Vec<Uuid>,
-    /// The features that it supports, with the lowest and highest level of each.
+    /// The supported features, with the minimum and maximum level of each.
     pub features: Vec<BrokerFeature>,
-    /// The epoch from before its last clean shutdown; -1 if the shutdown was not clean.
+    /// The broker epoch at the last shutdown, or -1 if that shutdown was not clean.
     pub previous_epoch: i64,
-    /// Whether its log dir is empty, or lacks logs that it had.
+    /// Whether the broker's log dir is empty or is missing logs that it used to contain.
     pub has_lost_logs: bool,
-    /// Whether its properties have `cordoned.log.dirs`.
+    /// Whether the broker's static config sets `cordoned.log.dirs`.
     pub is_cordoned: bool,
 }
 
 impl NewBrokerRegistration {
-    /// Creates the registration of a broker of this version that listens at `host:port`.
+    /// Creates a registration with this version's features and one plaintext listener at `host:port`.
     pub fn new(id: NodeId, (host, port): (&str, u16), log_dir: Uuid) -> NewBrokerRegistration {
         let (name, host) = (Str::from("PLAINTEXT"), Str::from(host));
         NewBrokerRegistration::at(id, vec![BrokerEndpoint { name, host, port, security_protocol: 0 }], log_dir)
     }
 
-    /// Creates the registration of a broker of this version with these listeners.
+    /// Creates a registration with this version's features and the given listeners.
     pub fn at(id: NodeId, endpoints: Vec<BrokerEndpoint>, log_dir: Uuid) -> NewBrokerRegistration {
         let features = FEATURES.into_iter().chain([features::MIRROR_FEATURE]).map(
             |(name, min_supported_version, max_supported_version)| BrokerFeature {
@@ -74,15 +75,15 @@ impl NewBrokerRegistration {
     }
 }
 
-/// Registers a broker. `is_alive` says whether the registered broker with the same id has a valid session.
+/// Registers a broker. `is_alive` is whether an already registered broker with the same ID has a live session.
 ///
-/// Returns no records if this start of the broker is already registered, and only the response was lost: it keeps its
-/// epoch. Also returns none if it is the only broker, was stopped cleanly, and its registration is unchanged.
+/// Returns no records for a retry by the same broker incarnation, which keeps its epoch. A cluster's only broker is not
+/// registered again either if its registration is unchanged, although its partitions may still get leader changes.
 ///
 /// # Errors
-/// As in Kafka's controller: DUPLICATE_BROKER_REGISTRATION if another live broker has its id, or another broker has its
-/// log dir; UNSUPPORTED_VERSION if it does not support a feature at the cluster's level; INVALID_REGISTRATION without a
-/// listener or a log dir.
+/// As in Kafka's controller: DUPLICATE_BROKER_REGISTRATION if a live broker has the same ID, or another broker has the
+/// same log dir. UNSUPPORTED_VERSION if the broker does not support a feature at the cluster's level.
+/// INVALID_REGISTRATION if it has no listener or no log dir.
 pub fn register_broker(
     image: &MetadataImage,
     registration: &NewBrokerRegistration,
@@ -116,8 +117,8 @@ pub fn register_broker(
         return reject(ErrorCode::DUPLICATE_BROKER_REGISTRATION, sentence);
     }
     let is_alone = others().next().is_none();
-    // The only broker may have taken over the metadata of an Apache Kafka node, including features that it only
-    // preserves.
+    // Skip the check for a cluster's only broker, which may have taken over Apache Kafka metadata with features that it
+    // merely preserves.
     for (name, level) in image.features().iter().filter(|_| !is_alone) {
         let known = registration.features.iter().find(|known| *known.name == **name);
         if !known.is_some_and(|known| (known.min_supported_version..=known.max_supported_version).contains(level)) {
@@ -148,7 +149,7 @@ pub fn register_broker(
         return Ok(records);
     }
     if let Some(known) = known.filter(|_| !is_alone) {
-        // A broker that did not close its logs may have lost their end.
+        // A broker that did not shut down cleanly may have lost the tail of its logs.
         let emptied =
             registration.has_lost_logs || known.log_dirs.iter().any(|dir| !registration.log_dirs.contains(dir));
         match known.epoch == registration.previous_epoch && !emptied {
@@ -192,9 +193,9 @@ pub fn unregister_broker(image: &MetadataImage, id: NodeId) -> MetadataRecordsRe
     Ok(records)
 }
 
-/// Makes broker `id` the leader of partitions that have no leader and whose records it has completely. Under Apache
-/// Kafka, a broker gives up all its partitions at a clean shutdown. It also leaves the ISR, which is then empty
-/// (KIP-966 stores it elsewhere).
+/// Makes broker `id` the leader of its leaderless partitions whose ISR is empty or contains it. On a clean shutdown, an
+/// Apache Kafka broker gives up its leaderships and leaves the ISR empty (KIP-966 tracks the eligible replicas
+/// separately).
 pub fn elect_leaders(image: &MetadataImage, id: NodeId) -> Vec<MetadataRecord> {
     let without_leader = image.topics().flat_map(|topic| {
         let partitions = (0..).zip(&topic.partitions);
@@ -215,7 +216,7 @@ pub fn elect_leaders(image: &MetadataImage, id: NodeId) -> Vec<MetadataRecord> {
     without_leader.map(MetadataRecord::PartitionChange).collect()
 }
 
-/// Allocates a new block of producer ids to `broker`. Returns the first id, their number, and the record.
+/// Allocates a block of producer IDs to `broker`. Returns the first ID, the block size and the record.
 pub fn allocate_producer_ids(image: &MetadataImage, broker: NodeId, epoch: i64) -> (ProducerId, i64, MetadataRecord) {
     let first = image.next_producer_id();
     let record =

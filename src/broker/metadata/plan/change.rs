@@ -1,27 +1,27 @@
-//! A change of one partition: completes the requested state by Kafka's rules, and returns it as one record.
+//! Builds the change record for one partition, deriving the leader, ISR and eligible replicas from the requested state.
 //!
 //! The rules are those of Kafka's `PartitionChangeBuilder`:
 //!
 //! ```text
-//! a reassignment   is complete when the added replicas are in sync, or all remaining ones if it leaves fewer: the
-//!                  others are then removed, from the ISR too
-//! the eligible     (KIP-966) while fewer than min.insync.replicas are in sync, the high watermark does not move. A
-//!                  replica that leaves the ISR then has every acknowledged record, and may become leader if no replica
-//!                  is in sync. After an unclean shutdown it may have lost records, and is no longer eligible.
-//! the leader       stays while it is in sync and available. Otherwise the first available one of these is elected: the
-//!                  in-sync replicas; if none is in sync, the eligible ones; if there are none, the replica with the
-//!                  longest log (`recovery`): it may lack records. In an unclean election: any available replica.
-//!                  Otherwise there is no leader.
-//! the last leader  is stored while no replica is in sync, until it has lost its disk
-//! a replica gone   starts a new leader epoch even if the leader stays, so that late requests of the removed replica
-//!                  are rejected
+//! reassignment     Completes when the added replicas are in sync (all remaining replicas, if the replica set
+//!                  shrinks). The removed replicas then leave both the replica set and the ISR.
+//! eligible (ELR)   KIP-966: while the ISR is below min.insync.replicas, the high watermark does not advance. A
+//!                  replica that leaves the ISR in that state has every acknowledged record, so it may lead if the
+//!                  ISR becomes empty. An unclean shutdown ends its eligibility, because it may have lost records.
+//! leader           Kept while it is in sync and available. Otherwise the first available replica is elected from:
+//!                  the ISR; if that is empty, the ELR; if that is empty too, the longest log (`recovery`), which
+//!                  may be missing records. An unclean election accepts any available replica. Otherwise the
+//!                  partition has no leader.
+//! last leader      Stored while the ISR is empty, unless that broker has lost its disk.
+//! replica removal  Bumps the leader epoch even if the leader is unchanged, so that late requests from the removed
+//!                  replica are rejected.
 //! ```
-//! A leader that may lack records is the only in-sync replica, and the partition is *recovering* until the leader
-//! requests another ISR.
+//! A leader that may be missing records becomes the only in-sync replica, and the partition is *recovering* until that
+//! leader requests an ISR change.
 //!
-//! Without the feature `eligible.leader.replicas.version`, the last in-sync replica stays in the ISR, and no replica is
-//! eligible. There are two exceptions. A replica that has lost its disk leaves the ISR if there are others. And if the feature is disabled while no replica is in sync, the eligible ones stay
-//! eligible until one is the leader.
+//! Without the `eligible.leader.replicas.version` feature, the last in-sync replica stays in the ISR and the ELR is
+//! empty, with two exceptions. A replica that has lost its disk leaves the ISR if the partition has other replicas. If
+//! the feature is disabled while the ISR is empty, the ELR is kept until one of its members becomes leader.
 
 use strandline_common::ids::{NodeId, Uuid};
 
@@ -29,25 +29,25 @@ use super::failover::{NO_LEADER, change_of};
 use crate::image::{BrokerImage, MetadataImage, PartitionImage, RECOVERING, ResourceType, TopicImage};
 use crate::records::PartitionChangeRecord;
 
-/// The feature that keeps replicas eligible when they leave the ISR.
+/// The feature that enables eligible leader replicas (ELR).
 pub(super) const ELIGIBLE_FEATURE: &str = "eligible.leader.replicas.version";
 
-/// The config with the minimum number of in-sync replicas.
+/// The config key for the minimum number of in-sync replicas.
 pub(super) const MIN_IN_SYNC: &str = "min.insync.replicas";
 
-/// Returns whether replicas stay eligible when they leave the ISR.
+/// Returns whether eligible leader replicas (ELR) are enabled.
 pub(super) fn keeps_eligible(image: &MetadataImage) -> bool {
     image.features().get(ELIGIBLE_FEATURE).is_some_and(|level| *level > 0)
 }
 
-/// Returns a topic's `min.insync.replicas` from the cluster's configs. With eligible replicas, the cluster has one
-/// default for all topics.
+/// Returns a topic's `min.insync.replicas`, falling back to the cluster-wide default. Per-broker values are not allowed
+/// with ELR.
 pub(super) fn min_in_sync(image: &MetadataImage, topic: &str) -> usize {
     let value = |kind, name| image.configs(kind, name).and_then(|configs| configs.get(MIN_IN_SYNC)?.parse().ok());
     value(ResourceType::Topic, topic).or_else(|| value(ResourceType::Broker, "")).unwrap_or(1)
 }
 
-/// The requested state of a partition.
+/// Holds the requested state of a partition, and builds the record that changes it.
 #[derive(Debug)]
 pub(super) struct PartitionChangeBuilder<'a> {
     image: &'a MetadataImage,
@@ -62,15 +62,15 @@ pub(super) struct PartitionChangeBuilder<'a> {
     pub(super) adding: Vec<NodeId>,
     /// The replicas that a reassignment removes.
     pub(super) removing: Vec<NodeId>,
-    /// A broker that is about to leave. The image still has it as available.
+    /// A broker to treat as unavailable, although the image still shows it as active.
     pub(super) departing_broker: Option<NodeId>,
-    /// A broker that is about to return. The image still has it as fenced.
+    /// A broker to treat as available, although the image still shows it as fenced.
     pub(super) returning_broker: Option<NodeId>,
-    /// Whether the leaving broker may have lost records.
+    /// Whether the departing broker may have lost records.
     pub(super) lost: bool,
-    /// Whether the leaving broker has lost its disk, or whole logs.
+    /// Whether the departing broker has lost its disk or entire logs.
     pub(super) emptied: bool,
-    /// The replica that leads if none is known to have all records.
+    /// The replica with the longest log, elected if no replica is known to have every record.
     pub(super) longest: Option<NodeId>,
     /// Whether any available replica may become the leader.
     pub(super) unclean: bool,
@@ -81,8 +81,7 @@ pub(super) struct PartitionChangeBuilder<'a> {
 }
 
 impl<'a> PartitionChangeBuilder<'a> {
-    /// Creates a change of partition `index` of a topic, which changes nothing yet. Returns `None` if the partition
-    /// does not exist.
+    /// Starts a change from the current state of partition `index`. Returns `None` if the partition does not exist.
     pub(super) fn of(
         image: &'a MetadataImage,
         topic: &'a TopicImage,
@@ -109,7 +108,7 @@ impl<'a> PartitionChangeBuilder<'a> {
         })
     }
 
-    /// Returns the record of the change, or `None` if nothing changes.
+    /// Returns the change record, or `None` if nothing changes.
     pub(super) fn finish(mut self) -> Option<PartitionChangeRecord> {
         self.complete();
         let elr_enabled = keeps_eligible(self.image);
@@ -154,7 +153,7 @@ impl<'a> PartitionChangeBuilder<'a> {
         record.removing_replicas = changed(&self.removing, &previous.removing);
         let directory = |node: &NodeId| {
             let place = previous.replicas.iter().position(|replica| replica == node);
-            // Zero is Kafka's id for "in some log dir of that broker".
+            // A zero UUID is Kafka's marker for an unspecified log dir.
             place.and_then(|place| previous.directories.get(place).copied()).unwrap_or(Uuid::ZERO)
         };
         if record.replicas.is_some() {
@@ -163,7 +162,8 @@ impl<'a> PartitionChangeBuilder<'a> {
         (record != empty_record).then_some(record)
     }
 
-    /// Completes a reassignment if that leaves as many replicas in sync as it began with, or all of them.
+    /// Completes a reassignment once the added replicas are in sync, or all remaining replicas if the replica set
+    /// shrinks.
     fn complete(&mut self) {
         if self.adding.is_empty() && self.removing.is_empty() {
             return;
@@ -181,10 +181,10 @@ impl<'a> PartitionChangeBuilder<'a> {
         }
     }
 
-    /// Finds the replicas that are eligible outside the new ISR.
+    /// Computes the eligible leader replicas for the new ISR.
     fn find_eligible(&mut self, elr_enabled: bool) {
         let needed = || min_in_sync(self.image, &self.topic.name).min(self.replicas.len());
-        // If the feature was disabled while no replica was in sync, the eligible ones still have every record.
+        // If the feature was disabled while the ISR was empty, the eligible replicas still have every record.
         let is_elr_disabled = !elr_enabled && !self.previous.isr.is_empty();
         if is_elr_disabled || self.isr.len() == self.replicas.len() || self.isr.len() >= needed() {
             self.eligible.clear();
@@ -198,7 +198,7 @@ impl<'a> PartitionChangeBuilder<'a> {
         self.eligible = eligible;
     }
 
-    /// Returns the leader, and whether it may lack records.
+    /// Returns the new leader, and whether it may be missing acknowledged records.
     fn elect(&self, elr_enabled: bool) -> (NodeId, bool) {
         let is_available = |node: &NodeId| {
             let is_active = || self.image.broker(*node).is_some_and(BrokerImage::is_active);
@@ -212,7 +212,7 @@ impl<'a> PartitionChangeBuilder<'a> {
         }
         let is_unknown = self.isr.is_empty() && self.eligible.is_empty();
         let last = self.previous.last_known_eligible.iter().filter(|_| elr_enabled && is_unknown && self.unclean);
-        // The only replica has no other log to compare with.
+        // A sole replica can be elected without comparing logs.
         let any = self.replicas.iter().filter(|_| self.unclean || is_unknown && self.replicas.len() == 1);
         match self.longest.iter().chain(last).chain(any).find(|node| self.replicas.contains(node) && is_available(node))
         {
@@ -221,7 +221,7 @@ impl<'a> PartitionChangeBuilder<'a> {
         }
     }
 
-    /// Returns the new value for the last leader, if it changes.
+    /// Returns the new `last_known_elr` value (the last leader), or `None` if it is unchanged.
     fn last_leader(&self, record: &PartitionChangeRecord) -> Option<Vec<NodeId>> {
         let (previous, last) = (self.previous, &self.previous.last_known_eligible);
         let is_empty = |isr: &Vec<NodeId>| isr.is_empty();

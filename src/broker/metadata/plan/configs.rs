@@ -1,7 +1,7 @@
-//! Configs: altered by key, or replaced as a whole.
+//! Plans config changes, either incremental (per key) or as a full replacement.
 //!
-//! A resource's explicit configs override the broker's configs. They are checked in combination, and only actual
-//! changes become records.
+//! A resource's explicit configs override the broker's configs. The resulting set is validated as a whole, and only
+//! values that actually change produce records.
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -20,7 +20,7 @@ use crate::records::{ConfigRecord, MetadataRecord, PartitionChangeRecord};
 
 impl From<ConfigError> for ApiError {
     fn from(error: ConfigError) -> ApiError {
-        // Programs match the words with which Apache Kafka's messages begin.
+        // Applications match on the prefixes of Apache Kafka's error messages.
         let sentence = match &error {
             ConfigError::Unknown { owner, .. } if owner.scope == ConfigScope::Topic => {
                 format!("Unknown topic config name: {error}")
@@ -34,8 +34,8 @@ impl From<ConfigError> for ApiError {
     }
 }
 
-/// Returns the configs of broker `id`: its properties, overridden by the dynamic configs for all brokers and for this
-/// one. The errors are for stored entries that are invalid and were ignored.
+/// Returns the effective configs of broker `id`: its static properties, overridden by the cluster-wide and then the
+/// per-broker dynamic configs. Also returns an error for each invalid stored entry, which is ignored.
 pub fn broker_values(image: &MetadataImage, properties: &ConfigValues, id: NodeId) -> (ConfigValues, Vec<ConfigError>) {
     let none = ResourceConfigMap::new();
     let all = image.configs(ResourceType::Broker, "").unwrap_or(&none);
@@ -46,8 +46,8 @@ pub fn broker_values(image: &MetadataImage, properties: &ConfigValues, id: NodeI
     (values, errors)
 }
 
-/// Returns the configs of a topic on top of its broker's, with the errors for stored entries that are invalid and were
-/// ignored.
+/// Returns a topic's effective configs, layered over the broker's. Also returns an error for each invalid stored entry,
+/// which is ignored.
 pub fn topic_values(image: &MetadataImage, broker: &Arc<ConfigValues>, name: &str) -> (ConfigValues, Vec<ConfigError>) {
     ConfigValues::stored(
         ConfigOwner::topic(name),
@@ -56,19 +56,20 @@ pub fn topic_values(image: &MetadataImage, broker: &Arc<ConfigValues>, name: &st
     )
 }
 
-/// Returns the configs of a group on top of the broker's. Invalid stored entries are ignored.
+/// Returns a group's effective configs, layered over the broker's. Invalid stored entries are ignored.
 pub fn group_values(image: &MetadataImage, broker: &Arc<ConfigValues>, name: &str) -> ConfigValues {
     let configs = image.configs(ResourceType::Group, name).into_iter().flatten();
     ConfigValues::stored(ConfigOwner::new(ConfigScope::Group, name), broker.clone(), configs).0
 }
 
-/// Returns the configs of a subscription to the metrics of clients. Invalid stored entries are ignored.
+/// Returns the effective configs of a client metrics subscription. Invalid stored entries are ignored.
 pub fn client_metrics_values(image: &MetadataImage, broker: &Arc<ConfigValues>, name: &str) -> ConfigValues {
     let configs = image.configs(ResourceType::ClientMetrics, name).into_iter().flatten();
     ConfigValues::stored(ConfigOwner::new(ConfigScope::ClientMetrics, name), broker.clone(), configs).0
 }
 
-/// Changes some configs of a resource. `broker` has a broker's properties for a broker, and otherwise its configs.
+/// Applies incremental changes to a resource's configs. `broker` must be the static properties when altering a broker,
+/// and the broker's effective configs otherwise.
 pub fn alter_configs(
     image: &MetadataImage,
     broker: &Arc<ConfigValues>,
@@ -78,10 +79,10 @@ pub fn alter_configs(
     replace_configs(image, broker, resource, altered(image, broker, resource, &changes)?)
 }
 
-/// Returns all explicit configs of a resource after some were changed. They are not checked yet.
+/// Returns a resource's explicit configs after applying `changes`, without validating the result.
 ///
 /// # Errors
-/// There is no such topic, or a key cannot be changed in this way.
+/// The topic does not exist, a key is altered twice, or an operation is invalid for its key.
 pub fn altered(
     image: &MetadataImage,
     broker: &Arc<ConfigValues>,
@@ -156,8 +157,8 @@ pub fn replace_configs(
     Ok(records)
 }
 
-/// Removes the eligible replicas when `min.insync.replicas` changes. They are eligible by the old value, and may lack
-/// records that are acknowledged with the new one.
+/// Clears the eligible leader replicas when `min.insync.replicas` changes, because they may be missing records that are
+/// acknowledged under the new value.
 fn forget_eligible(image: &MetadataImage, kind: ResourceType, name: &str) -> impl Iterator<Item = MetadataRecord> {
     let is_affected = move |topic: &&TopicImage| kind == ResourceType::Broker || topic.name == name;
     image.topics().filter(is_affected).flat_map(|topic| {
@@ -199,8 +200,8 @@ fn owner(kind: ResourceType, name: &str) -> ConfigOwner {
     }
 }
 
-/// Checks the new configs of a resource. Problems that the stored configs already have are ignored. Otherwise no other
-/// config could be changed.
+/// Validates a resource's new configs. Errors already present in the stored configs are ignored, because they would
+/// otherwise block every other change.
 fn check(
     broker: &Arc<ConfigValues>,
     (kind, name): (ResourceType, &str),
@@ -219,7 +220,7 @@ fn check(
     }
     let current = problems(current);
     match wanted.into_iter().find(|problem| !current.contains(problem)) {
-        // Apache Kafka uses another error code for an invalid broker config than for a topic's.
+        // Apache Kafka returns INVALID_REQUEST rather than INVALID_CONFIG for an invalid broker config.
         Some(problem) if kind == ResourceType::Broker => {
             Err(ApiError::new(ErrorCode::INVALID_REQUEST, problem.to_string()))
         }
@@ -228,13 +229,13 @@ fn check(
     }
 }
 
-/// Returns the refusal with Kafka's error code for a resource of this type.
+/// Converts a config error to the API error that Kafka returns for this resource type.
 fn to_api_error(kind: ResourceType, error: ConfigError) -> ApiError {
-    // Kafka has another code for text that is no number than for a number out of range.
+    // Kafka uses different error codes for a non-numeric value and an out-of-range number.
     let is_unparsable = |key: &str, value: &str| key == "interval.ms" && value.parse::<i32>().is_err();
     match error {
         ConfigError::Invalid { ref key, ref value, .. } if is_unparsable(key, value) => error.into(),
-        // Only a pattern of `match` can break a rule.
+        // For client metrics, only an invalid `match` pattern produces the other error kinds.
         ConfigError::Unknown { .. } | ConfigError::Invalid { .. } if kind == ResourceType::ClientMetrics => {
             ApiError::new(ErrorCode::INVALID_REQUEST, error.to_string())
         }

@@ -3,10 +3,10 @@
 //! The rules are those of Kafka's `DelegationTokenControlManager`:
 //!
 //! ```text
-//! create    the lifetime is the shorter one of the request's and delegation.token.max.lifetime.ms
-//! renew     by the owner and the renewers, for the shorter one of the request's period and
-//!           delegation.token.expiry.time.ms, and never beyond the end of the lifetime
-//! expire    by the same principals; a negative period deletes the token at once, even if it has expired
+//! create    the lifetime is the smaller of the requested lifetime and delegation.token.max.lifetime.ms
+//! renew     allowed for the owner and the renewers; the period is the smaller of the requested period and
+//!           delegation.token.expiry.time.ms, and never extends beyond the lifetime
+//! expire    allowed for the same principals; a negative period deletes the token immediately, even if expired
 //! ```
 
 use strandline_common::ids::{Timestamp, Uuid};
@@ -19,7 +19,7 @@ use crate::delegation_tokens::DelegationToken;
 use crate::image::MetadataImage;
 use crate::records::{MetadataRecord, RemoveDelegationTokenRecord};
 
-/// The configuration of tokens.
+/// The broker's delegation token settings.
 #[derive(Debug, Clone)]
 pub struct DelegationTokenConfig {
     /// `delegation.token.secret.key`
@@ -37,14 +37,14 @@ pub struct NewDelegationToken {
     pub owner: Principal,
     /// The principal that sent the request.
     pub requester: Principal,
-    /// The principals that may renew it besides the owner.
+    /// The principals, besides the owner, that may renew the token.
     pub renewers: Vec<Principal>,
-    /// Its lifetime in milliseconds; the longest one if it is not positive.
+    /// The requested lifetime in milliseconds. A non-positive value selects the configured maximum.
     pub max_lifetime: i64,
 }
 
-/// Checks that the client has identified itself by something else than a token. Otherwise it could extend its own
-/// access for ever.
+/// Checks that the client is authenticated, and not by a delegation token, which would let it extend its own access
+/// indefinitely.
 ///
 /// # Errors
 /// DELEGATION_TOKEN_REQUEST_NOT_ALLOWED
@@ -86,8 +86,8 @@ pub fn create_token(
     (token, vec![record])
 }
 
-/// Renews a token for `period` milliseconds; for the longest period if it is not positive. Returns when it expires, and
-/// its record.
+/// Renews a token for `period` milliseconds, or for the configured period if `period` is not positive. Returns the new
+/// expiry time and the record.
 ///
 /// # Errors
 /// DELEGATION_TOKEN_NOT_FOUND, DELEGATION_TOKEN_EXPIRED, or DELEGATION_TOKEN_OWNER_MISMATCH if the client is neither the
@@ -106,8 +106,8 @@ pub fn renew_token(
     Ok(set_expiry(token, now.saturating_add(capped(rules.period, period))))
 }
 
-/// Lets a token expire after `period` milliseconds, or deletes it at once if that is negative. Returns when it expires,
-/// and its record.
+/// Sets a token to expire after `period` milliseconds, or deletes it immediately if `period` is negative. Returns the
+/// expiry time and the record.
 ///
 /// # Errors
 /// The same as for [`renew_token`].
@@ -133,7 +133,7 @@ pub fn remove_expired_tokens(image: &MetadataImage, now: Timestamp) -> Vec<Metad
     image.delegation_tokens().iter().filter(|token| token.is_expired(now)).map(removal).collect()
 }
 
-/// Returns the shorter duration. `requested` has no effect if it is not positive.
+/// Returns `requested` capped at `limit`, or `limit` if `requested` is not positive.
 fn capped(limit: i64, requested: i64) -> i64 {
     if requested > 0 { limit.min(requested) } else { limit }
 }
@@ -170,7 +170,7 @@ fn check_client(token: &DelegationToken, client: &Principal) -> Result<(), ApiEr
     }
 }
 
-/// Lets a token expire at `at`, or at the end of its lifetime if that is earlier.
+/// Sets a token's expiry to `at`, capped at its maximum lifetime.
 fn set_expiry(token: &DelegationToken, at: Timestamp) -> (Timestamp, Vec<MetadataRecord>) {
     let expires = at.min(token.max);
     let changed = DelegationToken { expires, ..token.clone() };

@@ -1,9 +1,9 @@
-//! Leaders and in-sync replicas: changes when brokers start, stop or fall behind.
+//! Leader and ISR changes when brokers start, stop or fall behind.
 //!
-//! The rules are Kafka's (its `PartitionChangeBuilder`). A leader stays as long as it can. Otherwise the first replica
-//! that is in sync and not fenced becomes the leader. If there is none, an eligible replica does, or the partition has
-//! no leader (`change`). The leader epoch increases with each new leader, and the partition epoch with every change. A
-//! leader that requests another ISR sends both epochs, so that a request based on old metadata is rejected.
+//! The rules follow Kafka's `PartitionChangeBuilder`. A leader is kept as long as possible. Its successor is the first
+//! unfenced in-sync replica, or failing that an eligible leader replica. Otherwise the partition has no leader (see
+//! `change`). The leader epoch increases with each new leader, and the partition epoch with every change. An ISR change
+//! request carries both epochs, so that a request based on stale metadata is rejected.
 
 use strandline_common::ids::{LeaderEpoch, NodeId, Uuid};
 use strandline_protocol::ErrorCode;
@@ -13,7 +13,7 @@ use super::{ApiError, MetadataRecordsResult, ReportedReplicaLogEnds};
 use crate::image::{BrokerImage, MetadataImage, PartitionImage, TopicImage};
 use crate::records::{BrokerRegistrationChangeRecord, MetadataRecord, PartitionChangeRecord};
 
-/// There is no leader.
+/// The leader ID of a partition without a leader.
 pub const NO_LEADER: NodeId = -1;
 
 /// The type of an election that a client requests (ElectLeaders).
@@ -21,11 +21,11 @@ pub const NO_LEADER: NodeId = -1;
 pub enum ElectionType {
     /// Elects the first replica, if it is in sync.
     Preferred,
-    /// If there is no leader, elects an in-sync replica, or otherwise any available one, with the records that it has.
+    /// If there is no leader, elects an in-sync replica, or failing that any available replica, which may lose records.
     Unclean,
 }
 
-/// A leader's request for another ISR (AlterPartition).
+/// A leader's request to change the ISR (AlterPartition).
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct AlterIsr {
     /// The leader, and its broker epoch.
@@ -50,7 +50,7 @@ pub fn fence_broker(image: &MetadataImage, id: NodeId) -> Vec<MetadataRecord> {
     records
 }
 
-/// Unfences a broker: it becomes the leader of the partitions that wait for it.
+/// Unfences a broker, and elects it for any leaderless partitions that it can lead.
 pub fn unfence_broker(image: &MetadataImage, id: NodeId) -> Vec<MetadataRecord> {
     let Some(broker) = image.broker(id).filter(|broker| broker.fenced) else { return Vec::new() };
     let mut records = vec![registration_change(broker, -1)];
@@ -60,8 +60,7 @@ pub fn unfence_broker(image: &MetadataImage, id: NodeId) -> Vec<MetadataRecord> 
     records
 }
 
-/// Removes a broker from every ISR, and elects other leaders. Also used before a controlled shutdown
-/// (ControlledShutdown).
+/// Removes a broker from every ISR and moves its leaderships to other replicas. Also used for a controlled shutdown.
 pub fn leave(image: &MetadataImage, id: NodeId) -> impl Iterator<Item = MetadataRecord> {
     let is_affected = move |partition: &PartitionImage| partition.leader == id || partition.isr.contains(&id);
     each_change(image, is_affected, move |change| {
@@ -70,8 +69,9 @@ pub fn leave(image: &MetadataImage, id: NodeId) -> impl Iterator<Item = Metadata
     })
 }
 
-/// As `leave`, for a broker that restarted after an unclean shutdown. It may have lost records, so it is not eligible
-/// either. If it has lost its disk (`emptied`), it does not even count as the last leader.
+/// Like [`leave`], for a broker that restarted after an unclean shutdown. It may have lost records, so it also stops
+/// being an eligible leader replica. If it has lost its disk (`emptied`), it no longer counts as the last leader
+/// either.
 pub(super) fn lose(image: &MetadataImage, id: NodeId, emptied: bool) -> impl Iterator<Item = MetadataRecord> {
     let is_affected = move |partition: &PartitionImage| {
         let is_last = emptied && partition.last_known_eligible.contains(&id);
@@ -83,8 +83,8 @@ pub(super) fn lose(image: &MetadataImage, id: NodeId, emptied: bool) -> impl Ite
     })
 }
 
-/// Elects any available replica if a partition has no leader and `allows` returns `true` for its topic
-/// (`unclean.leader.election.enable`). Changes at most `max_partitions` partitions.
+/// Runs an unclean election for up to `max_partitions` leaderless partitions, in the topics for which `allows` returns
+/// `true` (`unclean.leader.election.enable`).
 pub fn elect_unclean(
     image: &MetadataImage,
     allows: impl Fn(&str) -> bool,
@@ -102,7 +102,7 @@ pub fn elect_unclean(
     changes.take(max_partitions).map(MetadataRecord::PartitionChange).collect()
 }
 
-/// Sets the ISR that a partition's leader requests. This completes a reassignment that waited for it.
+/// Applies the ISR requested by a partition's leader, which may also complete a pending reassignment.
 ///
 /// # Errors
 /// As in Kafka's controller: STALE_BROKER_EPOCH, UNKNOWN_TOPIC_ID, UNKNOWN_TOPIC_OR_PARTITION, NOT_CONTROLLER if the
@@ -172,7 +172,7 @@ pub fn alter_isr(image: &MetadataImage, request: &AlterIsr) -> MetadataRecordsRe
     }
     let mut change = PartitionChangeBuilder::of(image, topic, index).ok_or_else(unknown)?;
     change.isr = isr;
-    // A leader recovers its log before it requests an ISR.
+    // An ISR request implies that the leader has finished recovering its log.
     change.recovered = true;
     Ok(change.finish().map(MetadataRecord::PartitionChange).into_iter().collect())
 }
@@ -212,7 +212,7 @@ pub fn elect_leader(
             PartitionChangeRecord { leader, ..change_of(topic, index) }
         }
         ElectionType::Unclean => {
-            // Records that only the other replicas have are lost.
+            // Records held only by the other replicas are lost.
             let changed = PartitionChangeBuilder::of(image, topic, index).and_then(|mut change| {
                 (change.unclean, change.longest) = (true, ends.longest(image, topic, index));
                 change.finish()
@@ -231,13 +231,13 @@ pub fn elect_leader(
     Ok(vec![MetadataRecord::PartitionChange(record)])
 }
 
-/// Returns the first of `replicas` that is also in `among`, can be the leader, and has room for records.
+/// Returns the first of `replicas` that is in `among`, is active, and does not have a full disk.
 pub(super) fn first_ready(image: &MetadataImage, replicas: &[NodeId], among: &[NodeId]) -> Option<NodeId> {
     let ready = |node: &NodeId| image.broker(*node).is_some_and(|broker| broker.is_active() && !broker.is_full);
     replicas.iter().copied().find(|node| among.contains(node) && ready(node))
 }
 
-/// Returns the completed change of each partition for which `is_affected` is true.
+/// Runs `change` on a [`PartitionChangeBuilder`] for each affected partition, and returns the resulting records.
 fn each_change(
     image: &MetadataImage,
     is_affected: impl Fn(&PartitionImage) -> bool,
@@ -253,7 +253,7 @@ fn each_change(
     )
 }
 
-/// Returns a change of each partition for which `is_affected` is true.
+/// Runs `change` on an empty change record for each affected partition, and returns the records that change something.
 pub(super) fn each(
     image: &MetadataImage,
     is_affected: impl Fn(&PartitionImage) -> bool,
@@ -302,7 +302,7 @@ pub(super) mod tests {
         records.into_iter().for_each(|record| image.apply(&record).unwrap());
     }
 
-    /// Creates five brokers, and a topic whose partitions have these replicas.
+    /// Creates five brokers and a topic `t` with the given replicas for each partition.
     pub(in crate::plan) fn cluster(replicas: &[&[NodeId]]) -> MetadataImage {
         let mut image = MetadataImage::default();
         for id in 1..=BROKERS {
@@ -316,7 +316,8 @@ pub(super) mod tests {
         image
     }
 
-    /// Creates a topic `t` whose partitions have these replicas. Their number may differ, as after a reassignment.
+    /// Creates topic `t` with the given replicas for each partition. Replica counts may differ, as after a
+    /// reassignment.
     pub(in crate::plan) fn create(image: &mut MetadataImage, replicas: &[&[NodeId]]) {
         let assignments = BTreeMap::from([(0, replicas[0].to_vec())]);
         let new_topic =
@@ -340,7 +341,7 @@ pub(super) mod tests {
         apply(image, records);
     }
 
-    /// Returns the ISR request of partition 0's leader.
+    /// Builds the ISR change request that partition 0's leader would send.
     pub(in crate::plan) fn isr_request(image: &MetadataImage, isr: &[NodeId]) -> AlterIsr {
         let topic = image.topic("t").unwrap();
         let partition = &topic.partitions[0];
@@ -432,7 +433,7 @@ pub(super) mod tests {
         assert_eq!((state(&image).0, state(&image).1), (2, &[2][..]));
     }
 
-    /// The minimum number of in-sync replicas, if replicas stay eligible.
+    /// `min.insync.replicas` when ELR is enabled.
     const MIN: usize = 2;
 
     #[derive(Debug, Clone)]
@@ -492,7 +493,7 @@ pub(super) mod tests {
                     prop_assert!(keeps || !current.isr.is_empty());
                     prop_assert!(current.leader == NO_LEADER || current.isr.contains(&current.leader));
                     prop_assert!(current.leader == NO_LEADER || !image.broker(current.leader).unwrap().fenced);
-                    // No partition lacks a leader if an in-sync replica is available.
+                    // A partition must have a leader if any in-sync replica is available.
                     let is_available = |node: &NodeId| !image.broker(*node).unwrap().fenced;
                     prop_assert!(current.leader != NO_LEADER || !current.isr.iter().any(is_available), "{current:?}");
                     prop_assert!(current.leader_epoch >= previous.leader_epoch && current.partition_epoch >= previous.partition_epoch);

@@ -1,5 +1,4 @@
-//! Features: behaviour that the whole cluster enables by levels, and how levels are raised and lowered
-//! (UpdateFeatures).
+//! Cluster-wide feature levels, and how they are upgraded and downgraded (UpdateFeatures).
 //!
 //! ```text
 //! metadata.version                  the format of all records: only the level of Apache Kafka 4.3 is supported
@@ -9,13 +8,12 @@
 //! streams.version                   1: streams groups (KIP-1071) are served
 //! transaction.version               2: the epoch of a producer is raised with each transaction (KIP-890)
 //! ```
-//! The rules are those of Kafka's `FeatureControlManager`. An upgrade raises a level, and a downgrade lowers it. This
-//! controller and every registered broker must support the new level. If a request has several features, all are
-//! changed or none. If replicas stay eligible, all brokers must have the same `min.insync.replicas`, so enabling that
-//! feature also sets it.
+//! The rules follow Kafka's `FeatureControlManager`. This controller and every registered broker must support the new
+//! level, and a request with several features is applied atomically. Eligible leader replicas require the same
+//! `min.insync.replicas` on all brokers, so enabling that feature also sets a cluster-wide value.
 //!
-//! A cluster that an earlier release created has no level for the newer kinds of groups. They are served once all
-//! registered brokers support them, and the next registration stores their levels.
+//! A cluster created by an earlier release has no level for the newer group types. Those features are served as soon as
+//! all registered brokers support them, and the next broker registration persists their levels.
 
 use strandline_common::ids::NodeId;
 use strandline_protocol::{ErrorCode, Str};
@@ -26,40 +24,40 @@ use super::{ApiError, MetadataRecordsResult, NewBrokerRegistration};
 use crate::image::{BrokerImage, MetadataImage, ResourceType};
 use crate::records::{FeatureLevelRecord, MetadataRecord};
 
-/// The feature with the format of all records.
+/// The feature that versions the metadata record format.
 const METADATA_VERSION_FEATURE: &str = "metadata.version";
 
-/// The level of `metadata.version` in a new cluster: that of Apache Kafka 4.3.
+/// The `metadata.version` level of a new cluster, matching Apache Kafka 4.3.
 const METADATA_VERSION: i16 = 30;
 
 /// The supported levels of eligible leader replicas.
 const ELIGIBLE_LEVELS: (i16, i16) = (0, 1);
 
-/// The first level of `metadata.version` whose records support eligible replicas: that of Apache Kafka 4.0.
+/// The lowest `metadata.version` level that supports eligible leader replicas (Apache Kafka 4.0).
 const ELIGIBLE_FROM: i16 = 23;
 
-/// The feature with the protocol of consumer groups.
+/// The feature that versions the consumer group protocol.
 pub const GROUP_FEATURE: &str = "group.version";
 
-/// The supported levels of the protocol of consumer groups.
+/// The supported range of `group.version`.
 const GROUP_LEVELS: (i16, i16) = (0, 1);
 
-/// The feature with share groups.
+/// The feature that enables share groups.
 pub const SHARE_FEATURE: &str = "share.version";
 
-/// The supported levels of share groups.
+/// The supported range of `share.version`.
 const SHARE_LEVELS: (i16, i16) = (0, 2);
 
-/// The feature with streams groups.
+/// The feature that enables streams groups.
 pub const STREAMS_FEATURE: &str = "streams.version";
 
-/// The supported levels of streams groups.
+/// The supported range of `streams.version`.
 const STREAMS_LEVELS: (i16, i16) = (0, 1);
 
-/// The feature with the protocol of transactions.
+/// The feature that versions the transaction protocol.
 const TRANSACTION_FEATURE: &str = "transaction.version";
 
-/// The supported levels of the protocol of transactions.
+/// The supported range of `transaction.version`.
 const TRANSACTION_LEVELS: (i16, i16) = (0, 2);
 
 /// The supported features, with the lowest and highest level of each.
@@ -72,18 +70,19 @@ pub const FEATURES: [(&str, i16, i16); 6] = [
     (TRANSACTION_FEATURE, TRANSACTION_LEVELS.0, TRANSACTION_LEVELS.1),
 ];
 
-/// The feature with mirror topics. Brokers only register it. It never gets a level, because Apache Kafka and earlier releases
-/// could then not open the metadata.
+/// The feature for mirror topics. Brokers advertise it at registration, but it is never finalized, because Apache Kafka
+/// and earlier releases could then not open the metadata.
 pub(super) const MIRROR_FEATURE: (&str, i16, i16) = ("strandline.mirror.version", 0, KNOWS_STOPPING);
-/// The version of that feature from which a broker refuses writes to a mirror topic, and to one that is stopping.
+/// The levels at which a broker rejects writes to an active mirror topic, and also to a stopping mirror topic.
 pub(super) const KNOWS_MIRRORING: i16 = 1;
 pub(super) const KNOWS_STOPPING: i16 = 2;
 
-/// The features that a cluster gets by an upgrade, with their levels.
+/// The features that are enabled automatically after an upgrade, with their levels.
 const AUTOMATIC: [(&str, i16); 3] =
     [(GROUP_FEATURE, GROUP_LEVELS.1), (SHARE_FEATURE, SHARE_LEVELS.1), (STREAMS_FEATURE, STREAMS_LEVELS.1)];
 
-/// Returns the level at which a feature is served.
+/// Returns a feature's effective level, including automatic features that all brokers support but that are not
+/// finalized yet.
 pub fn served_level(image: &MetadataImage, name: &str) -> i16 {
     match unset(image).find(|(unset, _)| *unset == name) {
         Some((_, level)) if supported_by_all(image, name, level) => level,
@@ -100,14 +99,16 @@ fn supports(broker: &BrokerImage, name: &str, level: i16) -> bool {
     broker.features.iter().any(|(known, min, max)| known == name && (*min..=*max).contains(&level))
 }
 
-/// Returns the automatic features that never had a level.
+/// Returns the automatic features whose level has never been set.
 fn unset(image: &MetadataImage) -> impl Iterator<Item = (&'static str, i16)> {
     AUTOMATIC.into_iter().filter(|(name, _)| !image.features().contains_key(*name) && !image.disabled.contains(*name))
 }
 
-/// Returns the records that store the levels of automatic features, if all brokers support them after a registration.
+/// Returns the records that finalize the automatic features that all brokers support, including the one now
+/// registering.
 pub(super) fn finalize(image: &MetadataImage, registration: &NewBrokerRegistration) -> Vec<MetadataRecord> {
-    // The data dir of an older Apache Kafka must stay readable for it.
+    // Do not finalize features in an older Apache Kafka data directory, which that Kafka version must still be able to
+    // read.
     let is_ours = level_of(image, METADATA_VERSION_FEATURE) == METADATA_VERSION;
     let supported = unset(image).filter(|(name, level)| {
         let mut own = registration.features.iter().filter(|known| *known.name == **name);
@@ -118,9 +119,8 @@ pub(super) fn finalize(image: &MetadataImage, registration: &NewBrokerRegistrati
     supported.map(|(name, level)| level_record(name, level)).collect()
 }
 
-/// Returns the initial records of a new cluster: the features that Strandline supports, and the `min.insync.replicas`
-/// for topics that do not set it. With eligible replicas, this value must be the same for all brokers. It comes from
-/// the controller's own properties.
+/// Returns the initial records of a new cluster: the feature levels, and the cluster-wide `min.insync.replicas` default
+/// that eligible leader replicas require. The caller takes that value from the controller's own properties.
 pub fn bootstrap(min_in_sync_replicas: i32) -> Vec<MetadataRecord> {
     let min = min_in_sync_replicas.to_string();
     vec![
@@ -134,8 +134,8 @@ pub fn bootstrap(min_in_sync_replicas: i32) -> Vec<MetadataRecord> {
     ]
 }
 
-/// Returns the features that this cluster can enable, with the lowest and highest level of each. For a feature from
-/// Apache Kafka that is only preserved, this is its current level.
+/// Returns the features that this cluster can enable, as (name, minimum level, maximum level). A feature inherited from
+/// Apache Kafka that Strandline only preserves is fixed at its current level.
 pub fn supported_features(image: &MetadataImage) -> Vec<(&str, i16, i16)> {
     let inherited = image.features().iter().filter(|(name, _)| !FEATURES.iter().any(|(known, ..)| known == name));
     FEATURES.into_iter().chain(inherited.map(|(name, level)| (name.as_str(), *level, *level))).collect()
@@ -144,11 +144,11 @@ pub fn supported_features(image: &MetadataImage) -> Vec<(&str, i16, i16)> {
 /// The allowed direction of a level change.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum UpgradeType {
-    /// Up.
+    /// Raises the level.
     Upgrade,
-    /// Down, if no metadata is lost.
+    /// Lowers the level, if no metadata is lost.
     SafeDowngrade,
-    /// Down, even if metadata is lost.
+    /// Lowers the level, even if metadata is lost.
     UnsafeDowngrade,
 }
 
@@ -169,16 +169,16 @@ impl UpgradeType {
 pub struct FeatureUpdate {
     /// The feature.
     pub name: String,
-    /// Its new level; 0 disables it.
+    /// The new level. 0 disables the feature.
     pub level: i16,
     /// The allowed direction; `None` if the request's type is unknown.
     pub upgrade_type: Option<UpgradeType>,
 }
 
-/// Changes the levels of features. `node` is this controller, and `min_in_sync_replicas` comes from its own properties.
+/// Updates feature levels. `node` is this controller's ID, and `min_in_sync_replicas` is the value in its properties.
 ///
 /// # Errors
-/// INVALID_UPDATE_VERSION, in Kafka's words.
+/// INVALID_UPDATE_VERSION, with the same message as Kafka.
 pub fn update_features(
     image: &MetadataImage,
     node: NodeId,
@@ -206,7 +206,7 @@ fn level_of(image: &MetadataImage, name: &str) -> i16 {
     image.features().get(name).copied().unwrap_or(0)
 }
 
-/// Checks whether a feature can have the new level. The error is the reason.
+/// Checks whether a feature can move to the new level, and returns the reason if not.
 fn may_update(image: &MetadataImage, node: NodeId, update: &FeatureUpdate) -> Result<(), String> {
     let FeatureUpdate { name, level, upgrade_type } = update;
     let reject = |reason: &str| Err(reason.to_owned());
@@ -244,8 +244,7 @@ fn may_update(image: &MetadataImage, node: NodeId, update: &FeatureUpdate) -> Re
     Ok(())
 }
 
-/// Checks whether `level` is in the supported range of a node. A node that does not know a feature supports only level
-/// 0.
+/// Checks that `level` is within a node's supported range. A node that does not know the feature supports only level 0.
 fn is_supported(level: i16, who: impl Fn() -> String, range: Option<(i16, i16)>) -> Result<(), String> {
     let (min, max) = range.unwrap_or((0, 0));
     match (min..=max).contains(&level) {
@@ -256,9 +255,8 @@ fn is_supported(level: i16, who: impl Fn() -> String, range: Option<(i16, i16)>)
     }
 }
 
-/// Returns the records that give all brokers the same `min.insync.replicas`. Kafka calls them the safety records of
-/// eligible leader replicas. The number of replicas that must have a record before it is acknowledged must not depend
-/// on the leader.
+/// Returns the records that give all brokers the same `min.insync.replicas` (Kafka's "ELR safety records"). The number
+/// of replicas required to acknowledge a record must not depend on which broker leads.
 fn unify_min_isr(image: &MetadataImage, min_in_sync_replicas: i32) -> impl Iterator<Item = MetadataRecord> {
     let has_minimum =
         |name: &str| image.configs(ResourceType::Broker, name).is_some_and(|configs| configs.contains_key(MIN_IN_SYNC));

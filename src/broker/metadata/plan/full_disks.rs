@@ -1,10 +1,11 @@
-//! Brokers whose disks are full: they hand their partitions to replicas that have room.
+//! Moves partitions away from brokers whose disks are full.
 //!
 //! ```text
-//! enough in-sync replicas have room   the full ones leave the ISR, and stay out of it until they have room
-//! too few have (min.insync.replicas)  the full ones stay in sync, and acks=all is refused. One with room leads, if there is one
+//! at least min.insync.replicas in-sync replicas have space   full replicas leave the ISR until they have space
+//! otherwise                                                  full replicas stay in the ISR and acks=all is rejected;
+//!                                                            a replica with space leads, if there is one
 //! ```
-//! Internal topics do not change, because each broker keeps a reserve for them.
+//! Internal topics are exempt, because each broker reserves disk space for them.
 
 use strandline_common::ids::NodeId;
 
@@ -14,16 +15,16 @@ use crate::image::{MetadataImage, PartitionImage, TopicImage};
 use crate::records::{BrokerRegistrationChangeRecord, MetadataRecord, PartitionChangeRecord};
 use crate::topic_name::is_internal;
 
-/// The replicas of a partition that have no room.
+/// The replicas of a partition whose disks are full.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct DiskFullReplicas {
-    /// Their brokers; at least one.
+    /// The brokers with a full disk. Never empty.
     pub full: Vec<NodeId>,
     /// Whether at least `min.insync.replicas` other replicas are in sync.
     pub has_enough: bool,
 }
 
-/// Returns the replicas of a partition that have no room; `None` if all have some.
+/// Returns a partition's replicas on full disks, or `None` if there are none or the topic is internal.
 pub fn shortage(image: &MetadataImage, topic: &str, index: i32) -> Option<DiskFullReplicas> {
     shortage_of(image, topic, image.partition(topic, index)?)
 }
@@ -38,8 +39,8 @@ fn shortage_of(image: &MetadataImage, topic: &str, partition: &PartitionImage) -
     Some(DiskFullReplicas { has_enough: partition.isr.iter().filter(|id| !full.contains(id)).count() >= needed, full })
 }
 
-/// Returns the next step after a broker has reported whether its disk is full: first the change of its state, and then the
-/// changes of its partitions. The only broker of a cluster has nothing to hand over.
+/// Returns the records for a broker's disk-full report. The first call updates the broker's state, and the next one
+/// moves its partitions. A cluster's only broker is never marked full, because no other broker can take over.
 pub fn report_room(image: &MetadataImage, id: NodeId, is_full: bool) -> Vec<MetadataRecord> {
     let Some(broker) = image.broker(id) else { return Vec::new() };
     let is_full = is_full && image.brokers().nth(1).is_some();
@@ -76,7 +77,7 @@ mod tests {
     use crate::ResourceType;
     use crate::plan::failover::tests::{apply, cluster};
 
-    /// Returns the leader and the ISR after a broker's heartbeats.
+    /// Sends two heartbeats with this disk state, and returns the resulting leader and ISR.
     fn report(image: &mut MetadataImage, id: NodeId, is_full: bool) -> (NodeId, Vec<NodeId>) {
         for _ in 0..2 {
             let records = report_room(image, id, is_full);

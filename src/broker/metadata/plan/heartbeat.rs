@@ -1,4 +1,4 @@
-//! Heartbeats: how a broker becomes active, and how it shuts down without interrupting clients.
+//! Broker heartbeats: how a broker becomes active, and how it shuts down without interrupting clients.
 //!
 //! ```text
 //!             registers            caught up               is about to stop               leads nothing
@@ -6,9 +6,9 @@
 //!                           ^                   |                                |
 //!                           +--- no heartbeat within its session (failover) -----+
 //! ```
-//! Every `broker.heartbeat.interval.ms`, a broker sends its progress in the metadata and its requested state. The
-//! response contains its current state. This module does not check when the last heartbeat of a broker arrived; the owner of the
-//! sessions fences it.
+//! Every `broker.heartbeat.interval.ms`, a broker reports its metadata progress and requested state, and the response
+//! carries its current state. This module does not track heartbeat times: the caller manages sessions and fences
+//! brokers whose session expires.
 
 use strandline_common::ids::NodeId;
 use strandline_protocol::ErrorCode;
@@ -20,24 +20,24 @@ use crate::records::{BrokerRegistrationChangeRecord, MetadataRecord};
 /// The state that a broker reports and requests (BrokerHeartbeat).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct BrokerHeartbeatState {
-    /// Its broker id.
+    /// The broker ID.
     pub id: NodeId,
-    /// Its broker epoch.
+    /// The broker epoch.
     pub epoch: i64,
-    /// Whether it has read the metadata up to its own registration, and so knows its partitions.
+    /// Whether the broker has applied the metadata up to its own registration, and so knows its partitions.
     pub is_caught_up: bool,
-    /// Whether it requests to be fenced.
+    /// Whether the broker asks to be fenced.
     pub want_fence: bool,
-    /// Whether it requests to shut down.
+    /// Whether the broker asks to shut down.
     pub want_shut_down: bool,
 }
 
 /// A broker's state after the records of its heartbeat are applied.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct BrokerStatus {
-    /// Whether it is fenced.
+    /// Whether the broker is fenced.
     pub is_fenced: bool,
-    /// Whether it may shut down now, because no partition depends on it.
+    /// Whether the broker may shut down, because it no longer leads any partition.
     pub may_stop: bool,
 }
 
@@ -59,8 +59,8 @@ pub fn heartbeat(
     }
     let status = |is_fenced, may_stop| BrokerStatus { is_fenced, may_stop };
     if broker.fenced {
-        // A broker that was allowed to shut down comes back only by registering again, because this heartbeat may be
-        // late.
+        // A broker that was cleared to shut down must register again to be unfenced, because this heartbeat may be a
+        // delayed one.
         let may_lead = beat.is_caught_up && !beat.want_fence && !beat.want_shut_down && !broker.in_controlled_shutdown;
         let records = if may_lead { failover::unfence_broker(image, id) } else { Vec::new() };
         return Ok((status(!may_lead, beat.want_shut_down), records));
@@ -69,7 +69,7 @@ pub fn heartbeat(
         if leads(image, id) && !broker.in_controlled_shutdown {
             return Ok((status(false, false), begin_shutdown(image, broker)));
         }
-        // The remaining partitions have no other in-sync replica. They have no leader until this broker is back.
+        // Any partitions that it still leads have no other in-sync replica, and stay leaderless until it returns.
         let mut records = failover::fence_broker(image, id);
         if let Some(MetadataRecord::BrokerRegistrationChange(change)) = records.first_mut() {
             change.in_controlled_shutdown = 1;
@@ -80,7 +80,7 @@ pub fn heartbeat(
     Ok((status(beat.want_fence, false), records))
 }
 
-/// Elects other leaders for a broker's partitions, and removes it from every ISR.
+/// Starts a controlled shutdown: moves the broker's leaderships to other replicas and removes it from every ISR.
 fn begin_shutdown(image: &MetadataImage, broker: &BrokerImage) -> Vec<MetadataRecord> {
     let change = BrokerRegistrationChangeRecord {
         broker_id: broker.id,
@@ -153,7 +153,7 @@ mod tests {
         assert_eq!(image.partition("t", 1).unwrap().leader, NO_LEADER);
         assert_eq!(beat(&mut image, 1, stop), BrokerStatus { is_fenced: true, may_stop: true });
         assert!(beat(&mut image, 1, |_| ()).is_fenced, "a late heartbeat does not bring it back");
-        // After a restart, it becomes the leader of the partitions that only it has.
+        // After a restart, broker 1 leads the partition for which it is the only replica.
         register(&mut image, 1);
         assert!(!image.broker(1).unwrap().in_controlled_shutdown);
         beat(&mut image, 1, |_| ());
@@ -201,7 +201,7 @@ mod tests {
         apply(&mut image, records);
         beat(&mut image, 1, |_| ());
         let before = image.clone();
-        // The broker sent the request twice, and the first one arrives last. It may already be a leader.
+        // A duplicate registration request arrives late, when the broker may already be a leader.
         let records = plan::register_broker(&image, &registration, true).unwrap();
         apply(&mut image, records);
         assert_eq!(image, before);

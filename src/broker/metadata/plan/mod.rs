@@ -1,7 +1,7 @@
 //! Converts requests to metadata records, or rejects them with a message.
 //!
-//! Each function reads the image and writes nothing. The caller first makes the records durable, and then applies them.
-//! So a request with "validate only" is the same call, and its records are discarded.
+//! Each function only reads the image. The caller persists the returned records and then applies them. A validate-only
+//! request makes the same call and discards the records.
 
 mod acls;
 mod balance;
@@ -49,22 +49,22 @@ pub use topics::{CreateTopic, create_partitions, create_topic, delete_topic};
 
 use strandline_protocol::ErrorCode;
 
-/// Why a request is rejected: the error code, and a message that explains it.
+/// The error for a rejected request: a Kafka error code and a message.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{message}")]
 pub struct ApiError {
     /// The error code for the response.
     pub code: ErrorCode,
-    /// What is wrong, where, and what would be correct.
+    /// A message that states what is wrong, where, and how to fix it.
     pub message: String,
 }
 
 impl ApiError {
-    /// Creates a refusal with `code`.
+    /// Creates an error with this code and message.
     pub fn new(code: ErrorCode, message: impl Into<String>) -> ApiError {
         ApiError { code, message: message.into() }
     }
 }
 
-/// The records for a request, or why it is rejected.
+/// The records that implement a request, or the error that rejects it.
 pub type MetadataRecordsResult = Result<Vec<super::MetadataRecord>, ApiError>;

@@ -1,17 +1,17 @@
-//! Replica placement for new partitions: evenly over the brokers and the racks.
+//! Replica placement for new partitions, spread evenly across brokers and racks.
 //!
-//! The brokers are ordered in a row with alternating racks. Each new partition gets the next broker in the row as its
-//! leader. Its followers are the brokers after the leader. Their distance grows by one with each pass over the row, so
-//! that the same leader does not always have the same followers. A broker whose rack already has a replica of the
-//! partition is skipped until each rack has one. These are the rules of Kafka's `AdminUtils`.
+//! The rules follow Kafka's `AdminUtils`. Brokers are listed with their racks interleaved, and leaders are assigned
+//! round-robin from that list. Followers are the brokers after the leader, shifted by one more position on each pass
+//! over the list, so that a leader does not always get the same followers. A broker whose rack already has a replica of
+//! the partition is skipped until every rack has one.
 //!
-//! The result is deterministic: the start position in the row is an argument.
+//! The result is deterministic, because the caller supplies the start position in the list.
 
 use std::collections::BTreeMap;
 
 use strandline_common::ids::NodeId;
 
-/// Returns the replicas of `count` partitions, `factor` each, the leader first. `factor` is at most the number of
+/// Returns `factor` replicas, leader first, for each of `count` partitions. `factor` must not exceed the number of
 /// `brokers`.
 pub(super) fn place(brokers: &[(NodeId, Option<&str>)], start: usize, count: usize, factor: usize) -> Vec<Vec<NodeId>> {
     let row = interleave_racks(brokers);
@@ -24,7 +24,7 @@ pub(super) fn place(brokers: &[(NodeId, Option<&str>)], start: usize, count: usi
 fn replicas(row: &[(NodeId, Option<&str>)], racks: usize, turn: usize, factor: usize) -> Vec<NodeId> {
     let (size, first, round) = (row.len(), turn % row.len(), turn / row.len());
     let mut chosen = vec![row[first]];
-    // The first pass finds a broker in each other rack, the second one the remaining brokers.
+    // The first pass picks one broker from each other rack, and the second pass fills the remaining slots.
     let followers = (0..2 * size).map(|step| match size {
         1 => row[first],
         _ => row[(first + 1 + (round + step) % (size - 1)) % size],
@@ -42,7 +42,7 @@ fn replicas(row: &[(NodeId, Option<&str>)], racks: usize, turn: usize, factor: u
     chosen.into_iter().map(|(node, _)| node).collect()
 }
 
-/// Returns the brokers ordered by id, with alternating racks.
+/// Returns the brokers with their racks interleaved, in ID order within each rack.
 fn interleave_racks<'a>(brokers: &[(NodeId, Option<&'a str>)]) -> Vec<(NodeId, Option<&'a str>)> {
     let mut racks: BTreeMap<Option<&str>, Vec<(NodeId, Option<&'a str>)>> = BTreeMap::new();
     for broker in brokers {

@@ -6,11 +6,11 @@
 //!                  4,5 in sync       replicas 1,4,5       in the same change in which the last of them joins the ISR
 //!                  cancelled         replicas 1,2,3       the added replicas are removed again
 //! ```
-//! The old replicas stay in sync until that moment, so the records are never less safe. If the target replicas are
-//! already in sync (fewer replicas, or another order), the reassignment completes at once. A second target replaces the
-//! first one, and replicas that were being added only for the first one are removed. The rules are those of Kafka's
-//! controller, with one exception: if the new target contains a replica that was being removed, it stays, but Kafka's
-//! controller still removes it.
+//! The old replicas stay in the ISR until the reassignment completes, so durability never drops. If the target replicas
+//! are already in sync (a subset or a reordering), the reassignment completes immediately. A second target replaces the
+//! first, and replicas that were being added only for the first are removed. The rules follow Kafka's controller, with
+//! one exception: a replica that was being removed is kept if the new target includes it, whereas Kafka still removes
+//! it.
 
 use strandline_common::ids::NodeId;
 use strandline_protocol::ErrorCode;
@@ -30,7 +30,7 @@ pub struct ReassignmentTarget {
     pub partition: i32,
     /// The target replicas, the preferred leader first; `None` cancels the current reassignment.
     pub target: Option<Vec<NodeId>>,
-    /// Whether their number may change.
+    /// Whether the replication factor may change.
     pub may_change_factor: bool,
 }
 
@@ -67,7 +67,7 @@ fn begin(change: &mut PartitionChangeBuilder<'_>, partition: &PartitionImage, ta
     adding.sort_unstable();
     change.replicas = target.iter().chain(&removing).copied().collect();
     change.removing = removing;
-    // If there are no new replicas, those that are being added stay in the list.
+    // If the target introduces no new replicas, keep the existing `adding` list.
     if !adding.is_empty() {
         change.adding = adding;
     }
@@ -95,7 +95,7 @@ fn revert(change: &mut PartitionChangeBuilder<'_>, partition: &PartitionImage, n
     Ok(())
 }
 
-/// Checks that the target has as many replicas as the partition has, or will have.
+/// Checks that `target` keeps the replication factor, not counting replicas that are being removed.
 fn check_factor(name: &str, partition: &PartitionImage, target: &[NodeId]) -> Result<(), ApiError> {
     let factor = partition.replicas.iter().filter(|node| !partition.removing.contains(node)).count();
     if factor == target.len() {

@@ -1,17 +1,17 @@
-//! Elects a leader if no replica is known to have all records: the one with the longest log (KIP-966's unclean recovery).
+//! Unclean recovery (KIP-966): elects the replica with the longest log when none is known to have every record.
 //!
-//! That happens if all in-sync and eligible replicas have stopped uncleanly, as in a power loss. Each may have lost the
-//! end of its log, and the other replicas will truncate whatever the new leader lacks. So the brokers report where their
-//! logs of leaderless partitions end, with each heartbeat.
+//! This happens when all in-sync and eligible replicas have stopped uncleanly, as in a power loss. Each may have lost
+//! the tail of its log, and followers will truncate anything that the new leader is missing. Brokers therefore report
+//! the log ends of their leaderless partitions in every heartbeat.
 //!
 //! ```text
-//! all replicas have reported                the longest log leads: by the epoch of its last record, then by its end
-//! the last leader has, and kept its disk    the others get some time, and then the longest reported log leads
-//!                                           (if its own log is empty, only once a majority has reported)
-//! otherwise                                 the partition waits, until an operator requests an unclean election
+//! all replicas have reported     elect the longest log, by the last record's epoch and then the end offset
+//! the last leader has reported   wait a while for the others, then elect the longest reported log
+//! and has kept its disk          (if its own log is empty, only once a majority has reported)
+//! otherwise                      wait until an operator requests an unclean election
 //! ```
-//! Apache Kafka elects the last leader, even with an empty disk. The reports are not stored, because a new controller
-//! gets them with the next heartbeats.
+//! Apache Kafka instead elects the last leader, even with an empty disk. Reports are not persisted, because a new
+//! controller receives them with the next heartbeats.
 
 use std::collections::HashMap;
 use std::time::Duration;
@@ -28,22 +28,22 @@ use crate::records::MetadataRecord;
 pub struct LeaderlessPartition {
     /// The partition.
     pub id: TopicPartition,
-    /// The id of its topic.
+    /// The topic ID.
     pub topic_id: Uuid,
-    /// Its leader epoch.
+    /// The partition's leader epoch.
     pub leader_epoch: LeaderEpoch,
-    /// Whether it is elected by the ends of the logs.
+    /// Whether the leader must be chosen by comparing log ends.
     pub needs_recovery: bool,
 }
 
-/// Where a replica's log ends while its partition has no leader.
+/// A replica's log end, reported while its partition has no leader.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ReportedReplicaLogEnd {
     /// The id of the topic.
     pub topic_id: Uuid,
     /// The partition.
     pub partition: i32,
-    /// The leader epoch of the partition. The log does not change in it.
+    /// The partition's leader epoch. The log cannot change during this epoch, because it has no leader.
     pub leader_epoch: LeaderEpoch,
     /// The epoch of the last record; -1 if unknown.
     pub last_epoch: LeaderEpoch,
@@ -63,7 +63,8 @@ impl ReportedReplicaLogEnd {
 }
 
 impl PartitionImage {
-    /// Returns whether it has no leader and several replicas, none of which is known to have all records.
+    /// Returns whether the partition is leaderless and has several replicas, none of which is known to have every
+    /// record.
     pub fn needs_recovery(&self) -> bool {
         self.leader == NO_LEADER && self.isr.is_empty() && self.eligible.is_empty() && self.replicas.len() > 1
     }
@@ -87,11 +88,11 @@ pub fn leaderless(image: &MetadataImage, id: NodeId) -> Vec<LeaderlessPartition>
     found
 }
 
-/// The last report of a broker.
+/// A broker's latest report.
 #[derive(Debug)]
 struct BrokerLogEndReport {
     broker_epoch: i64,
-    /// Each log end, with the time since which it has waited for the other replicas.
+    /// Each reported log end, and when it started waiting for the other replicas' reports.
     ends: HashMap<(Uuid, usize), (ReportedReplicaLogEnd, Option<Duration>)>,
 }
 
@@ -102,8 +103,9 @@ pub struct ReportedReplicaLogEnds {
 }
 
 impl ReportedReplicaLogEnds {
-    /// Replaces the report of a broker. A wait begins only when the partition needs recovery: until then an eligible
-    /// replica is missing, which has no time to report if it returns uncleanly and the wait is over already.
+    /// Replaces a broker's report. The wait starts only once the partition needs recovery. Before that an eligible
+    /// replica is still absent, and if it returned uncleanly after the wait had expired, it would have no time to
+    /// report.
     pub fn report(
         &mut self,
         image: &MetadataImage,
@@ -122,8 +124,8 @@ impl ReportedReplicaLogEnds {
         self.reports.insert(id, BrokerLogEndReport { broker_epoch, ends: ends.collect() });
     }
 
-    /// Elects leaders for the partitions that broker `id` has reported, as far as that is possible. The last leader of a
-    /// partition waits for the other replicas for `max_wait`.
+    /// Elects leaders, where possible, for the partitions that broker `id` has reported. After the last leader reports,
+    /// the election waits up to `max_wait` for the other replicas.
     pub fn elect(&self, image: &MetadataImage, id: NodeId, max_wait: Duration, now: Duration) -> Vec<MetadataRecord> {
         let reported = self.reports.get(&id).into_iter().flat_map(|report| report.ends.keys());
         let elected = reported.filter_map(|(topic_id, index)| {
@@ -131,7 +133,8 @@ impl ReportedReplicaLogEnds {
             let partition = topic.partitions.get(*index).filter(|partition| partition.needs_recovery())?;
             let report = |node: &NodeId| self.end_of(image, *node, topic, *index).filter(|(end, _)| !end.is_estimate);
             let (reports, replicas) = (partition.replicas.iter().filter_map(report).count(), partition.replicas.len());
-            // A partition without records has no folder, so a broker cannot notice that it has lost one.
+            // An empty partition has no directory, so an empty log may really be a lost one. Require a majority in that
+            // case.
             let has_waited = |(end, since): (ReportedReplicaLogEnd, Option<Duration>)| {
                 since.is_some_and(|since| now >= since + max_wait) && (end.offset > 0 || 2 * reports > replicas)
             };
@@ -142,7 +145,7 @@ impl ReportedReplicaLogEnds {
         elected.collect()
     }
 
-    /// Returns the available replica with the longest reported log. Of equal ones it prefers the last leader.
+    /// Returns the available replica with the longest reported log. Ties go to the last leader.
     pub(super) fn longest(&self, image: &MetadataImage, topic: &TopicImage, index: usize) -> Option<NodeId> {
         let partition = topic.partitions.get(index)?;
         let last = partition.last_known_eligible.iter().filter(|node| partition.replicas.contains(node));
@@ -151,7 +154,7 @@ impl ReportedReplicaLogEnds {
         ends.reduce(|best, next| if next.1.is_after(&best.1) { next } else { best }).map(|(id, _)| id)
     }
 
-    /// Returns the log end of an available replica and since when it waits, if the report is current.
+    /// Returns an available replica's log end and the start of its wait, if its report is current.
     fn end_of(
         &self,
         image: &MetadataImage,
@@ -166,8 +169,8 @@ impl ReportedReplicaLogEnds {
     }
 }
 
-/// Elects broker `id` for the partitions that need recovery and that it led last. It is of a release that reports no
-/// log ends.
+/// Elects broker `id` for the partitions that need recovery and that it last led. Used for brokers of older releases,
+/// which do not report log ends.
 pub fn elect_last_leader(image: &MetadataImage, id: NodeId) -> Vec<MetadataRecord> {
     let partitions = image.topics().flat_map(|topic| topic.partitions.iter().enumerate().map(move |one| (topic, one)));
     let led =
@@ -204,7 +207,7 @@ mod tests {
         image
     }
 
-    /// Unfences a broker, which reports its log end. Returns the leader afterwards.
+    /// Unfences a broker and reports its log end. Returns the resulting leader.
     fn report(
         image: &mut MetadataImage,
         ends: &mut ReportedReplicaLogEnds,

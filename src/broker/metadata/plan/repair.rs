@@ -1,14 +1,14 @@
-//! Decides what happens to damaged replicas, which brokers list in each heartbeat.
+//! Plans the repair of corrupt replicas, which brokers report in each heartbeat.
 //!
 //! ```text
 //! no healthy replica is in sync      nothing changes, because this may be the last copy
 //! the ISR would become too small     a healthy replica leads, and the damaged one keeps following, so that writes continue
 //! otherwise                          it also leaves the ISR and the eligible set, and its broker replaces it
 //! ```
-//! A broker may discard a log only if no earlier fetch can still put the replica into the ISR. So it promises not to fetch
-//! after a given leader epoch, and the replacement is approved only in a later one.
+//! A broker may discard a log only if no earlier fetch can still add the replica to the ISR. The broker therefore
+//! promises not to fetch after a given leader epoch, and the replacement is approved only for a later epoch.
 //!
-//! The reports are not stored. A new controller counts a replica as healthy only after its broker's next heartbeat.
+//! Reports are not persisted. A new controller treats a replica as healthy only after its broker's next heartbeat.
 
 use std::collections::HashMap;
 
@@ -26,7 +26,7 @@ pub struct CorruptReplicaReport {
     pub topic_id: Uuid,
     /// The partition.
     pub partition: i32,
-    /// The replica does not fetch in later leader epochs until it has a decision.
+    /// The last leader epoch in which the replica may fetch until the controller has made a decision.
     pub max_fetch_epoch: LeaderEpoch,
     /// Whether the broker is able to fetch a new copy.
     pub can_replace: bool,
@@ -39,9 +39,9 @@ pub struct CorruptReplicaReport {
 pub enum ReplicaRepairAction {
     /// Keep the log, and keep replicating.
     Keep,
-    /// Set the log aside and fetch it again, once the partition is in this leader epoch.
+    /// Set the log aside and refetch it, once the partition has reached this leader epoch.
     Replace(LeaderEpoch),
-    /// Give up the missing oldest segments, because no replica has them.
+    /// Accept the loss of the oldest segments, because no replica has them.
     AcceptMissingStart,
 }
 
@@ -52,13 +52,14 @@ pub struct CorruptReplicaReports {
 }
 
 impl CorruptReplicaReports {
-    /// Replaces the reports of a broker.
+    /// Replaces a broker's reports.
     pub fn update(&mut self, broker: NodeId, reports: &[CorruptReplicaReport]) {
         let by_partition = reports.iter().map(|report| ((report.topic_id, report.partition), *report));
         self.by_broker.insert(broker, by_partition.collect());
     }
 
-    /// Returns an action for each of a broker's reports, and the records that must be committed before it learns of them.
+    /// Returns an action for each of a broker's reports, and the records that must be committed before the actions are
+    /// sent.
     pub fn plan(
         &self,
         image: &MetadataImage,
@@ -101,7 +102,7 @@ impl CorruptReplicaReports {
             leader => healthy.contains(&leader).then_some(leader)?,
         };
 
-        // Naming the leader starts a new leader epoch, even if the leader stays.
+        // Setting `leader` bumps the leader epoch, even if the leader is unchanged.
         let mut change = PartitionChangeRecord { leader, ..change_of(topic, index) };
         if !report.can_replace || !may_leave(image, topic, partition, broker) {
             return Some((ReplicaRepairAction::Keep, (leader != partition.leader).then_some(change)));
@@ -121,7 +122,7 @@ impl CorruptReplicaReports {
     }
 }
 
-/// Returns whether enough replicas stay in sync without `broker`. All of the others are always enough.
+/// Returns whether the ISR stays large enough without `broker`. The minimum is capped at the number of other replicas.
 fn may_leave(image: &MetadataImage, topic: &TopicImage, partition: &PartitionImage, broker: NodeId) -> bool {
     let needed = min_in_sync(image, &topic.name).min(partition.replicas.len() - 1);
     !partition.isr.contains(&broker) || partition.isr.len() > needed

@@ -8,10 +8,10 @@ use super::reassign::{ReassignmentTarget, reassign};
 use crate::image::{BrokerImage, MetadataImage, PartitionImage};
 use crate::records::MetadataRecord;
 
-/// Brings each partition of `topic` that has fewer than `factor` replicas as close to it as the brokers allow.
+/// Adds replicas to each partition of `topic` until it has `factor` replicas or no suitable broker is left.
 ///
-/// New replicas go to brokers in racks that the partition lacks, then to those with the fewest replicas of the topic.
-/// The preferred leaders are spread as well, because a topic that was created on one broker is led by it alone.
+/// New replicas go to racks that the partition does not use yet, then to the brokers with the fewest replicas of the
+/// topic. Preferred leaders are spread too, because a topic created on a single broker has all its leaders there.
 pub fn add_replicas(image: &MetadataImage, topic: &str, factor: usize) -> Vec<MetadataRecord> {
     let Some(found) = image.topic(topic) else { return Vec::new() };
     let brokers: Vec<&BrokerImage> =

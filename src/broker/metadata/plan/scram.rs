@@ -1,7 +1,7 @@
-//! The passwords of users for SCRAM (AlterUserScramCredentials).
+//! Plans changes to users' SCRAM credentials (AlterUserScramCredentials).
 //!
-//! The rules are those of Kafka's `ScramControlManager`. A user that is named twice is refused as a whole. The other
-//! users of the request are changed.
+//! The rules follow Kafka's `ScramControlManager`. If a user appears twice in a request, all changes for that user are
+//! rejected, but other users are still updated.
 
 use std::collections::BTreeMap;
 
@@ -13,7 +13,7 @@ use super::ApiError;
 use crate::image::{MetadataImage, scram_hash};
 use crate::records::{MetadataRecord, RemoveUserScramCredentialRecord, UserScramCredentialRecord};
 
-/// The most iterations that Kafka allows.
+/// The maximum iteration count that Kafka allows.
 const MAX_ITERATIONS: i32 = 16_384;
 
 /// A change of one credential.
@@ -21,7 +21,7 @@ const MAX_ITERATIONS: i32 = 16_384;
 pub struct ScramCredentialChange {
     /// The user.
     pub user: String,
-    /// Kafka's number for the mechanism.
+    /// Kafka's numeric code for the SCRAM mechanism.
     pub mechanism: i8,
     /// The new credential; `None` deletes it.
     pub new: Option<NewScramCredential>,
@@ -41,7 +41,7 @@ pub struct NewScramCredential {
 /// The result for each user.
 pub type AlterScramResults = Vec<(String, Result<(), ApiError>)>;
 
-/// Returns the result for each user, and the records for those that are changed.
+/// Returns a result for each user, and the records for the accepted changes.
 pub fn alter_scram(
     image: &MetadataImage,
     changes: Vec<ScramCredentialChange>,
@@ -52,7 +52,7 @@ pub fn alter_scram(
     for change in changes {
         let user = change.user.clone();
         let result = match counts.get_mut(&user) {
-            // It was reported already.
+            // This duplicate user already has an error result.
             Some(0) => continue,
             Some(count) if *count > 1 => {
                 *count = 0;
@@ -96,7 +96,7 @@ fn record(image: &MetadataImage, change: ScramCredentialChange) -> Result<Metada
     Ok(credential_record(&user, mechanism, &credential))
 }
 
-/// Returns the record of a credential.
+/// Converts a credential to its metadata record.
 pub fn credential_record(user: &str, mechanism: i8, credential: &StoredScramCredential) -> MetadataRecord {
     MetadataRecord::UserScram(UserScramCredentialRecord {
         name: Str::from(user),

@@ -1,6 +1,6 @@
 //! Creating and deleting topics, and adding partitions.
 //!
-//! The refusals of common mistakes begin with Apache Kafka's words, because programs match them.
+//! Error messages for common mistakes start with Apache Kafka's wording, because applications match on it.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -15,13 +15,13 @@ use crate::image::{BrokerImage, MetadataImage, ResourceConfigMap, ResourceType, 
 use crate::records::{MetadataRecord, PartitionRecord, RemoveTopicRecord, TopicRecord};
 use crate::topic_name;
 
-/// How many partitions one request may create, as in Apache Kafka.
+/// The maximum number of partitions that one request may create, as in Apache Kafka.
 const MAX_PARTITIONS_PER_REQUEST: usize = 10_000;
 
 /// A request to create a topic.
 #[derive(Debug, Clone, Default)]
 pub struct CreateTopic {
-    /// Its name.
+    /// The topic name.
     pub name: String,
     /// The number of partitions; -1 for the broker's `num.partitions`, or if `assignments` is set.
     pub partitions: i32,
@@ -29,13 +29,13 @@ pub struct CreateTopic {
     pub replication_factor: i16,
     /// The replicas of each partition, if the client chose them.
     pub assignments: BTreeMap<i32, Vec<NodeId>>,
-    /// Its explicit configs.
+    /// The topic's explicit configs.
     pub configs: ResourceConfigMap,
 }
 
 impl CreateTopic {
-    /// Returns the request for a topic that is created by its use. The broker's `num.partitions` and
-    /// `default.replication.factor` apply if they are set, otherwise the controller's.
+    /// Builds the request for an auto-created topic. Uses the broker's `num.partitions` and
+    /// `default.replication.factor` if they are set, and otherwise the controller's.
     pub fn by_use(name: &str, broker: &ConfigValues) -> CreateTopic {
         let (partitions, factor) = (broker_key::NUM_PARTITIONS, broker_key::DEFAULT_REPLICATION_FACTOR);
         CreateTopic {
@@ -51,7 +51,7 @@ impl CreateTopic {
     }
 }
 
-/// Creates a topic. Values that the request lacks come from `broker`'s configs.
+/// Creates a topic. Values that the request omits are taken from `broker`'s configs.
 pub fn create_topic(image: &MetadataImage, request: &CreateTopic, broker: &Arc<ConfigValues>) -> MetadataRecordsResult {
     topic_name::validate(&request.name)
         .map_err(|why| ApiError::new(ErrorCode::INVALID_TOPIC_EXCEPTION, format!("Topic name is invalid: {why}")))?;
@@ -77,7 +77,7 @@ pub fn create_topic(image: &MetadataImage, request: &CreateTopic, broker: &Arc<C
             "mirror.state needs a newer release on some brokers, which would accept writes: upgrade them first";
         return Err(ApiError::new(ErrorCode::INVALID_CONFIG, sentence));
     }
-    // The records of a restored topic have the epochs of their leaders, and new ones must have later epochs.
+    // A restored topic's records keep their original leader epochs, so new records must use later epochs.
     let origin = values.get(topic::REMOTE_LOG_RESTORE_FROM).as_deref().and_then(tiered::TopicOrigin::parse);
     let first_epoch = origin.as_ref().map_or(0, |origin| origin.epoch);
     if let Some(origin) = &origin {
@@ -106,7 +106,7 @@ pub fn delete_topic(topic: &TopicImage) -> Vec<MetadataRecord> {
     vec![MetadataRecord::RemoveTopic(RemoveTopicRecord { topic_id: topic.id })]
 }
 
-/// Increases a topic's partitions to `count`. `assignments` has the replicas of the new ones, if the client chose them.
+/// Increases a topic's partition count to `count`. `assignments` optionally lists the replicas of each new partition.
 pub fn create_partitions(
     image: &MetadataImage,
     name: &str,
@@ -175,7 +175,7 @@ pub(super) fn partition(
     }))
 }
 
-/// Kafka's id for "in some log dir of that broker".
+/// Kafka's ID for an unspecified log dir.
 const UNASSIGNED_DIRECTORY: Uuid = Uuid::ZERO;
 
 fn assign(image: &MetadataImage, request: &CreateTopic, broker: &ConfigValues) -> Result<Vec<Vec<NodeId>>, ApiError> {
@@ -223,11 +223,11 @@ fn assign(image: &MetadataImage, request: &CreateTopic, broker: &ConfigValues) -
     spread(image, partitions, factor)
 }
 
-/// Spreads replicas over the registered brokers. It continues after the partitions that the cluster has, so that small
-/// topics are not all led by the same broker.
+/// Assigns replicas across the registered brokers. The round-robin starts at the cluster's partition count, so that
+/// small topics are not all led by the same broker.
 ///
-/// Brokers that are down get replicas only if the others are too few, and never the first one, which leads.
-/// Cordoned brokers get none.
+/// Inactive brokers get replicas only if there are too few active brokers, and never the first replica, which is the
+/// leader. Cordoned brokers get none.
 fn spread(image: &MetadataImage, count: usize, factor: usize) -> Result<Vec<Vec<NodeId>>, ApiError> {
     let in_state = |is_active: bool| -> Vec<(NodeId, Option<&str>)> {
         let brokers = image.brokers().filter(|broker| broker.is_active() == is_active && !image.is_cordoned(broker.id));
@@ -281,7 +281,7 @@ fn check_assignments(
     Ok(())
 }
 
-/// Checks the replicas of one partition, which has `current` so far. A cordoned broker may keep a replica.
+/// Validates one partition's replica list. A cordoned broker is allowed only if it is already in `current`.
 pub(super) fn check_replicas(image: &MetadataImage, replicas: &[NodeId], current: &[NodeId]) -> Result<(), ApiError> {
     let reject = |sentence: String| Err(ApiError::new(ErrorCode::INVALID_REPLICA_ASSIGNMENT, sentence));
     if replicas.is_empty() {

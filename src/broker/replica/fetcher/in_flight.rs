@@ -8,13 +8,13 @@ use strandline_protocol::messages::fetch::FetchResponse;
 
 use super::{LeaderRequestError, LeaderResponseFuture};
 
-/// How many requests of one task may be in flight.
+/// The maximum number of in-flight requests per fetcher task.
 pub(super) const MAX_IN_FLIGHT: usize = 4;
 
 /// A request in flight.
 pub(super) struct InFlightFetch<'a> {
     pub(super) sequence: u64,
-    /// Whether it fetches lagging partitions, for which the leader already has records.
+    /// Whether the request includes lagging partitions, for which the leader already has records.
     pub(super) catches_up: bool,
     pub(super) future: LeaderResponseFuture<'a, FetchResponse>,
     pub(super) result: Option<Result<FetchResponse, LeaderRequestError>>,

@@ -1,4 +1,4 @@
-//! The ISR rules by example, and against a simulated controller that grants, rejects, and answers late.
+//! Tests of the ISR rules: examples, and a simulated controller that accepts, rejects and delays requests.
 
 use proptest::prelude::*;
 
@@ -21,7 +21,7 @@ fn led(isr: &[NodeId]) -> LeaderAndIsr {
     }
 }
 
-/// Returns the state of broker 1 as leader from offset 100 on, with a known high watermark of 90.
+/// Returns the state of broker 1 after becoming leader at offset 100, with a known high watermark of 90.
 fn leading(isr: &[NodeId]) -> LeaderState {
     LeaderState::new(1, &led(isr), (90, 100), LAG, at(0), ANY).0
 }
@@ -41,7 +41,7 @@ fn sole_replica_commits_immediately() {
     let (mut leadership, effects) = LeaderState::new(1, &alone, (0, 100), LAG, at(0), ANY);
     assert!(effects.high_watermark_advanced && leadership.high_watermark() == 100);
     assert!(leadership.handle_append(101, at(0), ANY).high_watermark_advanced && leadership.high_watermark() == 101);
-    // The requirement is limited to the number of replicas.
+    // The minimum is capped at the number of replicas.
     assert_eq!(leadership.effective_min_isr(), 1);
 }
 
@@ -114,8 +114,8 @@ fn a_follower_at_the_log_end_stays_in_sync_without_fetches() {
     let third = FollowerFetch { node: 3, broker_epoch: 7, offset: 100, log_start: 0 };
     let _ = leadership.handle_fetch(third, at(1), &|node, _| node != 3);
     assert_eq!(leadership.maybe_shrink_isr(at(1_000), LAG, ANY).proposal, None);
-    // From here on it lags. The high watermark does not wait for a follower that is not in sync and does not fetch,
-    // even if it was at the end.
+    // After this append the followers lag. The high watermark does not wait for follower 3, which is outside the ISR
+    // and has stopped fetching, even though it was at the log end.
     let _ = leadership.handle_append(101, at(1_000), ANY);
     assert!(fetch(&mut leadership, 2, 101, 1_000).high_watermark_advanced);
     let _ = leadership.handle_append(102, at(1_000), ANY);
@@ -137,7 +137,7 @@ fn a_follower_at_the_high_watermark_is_added_to_the_isr() {
     assert_eq!((leadership.isr_size(), leadership.maximal_isr_size()), (1, 2));
     let state = IsrState { leader_epoch: 5, partition_epoch: 11, isr: vec![1, 2] };
     let _ = leadership.handle_isr_response(Ok(&state), at(3), ANY);
-    // Replica 3 was at the end a moment ago and is about to join, so a busy leader waits for it.
+    // Replica 3 was recently at the log end and is about to join, so the high watermark waits for it.
     assert!(!fetch(&mut leadership, 2, 105, 3).high_watermark_advanced);
     let at_end = fetch(&mut leadership, 3, 105, 3);
     assert!(at_end.high_watermark_advanced);
@@ -146,8 +146,8 @@ fn a_follower_at_the_high_watermark_is_added_to_the_isr() {
 
 #[test]
 fn follower_must_reach_the_epoch_start_offset_to_join_the_isr() {
-    // Records from before the leader epoch may not be committed yet. A follower that lacks them could not become
-    // leader.
+    // Any record from before this leader epoch may already be committed, so a follower that is missing some must not
+    // become electable.
     let (mut leadership, _) = LeaderState::new(1, &led(&[1, 2]), (50, 100), LAG, at(0), ANY);
     assert_eq!(fetch(&mut leadership, 3, 60, 1).proposal, None);
     assert_eq!(nodes(&fetch(&mut leadership, 3, 100, 1).proposal), [1, 2, 3]);
@@ -185,7 +185,7 @@ fn an_isr_request_that_may_have_succeeded_waits_for_the_image() {
     let _ = leadership.handle_append(105, at(0), ANY);
     assert_eq!((leadership.high_watermark(), leadership.maximal_isr_size()), (100, 2));
     let image = LeaderAndIsr { partition_epoch: 11, isr: vec![1], ..led(&[]) };
-    // Replica 2 is not in the ISR. But it is about to reach the end, and the high watermark waits for it until then.
+    // Replica 2 was not added to the ISR, but it is about to catch up, so the high watermark still waits for it.
     let _ = leadership.apply_metadata(&image, at(3), ANY);
     assert_eq!(leadership.maximal_isr_size(), 1);
     assert_eq!(nodes(&fetch(&mut leadership, 2, 105, 4).proposal), [1, 2]);
@@ -198,11 +198,11 @@ fn a_replica_removed_from_the_isr_is_not_waited_for() {
     let _ = fetch(&mut leadership, 3, 100, 1);
     let _ = leadership.handle_append(105, at(0), ANY);
     let _ = fetch(&mut leadership, 2, 105, 1);
-    // Broker 3 died. By its lag alone, the high watermark would still wait for it.
+    // Broker 3 died. Judging only by its lag, the high watermark would still wait for it.
     let image = LeaderAndIsr { partition_epoch: 11, isr: vec![1, 2], ..led(&[]) };
     assert!(leadership.apply_metadata(&image, at(2), ANY).high_watermark_advanced);
     assert_eq!(leadership.high_watermark(), 105);
-    // It returns, and continues where its last fetch has ended.
+    // Broker 3 returns and resumes from its last fetch offset.
     let _ = leadership.handle_append(200, at(10), ANY);
     let _ = fetch(&mut leadership, 3, 100, 11);
     assert!(fetch(&mut leadership, 2, 200, 11).high_watermark_advanced);
@@ -213,7 +213,7 @@ fn a_replica_removed_from_the_isr_is_not_waited_for() {
 fn follower_offsets_from_an_earlier_leader_epoch_are_ignored() {
     let mut leadership = leading(&[1, 2, 3]);
     assert!(!fetch(&mut leadership, 2, 100, 1).high_watermark_advanced);
-    // Broker 3 was the leader in epoch 6, without the ten records after 90, and this broker did not notice.
+    // Broker 3 led epoch 6 without the ten records after offset 90, and this broker missed that epoch.
     let led = LeaderAndIsr { leader_epoch: 7, partition_epoch: 12, ..led(&[1, 2]) };
     assert!(!leadership.apply_metadata(&led, at(2), ANY).high_watermark_advanced);
     assert_eq!(leadership.high_watermark(), 90);
@@ -265,13 +265,13 @@ fn in_sync_followers_with_returns_followers_containing_the_offset() {
 #[derive(Debug, Clone)]
 enum Event {
     Append(Offset),
-    /// A follower fetches from this far behind the log's end, but at most from the offset that it has reached.
+    /// A follower fetches this far behind the log end, but never below the offset that it has already reached.
     Fetch(NodeId, Offset),
     Pass(u64),
     Shrink,
-    /// The controller decides on the pending request, if it can be granted.
+    /// The controller processes the pending request, and accepts a valid one if the flag is set.
     Decide(bool),
-    /// The controller's answer arrives, or an error because no controller answered.
+    /// The controller's response arrives (`true`), or the request times out (`false`).
     Answer(bool),
     /// The metadata image arrives.
     Image,
@@ -289,7 +289,7 @@ fn event() -> impl Strategy<Value = Event> {
     ]
 }
 
-/// A simulated controller with its pending request and answer, and the real log end offset of each follower.
+/// A leader with a simulated controller, the in-flight request and response, and each replica's true log end offset.
 struct World {
     leadership: LeaderState,
     truth: LeaderAndIsr,

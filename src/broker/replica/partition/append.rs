@@ -15,7 +15,7 @@ use crate::isr::LeaderState;
 use crate::waiters::PartitionWaiter;
 
 impl Partition {
-    /// Appends a producer's batches, all or none, and wakes the requests that wait for them.
+    /// Appends a producer's batches atomically, and wakes the requests waiting for them.
     ///
     /// # Errors
     /// [`PartitionAppendError`]. Nothing was appended.
@@ -23,8 +23,8 @@ impl Partition {
         self.append_as_leader(records, NON_TRANSACTIONAL, now, false).map(|(appended, _)| appended)
     }
 
-    /// As [`Partition::append`], but requires enough in-sync replicas. Returns what to wait for until all of them have
-    /// the batches, or `None` if they already do.
+    /// Like [`Partition::append`], but enforces `min.insync.replicas`. Also returns a handle for awaiting replication,
+    /// or `None` if the batches are already committed.
     ///
     /// # Errors
     /// [`PartitionAppendError`]. Nothing was appended.
@@ -67,7 +67,7 @@ impl Partition {
         self.append_with(options, acks_all, |log| log.append(records, self.leader_epoch(), options, now))
     }
 
-    /// Runs `append` if this broker may append, and passes its records on to the followers.
+    /// Runs `append` if this broker is allowed to append, then updates the high watermark and wakes the followers.
     pub(crate) fn append_with(
         &self,
         options: AppendOptions,

@@ -1,4 +1,4 @@
-//! When a follower fetches again, tested with a scripted leader.
+//! Tests of when a follower sends its next fetch, using scripted leaders.
 
 use std::future::pending;
 
@@ -6,8 +6,8 @@ use tokio::sync::{mpsc, oneshot};
 
 use super::*;
 
-/// Answers the first request with a session and an error, because it does not lead partition 1. Never answers the next
-/// one, as if waiting for records.
+/// A leader that answers the first request with a session and NOT_LEADER_OR_FOLLOWER for partition 1. Later requests
+/// hang, like a long poll.
 #[derive(Debug, Default)]
 struct ScriptedLeader {
     /// The partitions in each request.
@@ -110,7 +110,7 @@ async fn a_fetch_beyond_the_in_flight_limit_waits_for_a_response() {
         respond.send(()).unwrap();
     };
 
-    // Each removal needs a request, and only three fit behind the long poll.
+    // Each removal needs a request, and only three can be pipelined behind the long poll.
     for (spec, pipelined) in specs.iter().zip([1, 2, 3, 3]) {
         manager.remove(vec![spec.clone()]).unwrap();
         // The fetcher runs on this thread and handles a removal without I/O.

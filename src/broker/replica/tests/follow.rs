@@ -1,4 +1,4 @@
-//! Followers end up with the leader's log, whatever happened before.
+//! Tests that followers converge to the leader's log after any sequence of failures.
 
 use std::io::ErrorKind;
 
@@ -48,14 +48,14 @@ async fn high_watermark_waits_for_lagging_follower_until_it_leaves_the_isr() {
     until(|| trio.partition(2).log_end_offset() == 3, || "2 does not follow".to_owned()).await;
     assert_eq!((leader.high_watermark(), leader.replication_result(append)), (1, None));
 
-    // After replica.lag.time.max.ms the leader requests its removal from the ISR.
+    // After `replica.lag.time.max.ms`, the leader asks to remove broker 3 from the ISR.
     trio.clock.advance(Duration::from_secs(31));
     trio.brokers[&1].manager.shrink_isrs(trio.clock.monotonic());
     assert_eq!(trio.grant().await, [1, 2]);
     leader.await_replication(append).await.unwrap();
     trio.until_safe(2, 3).await;
 
-    // After it has caught up, the leader requests to add it again.
+    // Once broker 3 has caught up, the leader asks to add it back.
     trio.net.cut.lock().clear();
     trio.rested().await;
     assert_eq!(trio.grant().await, [1, 2, 3]);
@@ -112,7 +112,7 @@ async fn an_append_fails_when_the_leader_changes() {
     trio.elect(2, &[2, 3]);
     trio.update(1);
     assert_eq!(waiting.await.unwrap(), Err(ErrorCode::NOT_LEADER_OR_FOLLOWER));
-    // The same if this broker becomes the leader again, because its log may have been truncated in between.
+    // The append still fails if this broker is reelected, because its log may have been truncated in between.
     trio.elect(1, &[1]);
     trio.update(1);
     assert_eq!(leader.replication_result(append), Some(Err(ErrorCode::NOT_LEADER_OR_FOLLOWER)));
@@ -125,7 +125,7 @@ async fn a_former_leader_truncates_unreplicated_records() {
     let mut trio = Trio::start();
     trio.append("a");
     trio.all_until_safe(1).await;
-    // The old leader continues alone and unreachable.
+    // The old leader keeps appending while partitioned.
     trio.net.cut.lock().insert(1);
     trio.append("lost");
     trio.append("lost too");
@@ -134,7 +134,7 @@ async fn a_former_leader_truncates_unreplicated_records() {
     trio.update(3);
     trio.append("b");
     trio.until_safe(3, 2).await;
-    // It comes back with more records than the new leader.
+    // The old leader returns with more records than the new leader.
     trio.net.cut.lock().clear();
     trio.update(1);
     trio.until_safe(1, 2).await;
@@ -147,8 +147,7 @@ async fn an_epoch_without_records_does_not_stop_followers() {
     let mut trio = Trio::start();
     trio.append("a");
     trio.all_until_safe(1).await;
-    // Broker 2 becomes the leader and only records its epoch. Then broker 3 becomes the leader and does not know that
-    // epoch.
+    // Broker 2 is elected but writes no records in its epoch. Broker 3 is elected next, and has never seen that epoch.
     trio.net.cut.lock().insert(2);
     trio.elect(2, &[2]);
     trio.update(2);
@@ -208,7 +207,7 @@ async fn a_restarted_follower_log_has_no_old_epochs() {
     trio.append("c");
     trio.rested().await;
     trio.until_safe(1, 3).await;
-    // The leader knows the end of the first epoch, but has no records of it any more.
+    // The leader still knows where the first epoch ended, but no longer has any of its records.
     assert_eq!(trio.leader().delete_records(3), Ok(3));
     trio.net.cut.lock().clear();
     trio.rested().await;
@@ -247,7 +246,7 @@ async fn followers_of_an_unclean_leader_truncate_committed_records() {
     trio.append("b");
     trio.put_out().await;
     trio.until_safe(2, 2).await;
-    // Broker 3 lacks "b", and becomes the leader anyway.
+    // Broker 3 is missing "b", but is elected anyway.
     trio.net.cut.lock().clear();
     trio.elect(3, &[3]);
     trio.update_all();
@@ -337,7 +336,7 @@ async fn a_broker_without_a_replica_cannot_fetch_as_a_follower() {
     assert_eq!(refused.code(), ErrorCode::NOT_LEADER_OR_FOLLOWER);
 }
 
-/// Creates a follower with one record. The test plays the leader.
+/// Creates a follower with one record. The test acts as the leader.
 fn follower() -> (Trio, Arc<Partition>) {
     let trio = Trio::start();
     trio.net.cut.lock().extend([1, 2, 3]);
@@ -352,7 +351,7 @@ fn data(records: Bytes) -> LeaderFetchData {
     LeaderFetchData { records, high_watermark: 1, log_start_offset: 0 }
 }
 
-/// Returns a batch with the leader's offset and epoch.
+/// Sets a batch's base offset and leader epoch, as a leader would.
 fn stamped(batch: Bytes, offset: Offset, leader_epoch: i32) -> Bytes {
     let prefix = strandline_record::Batch::parse(&batch).unwrap().stamped_prefix(offset, leader_epoch);
     [&prefix[..], &batch[prefix.len()..]].concat().into()
@@ -481,7 +480,7 @@ async fn records_before_leader_log_start_do_not_reappear_after_a_crash() {
     trio.update(2);
     let position = partition.begin_following(NOW).unwrap();
     assert_eq!((position.offset, position.last_fetched_epoch), (1, 0));
-    // The leader had another record at offset 0, and deleted it. Its epochs begin after that.
+    // The leader had a different record at offset 0 and deleted it, so its epoch history starts after that offset.
     let data = LeaderFetchData { records: stamped(batch("second"), 1, 1), high_watermark: 2, log_start_offset: 1 };
     partition.append_fetched(&position, data, NOW).unwrap();
     assert_eq!((partition.log_start_offset(), values(&partition)), (1, vec!["second".to_owned()]));

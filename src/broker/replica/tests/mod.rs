@@ -1,4 +1,4 @@
-//! Replicas that follow one another, with disks in memory and function calls instead of sockets.
+//! Replication tests, using in-memory disks and direct function calls instead of sockets.
 
 mod fetching;
 mod follow;
@@ -266,7 +266,7 @@ impl Trio {
     }
 
     fn update_all(&self) {
-        // The leader comes first. Otherwise a follower might fetch from it too early, and pause for a second.
+        // Update the leader first. Otherwise a follower might fetch from it too early and back off.
         self.update(self.leader);
         self.brokers.keys().filter(|node| **node != self.leader).for_each(|node| self.update(*node));
     }
@@ -291,7 +291,7 @@ impl Trio {
         self.leader().append_acks_all(batch(value), NOW).unwrap().1
     }
 
-    /// Grants the leader's ISR request.
+    /// Accepts the leader's next ISR change request, and returns the new ISR.
     async fn grant(&mut self) -> Vec<NodeId> {
         let broker = self.brokers.get_mut(&self.leader).unwrap();
         let request = broker.isr_requests.recv().await.unwrap();
@@ -304,8 +304,8 @@ impl Trio {
         self.isr.clone()
     }
 
-    /// Removes the followers from the ISR that have not fetched from the leader, broker 1, for
-    /// `replica.lag.time.max.ms`.
+    /// Advances time past `replica.lag.time.max.ms`, and removes the lagging followers from the ISR. Assumes that
+    /// broker 1 leads.
     async fn put_out(&mut self) {
         self.clock.advance(Duration::from_secs(31));
         self.brokers[&1].manager.shrink_isrs(self.clock.monotonic());
@@ -327,7 +327,7 @@ impl Trio {
         }
     }
 
-    /// Lets paused followers try again.
+    /// Advances time past the fetch backoff, so that followers retry.
     async fn rested(&self) {
         self.clock.advance(Duration::from_secs(1));
         tokio::task::yield_now().await;
@@ -342,7 +342,7 @@ impl Trio {
     }
 }
 
-/// Waits until `done` returns `true`, without using a clock.
+/// Yields until `done` returns `true`, without using a clock. Panics with `what()` if it never does.
 async fn until(done: impl Fn() -> bool, what: impl Fn() -> String) {
     for _ in 0..200_000 {
         if done() {
@@ -373,7 +373,7 @@ fn stored(partition: &Partition) -> Vec<u8> {
     }
 }
 
-/// Returns the values of its records.
+/// Returns the values of a partition's records.
 fn values(partition: &Partition) -> Vec<String> {
     let stored = stored(partition);
     let mut values = Vec::new();

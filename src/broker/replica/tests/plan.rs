@@ -1,4 +1,4 @@
-//! The requests that a follower sends to its leader, one by one.
+//! Tests of the sequence of fetch requests that a follower plans.
 
 use std::time::Duration;
 
@@ -50,12 +50,12 @@ fn session_sends_all_partitions_first_and_then_only_changes() {
     assert_eq!((first.session_id, first.session_epoch), (0, 0));
     assert_eq!((first.replica_state.replica_id, first.replica_state.replica_epoch), (2, 9));
     assert_eq!(named(&first), [(A, 0), (B, 0), (C, 0)]);
-    // Two topics, not three.
+    // The three partitions are grouped into two topics.
     assert_eq!(first.topics.len(), 2);
 
     plan.answered(ErrorCode::NONE, 77).unwrap();
     plan.moved(B, at(5));
-    // A new high watermark alone is not sent to the leader that it came from.
+    // A change to only the high watermark is not sent back to the leader.
     plan.moved(A, FetchPosition { high_watermark: 9, ..at(0) });
     let second = next_request(&mut plan, START).unwrap();
     assert_eq!((second.session_id, second.session_epoch, named(&second)), (77, 1, vec![(B, 5)]));
@@ -118,7 +118,7 @@ fn a_resumed_partition_is_not_also_removed_from_the_session() {
     let mut plan = plan(&[A]);
     next_request(&mut plan, START).unwrap();
     plan.answered(ErrorCode::NONE, 77).unwrap();
-    // It pauses, and no request is sent to remove it from the session, because there is no other partition.
+    // The partition backs off, but no request removes it from the session, because there is nothing else to fetch.
     plan.rest(A, START);
     assert!(next_request(&mut plan, START).is_none());
     let again = next_request(&mut plan, START + Duration::from_secs(1)).unwrap();
@@ -143,7 +143,7 @@ fn response_applies_only_to_the_requested_position() {
     assert_eq!(plan.requested_position(A, 1), None);
     let (number, _) = plan.request((2, 9), START).unwrap();
     assert_eq!(plan.requested_position(A, number), Some(at(0)));
-    // The partition is followed again. Even at the same position, the response may be from before.
+    // After the partition is followed again, the earlier response is stale even though the position is the same.
     plan.follow(A, at(0), false);
     assert_eq!(plan.requested_position(A, number), None);
     let (next, _) = plan.request((2, 9), START).unwrap();
@@ -154,7 +154,7 @@ fn response_applies_only_to_the_requested_position() {
 #[test]
 fn a_new_partition_is_requested_during_a_long_poll() {
     let mut plan = plan(&[A]);
-    // The leader must answer the first request at once, because no other can be sent before its response.
+    // The first request must not long-poll, because no other request can be sent until it is answered.
     assert_eq!(next_request(&mut plan, START).unwrap().max_wait_ms, 0);
     plan.follow(B, at(0), false);
     assert!(!plan.has_more(START));
@@ -166,7 +166,7 @@ fn a_new_partition_is_requested_during_a_long_poll() {
     assert!(plan.has_more(START));
     let behind = next_request(&mut plan, START).unwrap();
     assert_eq!((behind.session_epoch, named(&behind)), (2, vec![(C, 0)]));
-    // The first response has records of A. The second response has the same ones, because its request was sent before.
+    // The first response contains records for A. The second repeats them, because its request was already in flight.
     plan.answered(ErrorCode::NONE, 77).unwrap();
     assert_eq!(plan.requested_position(A, 2), Some(at(0)));
     plan.moved(A, at(5));
@@ -190,7 +190,7 @@ fn next_request_with_quota(plan: &mut FollowerFetchPlan, is_exceeded: bool) -> O
     next_request(plan, START)
 }
 
-/// Puts all partitions of the plan into a session, with a response that has no records.
+/// Establishes a session with all of the plan's partitions, using a response without records.
 fn in_session(plan: &mut FollowerFetchPlan) {
     next_request(plan, START).unwrap();
     plan.answered(ErrorCode::NONE, 77).unwrap();
@@ -208,7 +208,7 @@ fn lagging_throttled_partitions_are_omitted_above_the_quota() {
     let without = next_request_with_quota(&mut plan, true).unwrap();
     assert_eq!((named(&without), left(&without)), (vec![], vec![C]));
     assert!(plan.holds_back());
-    // While it is held back, its changes are not sent.
+    // While C is held back, its position changes are not sent.
     plan.moved(C, at(6));
     assert!(!plan.has_more(START));
     let again = next_request_with_quota(&mut plan, true).unwrap();
@@ -223,7 +223,7 @@ fn no_request_is_sent_if_all_partitions_are_throttled() {
     plan.follow(A, at(0), true);
     assert!(next_request_with_quota(&mut plan, true).is_none() && plan.holds_back());
     assert_eq!(plan.next_rested(), None);
-    // A new leader epoch does not release it.
+    // Following the partition again, as in a new leader epoch, does not release it.
     plan.follow(A, at(1), true);
     assert!(next_request_with_quota(&mut plan, true).is_none() && plan.holds_back());
     assert_eq!(named(&next_request_with_quota(&mut plan, false).unwrap()), [(A, 1)]);
@@ -236,7 +236,7 @@ fn response_applies_to_a_partition_throttled_after_the_request() {
     let (number, _) = plan.request((2, 9), START).unwrap();
     plan.hold_back(|| true);
     assert_eq!(plan.requested_position(A, number), Some(at(0)));
-    // The response has brought it up to the high watermark.
+    // The response brings the partition up to the high watermark.
     plan.lags(A, -1, 1);
     plan.moved(A, at(4));
     plan.hold_back(|| true);
@@ -287,15 +287,15 @@ fn lagging_partitions_pause_while_others_are_fetched() {
     let without = next_request(&mut plan, START).unwrap();
     assert_eq!((named(&without), left(&without), plan.catches_up()), (vec![(B, 10)], vec![A], false));
     plan.answered(ErrorCode::NONE, 77).unwrap();
-    // Its pause ends while the leader waits for records of the other partition.
+    // A's pause ends during the long poll for B.
     assert_eq!((plan.has_more(START), plan.next_rested()), (false, Some(rested)));
     assert!(plan.has_more(rested) && !plan.catches_up());
     let with = next_request(&mut plan, rested).unwrap();
     assert_eq!((named(&with), left(&with), plan.catches_up()), (vec![(A, 10)], vec![], true));
-    // After an error, it pauses like any other partition, and does not count as catching up.
+    // After an error, A backs off like any other partition and does not count as catching up.
     plan.rest(A, rested);
     assert!(!plan.catches_up());
-    // It has reached the high watermark, so there is nothing to pause for.
+    // A has reached the high watermark, so it no longer counts as catching up.
     plan.lags(A, 0, 90);
     assert!(!plan.catches_up());
 }
@@ -304,13 +304,13 @@ fn lagging_partitions_pause_while_others_are_fetched() {
 fn a_replica_that_cannot_catch_up_does_not_pause() {
     let mut plan = plan(&[A]);
     in_session(&mut plan);
-    // The number of records written in the meantime is not known yet.
+    // The first response gives no baseline for the leader's write rate.
     assert!(!plan.lags(A, 100, 10));
     assert!(plan.lags(A, 90, 10) && plan.lags(A, 84, 10));
-    // Five records were written and ten came. Then twelve were written.
+    // Ten records are fetched each time, while the leader commits five and then twelve.
     assert!(!plan.lags(A, 79, 10) && !plan.lags(A, 81, 10));
     assert!(plan.lags(A, 71, 10));
-    // A response without records says nothing about the lag.
+    // A response without records does not update the lag.
     assert!(!plan.lags(A, 50, 0));
 }
 

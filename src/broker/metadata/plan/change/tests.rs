@@ -1,4 +1,4 @@
-//! Elections while no replica is in sync (KIP-966), by example.
+//! Example-based tests of leader election with an empty ISR (KIP-966).
 
 use strandline_config::ConfigValues;
 use strandline_config::alter::AlterConfigOp;
@@ -9,14 +9,14 @@ use super::*;
 use crate::plan::{self, NewBrokerRegistration};
 use crate::records::{FeatureLevelRecord, MetadataRecord};
 
-/// A partition on brokers 1, 2 and 3 with a minimum of two in-sync replicas. Replicas stay eligible.
+/// Returns a cluster with ELR enabled, `min.insync.replicas=2`, and one partition on brokers 1, 2 and 3.
 fn eligible() -> MetadataImage {
     let mut image = cluster(&[&[1, 2, 3]]);
     keep(&mut image);
     image
 }
 
-/// Keeps replicas eligible, with a minimum of two in-sync replicas.
+/// Enables ELR and sets `min.insync.replicas=2`.
 pub(in crate::plan) fn keep(image: &mut MetadataImage) {
     let feature = FeatureLevelRecord { name: Str::from(ELIGIBLE_FEATURE), feature_level: 1 };
     let min = super::super::configs::config_record(ResourceType::Broker, "", MIN_IN_SYNC, Some("2"));
@@ -129,7 +129,7 @@ fn an_eligible_replica_may_lead_after_the_feature_is_switched_off() {
     assert_eq!(state(&image).2, [2], "it may have lost what it had");
     unfence(&mut image, 2);
     assert_eq!(state(&image), (2, &[2][..], &[][..], &[1][..], false));
-    // From here on, the last in-sync replica stays in the ISR.
+    // With the feature disabled, the last in-sync replica stays in the ISR.
     fence(&mut image, 2);
     assert_eq!(state(&image).1, [2]);
 }
@@ -144,7 +144,7 @@ fn changing_min_insync_replicas_clears_eligible_replicas() {
     let set = |value: &str| vec![(MIN_IN_SYNC.to_owned(), AlterConfigOp::Set(value.to_owned()))];
     let altered =
         |image: &MetadataImage, kind, name, changes| plan::alter_configs(image, &values, (kind, name), changes);
-    // Broker 2 lacks the records that broker 1 acknowledges alone from now on.
+    // With a minimum of 1, broker 1 can acknowledge records that broker 2 does not have.
     let records = altered(&image, ResourceType::Topic, "t", set("1")).unwrap();
     apply(&mut image, records);
     assert_eq!(state(&image), (1, &[1][..], &[][..], &[][..], false));

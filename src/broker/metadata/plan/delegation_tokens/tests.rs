@@ -1,4 +1,4 @@
-//! The life of delegation tokens, with time as an argument.
+//! Tests of the delegation token lifecycle, with explicit timestamps.
 
 use strandline_security::Secret;
 
@@ -95,7 +95,7 @@ fn only_the_owner_and_the_renewers_change_a_token() {
     let mut story = TokenFixture::begin(-1);
     assert_eq!(story.renew("other", -1, 0), Err(ErrorCode::DELEGATION_TOKEN_OWNER_MISMATCH));
     assert_eq!(story.expire("other", -1, 0), Err(ErrorCode::DELEGATION_TOKEN_OWNER_MISMATCH));
-    // The order of Kafka's checks.
+    // The checks run in the same order as in Kafka.
     assert_eq!(story.renew("other", -1, 2 * DAY), Err(ErrorCode::DELEGATION_TOKEN_EXPIRED));
     assert_eq!(story.expire("other", 1, 2 * DAY), Err(ErrorCode::DELEGATION_TOKEN_OWNER_MISMATCH));
     story.hmac[0] ^= 1;

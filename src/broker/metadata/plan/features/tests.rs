@@ -1,4 +1,4 @@
-//! Level changes, and rejections with Kafka's messages.
+//! Tests of feature level changes and their Kafka-compatible error messages.
 
 use strandline_common::ids::Uuid;
 
@@ -7,7 +7,7 @@ use super::super::failover::tests::apply;
 use super::*;
 use crate::plan::{NewBrokerRegistration, register_broker, unfence_broker};
 
-/// Creates a cluster of this version with brokers 1 and 2, with or without eligible replicas.
+/// Creates a cluster with brokers 1 and 2. `eligible` enables eligible leader replicas.
 fn cluster(eligible: bool) -> MetadataImage {
     let mut image = MetadataImage::default();
     apply(&mut image, bootstrap(1).into_iter().take(if eligible { 3 } else { 1 }));
@@ -33,7 +33,7 @@ fn down(level: i16) -> FeatureUpdate {
     update(ELIGIBLE_FEATURE, level, UpgradeType::SafeDowngrade)
 }
 
-/// Returns why an update is rejected.
+/// Returns the error message for a rejected update.
 fn error_message(image: &MetadataImage, update: FeatureUpdate) -> String {
     let refused = update_features(image, 1, &[update], 1).unwrap_err();
     assert_eq!(refused.code, ErrorCode::INVALID_UPDATE_VERSION);
@@ -76,7 +76,7 @@ fn an_old_broker_blocks_the_feature_until_it_registers_again() {
         error_message(&image, up(1)),
         "Invalid update version 1 for feature eligible.leader.replicas.version. Broker 1 does not support this feature."
     );
-    // It is the only broker, and nothing else has changed.
+    // The only broker restarts with feature support, and nothing else in its registration changes.
     let started = NewBrokerRegistration { features, incarnation_id: Uuid::random(), ..registration };
     let records = register_broker(&image, &started, false).unwrap();
     apply(&mut image, records);

@@ -1,4 +1,4 @@
-//! Partition reassignments by example, and with random events during them.
+//! Example-based and property-based tests of partition reassignment.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -31,7 +31,7 @@ fn partition(image: &MetadataImage) -> &PartitionImage {
     image.partition("t", 0).unwrap()
 }
 
-/// Returns the replicas, the ISR, the added and removed replicas, and the leader.
+/// Returns (replicas, ISR, adding, removing, leader).
 fn state(image: &MetadataImage) -> (&[NodeId], &[NodeId], &[NodeId], &[NodeId], NodeId) {
     let now = partition(image);
     (&now.replicas, &now.isr, &now.adding, &now.removing, now.leader)
@@ -128,7 +128,7 @@ fn a_second_target_replaces_the_first() {
     assert_eq!(state(&image), (&[1, 2, 5, 3, 4][..], &[1, 2, 3][..], &[5][..], &[3, 4][..], 1));
     set_isr(&mut image, &[1, 2, 3, 5]);
     assert_eq!(state(&image), (&[1, 2, 5][..], &[1, 2, 5][..], NONE, NONE, 1));
-    // Returns to the previous target.
+    // Revert to the previous target.
     apply_reassignment(&mut image, &move_to(&[1, 2, 4]));
     apply_reassignment(&mut image, &move_to(&[1, 2, 5]));
     assert_eq!(state(&image), (&[1, 2, 5][..], &[1, 2, 5][..], NONE, NONE, 1));
@@ -277,7 +277,7 @@ proptest! {
             }
             prop_assert!(!current.isr.is_empty() && current.isr.iter().all(|node| current.replicas.contains(node)));
             prop_assert!(current.leader == NO_LEADER || current.isr.contains(&current.leader), "{:?}", current);
-            // Only the leader can add in-sync replicas. Only an unclean election can make another replica the leader.
+            // Only the leader can add replicas to the ISR, and only an unclean election can elect a replica outside it.
             let is_unclean = matches!(event, Event::Elect(true)) && current.recovering;
             let complete_replicas = if let Event::Alter(isr) = &event { isr } else { &previous.isr };
             prop_assert!(is_unclean || current.isr.iter().all(|node| complete_replicas.contains(node) || previous.isr == current.isr), "{previous:?} {current:?}");
@@ -293,7 +293,7 @@ proptest! {
                 let leader = *leaders.entry(current.leader_epoch).or_insert(current.leader);
                 prop_assert_eq!(leader, current.leader, "two leaders in one epoch");
             }
-            // A partition without a reassignment has its target replicas.
+            // Unless a reassignment is in progress, the replicas must equal the target.
             let assigned: BTreeSet<NodeId> = current.replicas.iter().copied().collect();
             prop_assert!(current.is_reassigning() || assigned == target, "{current:?} is not at {target:?}");
             prop_assert!(target.is_subset(&assigned));
