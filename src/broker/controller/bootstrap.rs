@@ -1,10 +1,11 @@
 //! Cluster bootstrap: determines the initial voters and which of them writes the first entry.
 //!
 //! ```text
-//! no configuration           this node alone, immediately
-//! controller.quorum.voters   these voters, which are the same on all nodes with this property
-//! format_dir                 the voters in the formatted log dir: a snapshot at offset 0, as Kafka's tool writes it
-//! only bootstrap servers     none: this node has no vote until the quorum that it finds adds it (`joining`)
+//! configuration              initial voters
+//! (none)                     this node alone, immediately
+//! controller.quorum.voters   the listed voters, which must be the same on every node that sets the property
+//! format_dir                 the voters in the formatted log dir's snapshot at offset 0, as Kafka's tool writes it
+//! only bootstrap servers     none: this node cannot vote until an existing quorum adds it (`joining`)
 //! ```
 //! A voter with an empty log is either new or has lost its disk. In the latter case the cluster already exists and must
 //! not be recreated, so the voter first queries every node listed in its settings. It creates the cluster only if no

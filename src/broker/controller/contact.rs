@@ -46,7 +46,7 @@ impl LeaderContactState {
     }
 
     /// Records a request from a leader, and the commit position that the request carries, if any.
-    fn note(&mut self, committed: Option<u64>, applied: u64, now: Duration) {
+    fn record_request(&mut self, committed: Option<u64>, applied: u64, now: Duration) {
         self.settle(applied);
         self.at = now;
         if let Some(committed) = committed {
@@ -72,7 +72,7 @@ impl ControllerCore {
     /// Records an accepted request from leader `id`, whose last committed entry is `committed`.
     pub(super) fn note_leader(&self, id: NodeId, committed: Option<LogId>) {
         let (now, applied) = (self.clock.monotonic(), position(*self.state.applied.borrow()));
-        self.heard.lock().note(committed.is_some().then(|| position(committed)), applied, now);
+        self.heard.lock().record_request(committed.is_some().then(|| position(committed)), applied, now);
         self.peers.forget_silences();
         *self.last_leader_contact.lock() = Some((id, now));
         self.record_contact();
@@ -136,14 +136,14 @@ mod tests {
     fn metadata_age_is_measured_from_last_fully_applied_request() {
         let at = Duration::from_secs;
         let mut heard = LeaderContactState::new(at(0));
-        heard.note(Some(5), 0, at(1));
-        heard.note(Some(9), 4, at(2));
+        heard.record_request(Some(5), 0, at(1));
+        heard.record_request(Some(9), 4, at(2));
         assert_eq!((heard.at, heard.complete_at), (at(2), at(0)));
         // A node that stays one entry behind a busy leader still has fresh metadata.
-        heard.note(Some(10), 9, at(3));
-        heard.note(Some(11), 10, at(4));
+        heard.record_request(Some(10), 9, at(3));
+        heard.record_request(Some(11), 10, at(4));
         assert_eq!(heard.complete_at, at(3));
-        heard.note(None, 10, at(9));
+        heard.record_request(None, 10, at(9));
         heard.settle(11);
         assert_eq!((heard.at, heard.complete_at), (at(9), at(4)));
     }

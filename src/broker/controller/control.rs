@@ -1,12 +1,12 @@
 //! Encodes Raft's own entries (leader changes and voter sets) as Kafka control records.
 //!
 //! ```text
-//! a blank entry    LeaderChange (2)                     the leader and its voters
-//! a membership     KRaftVersion (5), KRaftVoters (6)    the voters and their addresses; under tag 10000 the rest of
-//!                                                       openraft's state: both voter sets of a change, observers
-//! a snapshot       SnapshotHeader (3), both of the membership, ..., SnapshotFooter (4)
-//!                                                       under tag 10000 of the header: term and index of the last
-//!                                                       entry, and of the membership's entry
+//! blank entry   LeaderChange (2)                    the leader and its voters
+//! membership    KRaftVersion (5), KRaftVoters (6)   the voters and their addresses; tag 10000 holds the rest of
+//!                                                   openraft's state (joint voter sets and observers)
+//! snapshot      SnapshotHeader (3), the two         tag 10000 in the header holds the term and index of the last
+//!               membership records, ...,            entry and of the membership entry
+//!               SnapshotFooter (4)
 //! ```
 //! The tagged fields are Strandline extensions, which Kafka's tools ignore. A voters record without the tag was written
 //! by Apache Kafka, except in a snapshot at offset 0: that snapshot comes from formatting the log dir and lists the

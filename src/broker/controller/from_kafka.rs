@@ -1,10 +1,10 @@
 //! Takeover of an Apache Kafka data directory. Kafka's metadata log is left untouched so that Kafka can restart on it.
 //!
 //! ```text
-//! __cluster_metadata-0/       Kafka's log and snapshots. Kafka ignores the folders in it
-//!   strandline/               this node's log, which begins with a snapshot of Kafka's metadata
-//!     kafka-end-offset        where Kafka's log ended then
-//!   strandline-1234/          the log of an earlier time, after which Kafka ran again
+//! __cluster_metadata-0/       Kafka's log and snapshots; Kafka ignores subdirectories
+//!   strandline/               this node's log, which starts with a snapshot of Kafka's metadata
+//!     kafka-end-offset        the end offset of Kafka's log at the takeover
+//!   strandline-1234/          the log from an earlier takeover, set aside because Kafka ran again
 //! ```
 //! If Kafka's log has grown, Kafka has run since the takeover, and its metadata is imported again.
 //!

@@ -20,7 +20,7 @@ use super::{Controller, election, wire};
 
 impl Controller {
     /// Checks that the request is meant for this node, and records the sender's address.
-    fn take(&self, way: &QuorumWay) -> Result<(), ErrorCode> {
+    fn validate_route(&self, way: &QuorumWay) -> Result<(), ErrorCode> {
         let us = &self.core.node;
         let (target_dir, own_dir) = (way.target_directory_id, us.directory_id);
         if way.target_id != us.id || !(target_dir == own_dir || target_dir.is_zero() || own_dir.is_zero()) {
@@ -59,7 +59,7 @@ impl Controller {
     pub fn handle_vote(&self, request: QuorumVoteRequest) -> BoxFuture<'_, QuorumVoteResponse> {
         Box::pin(async move {
             let error_response = |error_code| QuorumVoteResponse { error_code, ..Default::default() };
-            if let Err(code) = self.take(&request.way) {
+            if let Err(code) = self.validate_route(&request.way) {
                 return error_response(code);
             }
             let staleness = &self.core.peers.staleness;
@@ -112,7 +112,7 @@ impl Controller {
     pub fn handle_append(&self, request: QuorumAppendRequest) -> BoxFuture<'_, QuorumAppendResponse> {
         Box::pin(async move {
             let error_response = |error_code| QuorumAppendResponse { error_code, ..Default::default() };
-            if let Err(code) = self.take(&request.way) {
+            if let Err(code) = self.validate_route(&request.way) {
                 return error_response(code);
             }
             let leader = request.way.sender_id;
@@ -147,7 +147,7 @@ impl Controller {
     pub fn handle_snapshot(&self, request: QuorumSnapshotRequest) -> BoxFuture<'_, QuorumSnapshotResponse> {
         Box::pin(async move {
             let error_response = |error_code| QuorumSnapshotResponse { error_code, ..Default::default() };
-            if let Err(code) = self.take(&request.way) {
+            if let Err(code) = self.validate_route(&request.way) {
                 return error_response(code);
             }
             let leader = request.way.sender_id;

@@ -1,10 +1,10 @@
 //! Joining the quorum: a node finds the leader and sends it a hello request to start receiving the metadata log.
 //!
 //! ```text
-//! a starting node        sends its id and log dir id to the leader. It finds the leader through the nodes in its log,
-//!                        the configured voters, or the bootstrap servers, each of which knows the leader
-//! the leader             adds a node without a vote as an observer; records the address and log dir id of a voter
-//! an observer            sends hello again if the leader is silent: it may have been removed, or have moved
+//! a starting node   finds the leader through the nodes in its log, the configured voters or the bootstrap servers,
+//!                   and sends it its node ID and directory ID
+//! the leader        adds a non-voter as an observer, or records a voter's address and directory ID
+//! an observer       resends hello if the leader is silent, in case the observer was removed or its address changed
 //! ```
 //! A voter whose log dir has changed has lost its vote history and is rejected, because it could vote twice in one
 //! term. After an operator removes it with RemoveRaftVoter, it rejoins as an observer. Initial voters and nodes with

@@ -6,7 +6,7 @@
 //!   00000000000000001234-0000000003.checkpoint a snapshot: the records of the image as of offset 1234, epoch 3
 //!   quorum-state                               the vote (`vote`)
 //!   committed-offset                           how far the log is known to be committed (`committed`)
-//!   voter-generations                          how often each voter has run (`generations`)
+//!   voter-generations                          the voters' run counters (`generations`)
 //! ```
 //! Entry indexes are distinct from offsets and start at 0. A snapshot stores the index of its last entry, and the
 //! following batches are numbered from there. [`MetadataLog`] keeps the term and offset of each of those batches in
@@ -82,7 +82,7 @@ struct RaftEntryPosition {
 }
 
 impl RaftEntryPosition {
-    /// Checks that `bytes` begin with the intact batch of this entry, and returns its size.
+    /// Checks that `bytes` starts with the intact batch of this entry, and returns its size.
     fn verify(self, bytes: &[u8]) -> Result<usize, ControllerError> {
         let offset = self.offset;
         let batch = parse(bytes, offset)?;
@@ -112,11 +112,11 @@ pub(super) struct RestoredMetadataState {
     pub(super) membership: StoredMembership,
     pub(super) end: Offset,
     /// The initial voters, if the log dir was formatted with them and has no entries yet.
-    pub(super) founders: Vec<QuorumNode>,
+    pub(super) initial_voters: Vec<QuorumNode>,
     /// This node's entry in the snapshot's membership or initial voters.
     pub(super) own: Option<QuorumNode>,
     /// Extra bootstrap records that the log dir was formatted with.
-    pub(super) given: Vec<MetadataRecord>,
+    pub(super) bootstrap_records: Vec<MetadataRecord>,
 }
 
 impl MetadataLog {
@@ -204,7 +204,7 @@ impl MetadataLog {
         let own = content.as_ref().and_then(|(_, content)| {
             let members =
                 content.position.iter().flat_map(|(_, membership)| membership.nodes().map(|(_, member)| member));
-            members.chain(&content.founders).find(|voter| voter.id == node.id).cloned()
+            members.chain(&content.initial_voters).find(|voter| voter.id == node.id).cloned()
         });
         let restored = match content {
             Some((id, snapshot::SnapshotContent { image, position: Some((last, membership)), .. })) => {
@@ -222,8 +222,12 @@ impl MetadataLog {
             }
             None if self.log.log_end_offset() == 0 => Ok(RestoredMetadataState::default()),
             Some((snapshot::FOUNDING, content)) if self.log.log_end_offset() == 0 => {
-                let given = content.image.records();
-                Ok(RestoredMetadataState { founders: content.founders, given, ..RestoredMetadataState::default() })
+                let bootstrap_records = content.image.records();
+                Ok(RestoredMetadataState {
+                    initial_voters: content.initial_voters,
+                    bootstrap_records,
+                    ..RestoredMetadataState::default()
+                })
             }
             // The snapshot from formatting the log dir may still exist.
             None | Some((snapshot::FOUNDING, _)) if self.begins_with_voters()? => {
@@ -316,13 +320,13 @@ impl MetadataLog {
             let term = batch.partition_leader_epoch();
             // Copied, so that later damage to the mapped file cannot change a cached entry.
             let entry = batches::entry(Bytes::copy_from_slice(batch.as_bytes()), self.next_index())?;
-            self.note(RaftEntryPosition { offset, term }, entry);
+            self.index_entry(RaftEntryPosition { offset, term }, entry);
             offset = batch.next_offset();
         }
         Ok(())
     }
 
-    fn note(&mut self, slot: RaftEntryPosition, entry: LogEntry) {
+    fn index_entry(&mut self, slot: RaftEntryPosition, entry: LogEntry) {
         if let EntryPayload::Membership(membership) = &entry.content {
             self.voters = membership.voter_ids().collect();
         }
@@ -336,7 +340,7 @@ impl MetadataLog {
     }
 
     /// Returns the log's directory.
-    pub(super) fn folder(&self) -> PathBuf {
+    pub(super) fn dir(&self) -> PathBuf {
         self.log.dir().to_owned()
     }
 
@@ -447,7 +451,7 @@ impl MetadataLog {
         };
         let appended = self.log.append_as_follower(bytes, now)?;
         self.since_snapshot += appended.size as u64;
-        ready.into_iter().for_each(|(slot, entry)| self.note(slot, entry));
+        ready.into_iter().for_each(|(slot, entry)| self.index_entry(slot, entry));
         Ok(())
     }
 

@@ -243,17 +243,18 @@ impl Controller {
                 node.host = own.host;
             }
 
-            let voters = if restored.founders.is_empty() { voters } else { std::mem::take(&mut restored.founders) };
+            let voters =
+                if restored.initial_voters.is_empty() { voters } else { std::mem::take(&mut restored.initial_voters) };
             let is_new = journal.is_pristine() && !generations.is_stale();
             let is_initial_voter = voters.iter().any(|voter| voter.id == node.id);
-            let restored_records = std::mem::take(&mut restored.given);
+            let restored_records = std::mem::take(&mut restored.bootstrap_records);
             let has_restored_topics = restored_records.iter().any(|record| matches!(record, MetadataRecord::Topic(_)));
             let bootstrap = || bootstrap().into_iter().chain(restored_records).collect();
 
             let tasks = Shutdown::new();
             let store = Arc::new(SharedMetadataLog {
                 fs: dir.file_cache().fs().clone(),
-                dir: journal.folder(),
+                dir: journal.dir(),
                 journal: DiskMutex::new(journal),
                 clock,
                 durable,

@@ -66,7 +66,7 @@ pub(super) struct SnapshotContent {
     /// The last entry and the membership, or `None` if the snapshot has no entry index.
     pub(super) position: Option<(LogId, StoredMembership)>,
     /// The voters, if the snapshot was written by Apache Kafka or by formatting the log dir.
-    pub(super) founders: Vec<QuorumNode>,
+    pub(super) initial_voters: Vec<QuorumNode>,
 }
 
 /// Encodes a snapshot.
@@ -151,7 +151,7 @@ impl SnapshotBatchWriter {
 pub(super) fn decode(bytes: &[u8]) -> Result<SnapshotContent, ControllerError> {
     let mut image = MetadataImage::default();
     let (mut header, mut voters): (_, Option<Membership>) = (None, None);
-    let mut founders = Vec::new();
+    let mut initial_voters = Vec::new();
     let mut offset = 0;
     for batch in batches(bytes) {
         let fail = |source| ControllerError::Batch { offset: offset, source };
@@ -169,7 +169,7 @@ pub(super) fn decode(bytes: &[u8]) -> Result<SnapshotContent, ControllerError> {
                 Some(ControlRecordType::SnapshotHeader) => header = control::read_snapshot_header(value)?,
                 Some(ControlRecordType::KRaftVoters) => {
                     voters = control::read_membership(value, record.offset)?;
-                    founders = control::read_founders(value, record.offset)?;
+                    initial_voters = control::read_founders(value, record.offset)?;
                 }
                 _ => {}
             }
@@ -182,7 +182,7 @@ pub(super) fn decode(bytes: &[u8]) -> Result<SnapshotContent, ControllerError> {
         }
         _ => None,
     };
-    Ok(SnapshotContent { image, position, founders })
+    Ok(SnapshotContent { image, position, initial_voters })
 }
 
 /// Applies one record to the image.

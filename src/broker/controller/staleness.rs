@@ -8,7 +8,7 @@
 //! |---|---|
 //! | restarted, and still asking the other voters | for nobody |
 //! | stale | for nobody |
-//! | stale, and all other voters responded | for a log as up to date as all of theirs, so a restored cluster can start |
+//! | stale, and all other voters responded | for a log as up to date as theirs, so a restored cluster can start |
 //! | stale, and an operator has created [`FORCE_VOTE`] | likewise, but ignores the voters that do not respond |
 
 use std::sync::Arc;
@@ -110,7 +110,7 @@ pub(super) fn load(
     journal: &MetadataLog,
     us: &QuorumNode,
 ) -> Result<VoterGenerations, ControllerError> {
-    let dir = journal.folder();
+    let dir = journal.dir();
     let mut generations = VoterGenerations::read(fs, &dir, us)?;
     if journal.has_lost_vote()? {
         tracing::error!("{} is missing: this node has lost its vote", dir.join(super::vote::FILE).display());

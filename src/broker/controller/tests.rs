@@ -52,7 +52,7 @@ struct Net {
     nodes: Mutex<HashMap<NodeId, Weak<Controller>>>,
     cut: Mutex<HashSet<(NodeId, NodeId)>>,
     /// The one-way latency.
-    way: Mutex<Duration>,
+    latency: Mutex<Duration>,
 }
 
 impl Net {
@@ -76,7 +76,7 @@ impl Net {
         tokio::task::yield_now().await;
         // Route by hostname rather than by node ID.
         let to: NodeId = to.host.trim_start_matches("host-").parse().map_err(|_| format!("{to} has no known host"))?;
-        let way = *self.way.lock();
+        let way = *self.latency.lock();
         let travel = async || {
             if !way.is_zero() {
                 SystemClock::shared().sleep(way).await;
@@ -202,12 +202,12 @@ fn topic(name: &str) -> Vec<MetadataRecord> {
     vec![MetadataRecord::Topic(TopicRecord { name: Str::from(name), topic_id: Uuid::random() })]
 }
 
-async fn make(controller: &Controller, name: &str) -> Result<(), ApiError> {
+async fn create_topic(controller: &Controller, name: &str) -> Result<(), ApiError> {
     let records = topic(name);
     controller.propose(move |_| Ok(((), records))).await
 }
 
-fn has(controller: &Controller, name: &str) -> bool {
+fn has_topic(controller: &Controller, name: &str) -> bool {
     controller.read(|image| image.topic(name).is_some())
 }
 
@@ -216,9 +216,9 @@ fn image(controller: &Controller) -> MetadataImage {
 }
 
 /// Waits until the topic appears in the controller's image.
-async fn arrived(controller: &Controller, name: &str) {
+async fn wait_for_topic(controller: &Controller, name: &str) {
     let mut applied = controller.subscribe();
-    while !has(controller, name) {
+    while !has_topic(controller, name) {
         applied.recv().await.unwrap();
     }
 }
@@ -249,7 +249,7 @@ async fn soon<T>(future: impl Future<Output = T>) -> T {
 }
 
 /// Sleeps for `seconds` of simulated time.
-async fn pass(seconds: u64) {
+async fn sleep_secs(seconds: u64) {
     SystemClock::shared().sleep(Duration::from_secs(seconds)).await;
 }
 

@@ -42,7 +42,7 @@ type SharedConnectionSlot = Arc<Mutex<QuorumConnectionSlot>>;
 pub(super) struct QuorumConnections {
     dialer: NodeDialer,
     timeout: Duration,
-    patience: Duration,
+    stall_timeout: Duration,
     slots: parking_lot::Mutex<HashMap<(NodeId, String, u16), SharedConnectionSlot>>,
 }
 
@@ -62,9 +62,9 @@ impl fmt::Debug for QuorumConnectionSlot {
 
 impl QuorumConnections {
     /// Creates the pool. A connection is closed if a response takes longer than `timeout`, and is not used for new
-    /// requests once a response has been pending for `patience`.
-    pub(super) fn new(dialer: NodeDialer, timeout: Duration, patience: Duration) -> QuorumConnections {
-        QuorumConnections { dialer, timeout, patience, slots: parking_lot::Mutex::default() }
+    /// requests once a response has been pending for `stall_timeout`.
+    pub(super) fn new(dialer: NodeDialer, timeout: Duration, stall_timeout: Duration) -> QuorumConnections {
+        QuorumConnections { dialer, timeout, stall_timeout, slots: parking_lot::Mutex::default() }
     }
 
     fn slot(&self, to: &QuorumNode) -> SharedConnectionSlot {
@@ -75,7 +75,7 @@ impl QuorumConnections {
     fn expire_connection(&self, to: &QuorumNode) {
         let now = self.dialer.connector().clock.monotonic();
         if let Ok(mut slot) = self.slot(to).try_lock_owned()
-            && now >= slot.dialed_at + self.patience
+            && now >= slot.dialed_at + self.stall_timeout
         {
             slot.open = None;
         }
@@ -91,7 +91,7 @@ impl QuorumConnections {
             slot.attempt = None;
             slot.open = result.inspect_err(|reason| tracing::debug!(%to, reason, "a connection attempt failed")).ok();
         }
-        if let Some(open) = slot.open.as_ref().filter(|connection| connection.is_responsive(self.patience)) {
+        if let Some(open) = slot.open.as_ref().filter(|connection| connection.is_responsive(self.stall_timeout)) {
             return Ok(open.clone());
         }
 
@@ -107,8 +107,8 @@ impl QuorumConnections {
         let dialer = self.dialer.clone();
         let options = ConnectionOptions {
             client_id: Str::from_static("strandline-controller"),
-            connect_timeout: self.patience,
-            request_timeout: self.patience * HANDSHAKE_TIMEOUT_FACTOR,
+            connect_timeout: self.stall_timeout,
+            request_timeout: self.stall_timeout * HANDSHAKE_TIMEOUT_FACTOR,
             max_idle: None,
         };
         Box::pin(async move {
@@ -179,7 +179,7 @@ impl QuorumNetwork for QuorumConnections {
     ) -> QuorumResponseFuture<'a, QuorumFetchResponse> {
         Box::pin(async move {
             let connection = self.connection(to).await?;
-            connection.call_at(&request, VERSION, self.patience).await.map_err(|error| error.to_string())
+            connection.call_at(&request, VERSION, self.stall_timeout).await.map_err(|error| error.to_string())
         })
     }
 

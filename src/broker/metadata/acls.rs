@@ -1,12 +1,12 @@
 //! Access control lists (ACLs), evaluated with the same rules as Kafka's `StandardAuthorizer`.
 //!
 //! ```text
-//! an entry     User:alice  is allowed to  READ  the  TOPIC  whose name is  flights  from  10.0.0.1
-//! applies if   the principal is the entry's, or the entry has User:*
-//!              the address is the entry's, or the entry has *
-//!              the operation is the entry's, or the entry has ALL, or allows one that implies it
-//!              the name equals the entry's, the entry has *, or (PREFIXED) the name begins with the entry's
-//! decision     an entry that denies wins; then one that allows; then any other entry for the resource denies
+//! example      allow User:alice to READ the TOPIC named flights from 10.0.0.1
+//! matches if   the principal is equal, or the entry's principal is User:*
+//!              the host is equal, or the entry's host is *
+//!              the operation is equal, or the entry's operation is ALL, or the entry allows one that implies it
+//!              the name is equal, or the entry's name is *, or (PREFIXED) the entry's name is a prefix
+//! decision     a matching deny wins, then a matching allow; otherwise any entry for the resource means deny
 //! ```
 //! Entries are indexed by resource name, so the cost of a decision does not depend on the total number of entries.
 

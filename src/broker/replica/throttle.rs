@@ -4,7 +4,7 @@
 //! | side | throttled partitions | when over quota | exempt |
 //! |---|---|---|---|
 //! | leader | `leader.replication.throttled.replicas` | followers receive no records | replicas in the ISR |
-//! | follower | `follower.replication.throttled.replicas` | the partition is not fetched | caught up at the last fetch |
+//! | follower | `follower.replication.throttled.replicas` | fetching pauses | caught up at the last fetch |
 //!
 //! Traffic from exempt replicas still counts against the quota, to keep the total within the limit as far as possible.
 //! The limits are `leader.replication.throttled.rate` and `follower.replication.throttled.rate`.

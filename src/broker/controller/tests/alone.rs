@@ -29,9 +29,9 @@ async fn settled() {
 async fn snapshots_keep_the_log_size_bounded() {
     let (fs, clock) = (MemoryFs::new(), ManualClock::new(NOW));
     let controller = open(&fs, &clock, OFTEN).await;
-    make(&controller, "stays").await.unwrap();
+    create_topic(&controller, "stays").await.unwrap();
     for _ in 0..100 {
-        make(&controller, "comes").await.unwrap();
+        create_topic(&controller, "comes").await.unwrap();
         remove(&controller, "comes").await;
     }
     settled().await;
@@ -44,14 +44,14 @@ async fn snapshots_keep_the_log_size_bounded() {
     assert_eq!(image(&controller), before);
     // A restarted controller accepts new changes, even when the snapshot covers the whole log.
     for name in ["a", "b", "c", "d", "e", "f", "g", "h"] {
-        make(&controller, name).await.unwrap();
+        create_topic(&controller, name).await.unwrap();
         let before = image(&controller);
         controller.kill().await;
         let crashed = fs.crash(fs.operations(), &mut |_| 0);
         let found = open(&crashed, &clock, OFTEN).await;
         assert_eq!(image(&found), before, "{name}");
-        make(&found, "more").await.unwrap();
-        assert!(has(&found, "more"));
+        create_topic(&found, "more").await.unwrap();
+        assert!(has_topic(&found, "more"));
         found.kill().await;
         controller = open(&fs, &clock, OFTEN).await;
     }
@@ -64,7 +64,7 @@ async fn a_pending_change_does_not_delay_the_shutdown() {
     let controller = open(&fs, &clock, NEVER).await;
     let turn = controller.core.proposal_lock.clone().lock_owned().await;
     let (made, closed) = tokio::join!(
-        make(&controller, "late"),
+        create_topic(&controller, "late"),
         soon(async {
             settled().await;
             controller.close().await
@@ -74,7 +74,7 @@ async fn a_pending_change_does_not_delay_the_shutdown() {
     closed.unwrap();
     drop((turn, controller));
     let controller = open(&fs, &clock, NEVER).await;
-    assert!(!has(&controller, "late"));
+    assert!(!has_topic(&controller, "late"));
 }
 
 #[tokio::test(start_paused = true)]
@@ -82,7 +82,7 @@ async fn a_snapshot_is_written_when_the_last_one_is_old() {
     let (fs, clock) = (MemoryFs::new(), ManualClock::new(NOW));
     let limits = SnapshotThresholds { bytes: u64::MAX, interval_ms: 1000 };
     let controller = open(&fs, &clock, limits).await;
-    make(&controller, "tide").await.unwrap();
+    create_topic(&controller, "tide").await.unwrap();
     controller.snapshot_if_due();
     settled().await;
     assert_eq!(files(&fs, ".checkpoint").len(), 0);
@@ -96,7 +96,7 @@ async fn a_snapshot_is_written_when_the_last_one_is_old() {
     controller.snapshot_if_due();
     settled().await;
     assert_eq!(files(&fs, ".checkpoint"), first, "nothing came since");
-    make(&controller, "ebb").await.unwrap();
+    create_topic(&controller, "ebb").await.unwrap();
     settled().await;
     assert_eq!(files(&fs, ".checkpoint"), ["00000000000000000006-0000000001.checkpoint"]);
 }
@@ -106,7 +106,7 @@ async fn snapshot_has_kafka_header_footer_and_voters() {
     let (fs, clock) = (MemoryFs::new(), ManualClock::new(NOW));
     let controller = open(&fs, &clock, OFTEN).await;
     for name in ["a", "b", "c", "d", "e", "f", "g"] {
-        make(&controller, name).await.unwrap();
+        create_topic(&controller, name).await.unwrap();
     }
     settled().await;
     let names = files(&fs, ".checkpoint");
@@ -138,7 +138,7 @@ async fn a_crash_at_any_write_loses_no_acknowledged_change() {
     for n in 0..12 {
         match n % 3 {
             2 => remove(&controller, &format!("tide {}", n - 1)).await,
-            _ => make(&controller, &format!("tide {n}")).await.unwrap(),
+            _ => create_topic(&controller, &format!("tide {n}")).await.unwrap(),
         }
         history.push((fs.operations(), image(&controller)));
     }
@@ -155,7 +155,7 @@ async fn a_crash_at_any_write_loses_no_acknowledged_change() {
             snapshots.extend(files(&crashed, ".checkpoint"));
             assert!(files(&crashed, ".part").is_empty());
             // The recovered controller accepts new changes and persists them too.
-            make(&found, "last").await.unwrap();
+            create_topic(&found, "last").await.unwrap();
             let after = image(&found);
             found.kill().await;
             let again = open(&crashed, &clock, OFTEN).await;
@@ -176,7 +176,7 @@ async fn snapshot_write_failure_does_not_block_changes() {
         fs.create_dir_all(&Path::new(FOLDER).join(format!("{name}.part"))).unwrap();
     }
     for n in 0..20 {
-        make(&controller, &format!("tide {n}")).await.unwrap();
+        create_topic(&controller, &format!("tide {n}")).await.unwrap();
     }
     settled().await;
     let before = image(&controller);
@@ -204,12 +204,12 @@ async fn a_metadata_log_without_quorum_entries_is_taken_over() {
         log.close(NOW).unwrap();
     }
     let controller = open(&fs, &clock, NEVER).await;
-    assert!(has(&controller, "old") && has(&controller, "older"));
+    assert!(has_topic(&controller, "old") && has_topic(&controller, "older"));
     assert!(files(&fs, ".checkpoint").is_empty(), "the snapshot is not among the files of Kafka");
     let own_files = fs.list(&Path::new(FOLDER).join("strandline")).unwrap();
     assert_eq!(own_files.iter().filter(|entry| entry.name.ends_with(".checkpoint")).count(), 1);
     assert_eq!(controller.leader().borrow().epoch, 6, "its terms go on");
-    make(&controller, "new").await.unwrap();
+    create_topic(&controller, "new").await.unwrap();
     let before = image(&controller);
     controller.kill().await;
     let found = open(&fs.crash(fs.operations(), &mut |_| 0), &clock, NEVER).await;
@@ -239,26 +239,26 @@ async fn a_change_is_applied_even_if_its_caller_stops_waiting() {
     let (fs, clock) = (MemoryFs::new(), ManualClock::new(NOW));
     let controller = open(&fs, &clock, NEVER).await;
     for name in ["a", "b"] {
-        let proposal = make(&controller, name);
+        let proposal = create_topic(&controller, name);
         tokio::pin!(proposal);
         assert!(futures_util::poll!(proposal.as_mut()).is_pending());
     }
-    make(&controller, "c").await.unwrap();
-    assert!(has(&controller, "a") && has(&controller, "b"));
+    create_topic(&controller, "c").await.unwrap();
+    assert!(has_topic(&controller, "a") && has_topic(&controller, "b"));
 }
 
 #[tokio::test(start_paused = true)]
 async fn metadata_changes_fail_until_the_disk_is_writable_again() {
     let (fs, clock) = (MemoryFs::new(), ManualClock::new(NOW));
     let controller = open(&fs, &clock, NEVER).await;
-    make(&controller, "before").await.unwrap();
+    create_topic(&controller, "before").await.unwrap();
     let kind = std::io::ErrorKind::StorageFull;
     fs.fail_at(Some(MemoryFsFault { at: fs.operations(), kind, stays: true, written: 20 }));
     for _ in 0..3 {
-        assert_eq!(make(&controller, "lost").await.unwrap_err().code, ErrorCode::KAFKA_STORAGE_ERROR);
+        assert_eq!(create_topic(&controller, "lost").await.unwrap_err().code, ErrorCode::KAFKA_STORAGE_ERROR);
     }
     fs.fail_at(None);
-    make(&controller, "after").await.unwrap();
+    create_topic(&controller, "after").await.unwrap();
     let before = image(&controller);
     assert!(before.topic("lost").is_none());
     controller.close().await.unwrap();

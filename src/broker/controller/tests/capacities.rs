@@ -41,7 +41,7 @@ async fn concurrent_deletions_beyond_the_limit_are_applied_but_not_recorded() {
     let names: Vec<String> = (0..2 * MAX_DELETED).map(|index| format!("topic-{index}")).collect();
     let mut ids = Vec::new();
     for name in &names {
-        make(&controller, name).await.unwrap();
+        create_topic(&controller, name).await.unwrap();
         ids.push(controller.read(|image| image.topic(name).unwrap().id));
     }
 
@@ -54,6 +54,6 @@ async fn concurrent_deletions_beyond_the_limit_are_applied_but_not_recorded() {
         result.unwrap();
     }
 
-    assert!(!names.iter().any(|name| has(&controller, name)));
+    assert!(!names.iter().any(|name| has_topic(&controller, name)));
     assert_eq!(ids.iter().filter(|id| controller.has_deleted(**id)).count(), MAX_DELETED);
 }

@@ -8,7 +8,7 @@ use strandline_log::fs::memory::choices;
 use strandline_log::fs::{OpenMode, read_file};
 use strandline_record::batches as batches_in;
 
-use super::joining::Coast;
+use super::joining::TestCluster;
 use super::quorum::Quorum;
 use super::*;
 use crate::committed::RaftCommitPosition;
@@ -63,7 +63,7 @@ async fn quorum_with_snapshots(voters: NodeId) -> Quorum {
     quorum.commit("in the snapshot").await;
     for node in quorum.nodes.values() {
         node.core.raft().trigger().snapshot().await.unwrap();
-        pass(1).await;
+        sleep_secs(1).await;
         node.core.raft().trigger().purge_log(u64::MAX).await.unwrap();
     }
     for name in ["a", "b", "c", "d"] {
@@ -98,18 +98,18 @@ async fn a_damaged_voter_keeps_its_files_and_recovers_from_its_peers() {
         let damaged = contents(&quorum.disks[&id], FOLDER);
 
         quorum.run(id).await;
-        quorum.arrived("d").await;
+        quorum.wait_for_topic("d").await;
         assert_eq!(image(&quorum.nodes[&id]), image(&quorum.nodes[&3]), "{name}");
         let kept: Vec<_> = strays(&quorum.disks[&id]).iter().map(|dir| contents(&quorum.disks[&id], dir)).collect();
         assert!(kept == [damaged], "{name}");
 
         // The next election needs the repaired node's vote.
-        pass(2).await;
+        sleep_secs(2).await;
         quorum.kill(3).await;
         quorum.kill(3 - id).await;
-        pass(2).await;
+        sleep_secs(2).await;
         quorum.run(3).await;
-        pass(2).await;
+        sleep_secs(2).await;
         quorum.commit("repaired").await;
     }
 }
@@ -123,31 +123,31 @@ async fn one_of_two_voters_recovers_without_a_leader() {
 
     quorum.run(2).await;
     quorum.run(1).await;
-    quorum.arrived("d").await;
+    quorum.wait_for_topic("d").await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn the_first_voter_of_a_grown_quorum_recovers_with_its_vote() {
     let servers = ["host-1:9093", "host-2:9093"];
-    let mut coast = Coast::default();
-    coast.format(&[1]);
-    coast.run(1, &servers).await;
+    let mut cluster = TestCluster::default();
+    cluster.format(&[1]);
+    cluster.run(1, &servers).await;
     // Write more entries than fit in one request while node 1 is still the only voter.
     for number in 0..400 {
-        make(coast.leader(&[1]).await, &format!("topic {number}")).await.unwrap();
+        create_topic(cluster.leader(&[1]).await, &format!("topic {number}")).await.unwrap();
     }
     for id in [2, 3] {
-        coast.run_with(id, &servers, |options| options.wants_vote = true).await;
+        cluster.run_with(id, &servers, |options| options.wants_vote = true).await;
     }
-    pass(5).await;
-    coast.kill(1).await;
-    cut(&coast.disks[&1], ".log", 30);
+    sleep_secs(5).await;
+    cluster.kill(1).await;
+    cut(&cluster.disks[&1], ".log", 30);
 
-    coast.run(1, &servers).await;
-    soon(arrived(&coast.nodes[&1], "topic 399")).await;
-    pass(2).await;
-    assert_eq!(coast.leader(&[2, 3]).await.core.voter(1), Some(voter(1)));
-    assert!(!coast.nodes[&1].core.peers.staleness.is_stale());
+    cluster.run(1, &servers).await;
+    soon(wait_for_topic(&cluster.nodes[&1], "topic 399")).await;
+    sleep_secs(2).await;
+    assert_eq!(cluster.leader(&[2, 3]).await.core.voter(1), Some(voter(1)));
+    assert!(!cluster.nodes[&1].core.peers.staleness.is_stale());
 }
 
 #[tokio::test(start_paused = true)]
@@ -167,7 +167,7 @@ async fn last_copy_of_damaged_metadata_is_never_modified() {
         if let Some((_, advice)) = error.split_once("remove ").filter(|_| voters == 1) {
             quorum.disks[&1].remove_file(Path::new(advice.split(' ').next().unwrap())).unwrap();
             quorum.run(1).await;
-            assert!(has(&quorum.nodes[&1], "in the snapshot"), "{name}");
+            assert!(has_topic(&quorum.nodes[&1], "in the snapshot"), "{name}");
         }
     }
 }
@@ -196,7 +196,7 @@ async fn a_power_loss_during_a_repair_never_leaves_a_trusted_partial_log() {
 
     let begin = disk.operations();
     quorum.run(2).await;
-    pass(3).await;
+    sleep_secs(3).await;
     quorum.kill(2).await;
 
     for at in begin..=disk.operations() {
@@ -225,7 +225,7 @@ async fn running_leader_repairs_damage_instead_of_replicating_it() {
         // Evicts the first entries from the cache.
         let evicting = if name.contains("snapshot") { 0 } else { journal::RECENT.1 };
         for number in 0..evicting {
-            make(&quorum.nodes[&1], &format!("topic {number}")).await.unwrap();
+            create_topic(&quorum.nodes[&1], &format!("topic {number}")).await.unwrap();
         }
         let expected = image(&quorum.nodes[&1]);
         let (_, fault) = FAULTS.into_iter().find(|(known, _)| *known == name).unwrap();
@@ -233,7 +233,7 @@ async fn running_leader_repairs_damage_instead_of_replicating_it() {
 
         quorum.disks.insert(2, MemoryFs::new());
         quorum.run(2).await;
-        pass(5).await;
+        sleep_secs(5).await;
         assert!(image(&quorum.nodes[&2]) == expected, "{name}");
 
         quorum.kill(1).await;

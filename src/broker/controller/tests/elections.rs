@@ -19,8 +19,8 @@ async fn fail_over(quorum: &mut Quorum) -> Duration {
     let clock = SystemClock::shared();
     let leader = quorum.leader(&quorum.ids).await;
     let name = Uuid::random().to_string();
-    soon(make(&quorum.nodes[&leader], &name)).await.unwrap();
-    quorum.arrived(&name).await;
+    soon(create_topic(&quorum.nodes[&leader], &name)).await.unwrap();
+    quorum.wait_for_topic(&name).await;
     quorum.kill(leader).await;
     let killed = clock.monotonic();
     quorum.leader(&quorum.others(leader)).await;
@@ -37,7 +37,7 @@ async fn failover_time_is_bounded_by_disk_and_link_latency() {
         {
             let mut quorum = Quorum::start(voters, NEVER).await;
             quorum.ids.clone().into_iter().for_each(|id| quorum.slow_down(id, millis(sync)));
-            *quorum.net.way.lock() = millis(latency);
+            *quorum.net.latency.lock() = millis(latency);
             let mut took = Vec::new();
             for _ in 0..10 {
                 took.push(fail_over(&mut quorum).await);
@@ -93,8 +93,8 @@ async fn a_voter_that_was_cut_off_does_not_raise_the_term() {
         SystemClock::shared().sleep(Duration::from_secs(30)).await;
         quorum.net.heal();
         let name = format!("without {from:?}");
-        soon(make(&quorum.nodes[&leader], &name)).await.unwrap();
-        quorum.arrived(&name).await;
+        soon(create_topic(&quorum.nodes[&leader], &name)).await.unwrap();
+        quorum.wait_for_topic(&name).await;
         assert_eq!([1, 2, 3].map(|id| epoch(&quorum, id)), [before; 3]);
     }
     quorum.stop().await;
@@ -109,9 +109,9 @@ async fn a_leader_that_receives_nothing_resigns() {
         quorum.net.cut.lock().extend(others.iter().map(|other| (*other, deaf)));
         let next = within(Duration::from_secs(2), quorum.leader(&others)).await;
         assert!(!quorum.nodes[&deaf].leader().borrow().is_us);
-        soon(make(&quorum.nodes[&next], "tide")).await.unwrap();
+        soon(create_topic(&quorum.nodes[&next], "tide")).await.unwrap();
         quorum.net.heal();
-        quorum.arrived("tide").await;
+        quorum.wait_for_topic("tide").await;
         quorum.stop().await;
     }
 }
@@ -125,7 +125,7 @@ async fn resigned_leader_resumes_if_only_it_has_the_last_entry() {
         quorum.kill(*id).await;
     }
     let node = quorum.nodes[&leader].clone();
-    let proposal = tokio::spawn(async move { make(&node, "tide").await });
+    let proposal = tokio::spawn(async move { create_topic(&node, "tide").await });
     SystemClock::shared().sleep(Duration::from_secs(5)).await;
     assert!(quorum.nodes[&leader].core.peers.has_resigned());
     quorum.run(others[0]).await;

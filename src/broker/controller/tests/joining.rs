@@ -6,7 +6,7 @@ use super::*;
 
 /// A cluster of controllers that find each other only through bootstrap servers. Each has its own disk.
 #[derive(Default)]
-pub(super) struct Coast {
+pub(super) struct TestCluster {
     pub(super) net: Arc<Net>,
     pub(super) disks: HashMap<NodeId, MemoryFs>,
     pub(super) nodes: HashMap<NodeId, Arc<Controller>>,
@@ -14,7 +14,7 @@ pub(super) struct Coast {
     dirs: HashMap<NodeId, u8>,
 }
 
-impl Coast {
+impl TestCluster {
     pub(super) fn node(&self, id: NodeId) -> QuorumNode {
         let nth = self.dirs.get(&id).copied().unwrap_or(0);
         QuorumNode { directory_id: Uuid([id as u8 + 4 * nth; 16]), ..voter(id) }
@@ -96,146 +96,146 @@ impl Coast {
 
 #[tokio::test(start_paused = true)]
 async fn nodes_join_a_single_node_cluster_through_a_bootstrap_address() {
-    let mut coast = Coast::default();
-    coast.format(&[1]);
-    coast.run(1, &["host-1:9093", "host-2:9093"]).await;
-    let lead = coast.leader(&[1]).await.clone();
-    make(&lead, "before").await.unwrap();
+    let mut cluster = TestCluster::default();
+    cluster.format(&[1]);
+    cluster.run(1, &["host-1:9093", "host-2:9093"]).await;
+    let lead = cluster.leader(&[1]).await.clone();
+    create_topic(&lead, "before").await.unwrap();
     for id in [2, 3] {
         // The third node only knows the second one, which is not the leader.
-        coast.run(id, &[if id == 2 { "host-1:9093" } else { "host-2:9093" }]).await;
-        soon(arrived(&coast.nodes[&id], "before")).await;
+        cluster.run(id, &[if id == 2 { "host-1:9093" } else { "host-2:9093" }]).await;
+        soon(wait_for_topic(&cluster.nodes[&id], "before")).await;
     }
-    coast.wait_for_members(&lead, &[1], &[2, 3]).await;
-    assert_eq!(make(&coast.nodes[&2], "ebb").await.unwrap_err().code, ErrorCode::NOT_CONTROLLER);
+    cluster.wait_for_members(&lead, &[1], &[2, 3]).await;
+    assert_eq!(create_topic(&cluster.nodes[&2], "ebb").await.unwrap_err().code, ErrorCode::NOT_CONTROLLER);
     for id in [2, 3] {
-        soon(lead.add_voter(coast.node(id), Duration::from_secs(5))).await.unwrap();
+        soon(lead.add_voter(cluster.node(id), Duration::from_secs(5))).await.unwrap();
     }
-    coast.wait_for_members(&lead, &[1, 2, 3], &[]).await;
-    coast.kill(1).await;
-    let next = coast.leader(&[2, 3]).await;
-    make(next, "after").await.unwrap();
+    cluster.wait_for_members(&lead, &[1, 2, 3], &[]).await;
+    cluster.kill(1).await;
+    let next = cluster.leader(&[2, 3]).await;
+    create_topic(next, "after").await.unwrap();
     // Node 1 restarts with its old log and finds the new leader.
-    coast.run(1, &["host-1:9093"]).await;
-    soon(arrived(&coast.nodes[&1], "after")).await;
-    coast.stop().await;
+    cluster.run(1, &["host-1:9093"]).await;
+    soon(wait_for_topic(&cluster.nodes[&1], "after")).await;
+    cluster.stop().await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn three_voters_that_were_formatted_together_form_one_cluster() {
-    let mut coast = Coast::default();
-    coast.format(&[1, 2, 3]);
+    let mut cluster = TestCluster::default();
+    cluster.format(&[1, 2, 3]);
     for id in [1, 2, 3] {
-        coast.run(id, &["host-1:9093"]).await;
+        cluster.run(id, &["host-1:9093"]).await;
     }
-    let lead = coast.leader(&[1, 2, 3]).await;
-    make(lead, "tide").await.unwrap();
-    coast.wait_for_members(lead, &[1, 2, 3], &[]).await;
+    let lead = cluster.leader(&[1, 2, 3]).await;
+    create_topic(lead, "tide").await.unwrap();
+    cluster.wait_for_members(lead, &[1, 2, 3], &[]).await;
     for id in [1, 2, 3] {
-        soon(arrived(&coast.nodes[&id], "tide")).await;
-        coast.kill(id).await;
-        let disk = &coast.disks[&id];
+        soon(wait_for_topic(&cluster.nodes[&id], "tide")).await;
+        cluster.kill(id).await;
+        let disk = &cluster.disks[&id];
         let left = disk.crash(disk.operations(), &mut |_| 0);
-        coast.disks.insert(id, left);
+        cluster.disks.insert(id, left);
     }
     for id in [1, 2, 3] {
-        coast.run(id, &["host-1:9093"]).await;
+        cluster.run(id, &["host-1:9093"]).await;
     }
-    let lead = coast.leader(&[1, 2, 3]).await;
-    assert!(has(lead, "tide"));
+    let lead = cluster.leader(&[1, 2, 3]).await;
+    assert!(has_topic(lead, "tide"));
     assert_eq!(
-        files(&coast.disks[&1], ".checkpoint"),
+        files(&cluster.disks[&1], ".checkpoint"),
         ["00000000000000000000-0000000000.checkpoint"],
         "until the next one"
     );
-    coast.stop().await;
+    cluster.stop().await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_minority_of_the_formatted_voters_does_not_start_a_cluster() {
-    let mut coast = Coast::default();
-    coast.format(&[1, 2, 3]);
-    coast.run(1, &["host-1:9093"]).await;
+    let mut cluster = TestCluster::default();
+    cluster.format(&[1, 2, 3]);
+    cluster.run(1, &["host-1:9093"]).await;
     SystemClock::shared().sleep(Duration::from_secs(60)).await;
-    assert!(coast.nodes[&1].leader().borrow().leader.is_none());
-    coast.run(3, &["host-1:9093"]).await;
-    let lead = coast.leader(&[1, 3]).await;
-    make(lead, "tide").await.unwrap();
+    assert!(cluster.nodes[&1].leader().borrow().leader.is_none());
+    cluster.run(3, &["host-1:9093"]).await;
+    let lead = cluster.leader(&[1, 3]).await;
+    create_topic(lead, "tide").await.unwrap();
     let users = lead.read(|image| image.scram_users().map(|(name, ..)| name.to_owned()).collect::<Vec<_>>());
     assert_eq!(users, ["alice"], "format stored a first user");
-    coast.stop().await;
+    cluster.stop().await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn voter_with_lost_disk_rejoins_instead_of_creating_a_cluster() {
-    let mut coast = Coast::default();
-    coast.format(&[1, 2, 3]);
+    let mut cluster = TestCluster::default();
+    cluster.format(&[1, 2, 3]);
     for id in [1, 2, 3] {
-        coast.run(id, &["host-1:9093", "host-2:9093", "host-3:9093"]).await;
+        cluster.run(id, &["host-1:9093", "host-2:9093", "host-3:9093"]).await;
     }
-    make(coast.leader(&[1, 2, 3]).await, "tide").await.unwrap();
+    create_topic(cluster.leader(&[1, 2, 3]).await, "tide").await.unwrap();
     // Pick the node with the lowest ID, because it is the one that would create a new cluster.
-    coast.kill(1).await;
-    let old = coast.node(1);
-    coast.lose_disk(1);
-    let voters: Vec<QuorumNode> = [1, 2, 3].iter().map(|id| coast.node(*id)).collect();
-    format_dir(&coast.disks[&1], Path::new("/data"), &voters, &[], NOW).unwrap();
-    let lead = coast.leader(&[2, 3]).await.clone();
+    cluster.kill(1).await;
+    let old = cluster.node(1);
+    cluster.lose_disk(1);
+    let voters: Vec<QuorumNode> = [1, 2, 3].iter().map(|id| cluster.node(*id)).collect();
+    format_dir(&cluster.disks[&1], Path::new("/data"), &voters, &[], NOW).unwrap();
+    let lead = cluster.leader(&[2, 3]).await.clone();
     // No operator is involved: the node itself requests promotion, once.
-    coast.run(1, &["host-2:9093", "host-3:9093"]).await;
-    coast.wait_for_members(&lead, &[1, 2, 3], &[]).await;
-    soon(arrived(&coast.nodes[&1], "tide")).await;
-    coast.wait_for_members(&lead, &[1, 2, 3], &[]).await;
+    cluster.run(1, &["host-2:9093", "host-3:9093"]).await;
+    cluster.wait_for_members(&lead, &[1, 2, 3], &[]).await;
+    soon(wait_for_topic(&cluster.nodes[&1], "tide")).await;
+    cluster.wait_for_members(&lead, &[1, 2, 3], &[]).await;
     let view = lead.quorum();
     assert_ne!(view.voters[0].voter.directory_id, old.directory_id, "its old vote went before it got a new one");
-    coast.stop().await;
+    cluster.stop().await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_voter_on_a_new_disk_joins_after_its_old_vote_was_removed() {
-    let mut coast = Coast::default();
-    coast.format(&[1, 2, 3]);
+    let mut cluster = TestCluster::default();
+    cluster.format(&[1, 2, 3]);
     let all = ["host-1:9093", "host-2:9093", "host-3:9093"];
     for id in [1, 2, 3] {
-        coast.run(id, &all).await;
+        cluster.run(id, &all).await;
     }
-    make(coast.leader(&[1, 2, 3]).await, "tide").await.unwrap();
-    coast.kill(3).await;
-    let old = coast.node(3);
-    coast.lose_disk(3);
-    coast.run(3, &all).await;
-    let lead = coast.leader(&[1, 2]).await.clone();
+    create_topic(cluster.leader(&[1, 2, 3]).await, "tide").await.unwrap();
+    cluster.kill(3).await;
+    let old = cluster.node(3);
+    cluster.lose_disk(3);
+    cluster.run(3, &all).await;
+    let lead = cluster.leader(&[1, 2]).await.clone();
     SystemClock::shared().sleep(Duration::from_secs(30)).await;
-    assert!(!has(&coast.nodes[&3], "tide"), "it is not let in");
-    assert!(coast.nodes[&3].leader().borrow().leader.is_some(), "and yet it knows who leads");
+    assert!(!has_topic(&cluster.nodes[&3], "tide"), "it is not let in");
+    assert!(cluster.nodes[&3].leader().borrow().leader.is_some(), "and yet it knows who leads");
     soon(lead.remove_voter(3, old.directory_id)).await.unwrap();
-    soon(arrived(&coast.nodes[&3], "tide")).await;
-    coast.wait_for_members(&lead, &[1, 2], &[3]).await;
-    soon(lead.add_voter(coast.node(3), Duration::from_secs(5))).await.unwrap();
-    coast.wait_for_members(&lead, &[1, 2, 3], &[]).await;
-    coast.kill(lead.core.node.id).await;
-    let left: Vec<NodeId> = coast.nodes.keys().copied().collect();
-    assert!(has(coast.leader(&left).await, "tide"));
-    coast.stop().await;
+    soon(wait_for_topic(&cluster.nodes[&3], "tide")).await;
+    cluster.wait_for_members(&lead, &[1, 2], &[3]).await;
+    soon(lead.add_voter(cluster.node(3), Duration::from_secs(5))).await.unwrap();
+    cluster.wait_for_members(&lead, &[1, 2, 3], &[]).await;
+    cluster.kill(lead.core.node.id).await;
+    let left: Vec<NodeId> = cluster.nodes.keys().copied().collect();
+    assert!(has_topic(cluster.leader(&left).await, "tide"));
+    cluster.stop().await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_controller_with_auto_join_becomes_a_voter() {
-    let mut coast = Coast::default();
-    coast.format(&[1]);
-    coast.run(1, &["host-1:9093"]).await;
-    let lead = coast.leader(&[1]).await.clone();
-    make(&lead, "tide").await.unwrap();
+    let mut cluster = TestCluster::default();
+    cluster.format(&[1]);
+    cluster.run(1, &["host-1:9093"]).await;
+    let lead = cluster.leader(&[1]).await.clone();
+    create_topic(&lead, "tide").await.unwrap();
     for id in [2, 3] {
-        coast.run_with(id, &["host-1:9093"], |options| options.wants_vote = true).await;
+        cluster.run_with(id, &["host-1:9093"], |options| options.wants_vote = true).await;
     }
-    coast.wait_for_members(&lead, &[1, 2, 3], &[]).await;
+    cluster.wait_for_members(&lead, &[1, 2, 3], &[]).await;
     // Auto-join also works after the node's disk is replaced.
-    coast.kill(2).await;
-    coast.lose_disk(2);
-    coast.run_with(2, &["host-1:9093"], |options| options.wants_vote = true).await;
-    soon(arrived(&coast.nodes[&2], "tide")).await;
-    let new_directory_id = coast.node(2).directory_id;
+    cluster.kill(2).await;
+    cluster.lose_disk(2);
+    cluster.run_with(2, &["host-1:9093"], |options| options.wants_vote = true).await;
+    soon(wait_for_topic(&cluster.nodes[&2], "tide")).await;
+    let new_directory_id = cluster.node(2).directory_id;
     let mut metrics = lead.core.raft().server_metrics();
     let promoted = async {
         while !lead.quorum().voters.iter().any(|replica| replica.voter.directory_id == new_directory_id) {
@@ -243,18 +243,18 @@ async fn a_controller_with_auto_join_becomes_a_voter() {
         }
     };
     soon(promoted).await;
-    coast.stop().await;
+    cluster.stop().await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_node_of_another_cluster_is_rejected() {
-    let mut coast = Coast::default();
-    coast.format(&[1]);
-    coast.run_with(1, &["host-1:9093"], |options| options.cluster_id = Some("ours".into())).await;
-    let lead = coast.leader(&[1]).await.clone();
-    make(&lead, "tide").await.unwrap();
-    coast.run_with(2, &["host-1:9093"], |options| options.cluster_id = Some("theirs".into())).await;
+    let mut cluster = TestCluster::default();
+    cluster.format(&[1]);
+    cluster.run_with(1, &["host-1:9093"], |options| options.cluster_id = Some("ours".into())).await;
+    let lead = cluster.leader(&[1]).await.clone();
+    create_topic(&lead, "tide").await.unwrap();
+    cluster.run_with(2, &["host-1:9093"], |options| options.cluster_id = Some("theirs".into())).await;
     SystemClock::shared().sleep(Duration::from_secs(30)).await;
-    assert!(lead.quorum().observers.is_empty() && !has(&coast.nodes[&2], "tide"));
-    coast.stop().await;
+    assert!(lead.quorum().observers.is_empty() && !has_topic(&cluster.nodes[&2], "tide"));
+    cluster.stop().await;
 }

@@ -16,14 +16,14 @@ use rand::seq::SliceRandom;
 use rand::{RngExt, SeedableRng};
 use strandline_log::fs::FsyncMode;
 
-use super::joining::Coast;
+use super::joining::TestCluster;
 use super::*;
 
 const IDS: [NodeId; 3] = [1, 2, 3];
 const SERVERS: [&str; 3] = ["host-1:9093", "host-2:9093", "host-3:9093"];
 
 struct Operator {
-    coast: Coast,
+    cluster: TestCluster,
     random: StdRng,
     /// The number of times the cluster was restored. Each restore assigns a new cluster ID.
     restores: usize,
@@ -34,9 +34,9 @@ struct Operator {
 
 impl Operator {
     async fn start(seed: u64) -> Operator {
-        let (mut coast, random) = (Coast::default(), StdRng::seed_from_u64(seed));
-        coast.format(&IDS);
-        let mut operator = Operator { coast, random, restores: 0, acknowledged: Vec::new(), superseded: 0 };
+        let (mut cluster, random) = (TestCluster::default(), StdRng::seed_from_u64(seed));
+        cluster.format(&IDS);
+        let mut operator = Operator { cluster, random, restores: 0, acknowledged: Vec::new(), superseded: 0 };
         operator.run_all_in_any_order().await;
         operator
     }
@@ -48,7 +48,7 @@ impl Operator {
         let change = |options: &mut ControllerOptions| {
             (options.cluster_id, options.voters, options.wants_vote) = (cluster_id, voters, true);
         };
-        self.coast.run_with(id, &SERVERS, change).await;
+        self.cluster.run_with(id, &SERVERS, change).await;
     }
 
     async fn run_all_in_any_order(&mut self) {
@@ -56,25 +56,25 @@ impl Operator {
         ids.shuffle(&mut self.random);
         for id in ids {
             self.run(id, &[]).await;
-            pass(self.random.random_range(0..4)).await;
+            sleep_secs(self.random.random_range(0..4)).await;
         }
     }
 
     async fn format_again(&mut self, id: NodeId) {
-        self.coast.kill(id).await;
-        self.coast.lose_disk(id);
+        self.cluster.kill(id).await;
+        self.cluster.lose_disk(id);
         let option = self.random.random_range(0..5);
-        let founders = match option {
-            0 => vec![self.coast.node(id)],
-            1 => IDS.map(|id| self.coast.node(id)).to_vec(),
+        let initial_voters = match option {
+            0 => vec![self.cluster.node(id)],
+            1 => IDS.map(|id| self.cluster.node(id)).to_vec(),
             _ => Vec::new(),
         };
-        if !founders.is_empty() {
-            format_dir(&self.coast.disks[&id], Path::new("/data"), &founders, &[], NOW).unwrap();
+        if !initial_voters.is_empty() {
+            format_dir(&self.cluster.disks[&id], Path::new("/data"), &initial_voters, &[], NOW).unwrap();
         }
         let is_cut_off = self.random.random_bool(0.5);
         if is_cut_off {
-            self.coast.net.cut(id, &IDS);
+            self.cluster.net.cut(id, &IDS);
         }
         let voters = match option {
             2 => vec![id],
@@ -82,27 +82,27 @@ impl Operator {
             _ => Vec::new(),
         };
         self.run(id, &voters).await;
-        pass(3).await;
-        let epoch = self.coast.nodes[&id].leader().borrow().clone();
+        sleep_secs(3).await;
+        let epoch = self.cluster.nodes[&id].leader().borrow().clone();
         assert!(is_cut_off || !epoch.is_us || epoch.epoch > 1, "{id} founds a second cluster with option {option}");
         if is_cut_off && self.random.random_bool(0.5) {
-            self.coast.kill(id).await;
-            self.coast.net.heal();
+            self.cluster.kill(id).await;
+            self.cluster.net.heal();
             self.run(id, &voters).await;
-            assert!(!self.coast.nodes[&id].leader().borrow().is_us, "{id} leads before it has asked the others");
+            assert!(!self.cluster.nodes[&id].leader().borrow().is_us, "{id} leads before it has asked the others");
         }
-        self.coast.net.heal();
+        self.cluster.net.heal();
     }
 
     async fn restore(&mut self) {
-        let image = image(self.coast.leader(&IDS).await);
+        let image = image(self.cluster.leader(&IDS).await);
         self.restores += 1;
         for id in IDS {
-            self.coast.kill(id).await;
-            self.coast.lose_disk(id);
+            self.cluster.kill(id).await;
+            self.cluster.lose_disk(id);
         }
-        let voters = IDS.map(|id| QuorumNode { host: String::new(), port: 0, ..self.coast.node(id) });
-        for disk in self.coast.disks.values() {
+        let voters = IDS.map(|id| QuorumNode { host: String::new(), port: 0, ..self.cluster.node(id) });
+        for disk in self.cluster.disks.values() {
             write_metadata(disk, Path::new("/data"), &image, &voters, FsyncMode::Synced, NOW).unwrap();
         }
         self.run_all_in_any_order().await;
@@ -113,13 +113,13 @@ impl Operator {
         match self.random.random_range(0..6) {
             0..3 => self.format_again(id).await,
             3 => {
-                self.coast.kill(id).await;
+                self.cluster.kill(id).await;
                 let voters: Vec<NodeId> = IDS.into_iter().filter(|_| self.random.random_bool(0.5)).collect();
                 self.run(id, &voters).await;
             }
             4 => {
                 for id in IDS {
-                    self.coast.kill(id).await;
+                    self.cluster.kill(id).await;
                 }
                 self.run_all_in_any_order().await;
             }
@@ -128,28 +128,29 @@ impl Operator {
     }
 
     async fn check(&mut self) {
-        pass(6).await;
+        sleep_secs(6).await;
         for id in IDS {
-            if let Some(reason) = self.coast.nodes[&id].superseded().now_or_never().flatten() {
+            if let Some(reason) = self.cluster.nodes[&id].superseded().now_or_never().flatten() {
                 assert!(reason.contains("--no-initial-controllers"), "{reason}");
                 self.superseded += 1;
-                self.coast.kill(id).await;
-                self.coast.lose_disk(id);
+                self.cluster.kill(id).await;
+                self.cluster.lose_disk(id);
                 self.run(id, &[]).await;
-                pass(6).await;
+                sleep_secs(6).await;
             }
         }
-        let leaders: Vec<NodeId> = IDS.into_iter().filter(|id| self.coast.nodes[id].leader().borrow().is_us).collect();
+        let leaders: Vec<NodeId> =
+            IDS.into_iter().filter(|id| self.cluster.nodes[id].leader().borrow().is_us).collect();
         assert_eq!(leaders.len(), 1, "{leaders:?} lead");
-        let leader = &self.coast.nodes[&leaders[0]];
+        let leader = &self.cluster.nodes[&leaders[0]];
         self.acknowledged.push(format!("topic {}", self.acknowledged.len()));
-        soon(make(leader, self.acknowledged.last().unwrap())).await.unwrap();
+        soon(create_topic(leader, self.acknowledged.last().unwrap())).await.unwrap();
         for (node, name) in
-            self.coast.nodes.values().flat_map(|node| self.acknowledged.iter().map(move |name| (node, name)))
+            self.cluster.nodes.values().flat_map(|node| self.acknowledged.iter().map(move |name| (node, name)))
         {
-            soon(arrived(node, name)).await;
+            soon(wait_for_topic(node, name)).await;
         }
-        assert_eq!(IDS.map(|id| leader.core.voter(id)), IDS.map(|id| Some(self.coast.node(id))));
+        assert_eq!(IDS.map(|id| leader.core.voter(id)), IDS.map(|id| Some(self.cluster.node(id))));
     }
 }
 
@@ -166,7 +167,7 @@ fn operator_mistakes_cause_no_split_brain_or_lost_changes() {
                 operator.make_a_mistake().await;
             }
             operator.check().await;
-            operator.coast.stop().await;
+            operator.cluster.stop().await;
             operator.superseded
         });
     }
@@ -175,33 +176,33 @@ fn operator_mistakes_cause_no_split_brain_or_lost_changes() {
 
 #[tokio::test(start_paused = true)]
 async fn duplicate_cluster_without_configured_peers_is_detected() {
-    let mut coast = Coast::default();
-    coast.format(&[1, 2]);
+    let mut cluster = TestCluster::default();
+    cluster.format(&[1, 2]);
     for id in [1, 2] {
-        coast.run(id, &SERVERS).await;
+        cluster.run(id, &SERVERS).await;
     }
-    coast.leader(&[1, 2]).await;
-    coast.format(&[3]);
-    coast.run(3, &[]).await;
-    assert!(soon(coast.nodes[&3].superseded()).await.is_some_and(|reason| reason.contains("2 of the nodes")));
-    assert!(!coast.nodes[&3].leader().borrow().is_us);
-    soon(make(coast.leader(&[1, 2]).await, "tide")).await.unwrap();
-    coast.stop().await;
+    cluster.leader(&[1, 2]).await;
+    cluster.format(&[3]);
+    cluster.run(3, &[]).await;
+    assert!(soon(cluster.nodes[&3].superseded()).await.is_some_and(|reason| reason.contains("2 of the nodes")));
+    assert!(!cluster.nodes[&3].leader().borrow().is_us);
+    soon(create_topic(cluster.leader(&[1, 2]).await, "tide")).await.unwrap();
+    cluster.stop().await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn wildcard_listener_keeps_the_hostname_from_its_settings() {
-    let mut coast = Coast::default();
-    coast.format(&IDS);
+    let mut cluster = TestCluster::default();
+    cluster.format(&IDS);
     for _ in 0..2 {
         for id in IDS {
-            coast.run_with(id, &SERVERS, |options| options.node.host.clear()).await;
+            cluster.run_with(id, &SERVERS, |options| options.node.host.clear()).await;
         }
-        pass(3).await;
-        let leader = coast.leader(&IDS).await;
+        sleep_secs(3).await;
+        let leader = cluster.leader(&IDS).await;
         assert_eq!(IDS.map(|id| leader.core.voter(id)), IDS.map(|id| Some(voter(id))));
         for id in IDS {
-            coast.kill(id).await;
+            cluster.kill(id).await;
         }
     }
 }
@@ -211,15 +212,15 @@ async fn voter_does_not_join_a_duplicate_cluster_that_started_first() {
     let mut operator = Operator::start(0).await;
     operator.check().await;
     for id in IDS {
-        operator.coast.kill(id).await;
+        operator.cluster.kill(id).await;
     }
-    operator.coast.lose_disk(1);
-    format_dir(&operator.coast.disks[&1], Path::new("/data"), &[operator.coast.node(1)], &[], NOW).unwrap();
+    operator.cluster.lose_disk(1);
+    format_dir(&operator.cluster.disks[&1], Path::new("/data"), &[operator.cluster.node(1)], &[], NOW).unwrap();
     for id in [1, 2] {
         operator.run(id, &[]).await;
-        pass(5).await;
+        sleep_secs(5).await;
     }
-    assert!(operator.coast.nodes[&1].quorum().observers.is_empty(), "node 2 has joined the second cluster");
+    assert!(operator.cluster.nodes[&1].quorum().observers.is_empty(), "node 2 has joined the second cluster");
     operator.run(3, &[]).await;
     operator.check().await;
 }
@@ -228,11 +229,12 @@ async fn voter_does_not_join_a_duplicate_cluster_that_started_first() {
 async fn leader_removed_from_voters_hands_over_and_rejects_member_changes() {
     let mut operator = Operator::start(0).await;
     operator.check().await;
-    let leader = operator.coast.leader(&IDS).await;
+    let leader = operator.cluster.leader(&IDS).await;
     let (removed, added) =
         tokio::join!(leader.remove_voter(leader.core.node.id, Uuid::ZERO), leader.add_observer(voter(4)));
     assert_eq!((removed, added.map_err(|refusal| refusal.code)), (Ok(()), Err(ErrorCode::NOT_CONTROLLER)));
-    pass(5).await;
-    let leaders: Vec<NodeId> = IDS.into_iter().filter(|id| operator.coast.nodes[id].leader().borrow().is_us).collect();
+    sleep_secs(5).await;
+    let leaders: Vec<NodeId> =
+        IDS.into_iter().filter(|id| operator.cluster.nodes[id].leader().borrow().is_us).collect();
     assert!(leaders.len() == 1 && leaders[0] != leader.core.node.id, "{leaders:?} lead");
 }

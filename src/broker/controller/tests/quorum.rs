@@ -62,17 +62,17 @@ impl Quorum {
         soon(leader(&nodes)).await.core.node.id
     }
 
-    pub(super) async fn arrived(&self, name: &str) {
+    pub(super) async fn wait_for_topic(&self, name: &str) {
         for node in self.nodes.values() {
-            soon(arrived(node, name)).await;
+            soon(wait_for_topic(node, name)).await;
         }
     }
 
     /// Creates a topic, and waits until every running node has it.
     pub(super) async fn commit(&self, name: &str) {
         let running: Vec<NodeId> = self.ids.iter().copied().filter(|id| self.nodes.contains_key(id)).collect();
-        soon(make(&self.nodes[&self.leader(&running).await], name)).await.unwrap();
-        self.arrived(name).await;
+        soon(create_topic(&self.nodes[&self.leader(&running).await], name)).await.unwrap();
+        self.wait_for_topic(name).await;
     }
 
     pub(super) async fn stop(self) {

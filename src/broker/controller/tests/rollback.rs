@@ -7,12 +7,12 @@ use super::*;
 
 /// Stops a node, copies its disk, and starts it again.
 async fn back_up(quorum: &mut Quorum, id: NodeId) -> MemoryFs {
-    pass(2).await;
+    sleep_secs(2).await;
     quorum.kill(id).await;
     let disk = &quorum.disks[&id];
     let copy = disk.crash(disk.operations(), &mut |_| 0);
     quorum.run(id).await;
-    pass(2).await;
+    sleep_secs(2).await;
     copy
 }
 
@@ -30,7 +30,7 @@ async fn rolled_back() -> Quorum {
 }
 
 async fn assert_no_leader(quorum: &Quorum) {
-    pass(10).await;
+    sleep_secs(10).await;
     assert!(quorum.nodes.values().all(|node| !node.leader().borrow().is_us));
 }
 
@@ -40,7 +40,7 @@ async fn restored_voter_does_not_elect_a_lagging_voter() {
     // Restarts without a quorum must not make the copy look recent.
     for _ in 0..3 {
         quorum.run(1).await;
-        pass(3).await;
+        sleep_secs(3).await;
         quorum.kill(1).await;
     }
     quorum.run(3).await;
@@ -52,8 +52,8 @@ async fn restored_voter_does_not_elect_a_lagging_voter() {
 
     quorum.run(1).await;
     quorum.run(2).await;
-    quorum.arrived("new").await;
-    pass(2).await;
+    quorum.wait_for_topic("new").await;
+    sleep_secs(2).await;
     quorum.kill(2).await;
     quorum.commit("with its vote").await;
 }
@@ -64,8 +64,8 @@ async fn a_restored_voter_does_not_revive_a_deposed_leader() {
     assert_eq!(quorum.leader(&[1, 2, 3]).await, 1);
     let copy = back_up(&mut quorum, 2).await;
     quorum.net.cut(1, &[2, 3]);
-    pass(3).await;
-    make(&quorum.nodes[&quorum.leader(&[2, 3]).await], "new").await.unwrap();
+    sleep_secs(3).await;
+    create_topic(&quorum.nodes[&quorum.leader(&[2, 3]).await], "new").await.unwrap();
     quorum.kill(2).await;
     quorum.kill(3).await;
 
@@ -74,7 +74,7 @@ async fn a_restored_voter_does_not_revive_a_deposed_leader() {
     quorum.run(2).await;
     assert_no_leader(&quorum).await;
     quorum.run(3).await;
-    quorum.arrived("new").await;
+    quorum.wait_for_topic("new").await;
 }
 
 #[tokio::test(start_paused = true)]
@@ -86,7 +86,7 @@ async fn force_vote_file_allows_an_election_without_a_lost_voter() {
 
     quorum.disks[&1].open(&Path::new(FOLDER).join(staleness::FORCE_VOTE), OpenMode::Create).unwrap();
     quorum.commit("without node 2").await;
-    pass(2).await;
+    sleep_secs(2).await;
     assert!(files(&quorum.disks[&1], staleness::FORCE_VOTE).is_empty(), "the override applies once");
 }
 
@@ -105,16 +105,16 @@ async fn cluster_restored_from_mixed_age_copies_uses_the_newest() {
     quorum.disks = copies;
     for id in [1, 2, 3] {
         quorum.run(id).await;
-        pass(3).await;
+        sleep_secs(3).await;
     }
-    quorum.arrived("before copy 3").await;
+    quorum.wait_for_topic("before copy 3").await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn voter_missing_vote_or_generations_file_abstains_until_caught_up() {
     for file in [vote::FILE, generations::FILE] {
         let mut quorum = Quorum::start(3, NEVER).await;
-        pass(3).await;
+        sleep_secs(3).await;
         for id in [1, 2, 3] {
             quorum.kill(id).await;
         }
@@ -124,7 +124,7 @@ async fn voter_missing_vote_or_generations_file_abstains_until_caught_up() {
         quorum.run(2).await;
         assert_no_leader(&quorum).await;
         quorum.run(3).await;
-        pass(3).await;
+        sleep_secs(3).await;
         assert!(!quorum.nodes[&1].core.peers.staleness.is_stale(), "{file}");
     }
 }

@@ -10,20 +10,20 @@ async fn controllers_with_slow_links_agree_and_keep_their_leader() {
     let mut quorum = Quorum::start(3, NEVER).await;
     quorum.leader(&[1, 2, 3]).await;
     // Intercontinental latency: a round trip takes longer than the heartbeat interval.
-    *quorum.net.way.lock() = Duration::from_millis(45);
+    *quorum.net.latency.lock() = Duration::from_millis(45);
     let leader = quorum.leader(&[1, 2, 3]).await;
     let epoch = quorum.nodes[&leader].leader().borrow().epoch;
     for number in 0..50 {
-        soon(make(&quorum.nodes[&leader], &format!("tide-{number}"))).await.unwrap();
+        soon(create_topic(&quorum.nodes[&leader], &format!("tide-{number}"))).await.unwrap();
     }
     // An idle leader must also send heartbeats often enough to prevent an election.
     SystemClock::shared().sleep(Duration::from_secs(60)).await;
     assert_eq!(quorum.nodes[&leader].leader().borrow().epoch, epoch, "no other node started an election");
-    quorum.arrived("tide-49").await;
+    quorum.wait_for_topic("tide-49").await;
     quorum.kill(leader).await;
     let next = quorum.leader(&quorum.others(leader)).await;
-    soon(make(&quorum.nodes[&next], "ebb")).await.unwrap();
-    quorum.arrived("ebb").await;
+    soon(create_topic(&quorum.nodes[&next], "ebb")).await.unwrap();
+    quorum.wait_for_topic("ebb").await;
     quorum.stop().await;
 }
 
@@ -38,18 +38,18 @@ async fn slow_disk_triggers_no_election_unless_it_hangs() {
         delay(&slow, Duration::from_secs(1));
         let mut announced = quorum.nodes[&leader].leader();
         announced.mark_unchanged();
-        soon(make(&quorum.nodes[&leader], name)).await.unwrap();
+        soon(create_topic(&quorum.nodes[&leader], name)).await.unwrap();
         assert!(!announced.has_changed().unwrap(), "the leader was always known, with a slow disk of {name}");
         delay(&slow, Duration::ZERO);
-        quorum.arrived(name).await;
+        quorum.wait_for_topic(name).await;
     }
     assert_eq!(quorum.nodes[&leader].leader().borrow().epoch, epoch);
 
     *quorum.nodes[&leader].core.store.delay.lock() = Duration::from_secs(20);
     let node = quorum.nodes[&leader].clone();
-    let proposal = tokio::spawn(async move { make(&node, "lost").await });
+    let proposal = tokio::spawn(async move { create_topic(&node, "lost").await });
     let next = within(Duration::from_secs(7), quorum.leader(&others)).await;
-    soon(make(&quorum.nodes[&next], "ebb")).await.unwrap();
+    soon(create_topic(&quorum.nodes[&next], "ebb")).await.unwrap();
     let mut known = quorum.nodes[&leader].leader();
     soon(known.wait_for(|known| !known.is_us)).await.unwrap();
     tokio::select! {
@@ -71,14 +71,14 @@ async fn three_voters_elect_one_leader_and_have_the_same_image() {
         let known = soon(async { node.leader().wait_for(seen).await.unwrap().clone() }).await;
         assert_eq!((known.epoch, known.is_us), (epoch, node.core.node.id == leader));
     }
-    make(&quorum.nodes[&leader], "tide").await.unwrap();
-    assert!(has(&quorum.nodes[&leader], "tide"), "it is applied when it is answered");
-    quorum.arrived("tide").await;
+    create_topic(&quorum.nodes[&leader], "tide").await.unwrap();
+    assert!(has_topic(&quorum.nodes[&leader], "tide"), "it is applied when it is answered");
+    quorum.wait_for_topic("tide").await;
     let images: Vec<MetadataImage> = quorum.nodes.values().map(|node| image(node)).collect();
     assert!(images.iter().all(|other| *other == images[0]));
     assert_eq!(images[0].features().len(), 1, "what a cluster begins with is there once");
     for id in quorum.others(leader) {
-        assert_eq!(make(&quorum.nodes[&id], "ebb").await.unwrap_err().code, ErrorCode::NOT_CONTROLLER);
+        assert_eq!(create_topic(&quorum.nodes[&id], "ebb").await.unwrap_err().code, ErrorCode::NOT_CONTROLLER);
     }
     quorum.stop().await;
 }
@@ -92,10 +92,10 @@ async fn a_cluster_forms_without_its_first_voter() {
         quorum.run(id).await;
     }
     let leader = quorum.leader(&[2, 3]).await;
-    make(&quorum.nodes[&leader], "tide").await.unwrap();
+    create_topic(&quorum.nodes[&leader], "tide").await.unwrap();
     quorum.disks.insert(1, MemoryFs::new());
     quorum.run(1).await;
-    quorum.arrived("tide").await;
+    quorum.wait_for_topic("tide").await;
     quorum.stop().await;
 }
 
@@ -103,8 +103,8 @@ async fn a_cluster_forms_without_its_first_voter() {
 async fn an_isolated_leader_is_replaced_and_its_pending_change_is_discarded() {
     let quorum = Quorum::start(3, NEVER).await;
     let old = quorum.leader(&[1, 2, 3]).await;
-    make(&quorum.nodes[&old], "before").await.unwrap();
-    quorum.arrived("before").await;
+    create_topic(&quorum.nodes[&old], "before").await.unwrap();
+    quorum.wait_for_topic("before").await;
     let others = quorum.others(old);
     quorum.net.cut(old, &others);
     let (lonely, node) = (topic("lonely"), quorum.nodes[&old].clone());
@@ -116,16 +116,16 @@ async fn an_isolated_leader_is_replaced_and_its_pending_change_is_discarded() {
     assert_eq!(quorum.nodes[&new].take_predecessor(), None);
     let mut known = quorum.nodes[&old].leader();
     soon(known.wait_for(|known| !known.is_us)).await.unwrap();
-    make(&quorum.nodes[&new], "after").await.unwrap();
-    assert!(!has(&quorum.nodes[&old], "after"));
+    create_topic(&quorum.nodes[&new], "after").await.unwrap();
+    assert!(!has_topic(&quorum.nodes[&old], "after"));
 
     quorum.net.heal();
-    quorum.arrived("after").await;
+    quorum.wait_for_topic("after").await;
     let refused = soon(proposal).await.unwrap().unwrap_err();
     assert_eq!(refused.code, ErrorCode::NOT_CONTROLLER, "{refused}");
-    make(&quorum.nodes[&new], "last").await.unwrap();
-    quorum.arrived("last").await;
-    assert!(quorum.nodes.values().all(|node| !has(node, "lonely")));
+    create_topic(&quorum.nodes[&new], "last").await.unwrap();
+    quorum.wait_for_topic("last").await;
+    assert!(quorum.nodes.values().all(|node| !has_topic(node, "lonely")));
     quorum.stop().await;
 }
 
@@ -137,14 +137,14 @@ async fn a_change_without_a_majority_times_out_and_may_be_applied_later() {
         // Isolate each follower, so that it neither receives requests nor can elect a leader.
         quorum.net.cut(id, &quorum.others(id));
     }
-    let refused = make(&quorum.nodes[&leader], "late").await.unwrap_err();
+    let refused = create_topic(&quorum.nodes[&leader], "late").await.unwrap_err();
     assert_eq!(refused.code, ErrorCode::REQUEST_TIMED_OUT, "{refused}");
     quorum.net.heal();
     // Whichever node is the leader now, the change is applied on all nodes or on none.
     let leader = quorum.leader(&[1, 2, 3]).await;
-    make(&quorum.nodes[&leader], "next").await.unwrap();
-    quorum.arrived("next").await;
-    let late: Vec<bool> = quorum.nodes.values().map(|node| has(node, "late")).collect();
+    create_topic(&quorum.nodes[&leader], "next").await.unwrap();
+    quorum.wait_for_topic("next").await;
+    let late: Vec<bool> = quorum.nodes.values().map(|node| has_topic(node, "late")).collect();
     assert!(late.iter().all(|has| *has == late[0]), "{late:?}");
     quorum.stop().await;
 }
@@ -154,13 +154,13 @@ async fn a_voter_that_lost_power_catches_up() {
     for limits in [NEVER, OFTEN] {
         let mut quorum = Quorum::start(3, limits).await;
         let leader = quorum.leader(&[1, 2, 3]).await;
-        make(&quorum.nodes[&leader], "before").await.unwrap();
-        quorum.arrived("before").await;
+        create_topic(&quorum.nodes[&leader], "before").await.unwrap();
+        quorum.wait_for_topic("before").await;
         let gone = quorum.others(leader)[0];
         let vote = quorum.nodes[&gone].core.store.journal.lock().vote().unwrap().unwrap();
         quorum.kill(gone).await;
         for n in 0..40 {
-            make(&quorum.nodes[&leader], &format!("tide {n}")).await.unwrap();
+            create_topic(&quorum.nodes[&leader], &format!("tide {n}")).await.unwrap();
         }
         let disk = &quorum.disks[&gone];
         let image_of_disk = disk.crash(disk.operations(), &mut |_| 0);
@@ -168,7 +168,7 @@ async fn a_voter_that_lost_power_catches_up() {
         quorum.run(gone).await;
         let found = quorum.nodes[&gone].core.store.journal.lock().vote().unwrap().unwrap();
         assert!(found.leader_id.term >= vote.leader_id.term, "a vote is not forgotten");
-        quorum.arrived("tide 39").await;
+        quorum.wait_for_topic("tide 39").await;
         assert_eq!(image(&quorum.nodes[&gone]), image(&quorum.nodes[&leader]));
         quorum.stop().await;
     }
@@ -182,16 +182,16 @@ async fn voter_restored_from_a_backup_catches_up() {
     let mut backup = 0;
     for name in ["before", "after"] {
         backup = quorum.disks[&restored].operations();
-        make(&quorum.nodes[&leader], name).await.unwrap();
-        quorum.arrived(name).await;
+        create_topic(&quorum.nodes[&leader], name).await.unwrap();
+        quorum.wait_for_topic(name).await;
     }
     quorum.kill(restored).await;
     let disk = quorum.disks[&restored].crash(backup, &mut |count| count - 1);
     quorum.disks.insert(restored, disk);
     quorum.run(restored).await;
-    quorum.arrived("after").await;
-    soon(make(&quorum.nodes[&leader], "last")).await.unwrap();
-    quorum.arrived("last").await;
+    quorum.wait_for_topic("after").await;
+    soon(create_topic(&quorum.nodes[&leader], "last")).await.unwrap();
+    quorum.wait_for_topic("last").await;
     quorum.stop().await;
 }
 
@@ -202,7 +202,7 @@ async fn a_voter_that_is_far_behind_installs_a_snapshot() {
     let gone = quorum.others(leader)[0];
     quorum.kill(gone).await;
     for n in 0..KEPT_FOR_OTHERS + 200 {
-        make(&quorum.nodes[&leader], &format!("tide {n}")).await.unwrap();
+        create_topic(&quorum.nodes[&leader], &format!("tide {n}")).await.unwrap();
     }
     assert!(quorum.nodes[&leader].core.store.journal.lock().purged().is_some());
     quorum.run(gone).await;
@@ -212,13 +212,13 @@ async fn a_voter_that_is_far_behind_installs_a_snapshot() {
     while let MetadataUpdate::Records { offset, .. } = soon(applied.recv()).await.unwrap() {
         assert!(offset < 200, "{offset} came as records");
     }
-    make(&quorum.nodes[&leader], "last").await.unwrap();
-    quorum.arrived("last").await;
+    create_topic(&quorum.nodes[&leader], "last").await.unwrap();
+    quorum.wait_for_topic("last").await;
     assert_eq!(image(&quorum.nodes[&gone]), image(&quorum.nodes[&leader]));
     // The same holds after a restart.
     quorum.kill(gone).await;
     quorum.run(gone).await;
-    quorum.arrived("last").await;
+    quorum.wait_for_topic("last").await;
     assert_eq!(image(&quorum.nodes[&gone]), image(&quorum.nodes[&leader]));
     quorum.stop().await;
 }
@@ -230,7 +230,7 @@ async fn a_snapshot_that_could_not_be_written_is_sent_again() {
     let gone = quorum.others(leader)[0];
     quorum.kill(gone).await;
     for n in 0..KEPT_FOR_OTHERS + 100 {
-        make(&quorum.nodes[&leader], &format!("tide {n}")).await.unwrap();
+        create_topic(&quorum.nodes[&leader], &format!("tide {n}")).await.unwrap();
     }
     quorum.run(gone).await;
     let (disk, kind) = (quorum.disks[&gone].clone(), std::io::ErrorKind::StorageFull);
@@ -238,9 +238,9 @@ async fn a_snapshot_that_could_not_be_written_is_sent_again() {
     SystemClock::shared().sleep(Duration::from_millis(500)).await;
     assert!(quorum.nodes[&gone].core.store.failure.lock().is_some(), "the disk failed");
     disk.fail_at(None);
-    quorum.arrived(&format!("tide {}", KEPT_FOR_OTHERS + 99)).await;
-    make(&quorum.nodes[&leader], "last").await.unwrap();
-    quorum.arrived("last").await;
+    quorum.wait_for_topic(&format!("tide {}", KEPT_FOR_OTHERS + 99)).await;
+    create_topic(&quorum.nodes[&leader], "last").await.unwrap();
+    quorum.wait_for_topic("last").await;
     assert_eq!(image(&quorum.nodes[&gone]), image(&quorum.nodes[&leader]));
     quorum.stop().await;
 }
@@ -252,8 +252,8 @@ async fn a_follower_does_not_acknowledge_entries_that_it_could_not_sync() {
     for (operation, restarts) in (0..8).flat_map(|operation| [(operation, false), (operation, true)]) {
         let mut quorum = Quorum::start(3, NEVER).await;
         let leader = quorum.leader(&[1, 2, 3]).await;
-        make(&quorum.nodes[&leader], "before").await.unwrap();
-        quorum.arrived("before").await;
+        create_topic(&quorum.nodes[&leader], "before").await.unwrap();
+        quorum.wait_for_topic("before").await;
         let others = quorum.others(leader);
         let [follower, away] = others[..] else { panic!("{others:?}") };
         quorum.net.cut(away, &quorum.others(away));
@@ -277,7 +277,10 @@ async fn a_follower_does_not_acknowledge_entries_that_it_could_not_sync() {
         quorum.run(follower).await;
         quorum.net.heal();
         let next = quorum.leader(&[follower, away]).await;
-        assert!(!answered || has(&quorum.nodes[&next], "proposal"), "operation {operation}, restarts: {restarts}");
+        assert!(
+            !answered || has_topic(&quorum.nodes[&next], "proposal"),
+            "operation {operation}, restarts: {restarts}"
+        );
         quorum.stop().await;
     }
 }
@@ -286,15 +289,15 @@ async fn a_follower_does_not_acknowledge_entries_that_it_could_not_sync() {
 async fn five_voters_continue_without_two() {
     let mut quorum = Quorum::start(5, NEVER).await;
     let first = quorum.leader(&[1, 2, 3, 4, 5]).await;
-    make(&quorum.nodes[&first], "before").await.unwrap();
+    create_topic(&quorum.nodes[&first], "before").await.unwrap();
     let second = quorum.others(first)[0];
     quorum.kill(first).await;
     quorum.kill(second).await;
     let left: Vec<NodeId> = quorum.nodes.keys().copied().collect();
     let leader = quorum.leader(&left).await;
-    assert!(has(&quorum.nodes[&leader], "before"), "what was answered is there");
-    make(&quorum.nodes[&leader], "after").await.unwrap();
-    quorum.arrived("after").await;
+    assert!(has_topic(&quorum.nodes[&leader], "before"), "what was answered is there");
+    create_topic(&quorum.nodes[&leader], "after").await.unwrap();
+    quorum.wait_for_topic("after").await;
     quorum.stop().await;
 }
 
@@ -302,7 +305,7 @@ async fn five_voters_continue_without_two() {
 async fn acknowledged_changes_survive_a_power_loss_on_all_voters() {
     let mut quorum = Quorum::start(3, NEVER).await;
     let leader = quorum.leader(&[1, 2, 3]).await;
-    make(&quorum.nodes[&leader], "tide").await.unwrap();
+    create_topic(&quorum.nodes[&leader], "tide").await.unwrap();
     let epoch = quorum.nodes[&leader].leader().borrow().epoch;
     for id in [1, 2, 3] {
         quorum.kill(id).await;
@@ -314,9 +317,9 @@ async fn acknowledged_changes_survive_a_power_loss_on_all_voters() {
         quorum.run(id).await;
     }
     let leader = quorum.leader(&[1, 2, 3]).await;
-    assert!(has(&quorum.nodes[&leader], "tide"));
+    assert!(has_topic(&quorum.nodes[&leader], "tide"));
     assert!(quorum.nodes[&leader].leader().borrow().epoch > epoch, "each reign has a term of its own");
-    quorum.arrived("tide").await;
+    quorum.wait_for_topic("tide").await;
     quorum.stop().await;
 }
 
@@ -324,18 +327,18 @@ async fn acknowledged_changes_survive_a_power_loss_on_all_voters() {
 async fn a_node_joins_as_an_observer_becomes_a_voter_and_leaves() {
     let mut quorum = Quorum::start(1, NEVER).await;
     let lead = quorum.nodes[&1].clone();
-    make(&lead, "before").await.unwrap();
+    create_topic(&lead, "before").await.unwrap();
     for id in [2, 3] {
         quorum.disks.insert(id, MemoryFs::new());
         quorum.run(id).await;
     }
     soon(lead.add_observer(voter(2))).await.unwrap();
-    soon(arrived(&quorum.nodes[&2], "before")).await;
+    soon(wait_for_topic(&quorum.nodes[&2], "before")).await;
     let ids = |replicas: &[QuorumReplicaStatus]| replicas.iter().map(|replica| replica.voter.id).collect::<Vec<_>>();
     let view = lead.quorum();
     assert_eq!(ids(&view.voters), [1]);
     assert!(ids(&view.observers).contains(&2));
-    assert_eq!(make(&quorum.nodes[&2], "ebb").await.unwrap_err().code, ErrorCode::NOT_CONTROLLER);
+    assert_eq!(create_topic(&quorum.nodes[&2], "ebb").await.unwrap_err().code, ErrorCode::NOT_CONTROLLER);
     soon(lead.add_observer(voter(2))).await.unwrap();
 
     for id in [2, 3] {
@@ -345,8 +348,8 @@ async fn a_node_joins_as_an_observer_becomes_a_voter_and_leaves() {
             ErrorCode::DUPLICATE_VOTER
         );
     }
-    make(&lead, "three").await.unwrap();
-    quorum.arrived("three").await;
+    create_topic(&lead, "three").await.unwrap();
+    quorum.wait_for_topic("three").await;
     let view = lead.quorum();
     assert_eq!((ids(&view.voters), view.leader), (vec![1, 2, 3], 1));
     assert!(view.voters.iter().all(|replica| replica.log_end_offset == view.high_watermark), "{view:?}");
@@ -354,15 +357,15 @@ async fn a_node_joins_as_an_observer_becomes_a_voter_and_leaves() {
     // Nodes 2 and 3 are voters, so they elect a new leader when node 1 stops.
     quorum.kill(1).await;
     let next = quorum.leader(&[2, 3]).await;
-    make(&quorum.nodes[&next], "two").await.unwrap();
+    create_topic(&quorum.nodes[&next], "two").await.unwrap();
     quorum.run(1).await;
-    quorum.arrived("two").await;
+    quorum.wait_for_topic("two").await;
     let removed = soon(quorum.nodes[&next].remove_voter(1, voter(1).directory_id)).await;
     removed.unwrap();
     let view = quorum.nodes[&next].quorum();
     assert_eq!((ids(&view.voters), ids(&view.observers)), (vec![2, 3], vec![1]));
-    make(&quorum.nodes[&next], "last").await.unwrap();
-    quorum.arrived("last").await;
+    create_topic(&quorum.nodes[&next], "last").await.unwrap();
+    quorum.wait_for_topic("last").await;
     quorum.stop().await;
 }
 
@@ -389,8 +392,8 @@ async fn vote_request_for_another_directory_id_is_rejected() {
 async fn malformed_quorum_request_is_rejected_without_effect() {
     let quorum = Quorum::start(3, NEVER).await;
     let leader = quorum.leader(&[1, 2, 3]).await;
-    make(&quorum.nodes[&leader], "tide").await.unwrap();
-    quorum.arrived("tide").await;
+    create_topic(&quorum.nodes[&leader], "tide").await.unwrap();
+    quorum.wait_for_topic("tide").await;
     let other = quorum.others(leader)[0];
     let node = &quorum.nodes[&other];
     let way = strandline_protocol::messages::quorum_vote::QuorumWay { target_id: other, ..Default::default() };
@@ -415,8 +418,8 @@ async fn malformed_quorum_request_is_rejected_without_effect() {
     }
     let request = QuorumSnapshotRequest { way, vote: of_term(1), ..Default::default() };
     assert_eq!(node.handle_snapshot(request).await.error_code, ErrorCode::INVALID_REQUEST);
-    make(&quorum.nodes[&leader], "after").await.unwrap();
-    quorum.arrived("after").await;
-    assert!(!has(node, "ebb"));
+    create_topic(&quorum.nodes[&leader], "after").await.unwrap();
+    quorum.wait_for_topic("after").await;
+    assert!(!has_topic(node, "ebb"));
     quorum.stop().await;
 }

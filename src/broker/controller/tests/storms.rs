@@ -37,8 +37,8 @@ struct Storm {
     quorum: Quorum,
     random: StdRng,
     proposals: Vec<(String, JoinHandle<Result<(), ApiError>>)>,
-    reigns: Leaders,
-    story: Vec<String>,
+    leaders: Leaders,
+    events: Vec<String>,
 }
 
 impl Storm {
@@ -47,7 +47,7 @@ impl Storm {
         let count = if random.random_bool(0.25) { 5 } else { 3 };
         let limits = if random.random_bool(0.5) { OFTEN } else { NEVER };
         let quorum = Quorum::start(count, limits).await;
-        let storm = Storm { quorum, random, proposals: Vec::new(), reigns: Leaders::default(), story: Vec::new() };
+        let storm = Storm { quorum, random, proposals: Vec::new(), leaders: Leaders::default(), events: Vec::new() };
         for id in storm.quorum.ids.clone() {
             storm.watch(id);
         }
@@ -56,12 +56,12 @@ impl Storm {
 
     /// Records whenever a node becomes the leader.
     fn watch(&self, id: NodeId) {
-        let (mut leadership, reigns) = (self.quorum.nodes[&id].leader(), self.reigns.clone());
+        let (mut leadership, leaders) = (self.quorum.nodes[&id].leader(), self.leaders.clone());
         tokio::spawn(async move {
             loop {
                 let seen = leadership.borrow_and_update().clone();
                 if seen.is_us {
-                    let (known, wrong) = &mut *reigns.lock();
+                    let (known, wrong) = &mut *leaders.lock();
                     let first = *known.entry(seen.epoch).or_insert(id);
                     if first != id {
                         wrong.push(format!("{first} and {id} both lead in epoch {}", seen.epoch));
@@ -91,7 +91,7 @@ impl Storm {
     }
 
     fn note(&mut self, event: String) {
-        self.story.push(event);
+        self.events.push(event);
     }
 
     /// Adds the state of each node to the event log.
@@ -106,7 +106,7 @@ impl Storm {
             format!("{id}: {state:?} {vote} last {last:?} applied {applied:?}{}", if failed { " failed" } else { "" })
         };
         let states: Vec<String> = nodes.into_iter().map(state).collect();
-        self.story.push(format!("    {}", states.join("; ")));
+        self.events.push(format!("    {}", states.join("; ")));
     }
 
     /// Proposes a change to the leader, or to any node if there is none.
@@ -238,12 +238,12 @@ impl Storm {
             _ => {
                 let way = Duration::from_millis(self.random.random_range(0..=100));
                 self.note(format!("each way takes {way:?}"));
-                *self.quorum.net.way.lock() = way;
+                *self.quorum.net.latency.lock() = way;
             }
         }
         SystemClock::shared().sleep(Duration::from_millis(self.random.random_range(0..400))).await;
         assert!(self.quorum.nodes.values().all(|node| !node.core.peers.staleness.is_stale()));
-        let wrong = &self.reigns.lock().1;
+        let wrong = &self.leaders.lock().1;
         assert!(wrong.is_empty(), "{wrong:?}");
     }
 
@@ -262,11 +262,11 @@ impl Storm {
     }
 
     /// Creates a topic through the leader among these nodes, and returns that leader.
-    async fn make_among(&self, ids: &[NodeId], name: &str) -> NodeId {
+    async fn create_topic_among(&self, ids: &[NodeId], name: &str) -> NodeId {
         let nodes: Vec<_> = ids.iter().map(|id| &self.quorum.nodes[id]).collect();
         loop {
             let leader = leader(&nodes).await;
-            if has(leader, name) || make(leader, name).await.is_ok() {
+            if has_topic(leader, name) || create_topic(leader, name).await.is_ok() {
                 return leader.core.node.id;
             }
             SystemClock::shared().sleep(Duration::from_millis(100)).await;
@@ -282,18 +282,18 @@ impl Storm {
         }
         self.restart().await;
         let ids = self.quorum.ids.clone();
-        let leader = within(Duration::from_secs(20), self.make_among(&ids, "healed")).await;
-        self.quorum.arrived("healed").await;
+        let leader = within(Duration::from_secs(20), self.create_topic_among(&ids, "healed")).await;
+        self.quorum.wait_for_topic("healed").await;
         // A change of the voters may still be under way.
         SystemClock::shared().sleep(Duration::from_secs(10)).await;
         if self.quorum.nodes[&leader].quorum().voters.len() >= 3 {
             let others = self.quorum.others(leader);
             self.quorum.net.cut.lock().extend(others.iter().map(|other| (*other, leader)));
-            within(Duration::from_secs(15), self.make_among(&others, "without one")).await;
+            within(Duration::from_secs(15), self.create_topic_among(&others, "without one")).await;
             self.heal();
         }
-        within(Duration::from_secs(20), self.make_among(&ids, "last")).await;
-        self.quorum.arrived("last").await;
+        within(Duration::from_secs(20), self.create_topic_among(&ids, "last")).await;
+        self.quorum.wait_for_topic("last").await;
         let images: Vec<(NodeId, MetadataImage)> =
             self.quorum.nodes.iter().map(|(id, node)| (*id, image(node))).collect();
         for (id, other) in &images {
@@ -320,7 +320,7 @@ fn run_seed(seed: u64, verbose: bool) -> usize {
                 storm.step().await;
                 if verbose {
                     storm.note_nodes();
-                    storm.story.drain(..).for_each(|line| println!("{line}"));
+                    storm.events.drain(..).for_each(|line| println!("{line}"));
                 }
             }
             let answered = storm.end().await;

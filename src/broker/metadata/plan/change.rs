@@ -110,7 +110,7 @@ impl<'a> PartitionChangeBuilder<'a> {
 
     /// Returns the change record, or `None` if nothing changes.
     pub(super) fn finish(mut self) -> Option<PartitionChangeRecord> {
-        self.complete();
+        self.complete_reassignment();
         let elr_enabled = keeps_eligible(self.image);
         self.find_eligible(elr_enabled);
         let previous = self.previous;
@@ -164,7 +164,7 @@ impl<'a> PartitionChangeBuilder<'a> {
 
     /// Completes a reassignment once the added replicas are in sync, or all remaining replicas if the replica set
     /// shrinks.
-    fn complete(&mut self) {
+    fn complete_reassignment(&mut self) {
         if self.adding.is_empty() && self.removing.is_empty() {
             return;
         }

@@ -1,9 +1,9 @@
 //! Plans the repair of corrupt replicas, which brokers report in each heartbeat.
 //!
 //! ```text
-//! no healthy replica is in sync      nothing changes, because this may be the last copy
-//! the ISR would become too small     a healthy replica leads, and the damaged one keeps following, so that writes continue
-//! otherwise                          it also leaves the ISR and the eligible set, and its broker replaces it
+//! no healthy replica is in sync    do nothing, because the corrupt replica may be the last copy
+//! the ISR would become too small   a healthy replica leads, and the corrupt one keeps following so writes continue
+//! otherwise                        the corrupt replica also leaves the ISR and the ELR, and its broker replaces it
 //! ```
 //! A broker may discard a log only if no earlier fetch can still add the replica to the ISR. The broker therefore
 //! promises not to fetch after a given leader epoch, and the replacement is approved only for a later epoch.

@@ -82,55 +82,55 @@ fn token_lifetime_is_capped_by_request_and_config() {
 
 #[test]
 fn renewal_cannot_exceed_the_maximum_lifetime() {
-    let mut story = TokenFixture::begin(2 * DAY);
-    assert_eq!(story.renew("renewer", HOUR, 0), Ok(HOUR));
-    assert_eq!(story.renew("owner", -1, HOUR), Ok(DAY + HOUR));
-    assert_eq!(story.renew("owner", 5 * DAY, DAY + HOUR), Ok(2 * DAY));
-    assert_eq!(story.renew("owner", i64::MAX, 2 * DAY), Ok(2 * DAY));
-    assert_eq!(story.renew("owner", -1, 2 * DAY + 1), Err(ErrorCode::DELEGATION_TOKEN_EXPIRED));
+    let mut fixture = TokenFixture::begin(2 * DAY);
+    assert_eq!(fixture.renew("renewer", HOUR, 0), Ok(HOUR));
+    assert_eq!(fixture.renew("owner", -1, HOUR), Ok(DAY + HOUR));
+    assert_eq!(fixture.renew("owner", 5 * DAY, DAY + HOUR), Ok(2 * DAY));
+    assert_eq!(fixture.renew("owner", i64::MAX, 2 * DAY), Ok(2 * DAY));
+    assert_eq!(fixture.renew("owner", -1, 2 * DAY + 1), Err(ErrorCode::DELEGATION_TOKEN_EXPIRED));
 }
 
 #[test]
 fn only_the_owner_and_the_renewers_change_a_token() {
-    let mut story = TokenFixture::begin(-1);
-    assert_eq!(story.renew("other", -1, 0), Err(ErrorCode::DELEGATION_TOKEN_OWNER_MISMATCH));
-    assert_eq!(story.expire("other", -1, 0), Err(ErrorCode::DELEGATION_TOKEN_OWNER_MISMATCH));
+    let mut fixture = TokenFixture::begin(-1);
+    assert_eq!(fixture.renew("other", -1, 0), Err(ErrorCode::DELEGATION_TOKEN_OWNER_MISMATCH));
+    assert_eq!(fixture.expire("other", -1, 0), Err(ErrorCode::DELEGATION_TOKEN_OWNER_MISMATCH));
     // The checks run in the same order as in Kafka.
-    assert_eq!(story.renew("other", -1, 2 * DAY), Err(ErrorCode::DELEGATION_TOKEN_EXPIRED));
-    assert_eq!(story.expire("other", 1, 2 * DAY), Err(ErrorCode::DELEGATION_TOKEN_OWNER_MISMATCH));
-    story.hmac[0] ^= 1;
-    assert_eq!(story.renew("owner", -1, 0), Err(ErrorCode::DELEGATION_TOKEN_NOT_FOUND));
-    assert_eq!(story.expire("owner", -1, 0), Err(ErrorCode::DELEGATION_TOKEN_NOT_FOUND));
+    assert_eq!(fixture.renew("other", -1, 2 * DAY), Err(ErrorCode::DELEGATION_TOKEN_EXPIRED));
+    assert_eq!(fixture.expire("other", 1, 2 * DAY), Err(ErrorCode::DELEGATION_TOKEN_OWNER_MISMATCH));
+    fixture.hmac[0] ^= 1;
+    assert_eq!(fixture.renew("owner", -1, 0), Err(ErrorCode::DELEGATION_TOKEN_NOT_FOUND));
+    assert_eq!(fixture.expire("owner", -1, 0), Err(ErrorCode::DELEGATION_TOKEN_NOT_FOUND));
 }
 
 #[test]
 fn expire_sets_the_expiry_or_deletes_the_token() {
-    let mut story = TokenFixture::begin(-1);
-    assert_eq!(story.expire("renewer", HOUR, 0), Ok(HOUR));
-    assert_eq!(story.expire("owner", i64::MAX, HOUR), Ok(7 * DAY));
-    assert_eq!(story.expire("owner", 0, HOUR), Ok(HOUR));
-    assert_eq!(story.expire("owner", HOUR, HOUR + 1), Err(ErrorCode::DELEGATION_TOKEN_EXPIRED));
-    assert!(story.exists());
-    assert_eq!(story.expire("owner", -1, HOUR + 1), Ok(HOUR + 1));
-    assert!(!story.exists());
-    assert_eq!(story.image, MetadataImage::default());
+    let mut fixture = TokenFixture::begin(-1);
+    assert_eq!(fixture.expire("renewer", HOUR, 0), Ok(HOUR));
+    assert_eq!(fixture.expire("owner", i64::MAX, HOUR), Ok(7 * DAY));
+    assert_eq!(fixture.expire("owner", 0, HOUR), Ok(HOUR));
+    assert_eq!(fixture.expire("owner", HOUR, HOUR + 1), Err(ErrorCode::DELEGATION_TOKEN_EXPIRED));
+    assert!(fixture.exists());
+    assert_eq!(fixture.expire("owner", -1, HOUR + 1), Ok(HOUR + 1));
+    assert!(!fixture.exists());
+    assert_eq!(fixture.image, MetadataImage::default());
 }
 
 #[test]
 fn expired_tokens_are_removed() {
-    let mut story = TokenFixture::begin(-1);
-    assert_eq!(remove_expired_tokens(&story.image, DAY), []);
-    let records = remove_expired_tokens(&story.image, DAY + 1);
-    apply(&mut story.image, records);
-    assert!(!story.exists());
+    let mut fixture = TokenFixture::begin(-1);
+    assert_eq!(remove_expired_tokens(&fixture.image, DAY), []);
+    let records = remove_expired_tokens(&fixture.image, DAY + 1);
+    apply(&mut fixture.image, records);
+    assert!(!fixture.exists());
 }
 
 #[test]
 fn snapshot_round_trips_tokens_without_the_secret() {
-    let story = TokenFixture::begin(-1);
+    let fixture = TokenFixture::begin(-1);
     let mut restored = MetadataImage::default();
-    apply(&mut restored, story.image.records());
-    assert_eq!(restored, story.image);
+    apply(&mut restored, fixture.image.records());
+    assert_eq!(restored, fixture.image);
     assert!(!format!("{restored:?}").contains("hush"));
 }
 
