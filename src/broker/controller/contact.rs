@@ -1,11 +1,11 @@
-//! How old this node's knowledge of the quorum is.
+//! Tracks this node's last contact with the quorum and the age of its metadata.
 //!
 //! | fact | a follower | the leader |
 //! |---|---|---|
-//! | last contact | the last request of a leader | the last time by which a majority had responded |
-//! | the metadata was complete | at the last request whose committed entries it has applied | at its last contact |
+//! | last contact | the last request from a leader | the latest time by which a majority had responded |
+//! | metadata last up to date | the last request whose committed entries have been applied | the last contact |
 //!
-//! Until there is a first contact, both ages count from the start of the node.
+//! Before the first contact, both ages are measured from node startup.
 
 use std::time::Duration;
 
@@ -14,28 +14,29 @@ use strandline_common::ids::NodeId;
 use super::types::{LogId, QuorumNode};
 use super::{Controller, ControllerCore};
 
-/// What this node knows of the quorum, and since when.
+/// A snapshot of this node's contact with the quorum and the freshness of its metadata.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct QuorumContactTracker {
-    /// The time since its last contact.
+    /// The time since this node last had contact with the quorum.
     pub age: Duration,
-    /// The time since it last had all committed metadata.
+    /// The time since this node last had all committed metadata.
     pub metadata_age: Duration,
-    /// The committed entries that it knows of and has not applied.
+    /// The number of entries known to be committed but not yet applied.
     pub lag: u64,
-    /// Each voter, with how long it has left this node's requests unanswered; `None` if this node sends it none.
+    /// For each voter, how long this node's requests have gone unanswered, or `None` if this node does not send it
+    /// requests.
     pub voters: Vec<(NodeId, Option<Duration>)>,
 }
 
-/// What leaders have sent to this node: a state machine without I/O. Positions are numbers of entries.
+/// Tracks the requests received from leaders, as a state machine without I/O. Positions are entry counts.
 #[derive(Debug)]
 pub(super) struct LeaderContactState {
     at: Duration,
     committed: u64,
     complete_at: Duration,
-    /// Whether it has applied the committed position of any request.
+    /// Whether this node has caught up with a leader's commit position at least once.
     was_complete: bool,
-    /// The committed position that it waits to apply, and when it heard of it.
+    /// The commit position that this node is catching up to, and when it was received.
     awaited: Option<(u64, Duration)>,
 }
 
@@ -44,8 +45,8 @@ impl LeaderContactState {
         LeaderContactState { at: now, committed: 0, complete_at: now, was_complete: false, awaited: None }
     }
 
-    /// Records a request of a leader, with its committed position if it has one.
-    fn note(&mut self, committed: Option<u64>, applied: u64, now: Duration) {
+    /// Records a request from a leader, and the commit position that the request carries, if any.
+    fn record_request(&mut self, committed: Option<u64>, applied: u64, now: Duration) {
         self.settle(applied);
         self.at = now;
         if let Some(committed) = committed {
@@ -68,10 +69,10 @@ fn position(last: Option<LogId>) -> u64 {
 }
 
 impl ControllerCore {
-    /// Records that a request from a leader was accepted, which has committed the entries up to `committed`.
+    /// Records an accepted request from leader `id`, whose last committed entry is `committed`.
     pub(super) fn note_leader(&self, id: NodeId, committed: Option<LogId>) {
         let (now, applied) = (self.clock.monotonic(), position(*self.state.applied.borrow()));
-        self.heard.lock().note(committed.is_some().then(|| position(committed)), applied, now);
+        self.heard.lock().record_request(committed.is_some().then(|| position(committed)), applied, now);
         self.peers.forget_silences();
         *self.last_leader_contact.lock() = Some((id, now));
         self.record_contact();
@@ -81,19 +82,19 @@ impl ControllerCore {
     pub(super) fn is_caught_up(&self) -> bool {
         let applied = *self.state.applied.borrow();
         let term = self.raft().server_metrics().borrow().vote.leader_id.term;
-        // A leader only knows what is committed once an entry of its own term is.
-        let is_of_term = applied.is_some_and(|applied| applied.leader_id.term == term);
+        // A leader only knows the commit position after it has committed an entry in its own term.
+        let applied_in_current_term = applied.is_some_and(|applied| applied.leader_id.term == term);
 
         let has_applied_all = {
             let mut heard = self.heard.lock();
             heard.settle(position(applied));
             heard.was_complete
         };
-        self.active_term().is_some() || is_of_term && has_applied_all && self.has_contact()
+        self.active_term().is_some() || applied_in_current_term && has_applied_all && self.has_contact()
     }
 
-    /// Returns the last time by which a majority had responded to this node as its leader.
-    fn followed_at(&self, now: Duration) -> Option<Duration> {
+    /// Returns the latest time by which a majority had responded to this node as leader.
+    fn majority_responded_at(&self, now: Duration) -> Option<Duration> {
         if self.votes_alone() {
             return Some(now);
         }
@@ -105,22 +106,22 @@ impl ControllerCore {
 }
 
 impl Controller {
-    /// Returns the voters besides this node, with their current addresses. It does not wait for the disk.
+    /// Returns the other voters with their current addresses. Never waits for disk I/O.
     pub fn other_voters(&self) -> Vec<QuorumNode> {
         self.core.other_voters().iter().map(|voter| self.core.peers.located(voter)).collect()
     }
 
-    /// Returns what this node knows of the quorum, and since when.
+    /// Returns the current state of this node's contact with the quorum.
     pub fn contact(&self) -> QuorumContactTracker {
         let core = &self.core;
         let (now, applied) = (core.clock.monotonic(), position(*core.state.applied.borrow()));
-        let followed_at = core.followed_at(now).unwrap_or_default();
+        let majority_responded_at = core.majority_responded_at(now).unwrap_or_default();
         let ids: Vec<NodeId> = core.raft().server_metrics().borrow().membership_config.voter_ids().collect();
         let mut heard = core.heard.lock();
         heard.settle(applied);
         QuorumContactTracker {
-            age: now.saturating_sub(heard.at.max(followed_at)),
-            metadata_age: now.saturating_sub(heard.complete_at.max(followed_at)),
+            age: now.saturating_sub(heard.at.max(majority_responded_at)),
+            metadata_age: now.saturating_sub(heard.complete_at.max(majority_responded_at)),
             lag: heard.committed.saturating_sub(applied),
             voters: ids.into_iter().map(|id| (id, core.peers.silence_of(id))).collect(),
         }
@@ -132,17 +133,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_metadata_is_as_old_as_the_last_request_whose_entries_are_applied() {
+    fn metadata_age_is_measured_from_last_fully_applied_request() {
         let at = Duration::from_secs;
         let mut heard = LeaderContactState::new(at(0));
-        heard.note(Some(5), 0, at(1));
-        heard.note(Some(9), 4, at(2));
+        heard.record_request(Some(5), 0, at(1));
+        heard.record_request(Some(9), 4, at(2));
         assert_eq!((heard.at, heard.complete_at), (at(2), at(0)));
-        // A node that stays one entry behind a busy leader is not outdated.
-        heard.note(Some(10), 9, at(3));
-        heard.note(Some(11), 10, at(4));
+        // A node that stays one entry behind a busy leader still has fresh metadata.
+        heard.record_request(Some(10), 9, at(3));
+        heard.record_request(Some(11), 10, at(4));
         assert_eq!(heard.complete_at, at(3));
-        heard.note(None, 10, at(9));
+        heard.record_request(None, 10, at(9));
         heard.settle(11);
         assert_eq!((heard.at, heard.complete_at), (at(9), at(4)));
     }

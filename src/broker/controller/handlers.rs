@@ -1,10 +1,9 @@
-//! The responses to other controllers' requests.
+//! Handlers for quorum requests from other controllers.
 //!
-//! A request is rejected with INVALID_VOTER_KEY if it is meant for another node or for another log dir of this node
-//! (after a disk was replaced, the old votes are lost), or if it comes from a voter whose log dir has changed. A
-//! request that cannot be parsed is rejected with INVALID_REQUEST. If this node is the only voter, no other node can be
-//! the leader or a candidate, because none becomes a voter without this node's consent. All requests are then rejected
-//! with INCONSISTENT_VOTER_SET.
+//! A request is rejected with INVALID_VOTER_KEY if it targets another node or another log dir of this node (replacing a
+//! disk loses the old votes), or if it comes from a voter whose log dir has changed. A malformed request is rejected
+//! with INVALID_REQUEST. If this node is the only voter, all requests are rejected with INCONSISTENT_VOTER_SET: no
+//! other node can be a leader or candidate, because adding a voter requires this node's consent.
 
 use futures_util::future::BoxFuture;
 use openraft::error::{InstallSnapshotError, RaftError};
@@ -21,13 +20,13 @@ use super::{Controller, election, wire};
 
 impl Controller {
     /// Checks that the request is meant for this node, and records the sender's address.
-    fn take(&self, way: &QuorumWay) -> Result<(), ErrorCode> {
+    fn validate_route(&self, way: &QuorumWay) -> Result<(), ErrorCode> {
         let us = &self.core.node;
-        let (meant, of) = (way.target_directory_id, us.directory_id);
-        if way.target_id != us.id || !(meant == of || meant.is_zero() || of.is_zero()) {
+        let (target_dir, own_dir) = (way.target_directory_id, us.directory_id);
+        if way.target_id != us.id || !(target_dir == own_dir || target_dir.is_zero() || own_dir.is_zero()) {
             return self.reject(way, ErrorCode::INVALID_VOTER_KEY, "it is meant for another controller or log dir");
         }
-        // A stale node may be fetching entries from a time when it was the only voter.
+        // A stale node may only appear to be the sole voter, because it is still replaying old entries.
         if self.core.votes_alone() && !self.core.peers.staleness.is_stale() {
             // Every observer polls the voters when it restarts (`staleness`), so this needs no warning.
             if self.core.observer(way).is_some() {
@@ -40,14 +39,14 @@ impl Controller {
         if !(known == way.sender_directory_id || known.is_zero() || way.sender_directory_id.is_zero()) {
             return self.reject(way, ErrorCode::INVALID_VOTER_KEY, "the log directory id of the sender has changed");
         }
-        // A fetching node keeps the address at which it has reached the leader.
+        // A fetching node keeps using the address that it connected to.
         if !self.core.peers.fetches {
             self.core.peers.learn(way.sender_id, &way.sender_host, way.sender_port);
         }
         Ok(())
     }
 
-    /// Returns the error, and logs it once for each sender and reason: a sender repeats its request many times a second.
+    /// Returns `code` as an error. Logs only once per sender and reason, because senders retry many times a second.
     fn reject(&self, way: &QuorumWay, code: ErrorCode, reason: &'static str) -> Result<(), ErrorCode> {
         if self.core.rejected.lock().insert(way.sender_id, reason) != Some(reason) {
             tracing::warn!(sender = way.sender_id, target = way.target_id, "rejected a quorum request: {reason}");
@@ -59,30 +58,38 @@ impl Controller {
     /// Handles a candidate's request for a vote or a pre-vote.
     pub fn handle_vote(&self, request: QuorumVoteRequest) -> BoxFuture<'_, QuorumVoteResponse> {
         Box::pin(async move {
-            let refuse = |error_code| QuorumVoteResponse { error_code, ..Default::default() };
-            if let Err(code) = self.take(&request.way) {
-                return refuse(code);
+            let error_response = |error_code| QuorumVoteResponse { error_code, ..Default::default() };
+            if let Err(code) = self.validate_route(&request.way) {
+                return error_response(code);
             }
             let staleness = &self.core.peers.staleness;
             staleness.merge(&request.generations);
             let request = match wire::read_vote_request(&request) {
                 Ok(request) => request,
-                Err(error) => return refuse(unreadable(&error)),
+                Err(error) => return error_response(malformed_request(&error)),
             };
             let ballot = election::ballot(&request);
-            let is_rival =
-                self.core.peers.candidacy.lock().as_ref().zip(ballot).is_some_and(|(own, it)| own.rejects_rival(it));
+            let is_rival = self
+                .core
+                .peers
+                .candidacy
+                .lock()
+                .as_ref()
+                .zip(ballot)
+                .is_some_and(|(own, rival)| own.rejects_rival(rival));
             let policy = staleness.policy();
             if ballot.is_none() || is_rival || !policy.allows(request.last_log_id) {
-                // This waits for the disk, so a vote that is being saved counts.
-                let Some(mut state) = self.core.own_state().await else { return refuse(ErrorCode::NOT_CONTROLLER) };
+                // `own_state` waits for the disk, so it includes a vote that is still being persisted.
+                let Some(mut state) = self.core.own_state().await else {
+                    return error_response(ErrorCode::NOT_CONTROLLER);
+                };
                 if let VoteGrantPolicy::Require(required) = policy {
                     state.last_log_id = state.last_log_id.max(required);
                 }
                 let abstains = policy == VoteGrantPolicy::Abstain;
                 return QuorumVoteResponse {
                     granted: false,
-                    // Earlier releases do not know `abstains`.
+                    // Earlier releases ignore `abstains`, so also report it as `has_leader`.
                     has_leader: abstains || self.core.has_leader(),
                     generations: staleness.to_message(),
                     abstains,
@@ -96,26 +103,27 @@ impl Controller {
                     }
                     wire::encode_vote_response(&response)
                 }
-                Err(_) => refuse(ErrorCode::NOT_CONTROLLER),
+                Err(_) => error_response(ErrorCode::NOT_CONTROLLER),
             }
         })
     }
 
-    /// Handles a leader's entries.
+    /// Handles an append request (entries or a heartbeat) from a leader.
     pub fn handle_append(&self, request: QuorumAppendRequest) -> BoxFuture<'_, QuorumAppendResponse> {
         Box::pin(async move {
-            let refuse = |error_code| QuorumAppendResponse { error_code, ..Default::default() };
-            if let Err(code) = self.take(&request.way) {
-                return refuse(code);
+            let error_response = |error_code| QuorumAppendResponse { error_code, ..Default::default() };
+            if let Err(code) = self.validate_route(&request.way) {
+                return error_response(code);
             }
             let leader = request.way.sender_id;
             let request = match wire::read_append(&request) {
                 Ok(request) => request,
-                Err(error) => return refuse(unreadable(&error)),
+                Err(error) => return error_response(malformed_request(&error)),
             };
             let committed = request.leader_commit;
             if self.core.accepts_leader(&request.vote) {
-                // openraft responds when the disk has the entries. A slow disk is no reason for an election.
+                // Record the contact first: openraft only responds after persisting the entries, and a slow disk must
+                // not trigger an election.
                 self.core.note_leader(leader, committed);
                 if wire::is_sign_of_life(&request) {
                     return wire::encode_append_response(&AppendEntriesResponse::Success);
@@ -130,7 +138,7 @@ impl Controller {
                     let has_disconnected_broker = self.core.reachability.lock().has_disconnected_broker(now);
                     QuorumAppendResponse { has_disconnected_broker, ..wire::encode_append_response(&response) }
                 }
-                Err(_) => refuse(ErrorCode::NOT_CONTROLLER),
+                Err(_) => error_response(ErrorCode::NOT_CONTROLLER),
             }
         })
     }
@@ -138,14 +146,14 @@ impl Controller {
     /// Handles a chunk of a leader's snapshot.
     pub fn handle_snapshot(&self, request: QuorumSnapshotRequest) -> BoxFuture<'_, QuorumSnapshotResponse> {
         Box::pin(async move {
-            let refuse = |error_code| QuorumSnapshotResponse { error_code, ..Default::default() };
-            if let Err(code) = self.take(&request.way) {
-                return refuse(code);
+            let error_response = |error_code| QuorumSnapshotResponse { error_code, ..Default::default() };
+            if let Err(code) = self.validate_route(&request.way) {
+                return error_response(code);
             }
             let leader = request.way.sender_id;
             let request = match wire::read_snapshot(&request) {
                 Ok(request) => request,
-                Err(error) => return refuse(unreadable(&error)),
+                Err(error) => return error_response(malformed_request(&error)),
             };
             let vote = request.vote;
             match self.core.raft().install_snapshot(request).await {
@@ -158,13 +166,13 @@ impl Controller {
                 Err(RaftError::APIError(InstallSnapshotError::SnapshotMismatch(_))) => {
                     QuorumSnapshotResponse { mismatch: true, ..Default::default() }
                 }
-                Err(RaftError::Fatal(_)) => refuse(ErrorCode::NOT_CONTROLLER),
+                Err(RaftError::Fatal(_)) => error_response(ErrorCode::NOT_CONTROLLER),
             }
         })
     }
 }
 
-fn unreadable(error: &ControllerError) -> ErrorCode {
+fn malformed_request(error: &ControllerError) -> ErrorCode {
     tracing::warn!(%error, "cannot read the request of a controller");
     ErrorCode::INVALID_REQUEST
 }

@@ -1,16 +1,16 @@
-//! How a node joins the quorum to receive the metadata log: it finds the leader and sends it a hello request.
+//! Joining the quorum: a node finds the leader and sends it a hello request to start receiving the metadata log.
 //!
 //! ```text
-//! a starting node        sends its id and log dir id to the leader. It finds the leader through the nodes in its log,
-//!                        the configured voters, or the bootstrap servers, each of which knows the leader
-//! the leader             adds a node without a vote as an observer; records the address and log dir id of a voter
-//! an observer            sends hello again if the leader is silent: it may have been removed, or have moved
+//! a starting node   finds the leader through the nodes in its log, the configured voters or the bootstrap servers,
+//!                   and sends it its node ID and directory ID
+//! the leader        adds a non-voter as an observer, or records a voter's address and directory ID
+//! an observer       resends hello if the leader is silent, in case the observer was removed or its address changed
 //! ```
-//! A voter whose log dir has changed has lost its votes, and is rejected, because it could vote twice in one term.
-//! After an operator removes its vote (RemoveRaftVoter), it returns as an observer. Some nodes request a vote: those
-//! with `controller.quorum.auto.join.enable`, and those in the list of first voters. For them the leader does all of
-//! this: it removes the old vote if the old log dir no longer responds, and gives the node a new vote after it has
-//! caught up. A node that was drained gets no vote in this way.
+//! A voter whose log dir has changed has lost its vote history and is rejected, because it could vote twice in one
+//! term. After an operator removes it with RemoveRaftVoter, it rejoins as an observer. Initial voters and nodes with
+//! `controller.quorum.auto.join.enable` ask to become voters, and for them the leader automates this: it removes the
+//! old voter if the old log dir no longer responds, and promotes the node once it has caught up. A drained node is not
+//! promoted.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -27,21 +27,21 @@ use super::discovery::reported_leader;
 use super::types::QuorumNode;
 use super::{Controller, ControllerCore, wire};
 
-/// How long to wait for a response before another node is asked.
+/// How long to wait for a hello response before trying another node.
 pub(super) const PATIENCE: Duration = Duration::from_secs(2);
-/// An observer that gets no request from its leader for this long sends hello again.
+/// An observer resends hello after this long without a request from its leader.
 pub(super) const SILENCE: Duration = Duration::from_secs(1);
-/// The pause before the next node is asked: the first one and the longest one.
-const REST: (Duration, Duration) = (Duration::from_millis(20), Duration::from_millis(500));
+/// The initial and maximum backoff before trying the next node.
+const JOIN_BACKOFF: (Duration, Duration) = (Duration::from_millis(20), Duration::from_millis(500));
 
 /// The state of a node that joins the quorum.
 #[derive(Debug, Default)]
 pub(super) struct QuorumJoinState {
-    /// Nodes to ask for the leader, besides those in the log.
+    /// Bootstrap servers to query for the leader, in addition to the nodes in the log.
     pub(super) servers: Vec<QuorumNode>,
-    /// Whether to request a vote whenever this node has none.
+    /// Whether to request promotion whenever this node is not a voter.
     wants_vote: bool,
-    /// Whether to request only a first vote, because the configuration lists this node as a voter and its log is new.
+    /// Whether to request promotion only once, because this node is a configured voter with a new log.
     wants_first_vote: bool,
     /// The leader according to another node's response.
     reported_leader: Mutex<Option<QuorumNode>>,
@@ -59,7 +59,7 @@ impl QuorumJoinState {
     }
 }
 
-/// Returns a bootstrap server as a voter. Its id is not known yet.
+/// Converts a bootstrap server address to a node with an unknown ID (-1).
 pub(super) fn server((host, port): (String, u16)) -> QuorumNode {
     QuorumNode { id: -1, host, port, ..QuorumNode::default() }
 }
@@ -75,23 +75,23 @@ struct QuorumJoinRejection {
 /// The node to ask next.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum QuorumJoinTarget {
-    /// The leader that this node knows.
+    /// The leader known to this node.
     Leader,
-    /// The leader according to the last response. It may be outdated or unreachable too.
+    /// The leader reported in the last response, which may also be outdated or unreachable.
     Reported,
     InTurn,
 }
 
 /// This node's role in the quorum.
 enum QuorumRole {
-    /// It is the leader, or the only voter.
+    /// The leader, or the only voter.
     Leads,
     Votes,
     Observes,
 }
 
 impl ControllerCore {
-    fn standing(&self) -> QuorumRole {
+    fn quorum_role(&self) -> QuorumRole {
         let metrics = self.raft().server_metrics();
         let metrics = metrics.borrow();
         let us = self.node.id;
@@ -106,7 +106,8 @@ impl ControllerCore {
         }
     }
 
-    /// Returns the node to ask next: the leader if it is known, otherwise or if that one refuses, all others in turn.
+    /// Returns the node to send hello to: the leader selected by `next` if it is known, otherwise the other nodes in
+    /// round-robin order.
     fn next_node(&self, next: QuorumJoinTarget) -> Option<QuorumNode> {
         let metrics = self.raft().server_metrics();
         let metrics = metrics.borrow();
@@ -135,24 +136,25 @@ impl ControllerCore {
         self.publish_leadership();
     }
 
-    /// Sends hello to a node. Returns whether it is the leader and accepted this node.
+    /// Sends a hello request. Returns `true` if `to` is the leader and accepted this node, or `false` if it redirects
+    /// to another leader.
     async fn send_hello(&self, to: &QuorumNode, wants_vote: bool) -> Result<bool, QuorumJoinRejection> {
-        let unheard = |problem: String| QuorumJoinRejection { problem, is_lasting: false };
+        let transient = |problem: String| QuorumJoinRejection { problem, is_lasting: false };
         if self.is_of_smaller_quorum(to).await {
-            return Err(unheard("it belongs to another quorum".to_owned()));
+            return Err(transient("it belongs to another quorum".to_owned()));
         }
-        let answer = tokio::select! {
-            answer = self.peers.hello(to, true, wants_vote) => answer.map_err(unheard)?,
-            () = self.clock.sleep(PATIENCE) => return Err(unheard("no answer".to_owned())),
+        let response = tokio::select! {
+            response = self.peers.hello(to, true, wants_vote) => response.map_err(transient)?,
+            () = self.clock.sleep(PATIENCE) => return Err(transient("no answer".to_owned())),
         };
-        let leader = reported_leader(&answer).filter(|leader| leader.id != self.node.id);
-        let knows = leader.is_some();
+        let leader = reported_leader(&response).filter(|leader| leader.id != self.node.id);
+        let has_leader = leader.is_some();
         self.set_reported_leader(leader);
-        match answer.error_code {
+        match response.error_code {
             ErrorCode::NONE => Ok(true),
-            ErrorCode::NOT_CONTROLLER if knows => Ok(false),
+            ErrorCode::NOT_CONTROLLER if has_leader => Ok(false),
             code => {
-                let problem = answer.error_message.map_or(code.to_string(), |sentence| sentence.to_string());
+                let problem = response.error_message.map_or(code.to_string(), |sentence| sentence.to_string());
                 let is_lasting = !matches!(code, ErrorCode::NOT_CONTROLLER | ErrorCode::REQUEST_TIMED_OUT);
                 Err(QuorumJoinRejection { problem, is_lasting })
             }
@@ -164,46 +166,47 @@ impl ControllerCore {
 pub(super) async fn join(core: Arc<ControllerCore>) {
     let mut raft_restarted = core.raft_restarted.subscribe();
     let mut metrics = core.raft().server_metrics();
-    let (mut is_in, mut next, mut rest, mut logged) = (false, QuorumJoinTarget::Leader, REST.0, String::new());
+    let (mut has_joined, mut next, mut backoff, mut logged) =
+        (false, QuorumJoinTarget::Leader, JOIN_BACKOFF.0, String::new());
     let mut wants_vote = core.joining.wants_vote || core.joining.wants_first_vote;
     loop {
         metrics.mark_unchanged();
-        let standing = core.standing();
-        // A node that was removed must not request again the vote that it was configured to have at first.
-        wants_vote &= core.joining.wants_vote || matches!(standing, QuorumRole::Observes);
+        let role = core.quorum_role();
+        // An initial voter requests promotion only once, so that it does not undo its own later removal.
+        wants_vote &= core.joining.wants_vote || matches!(role, QuorumRole::Observes);
         let silent = core.clock.monotonic().saturating_sub(*core.last_contact.lock()) >= SILENCE;
-        let pause = match standing {
+        let pause = match role {
             QuorumRole::Leads => {
                 let updated = core.complete_voter_change().await.and(core.update_address().await);
-                updated.is_err().then_some(REST.1)
+                updated.is_err().then_some(JOIN_BACKOFF.1)
             }
-            QuorumRole::Votes if is_in => None,
-            QuorumRole::Observes if is_in && !silent && !wants_vote => Some(SILENCE),
+            QuorumRole::Votes if has_joined => None,
+            QuorumRole::Observes if has_joined && !silent && !wants_vote => Some(SILENCE),
             _ => Some(match core.next_node(next) {
                 None => SILENCE,
-                Some(to) => match core.send_hello(&to, wants_vote && matches!(standing, QuorumRole::Observes)).await {
+                Some(to) => match core.send_hello(&to, wants_vote && matches!(role, QuorumRole::Observes)).await {
                     Ok(true) => {
-                        (is_in, next, rest) = (true, QuorumJoinTarget::Leader, REST.0);
+                        (has_joined, next, backoff) = (true, QuorumJoinTarget::Leader, JOIN_BACKOFF.0);
                         SILENCE
                     }
                     Ok(false) if next != QuorumJoinTarget::Reported => {
                         next = QuorumJoinTarget::Reported;
                         Duration::ZERO
                     }
-                    // The nodes disagree about the leader, because an election is not over.
+                    // The nodes disagree about the leader because an election is in progress.
                     Ok(false) => {
-                        (next, rest) = (QuorumJoinTarget::InTurn, (rest * 2).min(REST.1));
-                        rest
+                        (next, backoff) = (QuorumJoinTarget::InTurn, (backoff * 2).min(JOIN_BACKOFF.1));
+                        backoff
                     }
                     Err(QuorumJoinRejection { problem, is_lasting }) => {
                         tracing::debug!(node = core.node.id, to = %to, problem, "not a member of the quorum yet");
-                        // Log each problem once, because it may persist for long.
+                        // Log each problem once, because it may persist for a long time.
                         if is_lasting && problem != logged {
                             tracing::error!(node = core.node.id, to = %to, problem, "the quorum does not accept this node");
                             logged = problem;
                         }
-                        (next, rest) = (QuorumJoinTarget::InTurn, (rest * 2).min(REST.1));
-                        rest
+                        (next, backoff) = (QuorumJoinTarget::InTurn, (backoff * 2).min(JOIN_BACKOFF.1));
+                        backoff
                     }
                 },
             }),
@@ -224,7 +227,7 @@ impl Controller {
         self.core.started_empty
     }
 
-    /// Returns whether this node has caught up with the quorum, and can vote if it is meant to.
+    /// Returns whether this node has caught up with the quorum and, if it should be a voter, is able to vote.
     pub fn is_in_sync(&self) -> bool {
         let core = &self.core;
         let id = core.node.id;
@@ -243,23 +246,23 @@ impl Controller {
             let leader = if leadership.is_us { Some(core.node.clone()) } else { leadership.leader.clone() };
             let (voters, log_end_offset) = core.size();
             let last_entry = core.raft().data_metrics().borrow().last_log;
-            let mut answer = QuorumHelloResponse {
+            let mut response = QuorumHelloResponse {
                 last_entry: last_entry.as_ref().map(wire::encode_id),
                 directory_id: core.node.directory_id,
                 voters,
                 log_end_offset,
                 term: leadership.epoch,
-                // A hung write holds the journal lock, so only a node that has applied nothing takes it.
+                // A hung write holds the journal lock, so take the lock only if nothing has been applied yet.
                 has_entries: log_end_offset > 0
                     || core.peers.staleness.is_stale()
                     || !core.store.journal.lock().is_pristine(),
                 ..QuorumHelloResponse::default()
             };
             if let Some(leader) = leader {
-                (answer.leader_id, answer.leader_port) = (leader.id, leader.port);
-                answer.leader_host = Str::from(leader.host);
+                (response.leader_id, response.leader_port) = (leader.id, leader.port);
+                response.leader_host = Str::from(leader.host);
             }
-            let done = match &core.cluster_id {
+            let result = match &core.cluster_id {
                 Some(ours) if **ours != *request.cluster_id => {
                     let sentence = format!(
                         "node {} belongs to cluster {}: this is cluster {ours}",
@@ -272,14 +275,14 @@ impl Controller {
                     Ok(())
                 }
                 _ if request.joins && request.wants_fetch && core.voter(way.sender_id).is_none() => {
-                    answer.accepts_fetch = true;
+                    response.accepts_fetch = true;
                     core.peers.forget_address(way.sender_id);
                     let sender = QuorumNode {
                         id: way.sender_id,
                         directory_id: way.sender_directory_id,
                         ..QuorumNode::default()
                     };
-                    core.take_in(sender, false).await
+                    core.admit_node(sender, false).await
                 }
                 _ if request.joins => {
                     // The voters of a restored cluster have no addresses in its log yet.
@@ -289,7 +292,7 @@ impl Controller {
                     let (id, directory_id) = (way.sender_id, way.sender_directory_id);
                     let sender =
                         QuorumNode { id, directory_id, host: way.sender_host.to_string(), port: way.sender_port };
-                    core.take_in(sender, request.wants_vote).await
+                    core.admit_node(sender, request.wants_vote).await
                 }
                 _ => {
                     if leadership.is_us && !core.is_voter(way.sender_id, way.sender_directory_id) {
@@ -301,17 +304,17 @@ impl Controller {
                     Ok(())
                 }
             };
-            if let Err(refusal) = done {
-                (answer.error_code, answer.error_message) = (refusal.code, Some(Str::from(refusal.message)));
+            if let Err(error) = result {
+                (response.error_code, response.error_message) = (error.code, Some(Str::from(error.message)));
             }
-            answer
+            response
         })
     }
 }
 
 impl ControllerCore {
-    /// Adds a node as an observer, and as a voter if it requests a vote.
-    async fn take_in(self: &Arc<Self>, sender: QuorumNode, wants_vote: bool) -> Result<(), ApiError> {
+    /// Adds a node as an observer, and promotes it to voter if `wants_vote` is set.
+    async fn admit_node(self: &Arc<Self>, sender: QuorumNode, wants_vote: bool) -> Result<(), ApiError> {
         self.active_term().ok_or_else(|| self.not_controller())?;
         let id = sender.id;
         // The request may come from this node itself, if it is one of its own bootstrap servers.
@@ -323,7 +326,7 @@ impl ControllerCore {
                 format!("a joining node has the id {id}: it must be at least 0, and not that of {}", self.node);
             return Err(ApiError::new(ErrorCode::INVALID_REQUEST, sentence));
         }
-        // A drain has cordoned the node, and has taken its vote away on purpose.
+        // Do not promote a drained node: the drain removed it from the voters on purpose.
         let wants_vote = wants_vote && (self.voter(id).is_some() || !self.state.image.read().is_drained(id));
         if let Some(known) = self.voter(id) {
             let (old, new) = (known.directory_id, sender.directory_id);
@@ -331,14 +334,14 @@ impl ControllerCore {
                 return self.add_observer(sender).await;
             }
             if !wants_vote || self.answers(id) {
-                return Err(lost_its_log_dir(id, old, new));
+                return Err(directory_changed_error(id, old, new));
             }
             self.remove_voter(id, old).await?;
         }
         self.add_observer(sender.clone()).await?;
         if wants_vote {
             let core = self.clone();
-            // Adding a voter takes until the node has caught up.
+            // Promote in the background, because `add_voter` waits for the node to catch up.
             self.spawn(async move {
                 match core.add_voter(sender, core.timing.request).await {
                     Ok(()) => tracing::info!(node = id, "a controller is a voter now"),
@@ -359,7 +362,7 @@ impl ControllerCore {
     }
 }
 
-fn lost_its_log_dir(id: NodeId, old: Uuid, new: Uuid) -> ApiError {
+fn directory_changed_error(id: NodeId, old: Uuid, new: Uuid) -> ApiError {
     let sentence = format!(
         "voter {id} has lost its votes, because its directory id changed from {old} to {new}: unless it is a voter \
          again within a minute, remove it with `strandline cluster remove-voter --controller-id {id} \

@@ -1,7 +1,6 @@
-//! Tests of the quorum, with a network in memory that can be cut, and disks in memory that lose power.
+//! Quorum tests, using an in-memory network that can be partitioned and in-memory disks that can lose power.
 //!
-//! Time is paused, and only advances when all tasks wait. So the tests are fast, and ten seconds in a test are ten
-//! seconds for the quorum.
+//! tokio's clock is paused and only advances when all tasks are idle, so long quorum timeouts take almost no real time.
 
 mod alone;
 mod capacities;
@@ -47,13 +46,13 @@ const FOLDER: &str = "/data/__cluster_metadata-0";
 const OFTEN: SnapshotThresholds = SnapshotThresholds { bytes: 400, interval_ms: 0 };
 const NEVER: SnapshotThresholds = SnapshotThresholds { bytes: u64::MAX, interval_ms: 0 };
 
-/// A network in memory.
+/// An in-memory network.
 #[derive(Debug, Default)]
 struct Net {
     nodes: Mutex<HashMap<NodeId, Weak<Controller>>>,
     cut: Mutex<HashSet<(NodeId, NodeId)>>,
-    /// The delay in each direction.
-    way: Mutex<Duration>,
+    /// The one-way latency.
+    latency: Mutex<Duration>,
 }
 
 impl Net {
@@ -66,18 +65,18 @@ impl Net {
         self.cut.lock().clear();
     }
 
-    /// Sends a request as bytes, as over a connection. Both directions must work.
-    async fn carry<R: Request, F: Future<Output = R::Response>>(
+    /// Delivers a request and its response, serializing both as a connection would. Fails if either direction is cut.
+    async fn deliver<R: Request, F: Future<Output = R::Response>>(
         &self,
         from: NodeId,
         to: &QuorumNode,
         request: R,
-        ask: impl FnOnce(Arc<Controller>, R) -> F,
+        handler: impl FnOnce(Arc<Controller>, R) -> F,
     ) -> Result<R::Response, String> {
         tokio::task::yield_now().await;
-        // A node is reached only by its name.
+        // Route by hostname rather than by node ID.
         let to: NodeId = to.host.trim_start_matches("host-").parse().map_err(|_| format!("{to} has no known host"))?;
-        let way = *self.way.lock();
+        let way = *self.latency.lock();
         let travel = async || {
             if !way.is_zero() {
                 SystemClock::shared().sleep(way).await;
@@ -90,7 +89,7 @@ impl Net {
             return Err(format!("{to} is not there"));
         };
         let request = R::from_bytes(request.to_bytes(0).unwrap(), 0).unwrap();
-        let response = ask(node, request).await;
+        let response = handler(node, request).await;
         travel().await;
         match is_cut(to, from) {
             true => Err(format!("{to} does not answer")),
@@ -106,7 +105,7 @@ impl QuorumNetwork for Net {
         request: QuorumVoteRequest,
     ) -> QuorumResponseFuture<'a, QuorumVoteResponse> {
         let from = request.way.sender_id;
-        Box::pin(self.carry(from, to, request, async |node, request| node.handle_vote(request).await))
+        Box::pin(self.deliver(from, to, request, async |node, request| node.handle_vote(request).await))
     }
 
     fn append<'a>(
@@ -115,7 +114,7 @@ impl QuorumNetwork for Net {
         request: QuorumAppendRequest,
     ) -> QuorumResponseFuture<'a, QuorumAppendResponse> {
         let from = request.way.sender_id;
-        Box::pin(self.carry(from, to, request, async |node, request| node.handle_append(request).await))
+        Box::pin(self.deliver(from, to, request, async |node, request| node.handle_append(request).await))
     }
 
     fn snapshot<'a>(
@@ -124,7 +123,7 @@ impl QuorumNetwork for Net {
         request: QuorumSnapshotRequest,
     ) -> QuorumResponseFuture<'a, QuorumSnapshotResponse> {
         let from = request.way.sender_id;
-        Box::pin(self.carry(from, to, request, async |node, request| node.handle_snapshot(request).await))
+        Box::pin(self.deliver(from, to, request, async |node, request| node.handle_snapshot(request).await))
     }
 
     fn fetch<'a>(
@@ -133,7 +132,7 @@ impl QuorumNetwork for Net {
         request: QuorumFetchRequest,
     ) -> QuorumResponseFuture<'a, QuorumFetchResponse> {
         let from = request.way.sender_id;
-        Box::pin(self.carry(from, to, request, async |node, request| node.handle_fetch(request).await))
+        Box::pin(self.deliver(from, to, request, async |node, request| node.handle_fetch(request).await))
     }
 
     fn hello<'a>(
@@ -142,7 +141,7 @@ impl QuorumNetwork for Net {
         request: QuorumHelloRequest,
     ) -> QuorumResponseFuture<'a, QuorumHelloResponse> {
         let from = request.way.sender_id;
-        Box::pin(self.carry(from, to, request, async |node, request| node.handle_hello(request).await))
+        Box::pin(self.deliver(from, to, request, async |node, request| node.handle_hello(request).await))
     }
 }
 
@@ -150,7 +149,7 @@ fn voter(id: NodeId) -> QuorumNode {
     QuorumNode { id, directory_id: Uuid([id as u8; 16]), host: format!("host-{id}"), port: 9093 }
 }
 
-/// Starts a controller in a quorum with these first voters.
+/// Starts controller `id` in a quorum with the given initial voters.
 async fn start(
     fs: &MemoryFs,
     clock: &Arc<ManualClock>,
@@ -161,7 +160,7 @@ async fn start(
     start_with(fs, net, ControllerOptions { clock: clock.clone(), limits, ..options }).await
 }
 
-/// Returns the options of a controller that knows no other node yet.
+/// Returns the options for a controller with no configured peers.
 fn options(net: &Arc<Net>, node: QuorumNode) -> ControllerOptions {
     let runtime = tokio::runtime::Handle::current();
     let connector = ConnectionFactory {
@@ -188,7 +187,7 @@ fn options(net: &Arc<Net>, node: QuorumNode) -> ControllerOptions {
     }
 }
 
-/// Starts a controller. The lock on its log dir is released, because no other process uses it here.
+/// Starts a controller. The log dir's lock is not kept, because no other process uses the directory.
 async fn start_with(
     fs: &MemoryFs,
     net: &Arc<Net>,
@@ -205,12 +204,12 @@ fn topic(name: &str) -> Vec<MetadataRecord> {
     vec![MetadataRecord::Topic(TopicRecord { name: Str::from(name), topic_id: Uuid::random() })]
 }
 
-async fn make(controller: &Controller, name: &str) -> Result<(), ApiError> {
+async fn create_topic(controller: &Controller, name: &str) -> Result<(), ApiError> {
     let records = topic(name);
     controller.propose(move |_| Ok(((), records))).await
 }
 
-fn has(controller: &Controller, name: &str) -> bool {
+fn has_topic(controller: &Controller, name: &str) -> bool {
     controller.read(|image| image.topic(name).is_some())
 }
 
@@ -218,10 +217,10 @@ fn image(controller: &Controller) -> MetadataImage {
     controller.read(MetadataImage::clone)
 }
 
-/// Waits until a topic is in this controller's image.
-async fn arrived(controller: &Controller, name: &str) {
+/// Waits until the topic appears in the controller's image.
+async fn wait_for_topic(controller: &Controller, name: &str) {
     let mut applied = controller.subscribe();
-    while !has(controller, name) {
+    while !has_topic(controller, name) {
         applied.recv().await.unwrap();
     }
 }
@@ -238,21 +237,21 @@ async fn leader<'a>(controllers: &[&'a Arc<Controller>]) -> &'a Arc<Controller> 
     select_all(leads).await.0
 }
 
-/// Waits for `what`, and panics if it takes longer than `time`.
-async fn within<T>(time: Duration, what: impl Future<Output = T>) -> T {
+/// Awaits `future`, and panics if it takes longer than `timeout`.
+async fn within<T>(timeout: Duration, future: impl Future<Output = T>) -> T {
     tokio::select! {
-        found = what => found,
-        () = SystemClock::shared().sleep(time) => panic!("it takes longer than {time:?}"),
+        found = future => found,
+        () = SystemClock::shared().sleep(timeout) => panic!("it takes longer than {timeout:?}"),
     }
 }
 
-/// Waits for `what` for up to ten seconds of the quorum's time.
-async fn soon<T>(what: impl Future<Output = T>) -> T {
-    within(Duration::from_secs(10), what).await
+/// Awaits `future` for up to ten simulated seconds.
+async fn soon<T>(future: impl Future<Output = T>) -> T {
+    within(Duration::from_secs(10), future).await
 }
 
-/// Lets the quorum's time pass.
-async fn pass(seconds: u64) {
+/// Sleeps for `seconds` of simulated time.
+async fn sleep_secs(seconds: u64) {
     SystemClock::shared().sleep(Duration::from_secs(seconds)).await;
 }
 

@@ -1,4 +1,4 @@
-//! Converts the image to the smallest list of records that creates it. A snapshot contains these records.
+//! Converts the image to the minimal list of records that rebuilds it, which is the content of a snapshot.
 
 use strandline_common::ids::NodeId;
 use strandline_protocol::Str;
@@ -11,11 +11,11 @@ use super::records::{
     ProducerIdsRecord, RegisterBrokerRecord, TopicRecord,
 };
 
-/// The feature with the format of the other records. It must be the first record.
+/// The feature that versions the record format. Its level must be the first record.
 const METADATA_VERSION: &str = "metadata.version";
 
 impl MetadataImage {
-    /// Returns the records that create this image from an empty one, in Kafka's order.
+    /// Returns the records that rebuild this image from an empty one, in the order Kafka uses.
     pub fn records(&self) -> Vec<MetadataRecord> {
         let (first, others): (Vec<_>, Vec<_>) = self.features().iter().partition(|(name, _)| *name == METADATA_VERSION);
         let mut records: Vec<MetadataRecord> = first.into_iter().chain(others).map(feature).collect();
@@ -78,10 +78,10 @@ fn broker(broker: &BrokerImage) -> MetadataRecord {
         features: broker
             .features
             .iter()
-            .map(|(name, least, most)| BrokerFeature {
+            .map(|(name, min_level, max_level)| BrokerFeature {
                 name: Str::from(name.as_str()),
-                min_supported_version: *least,
-                max_supported_version: *most,
+                min_supported_version: *min_level,
+                max_supported_version: *max_level,
             })
             .collect(),
         rack: broker.rack.as_deref().map(Str::from),
@@ -107,12 +107,12 @@ fn partition(topic: &TopicImage, index: i32, partition: &PartitionImage) -> Meta
         adding_replicas: partition.adding.clone(),
         removing_replicas: partition.removing.clone(),
         leader_recovery_state: if partition.recovering { RECOVERING } else { 0 },
-        eligible_leader_replicas: some(&partition.eligible),
-        last_known_elr: some(&partition.last_known_eligible),
+        eligible_leader_replicas: non_empty(&partition.eligible),
+        last_known_elr: non_empty(&partition.last_known_eligible),
     })
 }
 
-/// Kafka omits the field if the list is empty.
-fn some(nodes: &[NodeId]) -> Option<Vec<NodeId>> {
+/// Returns `None` for an empty list, because Kafka omits the field in that case.
+fn non_empty(nodes: &[NodeId]) -> Option<Vec<NodeId>> {
     (!nodes.is_empty()).then(|| nodes.to_vec())
 }

@@ -1,8 +1,8 @@
-//! Appends and syncs that take long: they are counted and logged, and the other threads of the runtime go on meanwhile.
+//! Counts and logs slow appends and syncs, and keeps the async runtime responsive during a slow append.
 //!
-//! An append writes on a thread of the runtime, because handing it over would cost more than the write. But while that
-//! thread waits for the disk, the idle ones sleep, and none of them watches the sockets and timers. So a watchdog thread
-//! wakes one of them every [`TICK`] while an append is in progress. It sleeps while there are no appends.
+//! An append writes directly on a runtime worker, because a thread handoff would cost more than the write. But while
+//! that worker waits for the disk, the idle workers are parked, and nothing polls sockets and timers. A watchdog thread
+//! therefore wakes an idle worker every [`TICK`] while an append is in progress. The watchdog is parked at other times.
 
 use std::panic::{self, AssertUnwindSafe};
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -21,23 +21,23 @@ use tokio::runtime::{Handle, RuntimeFlavor};
 
 use super::disk_latency::DiskLatency;
 
-/// How often the watchdog looks for appends in progress.
+/// How often the watchdog checks for appends in progress.
 const TICK: Duration = Duration::from_millis(5);
 
-/// Measures the appends of one broker.
+/// Measures the duration of one broker's appends and syncs.
 pub(super) struct DiskStallMonitor {
     clock: SharedClock,
     metrics: Metrics,
     appends: Arc<InFlightAppendCounter>,
     latency: Mutex<DiskLatency>,
-    /// Started by the first append on a runtime; `None` if that has only one thread.
+    /// The watchdog thread, started by the first append on a runtime. `None` for a single-threaded runtime.
     watchdog: OnceLock<Option<Thread>>,
 }
 
 #[derive(Default)]
 struct InFlightAppendCounter {
     in_progress: AtomicUsize,
-    /// Whether the broker is gone.
+    /// Set when the monitor is dropped, to stop the watchdog.
     have_ended: AtomicBool,
 }
 
@@ -51,7 +51,7 @@ impl Drop for InFlightAppendGuard<'_> {
 }
 
 impl DiskStallMonitor {
-    /// Creates it. `clock` is the one for sockets, which a test does not advance.
+    /// Creates a monitor. `clock` must be the socket clock, which tests do not advance manually.
     pub(super) fn new(clock: SharedClock, metrics: Metrics) -> DiskStallMonitor {
         DiskStallMonitor {
             clock,
@@ -62,7 +62,7 @@ impl DiskStallMonitor {
         }
     }
 
-    /// Takes the lock of a partition, and returns for how long it has waited.
+    /// Locks a partition, and returns the guard and the time spent waiting.
     pub(super) fn lock<'a, T>(&self, mutex: &'a DiskMutex<T>) -> (MutexGuard<'a, T>, Duration) {
         if let Some(guard) = mutex.try_lock() {
             return (guard, Duration::ZERO);
@@ -71,16 +71,17 @@ impl DiskStallMonitor {
         (mutex.lock(), self.clock.monotonic().saturating_sub(began))
     }
 
-    /// Runs an append that has waited `for_lock` already, and reports it if both together took too long.
-    pub(super) fn append<T>(&self, log: &mut Log, for_lock: Duration, append: impl FnOnce(&mut Log) -> T) -> T {
+    /// Runs an append that has already waited `lock_wait`, and reports a stall if the total time is too long.
+    pub(super) fn append<T>(&self, log: &mut Log, lock_wait: Duration, append: impl FnOnce(&mut Log) -> T) -> T {
         let _in_progress = self.begin();
-        let before = marks(log);
+        let before = progress_markers(log);
         let (result, took) = self.time_write(|| append(log));
-        if for_lock + took > STALL {
+        if lock_wait + took > STALL {
             if let Some(counters) = self.metrics.counters() {
                 counters.append_stalls.add(1);
             }
-            let (ms, waited_for) = ((for_lock + took).as_millis(), cause(for_lock > took, before, marks(log)));
+            let (ms, waited_for) =
+                ((lock_wait + took).as_millis(), stall_cause(lock_wait > took, before, progress_markers(log)));
             tracing::info!(partition = %log.partition(), ms, waited_for, "an append stalled");
         }
         result
@@ -105,7 +106,8 @@ impl DiskStallMonitor {
         self.latency.lock().slow_write_time(self.clock.monotonic())
     }
 
-    /// Runs a sync, and reports it if it took too long. No append waits for it, but each thread that needs the disk may.
+    /// Runs a sync, and reports a stall if it takes too long. Appends do not wait for it, but it can delay any other
+    /// disk I/O.
     pub(super) fn sync<T>(&self, partition: &TopicPartition, sync: impl FnOnce() -> T) -> T {
         let began = self.clock.monotonic();
         let result = sync();
@@ -150,7 +152,7 @@ fn watch(runtime: Handle, appends: Arc<InFlightAppendCounter>) -> Option<Thread>
     }
     let run = move || {
         while !appends.have_ended.load(Ordering::SeqCst) {
-            // Not the broker's clock, whose timers wait for the thread that has stalled.
+            // Do not use the broker's clock: its timers depend on the stalled worker.
             thread::sleep(TICK);
             match appends.in_progress.load(Ordering::SeqCst) {
                 0 => thread::park(),
@@ -162,13 +164,13 @@ fn watch(runtime: Handle, appends: Arc<InFlightAppendCounter>) -> Option<Thread>
     Supervisor::default().spawn_thread("watchdog", run).ok().map(|started| started.thread().clone())
 }
 
-/// Returns what a roll and a sync change: the number of segments, and the recovery point.
-fn marks(log: &Log) -> (usize, i64) {
+/// Returns the segment count and the recovery point, which reveal whether an append rolled or synced the log.
+fn progress_markers(log: &Log) -> (usize, i64) {
     (log.segment_count(), log.recovery_point())
 }
 
-/// Returns what an append has waited for, from the [`marks`] before and after it.
-fn cause(is_lock: bool, before: (usize, i64), after: (usize, i64)) -> &'static str {
+/// Determines what an append waited for, from the [`progress_markers`] before and after it.
+fn stall_cause(is_lock: bool, before: (usize, i64), after: (usize, i64)) -> &'static str {
     match (is_lock, after.0 > before.0, after.1 > before.1) {
         (true, ..) => "the lock of the partition",
         (_, true, _) => "a new segment",
@@ -204,17 +206,17 @@ mod tests {
     }
 
     #[test]
-    fn an_append_counts_if_it_takes_too_long_with_its_wait_for_the_lock() {
+    fn append_stall_includes_lock_wait_time() {
         let (clock, metrics, mut log) = (ManualClock::new(0), Metrics::counting(), log());
         let stalls = DiskStallMonitor::new(clock.clone(), metrics.clone());
-        for (for_lock, took, count) in [(0, 50, 0), (0, 51, 1), (30, 30, 2), (10, 10, 2)] {
-            stalls.append(&mut log, Duration::from_millis(for_lock), |_| clock.advance(Duration::from_millis(took)));
+        for (lock_wait, took, count) in [(0, 50, 0), (0, 51, 1), (30, 30, 2), (10, 10, 2)] {
+            stalls.append(&mut log, Duration::from_millis(lock_wait), |_| clock.advance(Duration::from_millis(took)));
             assert_eq!(metrics.counters().unwrap().append_stalls.get(), count);
         }
     }
 
     #[test]
-    fn a_sync_counts_if_it_takes_too_long() {
+    fn slow_sync_is_counted_as_a_stall() {
         let (clock, metrics) = (ManualClock::new(0), Metrics::counting());
         let stalls = DiskStallMonitor::new(clock.clone(), metrics.clone());
         for (took, count) in [(50, 0), (51, 1), (10, 1)] {
@@ -224,13 +226,13 @@ mod tests {
     }
 
     #[test]
-    fn the_cause_is_what_the_append_has_done() {
+    fn stall_cause_distinguishes_lock_roll_sync_and_write() {
         let mut log = log();
         let mut cause_of = |is_lock, work: fn(&mut Log)| {
-            let before = marks(&log);
+            let before = progress_markers(&log);
             log.append_as_leader(batch("EWR"), 0, NOW).unwrap();
             work(&mut log);
-            cause(is_lock, before, marks(&log))
+            stall_cause(is_lock, before, progress_markers(&log))
         };
         assert_eq!(cause_of(false, |_| ()), "the write");
         assert_eq!(cause_of(false, |log| log.flush(0).unwrap()), "a sync");
@@ -239,7 +241,7 @@ mod tests {
     }
 
     #[test]
-    fn timers_fire_while_the_thread_that_watched_them_waits_in_an_append() {
+    fn timers_fire_while_a_worker_is_blocked_in_an_append() {
         let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_time().build().unwrap();
         let (mut log, (fired, has_fired)) = (log(), mpsc::channel());
         let appending = runtime.spawn(async move {
@@ -250,7 +252,7 @@ mod tests {
                 timer.await;
                 fired.send(())
             });
-            // The thread that watches the timers continues this task, and the other one sleeps.
+            // The worker that drives the timers resumes this task, while the other worker stays parked.
             clock.sleep(Duration::from_millis(20)).await;
             stalls.append(&mut log, Duration::ZERO, |_| has_fired.recv_timeout(Duration::from_secs(60)))
         });
@@ -258,7 +260,7 @@ mod tests {
     }
 
     #[test]
-    fn the_watchdog_ends_with_its_broker() {
+    fn watchdog_thread_exits_when_the_monitor_is_dropped() {
         let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).build().unwrap();
         let (_entered, clock) = (runtime.enter(), SystemClock::shared());
         let stalls = DiskStallMonitor::new(clock.clone(), Metrics::default());

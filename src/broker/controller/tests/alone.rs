@@ -1,4 +1,4 @@
-//! A quorum of one node: the metadata log and its snapshots preserve all changes, whenever power is lost.
+//! Single-node quorum tests: the metadata log and its snapshots survive a power loss at any point.
 
 use strandline_common::ids::TopicPartition;
 use strandline_log::fs::memory::{MemoryFsFault, choices};
@@ -19,19 +19,19 @@ async fn remove(controller: &Controller, name: &str) {
     controller.propose(move |image| Ok(((), vec![MetadataRecord::RemoveTopic(gone(image))]))).await.unwrap();
 }
 
-/// Waits until all tasks have run, so that snapshots that are due are written.
+/// Lets all tasks run, so that any due snapshot is written.
 async fn settled() {
     SystemClock::shared().sleep(Duration::from_millis(1)).await;
 }
 
 /// The disk usage stays small after many changes that cancel each other out.
 #[tokio::test(start_paused = true)]
-async fn the_log_does_not_grow_for_ever() {
+async fn snapshots_keep_the_log_size_bounded() {
     let (fs, clock) = (MemoryFs::new(), ManualClock::new(NOW));
     let controller = open(&fs, &clock, OFTEN).await;
-    make(&controller, "stays").await.unwrap();
+    create_topic(&controller, "stays").await.unwrap();
     for _ in 0..100 {
-        make(&controller, "comes").await.unwrap();
+        create_topic(&controller, "comes").await.unwrap();
         remove(&controller, "comes").await;
     }
     settled().await;
@@ -42,29 +42,29 @@ async fn the_log_does_not_grow_for_ever() {
     drop(controller);
     let mut controller = open(&fs, &clock, OFTEN).await;
     assert_eq!(image(&controller), before);
-    // It continues where it ended, even when the whole log is in the snapshot.
+    // A restarted controller accepts new changes, even when the snapshot covers the whole log.
     for name in ["a", "b", "c", "d", "e", "f", "g", "h"] {
-        make(&controller, name).await.unwrap();
+        create_topic(&controller, name).await.unwrap();
         let before = image(&controller);
         controller.kill().await;
         let crashed = fs.crash(fs.operations(), &mut |_| 0);
         let found = open(&crashed, &clock, OFTEN).await;
         assert_eq!(image(&found), before, "{name}");
-        make(&found, "more").await.unwrap();
-        assert!(has(&found, "more"));
+        create_topic(&found, "more").await.unwrap();
+        assert!(has_topic(&found, "more"));
         found.kill().await;
         controller = open(&fs, &clock, OFTEN).await;
     }
 }
 
-/// The response that a change waits for may never come. The caller then gets an error, and the shutdown is not delayed.
+/// A pending change may never get its response. Shutdown then fails the change instead of waiting for it.
 #[tokio::test(start_paused = true)]
 async fn a_pending_change_does_not_delay_the_shutdown() {
     let (fs, clock) = (MemoryFs::new(), ManualClock::new(NOW));
     let controller = open(&fs, &clock, NEVER).await;
     let turn = controller.core.proposal_lock.clone().lock_owned().await;
     let (made, closed) = tokio::join!(
-        make(&controller, "late"),
+        create_topic(&controller, "late"),
         soon(async {
             settled().await;
             controller.close().await
@@ -74,7 +74,7 @@ async fn a_pending_change_does_not_delay_the_shutdown() {
     closed.unwrap();
     drop((turn, controller));
     let controller = open(&fs, &clock, NEVER).await;
-    assert!(!has(&controller, "late"));
+    assert!(!has_topic(&controller, "late"));
 }
 
 #[tokio::test(start_paused = true)]
@@ -82,7 +82,7 @@ async fn a_snapshot_is_written_when_the_last_one_is_old() {
     let (fs, clock) = (MemoryFs::new(), ManualClock::new(NOW));
     let limits = SnapshotThresholds { bytes: u64::MAX, interval_ms: 1000 };
     let controller = open(&fs, &clock, limits).await;
-    make(&controller, "tide").await.unwrap();
+    create_topic(&controller, "tide").await.unwrap();
     controller.snapshot_if_due();
     settled().await;
     assert_eq!(files(&fs, ".checkpoint").len(), 0);
@@ -90,23 +90,23 @@ async fn a_snapshot_is_written_when_the_last_one_is_old() {
     controller.snapshot_if_due();
     settled().await;
     let first = files(&fs, ".checkpoint");
-    // The voters are two records. Then come the blank entry, the features and the topic.
+    // Two membership records, then the blank entry, the features and the topic.
     assert_eq!(first, ["00000000000000000005-0000000001.checkpoint"]);
     clock.advance(Duration::from_secs(10));
     controller.snapshot_if_due();
     settled().await;
     assert_eq!(files(&fs, ".checkpoint"), first, "nothing came since");
-    make(&controller, "ebb").await.unwrap();
+    create_topic(&controller, "ebb").await.unwrap();
     settled().await;
     assert_eq!(files(&fs, ".checkpoint"), ["00000000000000000006-0000000001.checkpoint"]);
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_snapshot_has_kafkas_frame_and_the_voters() {
+async fn snapshot_has_kafka_header_footer_and_voters() {
     let (fs, clock) = (MemoryFs::new(), ManualClock::new(NOW));
     let controller = open(&fs, &clock, OFTEN).await;
     for name in ["a", "b", "c", "d", "e", "f", "g"] {
-        make(&controller, name).await.unwrap();
+        create_topic(&controller, name).await.unwrap();
     }
     settled().await;
     let names = files(&fs, ".checkpoint");
@@ -132,15 +132,15 @@ async fn a_snapshot_has_kafkas_frame_and_the_voters() {
 async fn a_crash_at_any_write_loses_no_acknowledged_change() {
     let (fs, clock) = (MemoryFs::new(), ManualClock::new(NOW));
     let controller = open(&fs, &clock, OFTEN).await;
-    // The number of disk operations when each change was answered, and the image at that time.
-    let mut story = vec![(fs.operations(), image(&controller))];
+    // For each acknowledged change, the disk operation count and the image at that point.
+    let mut history = vec![(fs.operations(), image(&controller))];
     let begin = fs.operations();
     for n in 0..12 {
         match n % 3 {
             2 => remove(&controller, &format!("tide {}", n - 1)).await,
-            _ => make(&controller, &format!("tide {n}")).await.unwrap(),
+            _ => create_topic(&controller, &format!("tide {n}")).await.unwrap(),
         }
-        story.push((fs.operations(), image(&controller)));
+        history.push((fs.operations(), image(&controller)));
     }
     controller.kill().await;
     let mut snapshots = HashSet::new();
@@ -148,14 +148,14 @@ async fn a_crash_at_any_write_loses_no_acknowledged_change() {
         for seed in 0..2 {
             let crashed = fs.crash(at, &mut choices(seed * 7919 + at as u64));
             let found = open(&crashed, &clock, OFTEN).await;
-            let answered = story.iter().rposition(|(operations, _)| *operations <= at).unwrap();
+            let acknowledged = history.iter().rposition(|(operations, _)| *operations <= at).unwrap();
             let now = image(&found);
-            let reached = story[answered..].iter().any(|(_, image)| *image == now);
+            let reached = history[acknowledged..].iter().any(|(_, image)| *image == now);
             assert!(reached, "at {at}, seed {seed}: what was answered last is not there");
             snapshots.extend(files(&crashed, ".checkpoint"));
             assert!(files(&crashed, ".part").is_empty());
-            // It continues, and later changes are preserved as well.
-            make(&found, "last").await.unwrap();
+            // The recovered controller accepts new changes and persists them too.
+            create_topic(&found, "last").await.unwrap();
             let after = image(&found);
             found.kill().await;
             let again = open(&crashed, &clock, OFTEN).await;
@@ -167,16 +167,16 @@ async fn a_crash_at_any_write_loses_no_acknowledged_change() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_snapshot_that_cannot_be_written_stops_no_change() {
+async fn snapshot_write_failure_does_not_block_changes() {
     let (fs, clock) = (MemoryFs::new(), ManualClock::new(NOW));
     let controller = open(&fs, &clock, OFTEN).await;
-    // Folders block the names of the files to write.
+    // Create directories at the snapshots' temporary paths, so that writing them fails.
     for offset in 1..60 {
         let name = snapshot::SnapshotId { offset, epoch: 1 }.name();
         fs.create_dir_all(&Path::new(FOLDER).join(format!("{name}.part"))).unwrap();
     }
     for n in 0..20 {
-        make(&controller, &format!("tide {n}")).await.unwrap();
+        create_topic(&controller, &format!("tide {n}")).await.unwrap();
     }
     settled().await;
     let before = image(&controller);
@@ -204,12 +204,12 @@ async fn a_metadata_log_without_quorum_entries_is_taken_over() {
         log.close(NOW).unwrap();
     }
     let controller = open(&fs, &clock, NEVER).await;
-    assert!(has(&controller, "old") && has(&controller, "older"));
+    assert!(has_topic(&controller, "old") && has_topic(&controller, "older"));
     assert!(files(&fs, ".checkpoint").is_empty(), "the snapshot is not among the files of Kafka");
     let own_files = fs.list(&Path::new(FOLDER).join("strandline")).unwrap();
     assert_eq!(own_files.iter().filter(|entry| entry.name.ends_with(".checkpoint")).count(), 1);
     assert_eq!(controller.leader().borrow().epoch, 6, "its terms go on");
-    make(&controller, "new").await.unwrap();
+    create_topic(&controller, "new").await.unwrap();
     let before = image(&controller);
     controller.kill().await;
     let found = open(&fs.crash(fs.operations(), &mut |_| 0), &clock, NEVER).await;
@@ -218,7 +218,7 @@ async fn a_metadata_log_without_quorum_entries_is_taken_over() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_change_of_another_term_is_dropped() {
+async fn proposal_from_another_term_is_dropped() {
     let (fs, clock) = (MemoryFs::new(), ManualClock::new(NOW));
     let controller = open(&fs, &clock, NEVER).await;
     let before = image(&controller);
@@ -239,26 +239,26 @@ async fn a_change_is_applied_even_if_its_caller_stops_waiting() {
     let (fs, clock) = (MemoryFs::new(), ManualClock::new(NOW));
     let controller = open(&fs, &clock, NEVER).await;
     for name in ["a", "b"] {
-        let proposal = make(&controller, name);
+        let proposal = create_topic(&controller, name);
         tokio::pin!(proposal);
         assert!(futures_util::poll!(proposal.as_mut()).is_pending());
     }
-    make(&controller, "c").await.unwrap();
-    assert!(has(&controller, "a") && has(&controller, "b"));
+    create_topic(&controller, "c").await.unwrap();
+    assert!(has_topic(&controller, "a") && has_topic(&controller, "b"));
 }
 
 #[tokio::test(start_paused = true)]
 async fn metadata_changes_fail_until_the_disk_is_writable_again() {
     let (fs, clock) = (MemoryFs::new(), ManualClock::new(NOW));
     let controller = open(&fs, &clock, NEVER).await;
-    make(&controller, "before").await.unwrap();
+    create_topic(&controller, "before").await.unwrap();
     let kind = std::io::ErrorKind::StorageFull;
     fs.fail_at(Some(MemoryFsFault { at: fs.operations(), kind, stays: true, written: 20 }));
     for _ in 0..3 {
-        assert_eq!(make(&controller, "lost").await.unwrap_err().code, ErrorCode::KAFKA_STORAGE_ERROR);
+        assert_eq!(create_topic(&controller, "lost").await.unwrap_err().code, ErrorCode::KAFKA_STORAGE_ERROR);
     }
     fs.fail_at(None);
-    make(&controller, "after").await.unwrap();
+    create_topic(&controller, "after").await.unwrap();
     let before = image(&controller);
     assert!(before.topic("lost").is_none());
     controller.close().await.unwrap();

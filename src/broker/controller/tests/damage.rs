@@ -1,4 +1,4 @@
-//! Damaged metadata files: they are detected, kept, and replaced from the peers or from memory.
+//! Tests that corrupt metadata files are detected, preserved, and replaced from peers or from memory.
 
 use std::collections::BTreeMap;
 use std::io::IoSlice;
@@ -8,7 +8,7 @@ use strandline_log::fs::memory::choices;
 use strandline_log::fs::{OpenMode, read_file};
 use strandline_record::batches as batches_in;
 
-use super::joining::Coast;
+use super::joining::TestCluster;
 use super::quorum::Quorum;
 use super::*;
 use crate::committed::RaftCommitPosition;
@@ -58,12 +58,12 @@ pub(super) fn strays(fs: &MemoryFs) -> Vec<String> {
 }
 
 /// Starts a quorum in which each node has a snapshot, and only the entries after it.
-async fn filled(voters: NodeId) -> Quorum {
+async fn quorum_with_snapshots(voters: NodeId) -> Quorum {
     let quorum = Quorum::start(voters, NEVER).await;
     quorum.commit("in the snapshot").await;
     for node in quorum.nodes.values() {
         node.core.raft().trigger().snapshot().await.unwrap();
-        pass(1).await;
+        sleep_secs(1).await;
         node.core.raft().trigger().purge_log(u64::MAX).await.unwrap();
     }
     for name in ["a", "b", "c", "d"] {
@@ -74,7 +74,7 @@ async fn filled(voters: NodeId) -> Quorum {
 
 /// Returns a single node after a clean shutdown. Its segment is long enough to have index entries.
 async fn stopped_cleanly() -> Quorum {
-    let quorum = filled(1).await;
+    let quorum = quorum_with_snapshots(1).await;
     for number in 0..40 {
         quorum.commit(&format!("{number:0200}")).await;
     }
@@ -92,68 +92,68 @@ async fn start_error(quorum: &Quorum, id: NodeId) -> String {
 #[tokio::test(start_paused = true)]
 async fn a_damaged_voter_keeps_its_files_and_recovers_from_its_peers() {
     for ((name, fault), id) in FAULTS.into_iter().zip([1, 2].into_iter().cycle()) {
-        let mut quorum = filled(3).await;
+        let mut quorum = quorum_with_snapshots(3).await;
         quorum.kill(id).await;
         fault(&quorum.disks[&id]);
         let damaged = contents(&quorum.disks[&id], FOLDER);
 
         quorum.run(id).await;
-        quorum.arrived("d").await;
+        quorum.wait_for_topic("d").await;
         assert_eq!(image(&quorum.nodes[&id]), image(&quorum.nodes[&3]), "{name}");
         let kept: Vec<_> = strays(&quorum.disks[&id]).iter().map(|dir| contents(&quorum.disks[&id], dir)).collect();
         assert!(kept == [damaged], "{name}");
 
-        // The next election needs its vote.
-        pass(2).await;
+        // The next election needs the repaired node's vote.
+        sleep_secs(2).await;
         quorum.kill(3).await;
         quorum.kill(3 - id).await;
-        pass(2).await;
+        sleep_secs(2).await;
         quorum.run(3).await;
-        pass(2).await;
+        sleep_secs(2).await;
         quorum.commit("repaired").await;
     }
 }
 
 #[tokio::test(start_paused = true)]
 async fn one_of_two_voters_recovers_without_a_leader() {
-    let mut quorum = filled(2).await;
+    let mut quorum = quorum_with_snapshots(2).await;
     quorum.kill(1).await;
     quorum.kill(2).await;
     cut(&quorum.disks[&1], ".log", 0);
 
     quorum.run(2).await;
     quorum.run(1).await;
-    quorum.arrived("d").await;
+    quorum.wait_for_topic("d").await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn the_first_voter_of_a_grown_quorum_recovers_with_its_vote() {
     let servers = ["host-1:9093", "host-2:9093"];
-    let mut coast = Coast::default();
-    coast.format(&[1]);
-    coast.run(1, &servers).await;
-    // More entries than one request carries name it as the only voter.
+    let mut cluster = TestCluster::default();
+    cluster.format(&[1]);
+    cluster.run(1, &servers).await;
+    // Write more entries than fit in one request while node 1 is still the only voter.
     for number in 0..400 {
-        make(coast.leader(&[1]).await, &format!("topic {number}")).await.unwrap();
+        create_topic(cluster.leader(&[1]).await, &format!("topic {number}")).await.unwrap();
     }
     for id in [2, 3] {
-        coast.run_with(id, &servers, |options| options.wants_vote = true).await;
+        cluster.run_with(id, &servers, |options| options.wants_vote = true).await;
     }
-    pass(5).await;
-    coast.kill(1).await;
-    cut(&coast.disks[&1], ".log", 30);
+    sleep_secs(5).await;
+    cluster.kill(1).await;
+    cut(&cluster.disks[&1], ".log", 30);
 
-    coast.run(1, &servers).await;
-    soon(arrived(&coast.nodes[&1], "topic 399")).await;
-    pass(2).await;
-    assert_eq!(coast.leader(&[2, 3]).await.core.voter(1), Some(voter(1)));
-    assert!(!coast.nodes[&1].core.peers.staleness.is_stale());
+    cluster.run(1, &servers).await;
+    soon(wait_for_topic(&cluster.nodes[&1], "topic 399")).await;
+    sleep_secs(2).await;
+    assert_eq!(cluster.leader(&[2, 3]).await.core.voter(1), Some(voter(1)));
+    assert!(!cluster.nodes[&1].core.peers.staleness.is_stale());
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_last_copy_is_never_changed() {
+async fn last_copy_of_damaged_metadata_is_never_modified() {
     for ((name, fault), voters) in FAULTS.into_iter().flat_map(|fault| [(fault, 1), (fault, 3)]) {
-        let mut quorum = filled(voters).await;
+        let mut quorum = quorum_with_snapshots(voters).await;
         for id in 1..=voters {
             quorum.kill(id).await;
         }
@@ -167,16 +167,16 @@ async fn the_last_copy_is_never_changed() {
         if let Some((_, advice)) = error.split_once("remove ").filter(|_| voters == 1) {
             quorum.disks[&1].remove_file(Path::new(advice.split(' ').next().unwrap())).unwrap();
             quorum.run(1).await;
-            assert!(has(&quorum.nodes[&1], "in the snapshot"), "{name}");
+            assert!(has_topic(&quorum.nodes[&1], "in the snapshot"), "{name}");
         }
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_failed_startup_does_not_turn_damage_into_a_torn_write() {
+async fn failed_startup_does_not_make_damage_look_like_a_torn_write() {
     let quorum = stopped_cleanly().await;
     let disk = &quorum.disks[&1];
-    // A single node of an earlier release has no such file.
+    // A single node from an earlier release has no `committed-offset` file.
     disk.remove_file(&newest(disk, committed::FILE)).unwrap();
     disk.damage(&newest(disk, ".log"), 70);
 
@@ -187,7 +187,7 @@ async fn a_failed_startup_does_not_turn_damage_into_a_torn_write() {
 
 #[tokio::test(start_paused = true)]
 async fn a_power_loss_during_a_repair_never_leaves_a_trusted_partial_log() {
-    let mut quorum = filled(3).await;
+    let mut quorum = quorum_with_snapshots(3).await;
     quorum.kill(2).await;
     let disk = quorum.disks[&2].clone();
     let segment = disk.open(&newest(&disk, ".log"), OpenMode::Create).unwrap();
@@ -196,12 +196,12 @@ async fn a_power_loss_during_a_repair_never_leaves_a_trusted_partial_log() {
 
     let begin = disk.operations();
     quorum.run(2).await;
-    pass(3).await;
+    sleep_secs(3).await;
     quorum.kill(2).await;
 
     for at in begin..=disk.operations() {
         let crashed = disk.crash(at, &mut choices(at as u64));
-        // The broker gives such a node a new directory id.
+        // The broker assigns a new directory ID to a node that has lost its metadata.
         if has_lost_metadata(&crashed, Path::new("/data")).unwrap() {
             continue;
         }
@@ -219,13 +219,13 @@ async fn a_power_loss_during_a_repair_never_leaves_a_trusted_partial_log() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn damage_under_a_running_leader_is_replaced_instead_of_sent() {
+async fn running_leader_repairs_damage_instead_of_replicating_it() {
     for name in ["record", "term", "snapshot record", "cut snapshot", "missing snapshot"] {
-        let mut quorum = filled(1).await;
+        let mut quorum = quorum_with_snapshots(1).await;
         // Evicts the first entries from the cache.
         let evicting = if name.contains("snapshot") { 0 } else { journal::RECENT.1 };
         for number in 0..evicting {
-            make(&quorum.nodes[&1], &format!("topic {number}")).await.unwrap();
+            create_topic(&quorum.nodes[&1], &format!("topic {number}")).await.unwrap();
         }
         let expected = image(&quorum.nodes[&1]);
         let (_, fault) = FAULTS.into_iter().find(|(known, _)| *known == name).unwrap();
@@ -233,7 +233,7 @@ async fn damage_under_a_running_leader_is_replaced_instead_of_sent() {
 
         quorum.disks.insert(2, MemoryFs::new());
         quorum.run(2).await;
-        pass(5).await;
+        sleep_secs(5).await;
         assert!(image(&quorum.nodes[&2]) == expected, "{name}");
 
         quorum.kill(1).await;

@@ -14,13 +14,13 @@ fn epoch(quorum: &Quorum, id: NodeId) -> u64 {
     quorum.nodes[&id].core.raft().server_metrics().borrow().vote.leader_id.term
 }
 
-/// Kills the leader. Returns how long it takes until its successor may decide.
+/// Kills the leader and returns how long it takes for a successor to become active.
 async fn fail_over(quorum: &mut Quorum) -> Duration {
     let clock = SystemClock::shared();
     let leader = quorum.leader(&quorum.ids).await;
     let name = Uuid::random().to_string();
-    soon(make(&quorum.nodes[&leader], &name)).await.unwrap();
-    quorum.arrived(&name).await;
+    soon(create_topic(&quorum.nodes[&leader], &name)).await.unwrap();
+    quorum.wait_for_topic(&name).await;
     quorum.kill(leader).await;
     let killed = clock.monotonic();
     quorum.leader(&quorum.others(leader)).await;
@@ -30,23 +30,23 @@ async fn fail_over(quorum: &mut Quorum) -> Duration {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_failover_takes_as_long_as_disks_and_links_require() {
+async fn failover_time_is_bounded_by_disk_and_link_latency() {
     for voters in [3, 5] {
-        for (sync, way, limit) in
+        for (sync, latency, limit) in
             [(0, 0, 460), (30, 0, 1_200), (200, 0, 4_000), (0, 100, 2_000), (200, 100, 6_000), (500, 0, 8_000)]
         {
             let mut quorum = Quorum::start(voters, NEVER).await;
             quorum.ids.clone().into_iter().for_each(|id| quorum.slow_down(id, millis(sync)));
-            *quorum.net.way.lock() = millis(way);
+            *quorum.net.latency.lock() = millis(latency);
             let mut took = Vec::new();
             for _ in 0..10 {
                 took.push(fail_over(&mut quorum).await);
             }
             took.sort();
-            // On slow links, candidates sometimes split the votes, and each lost election takes its time again.
-            let longest = if way == 0 { limit } else { limit * 5 / 2 };
+            // On slow links, candidates sometimes split the vote, and each lost election adds another round.
+            let longest = if latency == 0 { limit } else { limit * 5 / 2 };
             let is_in_time = took[5] < millis(limit) && took[9] < millis(longest);
-            assert!(is_in_time, "{voters} voters, syncs of {sync} ms, {way} ms each way: {took:?}");
+            assert!(is_in_time, "{voters} voters, syncs of {sync} ms, {latency} ms each way: {took:?}");
             quorum.stop().await;
         }
     }
@@ -62,7 +62,7 @@ async fn voters_with_a_fast_and_a_slow_disk_elect_a_leader() {
     quorum.stop().await;
 }
 
-/// The tests of slow disks must notice candidates that start openraft's election after each timeout.
+/// Validates the slow-disk tests: they must fail if candidates simply start openraft's election after every timeout.
 #[tokio::test(start_paused = true)]
 #[should_panic(expected = "it takes longer than")]
 async fn candidates_that_do_not_wait_for_slow_disks_never_win() {
@@ -93,8 +93,8 @@ async fn a_voter_that_was_cut_off_does_not_raise_the_term() {
         SystemClock::shared().sleep(Duration::from_secs(30)).await;
         quorum.net.heal();
         let name = format!("without {from:?}");
-        soon(make(&quorum.nodes[&leader], &name)).await.unwrap();
-        quorum.arrived(&name).await;
+        soon(create_topic(&quorum.nodes[&leader], &name)).await.unwrap();
+        quorum.wait_for_topic(&name).await;
         assert_eq!([1, 2, 3].map(|id| epoch(&quorum, id)), [before; 3]);
     }
     quorum.stop().await;
@@ -109,15 +109,15 @@ async fn a_leader_that_receives_nothing_resigns() {
         quorum.net.cut.lock().extend(others.iter().map(|other| (*other, deaf)));
         let next = within(Duration::from_secs(2), quorum.leader(&others)).await;
         assert!(!quorum.nodes[&deaf].leader().borrow().is_us);
-        soon(make(&quorum.nodes[&next], "tide")).await.unwrap();
+        soon(create_topic(&quorum.nodes[&next], "tide")).await.unwrap();
         quorum.net.heal();
-        quorum.arrived("tide").await;
+        quorum.wait_for_topic("tide").await;
         quorum.stop().await;
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_leader_that_has_resigned_continues_if_only_it_has_the_last_entry() {
+async fn resigned_leader_resumes_if_only_it_has_the_last_entry() {
     let mut quorum = Quorum::start(3, NEVER).await;
     let leader = quorum.leader(&[1, 2, 3]).await;
     let others = quorum.others(leader);
@@ -125,7 +125,7 @@ async fn a_leader_that_has_resigned_continues_if_only_it_has_the_last_entry() {
         quorum.kill(*id).await;
     }
     let node = quorum.nodes[&leader].clone();
-    let proposal = tokio::spawn(async move { make(&node, "tide").await });
+    let proposal = tokio::spawn(async move { create_topic(&node, "tide").await });
     SystemClock::shared().sleep(Duration::from_secs(5)).await;
     assert!(quorum.nodes[&leader].core.peers.has_resigned());
     quorum.run(others[0]).await;

@@ -1,20 +1,21 @@
-//! Random tests of a quorum. Links fail in one or both directions, nodes are killed with and without a power loss,
-//! also all at once, disks fail, syncs take up to 500 ms and links up to 100 ms, and voters are added and removed. During all of this, changes are proposed.
+//! Randomized fault-injection tests of a quorum. While changes are being proposed, links fail in one or both
+//! directions, nodes are killed (with or without a power loss, sometimes all together), disks fail, and voters are
+//! added and removed. Syncs take up to 500 ms, and link latency is up to 100 ms.
 //!
 //! Each run checks:
-//! - an epoch has one leader;
-//! - no node takes a crash for damage or for a rollback;
+//! - each epoch has at most one leader;
+//! - no node mistakes a crash for corruption or a rollback;
 //! - every acknowledged change is in every image at the end, and all images are the same;
-//! - after all faults are repaired, a leader is elected within a bound, and new changes succeed. Disks and links stay
-//!   slow, and one node of three or more voters may go on receiving nothing.
+//! - once all faults are repaired, a leader is elected within a time limit and new changes succeed. Disks and links
+//!   stay slow, and with three or more voters, one node may still receive no messages.
 //!
-//! With two voters, none is removed. The remaining one must save that it is the only voter. If its disk fails at just
-//! that write, and the leader then stops, it needs the vote of the other node. That node knows that it is no longer a
-//! voter, and has the longer log. So no leader can be elected any more: openraft uses the newest voters in a log,
-//! committed or not, and lets no other node become a candidate.
+//! A voter is never removed from a two-voter quorum, because that can block elections permanently. The remaining node
+//! must persist that it is the only voter. If exactly that write fails and the leader then stops, the remaining node
+//! needs the removed node's vote, but the removed node has the longer log. The removed node cannot campaign either:
+//! openraft uses the latest membership in the log, committed or not, and only lets voters become candidates.
 //!
-//! `STRANDLINE_STORMS` is the number of runs (50), `STRANDLINE_FIRST_STORM` the first one, and `STRANDLINE_STORM`
-//! prints the events of one run.
+//! `STRANDLINE_STORMS` sets the number of runs (default 50), and `STRANDLINE_FIRST_STORM` the first seed.
+//! `STRANDLINE_STORM` replays one seed and prints its events.
 
 use std::collections::BTreeMap;
 
@@ -29,15 +30,15 @@ use super::*;
 
 const STEPS: usize = 80;
 
-/// The leader of each epoch according to the nodes, and all contradictions.
+/// The leader observed in each epoch, and a message for each epoch that had two leaders.
 type Leaders = Arc<Mutex<(BTreeMap<LeaderEpoch, NodeId>, Vec<String>)>>;
 
 struct Storm {
     quorum: Quorum,
     random: StdRng,
     proposals: Vec<(String, JoinHandle<Result<(), ApiError>>)>,
-    reigns: Leaders,
-    story: Vec<String>,
+    leaders: Leaders,
+    events: Vec<String>,
 }
 
 impl Storm {
@@ -46,7 +47,7 @@ impl Storm {
         let count = if random.random_bool(0.25) { 5 } else { 3 };
         let limits = if random.random_bool(0.5) { OFTEN } else { NEVER };
         let quorum = Quorum::start(count, limits).await;
-        let storm = Storm { quorum, random, proposals: Vec::new(), reigns: Leaders::default(), story: Vec::new() };
+        let storm = Storm { quorum, random, proposals: Vec::new(), leaders: Leaders::default(), events: Vec::new() };
         for id in storm.quorum.ids.clone() {
             storm.watch(id);
         }
@@ -55,12 +56,12 @@ impl Storm {
 
     /// Records whenever a node becomes the leader.
     fn watch(&self, id: NodeId) {
-        let (mut leadership, reigns) = (self.quorum.nodes[&id].leader(), self.reigns.clone());
+        let (mut leadership, leaders) = (self.quorum.nodes[&id].leader(), self.leaders.clone());
         tokio::spawn(async move {
             loop {
                 let seen = leadership.borrow_and_update().clone();
                 if seen.is_us {
-                    let (known, wrong) = &mut *reigns.lock();
+                    let (known, wrong) = &mut *leaders.lock();
                     let first = *known.entry(seen.epoch).or_insert(id);
                     if first != id {
                         wrong.push(format!("{first} and {id} both lead in epoch {}", seen.epoch));
@@ -77,8 +78,8 @@ impl Storm {
         ids[self.random.random_range(0..ids.len())]
     }
 
-    fn chance(&mut self, of: f64) -> bool {
-        self.random.random_bool(of)
+    fn chance(&mut self, probability: f64) -> bool {
+        self.random.random_bool(probability)
     }
 
     fn up(&self) -> Vec<NodeId> {
@@ -89,11 +90,11 @@ impl Storm {
         self.quorum.ids.iter().copied().filter(|id| !self.quorum.nodes.contains_key(id)).collect()
     }
 
-    fn note(&mut self, what: String) {
-        self.story.push(what);
+    fn note(&mut self, event: String) {
+        self.events.push(event);
     }
 
-    /// Adds the state of each node to the story.
+    /// Adds the state of each node to the event log.
     fn note_nodes(&mut self) {
         let mut nodes: Vec<_> = self.quorum.nodes.iter().collect();
         nodes.sort_by_key(|(id, _)| **id);
@@ -105,17 +106,17 @@ impl Storm {
             format!("{id}: {state:?} {vote} last {last:?} applied {applied:?}{}", if failed { " failed" } else { "" })
         };
         let states: Vec<String> = nodes.into_iter().map(state).collect();
-        self.story.push(format!("    {}", states.join("; ")));
+        self.events.push(format!("    {}", states.join("; ")));
     }
 
     /// Proposes a change to the leader, or to any node if there is none.
     fn propose(&mut self) {
         let up = self.up();
-        let leads = up.iter().copied().find(|id| self.quorum.nodes[id].leader().borrow().is_us);
-        let Some(of) = leads.or_else(|| (!up.is_empty()).then(|| self.any(&up))) else { return };
+        let leader_id = up.iter().copied().find(|id| self.quorum.nodes[id].leader().borrow().is_us);
+        let Some(target) = leader_id.or_else(|| (!up.is_empty()).then(|| self.any(&up))) else { return };
         let name = format!("proposal {}", self.proposals.len());
-        let (node, records) = (self.quorum.nodes[&of].clone(), topic(&name));
-        self.note(format!("{name} of {of}"));
+        let (node, records) = (self.quorum.nodes[&target].clone(), topic(&name));
+        self.note(format!("{name} of {target}"));
         self.proposals.push((name, tokio::spawn(async move { node.propose(move |_| Ok(((), records))).await })));
     }
 
@@ -178,7 +179,7 @@ impl Storm {
             return;
         }
         self.note(format!("{} {} a vote", one.id, if votes { "loses" } else { "gets" }));
-        // It may succeed or fail like any other change, but it is not part of the image.
+        // The change may succeed or fail. Its result is not checked, because membership is not part of the image.
         tokio::spawn(async move {
             let done = match votes {
                 true => node.remove_voter(one.id, one.directory_id).await,
@@ -201,7 +202,7 @@ impl Storm {
         self.quorum.disks[&id].fail_at(Some(fault));
     }
 
-    fn mend_disks(&mut self) {
+    fn repair_disks(&mut self) {
         self.note("all disks are well".to_owned());
         self.quorum.disks.values().for_each(|disk| disk.fail_at(None));
     }
@@ -232,23 +233,24 @@ impl Storm {
                 }
             }
             84..90 => self.break_disk(),
-            90..94 => self.mend_disks(),
+            90..94 => self.repair_disks(),
             94..98 => self.change_voters(),
             _ => {
                 let way = Duration::from_millis(self.random.random_range(0..=100));
                 self.note(format!("each way takes {way:?}"));
-                *self.quorum.net.way.lock() = way;
+                *self.quorum.net.latency.lock() = way;
             }
         }
         SystemClock::shared().sleep(Duration::from_millis(self.random.random_range(0..400))).await;
         assert!(self.quorum.nodes.values().all(|node| !node.core.peers.staleness.is_stale()));
-        let wrong = &self.reigns.lock().1;
+        let wrong = &self.leaders.lock().1;
         assert!(wrong.is_empty(), "{wrong:?}");
     }
 
-    /// After a failed sync, a log accepts no writes until it is reopened. So the broker must be restarted.
+    /// Restarts the nodes whose storage is still failed. After a failed sync, a log rejects writes until it is
+    /// reopened.
     async fn restart(&mut self) {
-        // Nodes that can recover by themselves have done so after this time.
+        // Give nodes that can recover automatically time to do so.
         SystemClock::shared().sleep(Duration::from_secs(3)).await;
         for id in self.up() {
             let has_stopped = self.quorum.nodes[&id].core.store.failure.lock().is_some();
@@ -260,38 +262,38 @@ impl Storm {
     }
 
     /// Creates a topic through the leader among these nodes, and returns that leader.
-    async fn make_among(&self, ids: &[NodeId], name: &str) -> NodeId {
+    async fn create_topic_among(&self, ids: &[NodeId], name: &str) -> NodeId {
         let nodes: Vec<_> = ids.iter().map(|id| &self.quorum.nodes[id]).collect();
         loop {
             let leader = leader(&nodes).await;
-            if has(leader, name) || make(leader, name).await.is_ok() {
+            if has_topic(leader, name) || create_topic(leader, name).await.is_ok() {
                 return leader.core.node.id;
             }
             SystemClock::shared().sleep(Duration::from_millis(100)).await;
         }
     }
 
-    /// Repairs all faults. Returns how many changes were acknowledged.
+    /// Repairs all faults and checks the final state. Returns the number of acknowledged changes.
     async fn end(&mut self) -> usize {
         self.heal();
-        self.mend_disks();
+        self.repair_disks();
         for id in self.down() {
             self.run(id).await;
         }
         self.restart().await;
         let ids = self.quorum.ids.clone();
-        let leader = within(Duration::from_secs(20), self.make_among(&ids, "healed")).await;
-        self.quorum.arrived("healed").await;
+        let leader = within(Duration::from_secs(20), self.create_topic_among(&ids, "healed")).await;
+        self.quorum.wait_for_topic("healed").await;
         // A change of the voters may still be under way.
         SystemClock::shared().sleep(Duration::from_secs(10)).await;
         if self.quorum.nodes[&leader].quorum().voters.len() >= 3 {
             let others = self.quorum.others(leader);
             self.quorum.net.cut.lock().extend(others.iter().map(|other| (*other, leader)));
-            within(Duration::from_secs(15), self.make_among(&others, "without one")).await;
+            within(Duration::from_secs(15), self.create_topic_among(&others, "without one")).await;
             self.heal();
         }
-        within(Duration::from_secs(20), self.make_among(&ids, "last")).await;
-        self.quorum.arrived("last").await;
+        within(Duration::from_secs(20), self.create_topic_among(&ids, "last")).await;
+        self.quorum.wait_for_topic("last").await;
         let images: Vec<(NodeId, MetadataImage)> =
             self.quorum.nodes.iter().map(|(id, node)| (*id, image(node))).collect();
         for (id, other) in &images {
@@ -308,17 +310,17 @@ impl Storm {
     }
 }
 
-/// Runs one storm. Returns how many changes were acknowledged.
-fn play(seed: u64, aloud: bool) -> usize {
-    let lived = std::panic::catch_unwind(|| {
+/// Runs one randomized scenario and returns the number of acknowledged changes.
+fn run_seed(seed: u64, verbose: bool) -> usize {
+    let result = std::panic::catch_unwind(|| {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().start_paused(true).build().unwrap();
         runtime.block_on(async {
             let mut storm = Storm::begin(seed).await;
             for _ in 0..STEPS {
                 storm.step().await;
-                if aloud {
+                if verbose {
                     storm.note_nodes();
-                    storm.story.drain(..).for_each(|line| println!("{line}"));
+                    storm.events.drain(..).for_each(|line| println!("{line}"));
                 }
             }
             let answered = storm.end().await;
@@ -326,7 +328,7 @@ fn play(seed: u64, aloud: bool) -> usize {
             answered
         })
     });
-    lived.unwrap_or_else(|panic| {
+    result.unwrap_or_else(|panic| {
         println!("storm {seed} fails: STRANDLINE_STORM={seed} shows its events");
         std::panic::resume_unwind(panic);
     })
@@ -336,12 +338,12 @@ fn play(seed: u64, aloud: bool) -> usize {
 fn acknowledged_changes_survive_random_failures() {
     let number = |name: &str| std::env::var(name).ok().map(|text| text.parse::<u64>().unwrap());
     if let Some(seed) = number("STRANDLINE_STORM") {
-        println!("storm {seed}: {} answered", play(seed, true));
+        println!("storm {seed}: {} answered", run_seed(seed, true));
         return;
     }
     let first = number("STRANDLINE_FIRST_STORM").unwrap_or_else(strandline_common::soak::first_seed);
     let storms = strandline_common::soak::seeds("STRANDLINE_STORMS", 50);
-    let answered: usize = (first..first + storms).map(|seed| play(seed, false)).sum();
+    let answered: usize = (first..first + storms).map(|seed| run_seed(seed, false)).sum();
     println!("{storms} storms from {first} on: {answered} proposals answered");
     // If nothing is acknowledged, the test proves nothing.
     assert!(

@@ -1,4 +1,4 @@
-//! Access control lists: which entries may be created, and which ones a filter deletes.
+//! Validates ACL entries, and plans their creation and deletion.
 
 use std::collections::HashSet;
 
@@ -11,14 +11,14 @@ use crate::acls;
 use crate::image::MetadataImage;
 use crate::records::{MetadataRecord, RemoveAccessControlEntryRecord};
 
-/// Returns the records that create these entries. An entry that exists needs none.
+/// Returns the records that create `acls`, skipping duplicates and entries that already exist.
 pub fn create_acls<'a>(image: &MetadataImage, acls: impl IntoIterator<Item = &'a Acl>) -> Vec<MetadataRecord> {
     let mut added = HashSet::new();
     let new = acls.into_iter().filter(|acl| !image.acls().contains(acl) && added.insert(*acl));
     new.map(|acl| acls::record(acl, Uuid::random())).collect()
 }
 
-/// Returns the entries that the filters select, one list for each filter, and the records that delete them.
+/// Returns the entries matched by each filter, and the records that delete them.
 pub fn delete_acls(image: &MetadataImage, filters: &[AclFilter]) -> (Vec<Vec<Acl>>, Vec<MetadataRecord>) {
     let mut deleted = HashSet::new();
     let mut records = Vec::new();
@@ -38,18 +38,18 @@ pub fn delete_acls(image: &MetadataImage, filters: &[AclFilter]) -> (Vec<Vec<Acl
 /// Checks an entry that a client wants to create.
 ///
 /// # Errors
-/// INVALID_REQUEST, as in Kafka; UNSUPPORTED_VERSION for a range of addresses.
+/// INVALID_REQUEST for an invalid entry, as in Kafka. UNSUPPORTED_VERSION for an address range.
 pub fn check_acl(acl: &Acl) -> Result<(), ApiError> {
-    let refuse = |sentence: String| Err(ApiError::new(ErrorCode::INVALID_REQUEST, sentence));
+    let reject = |sentence: String| Err(ApiError::new(ErrorCode::INVALID_REQUEST, sentence));
     if acl.name.is_empty() {
-        return refuse(format!("the entry for {} has no resource name: it must be a name or *", acl.principal));
+        return reject(format!("the entry for {} has no resource name: it must be a name or *", acl.principal));
     }
     if acl.kind == ResourceKind::Cluster && acl.name != ResourceKind::CLUSTER_NAME && acl.name != WILDCARD {
         let name = ResourceKind::CLUSTER_NAME;
-        return refuse(format!("the CLUSTER resource is called {:?}: its only name is {name}", acl.name));
+        return reject(format!("the CLUSTER resource is called {:?}: its only name is {name}", acl.name));
     }
     if acl.host.is_empty() {
-        return refuse(format!("the entry for {} has no host: it must be an address or *", acl.principal));
+        return reject(format!("the entry for {} has no host: it must be an address or *", acl.principal));
     }
     if acl.host.contains('/') {
         let sentence = format!("host is {:?}: ranges of addresses need a later metadata.version", acl.host);

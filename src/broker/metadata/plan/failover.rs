@@ -1,9 +1,9 @@
-//! Leaders and in-sync replicas: changes when brokers start, stop or fall behind.
+//! Leader and ISR changes when brokers start, stop or fall behind.
 //!
-//! The rules are Kafka's (its `PartitionChangeBuilder`). A leader stays as long as it can. Otherwise the first replica
-//! that is in sync and not fenced becomes the leader. If there is none, an eligible replica does, or the partition has
-//! no leader (`change`). The leader epoch increases with each new leader, and the partition epoch with every change. A
-//! leader that requests another ISR sends both epochs, so that a request based on old metadata is rejected.
+//! The rules follow Kafka's `PartitionChangeBuilder`. A leader is kept as long as possible. Its successor is the first
+//! unfenced in-sync replica, or failing that an eligible leader replica. Otherwise the partition has no leader (see
+//! `change`). The leader epoch increases with each new leader, and the partition epoch with every change. An ISR change
+//! request carries both epochs, so that a request based on stale metadata is rejected.
 
 use strandline_common::ids::{LeaderEpoch, NodeId, Uuid};
 use strandline_protocol::ErrorCode;
@@ -13,7 +13,7 @@ use super::{ApiError, MetadataRecordsResult, ReportedReplicaLogEnds};
 use crate::image::{BrokerImage, MetadataImage, PartitionImage, TopicImage};
 use crate::records::{BrokerRegistrationChangeRecord, MetadataRecord, PartitionChangeRecord};
 
-/// There is no leader.
+/// The leader ID of a partition without a leader.
 pub const NO_LEADER: NodeId = -1;
 
 /// The type of an election that a client requests (ElectLeaders).
@@ -21,11 +21,11 @@ pub const NO_LEADER: NodeId = -1;
 pub enum ElectionType {
     /// Elects the first replica, if it is in sync.
     Preferred,
-    /// If there is no leader, elects an in-sync replica, or otherwise any available one, with the records that it has.
+    /// If there is no leader, elects an in-sync replica, or failing that any available replica, which may lose records.
     Unclean,
 }
 
-/// A leader's request for another ISR (AlterPartition).
+/// A leader's request to change the ISR (AlterPartition).
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct AlterIsr {
     /// The leader, and its broker epoch.
@@ -50,41 +50,46 @@ pub fn fence_broker(image: &MetadataImage, id: NodeId) -> Vec<MetadataRecord> {
     records
 }
 
-/// Unfences a broker: it becomes the leader of the partitions that wait for it.
+/// Unfences a broker, and elects it for any leaderless partitions that it can lead.
 pub fn unfence_broker(image: &MetadataImage, id: NodeId) -> Vec<MetadataRecord> {
     let Some(broker) = image.broker(id).filter(|broker| broker.fenced) else { return Vec::new() };
     let mut records = vec![registration_change(broker, -1)];
-    let waits = |partition: &PartitionImage| partition.leader == NO_LEADER && partition.replicas.contains(&id);
-    records.extend(each_change(image, waits, move |change| change.returning_broker = Some(id)));
+    let is_leaderless_replica =
+        |partition: &PartitionImage| partition.leader == NO_LEADER && partition.replicas.contains(&id);
+    records.extend(each_change(image, is_leaderless_replica, move |change| change.returning_broker = Some(id)));
     records
 }
 
-/// Removes a broker from every ISR, and elects other leaders. Also used before a controlled shutdown
-/// (ControlledShutdown).
+/// Removes a broker from every ISR and moves its leaderships to other replicas. Also used for a controlled shutdown.
 pub fn leave(image: &MetadataImage, id: NodeId) -> impl Iterator<Item = MetadataRecord> {
-    let concerns = move |partition: &PartitionImage| partition.leader == id || partition.isr.contains(&id);
-    each_change(image, concerns, move |change| {
+    let is_affected = move |partition: &PartitionImage| partition.leader == id || partition.isr.contains(&id);
+    each_change(image, is_affected, move |change| {
         change.departing_broker = Some(id);
         change.isr.retain(|node| *node != id);
     })
 }
 
-/// As `leave`, for a broker that restarted after an unclean shutdown. It may have lost records, so it is not eligible
-/// either. If it has lost its disk (`emptied`), it does not even count as the last leader.
+/// Like [`leave`], for a broker that restarted after an unclean shutdown. It may have lost records, so it also stops
+/// being an eligible leader replica. If it has lost its disk (`emptied`), it no longer counts as the last leader
+/// either.
 pub(super) fn lose(image: &MetadataImage, id: NodeId, emptied: bool) -> impl Iterator<Item = MetadataRecord> {
-    let concerns = move |partition: &PartitionImage| {
+    let is_affected = move |partition: &PartitionImage| {
         let is_last = emptied && partition.last_known_eligible.contains(&id);
         partition.leader == id || partition.isr.contains(&id) || partition.eligible.contains(&id) || is_last
     };
-    each_change(image, concerns, move |change| {
+    each_change(image, is_affected, move |change| {
         (change.departing_broker, change.lost, change.emptied) = (Some(id), true, emptied);
         change.isr.retain(|node| *node != id);
     })
 }
 
-/// Elects any available replica if a partition has no leader and `allows` returns `true` for its topic
-/// (`unclean.leader.election.enable`). Changes at most `most` partitions.
-pub fn elect_unclean(image: &MetadataImage, allows: impl Fn(&str) -> bool, most: usize) -> Vec<MetadataRecord> {
+/// Runs an unclean election for up to `max_partitions` leaderless partitions, in the topics for which `allows` returns
+/// `true` (`unclean.leader.election.enable`).
+pub fn elect_unclean(
+    image: &MetadataImage,
+    allows: impl Fn(&str) -> bool,
+    max_partitions: usize,
+) -> Vec<MetadataRecord> {
     let leaderless = |topic: &&TopicImage| topic.partitions.iter().any(|partition| partition.leader == NO_LEADER);
     let topics = image.topics().filter(leaderless).filter(|topic| allows(&topic.name));
     let partitions = topics.flat_map(|topic| (0..topic.partitions.len()).map(move |index| (topic, index)));
@@ -94,10 +99,10 @@ pub fn elect_unclean(image: &MetadataImage, allows: impl Fn(&str) -> bool, most:
         change.unclean = true;
         change.finish()
     });
-    changes.take(most).map(MetadataRecord::PartitionChange).collect()
+    changes.take(max_partitions).map(MetadataRecord::PartitionChange).collect()
 }
 
-/// Sets the ISR that a partition's leader requests. This completes a reassignment that waited for it.
+/// Applies the ISR requested by a partition's leader, which may also complete a pending reassignment.
 ///
 /// # Errors
 /// As in Kafka's controller: STALE_BROKER_EPOCH, UNKNOWN_TOPIC_ID, UNKNOWN_TOPIC_OR_PARTITION, NOT_CONTROLLER if the
@@ -105,12 +110,12 @@ pub fn elect_unclean(image: &MetadataImage, allows: impl Fn(&str) -> bool, most:
 /// a follower that is fenced or has restarted, INVALID_REQUEST.
 pub fn alter_isr(image: &MetadataImage, request: &AlterIsr) -> MetadataRecordsResult {
     let (leader, broker_epoch) = request.leader;
-    let refuse = |code, sentence: String| Err(ApiError::new(code, sentence));
+    let reject = |code, sentence: String| Err(ApiError::new(code, sentence));
     match image.broker(leader) {
         Some(broker) if broker.epoch == broker_epoch => {}
         known => {
             let known = known.map_or("is not registered".to_owned(), |known| format!("is at epoch {}", known.epoch));
-            return refuse(
+            return reject(
                 ErrorCode::STALE_BROKER_EPOCH,
                 format!(
                     "broker {leader} {known}: the request has epoch \
@@ -120,7 +125,7 @@ pub fn alter_isr(image: &MetadataImage, request: &AlterIsr) -> MetadataRecordsRe
         }
     }
     let Some(topic) = image.topic_by_id(request.topic_id) else {
-        return refuse(ErrorCode::UNKNOWN_TOPIC_ID, format!("no topic has the id {}", request.topic_id));
+        return reject(ErrorCode::UNKNOWN_TOPIC_ID, format!("no topic has the id {}", request.topic_id));
     };
     let name = format!("{}-{}", topic.name, request.partition);
     let index = usize::try_from(request.partition).unwrap_or(usize::MAX);
@@ -134,26 +139,26 @@ pub fn alter_isr(image: &MetadataImage, request: &AlterIsr) -> MetadataRecordsRe
         known.0, known.1, requested.0, requested.1
     );
     if requested.0 > known.0 || requested.1 > known.1 {
-        return refuse(ErrorCode::NOT_CONTROLLER, epochs);
+        return reject(ErrorCode::NOT_CONTROLLER, epochs);
     }
     if requested.0 < known.0 {
-        return refuse(ErrorCode::FENCED_LEADER_EPOCH, epochs);
+        return reject(ErrorCode::FENCED_LEADER_EPOCH, epochs);
     }
     if partition.leader != leader {
-        return refuse(ErrorCode::INVALID_REQUEST, format!("{name} is led by {}, not by {leader}", partition.leader));
+        return reject(ErrorCode::INVALID_REQUEST, format!("{name} is led by {}, not by {leader}", partition.leader));
     }
     if requested.1 < known.1 {
-        return refuse(ErrorCode::INVALID_UPDATE_VERSION, epochs);
+        return reject(ErrorCode::INVALID_UPDATE_VERSION, epochs);
     }
     let isr: Vec<NodeId> = request.isr.iter().map(|(node, _)| *node).collect();
-    let fits = |(at, node): (usize, &NodeId)| partition.replicas.contains(node) && !isr[..at].contains(node);
-    if !isr.contains(&leader) || !isr.iter().enumerate().all(fits) {
+    let is_valid_member = |(at, node): (usize, &NodeId)| partition.replicas.contains(node) && !isr[..at].contains(node);
+    if !isr.contains(&leader) || !isr.iter().enumerate().all(is_valid_member) {
         let sentence = format!(
             "the requested ISR of {name} is {isr:?}: it must have leader {leader}, and only replicas from \
                      {:?}, each once",
             partition.replicas
         );
-        return refuse(ErrorCode::INVALID_REQUEST, sentence);
+        return reject(ErrorCode::INVALID_REQUEST, sentence);
     }
     let ready = |(node, epoch): &&(NodeId, i64)| {
         image.broker(*node).is_some_and(|broker| broker.is_active() && (*epoch == -1 || *epoch == broker.epoch))
@@ -163,11 +168,11 @@ pub fn alter_isr(image: &MetadataImage, request: &AlterIsr) -> MetadataRecordsRe
             "the requested ISR of {name} has broker {node} at epoch {epoch}, which is fenced, has \
                                 left or has restarted"
         );
-        return refuse(ErrorCode::INELIGIBLE_REPLICA, sentence);
+        return reject(ErrorCode::INELIGIBLE_REPLICA, sentence);
     }
     let mut change = PartitionChangeBuilder::of(image, topic, index).ok_or_else(unknown)?;
     change.isr = isr;
-    // A leader recovers its log before it requests an ISR.
+    // An ISR request implies that the leader has finished recovering its log.
     change.recovered = true;
     Ok(change.finish().map(MetadataRecord::PartitionChange).into_iter().collect())
 }
@@ -180,7 +185,7 @@ pub fn elect_leader(
     image: &MetadataImage,
     topic: &str,
     partition: i32,
-    how: ElectionType,
+    election_type: ElectionType,
     ends: &ReportedReplicaLogEnds,
 ) -> MetadataRecordsResult {
     let name = format!("{topic}-{partition}");
@@ -190,15 +195,15 @@ pub fn elect_leader(
         return Err(ApiError::new(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION, format!("there is no partition {name}")));
     };
     let preferred = partition.replicas.first().copied().unwrap_or(NO_LEADER);
-    let has_it = match how {
+    let is_not_needed = match election_type {
         ElectionType::Preferred => partition.leader == preferred,
         ElectionType::Unclean => partition.leader != NO_LEADER,
     };
-    if has_it {
+    if is_not_needed {
         let sentence = format!("{name} is led by {} already", partition.leader);
         return Err(ApiError::new(ErrorCode::ELECTION_NOT_NEEDED, sentence));
     }
-    let record = match how {
+    let record = match election_type {
         ElectionType::Preferred => {
             let leader = first_ready(image, &[preferred], &partition.isr).ok_or_else(|| {
                 let sentence = format!("{name}: the preferred leader {preferred} is fenced, full or not in sync");
@@ -207,7 +212,7 @@ pub fn elect_leader(
             PartitionChangeRecord { leader, ..change_of(topic, index) }
         }
         ElectionType::Unclean => {
-            // Records that only the other replicas have are lost.
+            // Records held only by the other replicas are lost.
             let changed = PartitionChangeBuilder::of(image, topic, index).and_then(|mut change| {
                 (change.unclean, change.longest) = (true, ends.longest(image, topic, index));
                 change.finish()
@@ -226,21 +231,21 @@ pub fn elect_leader(
     Ok(vec![MetadataRecord::PartitionChange(record)])
 }
 
-/// Returns the first of `replicas` that is also in `among`, can be the leader, and has room for records.
+/// Returns the first of `replicas` that is in `among`, is active, and does not have a full disk.
 pub(super) fn first_ready(image: &MetadataImage, replicas: &[NodeId], among: &[NodeId]) -> Option<NodeId> {
     let ready = |node: &NodeId| image.broker(*node).is_some_and(|broker| broker.is_active() && !broker.is_full);
     replicas.iter().copied().find(|node| among.contains(node) && ready(node))
 }
 
-/// Returns the completed change of each partition for which `concerns` is true.
+/// Runs `change` on a [`PartitionChangeBuilder`] for each affected partition, and returns the resulting records.
 fn each_change(
     image: &MetadataImage,
-    concerns: impl Fn(&PartitionImage) -> bool,
+    is_affected: impl Fn(&PartitionImage) -> bool,
     change: impl Fn(&mut PartitionChangeBuilder<'_>),
 ) -> impl Iterator<Item = MetadataRecord> {
     image.topics().flat_map(move |topic| (0..topic.partitions.len()).map(move |index| (topic, index))).filter_map(
         move |(topic, index)| {
-            topic.partitions.get(index).filter(|partition| concerns(partition))?;
+            topic.partitions.get(index).filter(|partition| is_affected(partition))?;
             let mut changed = PartitionChangeBuilder::of(image, topic, index)?;
             change(&mut changed);
             changed.finish().map(MetadataRecord::PartitionChange)
@@ -248,15 +253,15 @@ fn each_change(
     )
 }
 
-/// Returns a change of each partition for which `concerns` is true.
+/// Runs `change` on an empty change record for each affected partition, and returns the records that change something.
 pub(super) fn each(
     image: &MetadataImage,
-    concerns: impl Fn(&PartitionImage) -> bool,
+    is_affected: impl Fn(&PartitionImage) -> bool,
     change: impl Fn(&mut PartitionChangeRecord, &PartitionImage),
 ) -> impl Iterator<Item = MetadataRecord> {
     image.topics().flat_map(move |topic| (0..topic.partitions.len()).map(move |index| (topic, index))).filter_map(
         move |(topic, index)| {
-            let partition = topic.partitions.get(index).filter(|partition| concerns(partition))?;
+            let partition = topic.partitions.get(index).filter(|partition| is_affected(partition))?;
             let mut record = change_of(topic, index);
             let empty_record = record.clone();
             change(&mut record, partition);
@@ -297,7 +302,7 @@ pub(super) mod tests {
         records.into_iter().for_each(|record| image.apply(&record).unwrap());
     }
 
-    /// Creates five brokers, and a topic whose partitions have these replicas.
+    /// Creates five brokers and a topic `t` with the given replicas for each partition.
     pub(in crate::plan) fn cluster(replicas: &[&[NodeId]]) -> MetadataImage {
         let mut image = MetadataImage::default();
         for id in 1..=BROKERS {
@@ -311,7 +316,8 @@ pub(super) mod tests {
         image
     }
 
-    /// Creates a topic `t` whose partitions have these replicas. Their number may differ, as after a reassignment.
+    /// Creates topic `t` with the given replicas for each partition. Replica counts may differ, as after a
+    /// reassignment.
     pub(in crate::plan) fn create(image: &mut MetadataImage, replicas: &[&[NodeId]]) {
         let assignments = BTreeMap::from([(0, replicas[0].to_vec())]);
         let new_topic =
@@ -335,7 +341,7 @@ pub(super) mod tests {
         apply(image, records);
     }
 
-    /// Returns the ISR request of partition 0's leader.
+    /// Builds the ISR change request that partition 0's leader would send.
     pub(in crate::plan) fn isr_request(image: &MetadataImage, isr: &[NodeId]) -> AlterIsr {
         let topic = image.topic("t").unwrap();
         let partition = &topic.partitions[0];
@@ -356,7 +362,7 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn a_fenced_broker_hands_over_and_leads_again_where_it_is_the_last_in_sync() {
+    fn fenced_leader_fails_over_and_last_isr_member_is_reelected() {
         let mut image = cluster(&[&[1, 2, 3]]);
         fence(&mut image, 1);
         assert_eq!(state(&image), (2, &[2, 3][..], 1, 1));
@@ -402,7 +408,7 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn a_requested_election_is_refused_if_it_is_not_needed() {
+    fn elect_leader_fails_when_not_needed_or_no_replica_is_available() {
         let mut image = cluster(&[&[1, 2, 3]]);
         let elect = |image: &MetadataImage, how| {
             elect_leader(image, "t", 0, how, &ReportedReplicaLogEnds::default()).map_err(|refusal| refusal.code)
@@ -427,7 +433,7 @@ pub(super) mod tests {
         assert_eq!((state(&image).0, state(&image).1), (2, &[2][..]));
     }
 
-    /// The minimum number of in-sync replicas, if replicas stay eligible.
+    /// `min.insync.replicas` when ELR is enabled.
     const MIN: usize = 2;
 
     #[derive(Debug, Clone)]
@@ -459,7 +465,7 @@ pub(super) mod tests {
             if keeps {
                 keep(&mut image);
             }
-            let mut led: BTreeMap<(usize, i32), NodeId> = BTreeMap::new();
+            let mut leaders: BTreeMap<(usize, i32), NodeId> = BTreeMap::new();
             for event in events {
                 let before = image.clone();
                 match event {
@@ -478,25 +484,25 @@ pub(super) mod tests {
                         }
                     }
                 }
-                for (index, now) in image.topic("t").unwrap().partitions.iter().enumerate() {
-                    let then = &before.topic("t").unwrap().partitions[index];
-                    let known = now.isr.iter().chain(&now.eligible).chain(&now.last_known_eligible);
-                    prop_assert!(known.clone().next().is_some() && known.clone().all(|node| now.replicas.contains(node)));
-                    prop_assert!(!now.isr.iter().any(|node| now.eligible.contains(node)), "{now:?}");
-                    prop_assert!(now.isr.len() < MIN.min(now.replicas.len()) || now.eligible.is_empty(), "{now:?}");
-                    prop_assert!(keeps || !now.isr.is_empty());
-                    prop_assert!(now.leader == NO_LEADER || now.isr.contains(&now.leader));
-                    prop_assert!(now.leader == NO_LEADER || !image.broker(now.leader).unwrap().fenced);
-                    // No partition lacks a leader if an in-sync replica is available.
-                    let could = |node: &NodeId| !image.broker(*node).unwrap().fenced;
-                    prop_assert!(now.leader != NO_LEADER || !now.isr.iter().any(could), "{now:?}");
-                    prop_assert!(now.leader_epoch >= then.leader_epoch && now.partition_epoch >= then.partition_epoch);
-                    if now != then {
-                        prop_assert_eq!(now.partition_epoch, then.partition_epoch + 1);
+                for (index, current) in image.topic("t").unwrap().partitions.iter().enumerate() {
+                    let previous = &before.topic("t").unwrap().partitions[index];
+                    let known = current.isr.iter().chain(&current.eligible).chain(&current.last_known_eligible);
+                    prop_assert!(known.clone().next().is_some() && known.clone().all(|node| current.replicas.contains(node)));
+                    prop_assert!(!current.isr.iter().any(|node| current.eligible.contains(node)), "{current:?}");
+                    prop_assert!(current.isr.len() < MIN.min(current.replicas.len()) || current.eligible.is_empty(), "{current:?}");
+                    prop_assert!(keeps || !current.isr.is_empty());
+                    prop_assert!(current.leader == NO_LEADER || current.isr.contains(&current.leader));
+                    prop_assert!(current.leader == NO_LEADER || !image.broker(current.leader).unwrap().fenced);
+                    // A partition must have a leader if any in-sync replica is available.
+                    let is_available = |node: &NodeId| !image.broker(*node).unwrap().fenced;
+                    prop_assert!(current.leader != NO_LEADER || !current.isr.iter().any(is_available), "{current:?}");
+                    prop_assert!(current.leader_epoch >= previous.leader_epoch && current.partition_epoch >= previous.partition_epoch);
+                    if current != previous {
+                        prop_assert_eq!(current.partition_epoch, previous.partition_epoch + 1);
                     }
-                    if now.leader != NO_LEADER {
-                        let leader = *led.entry((index, now.leader_epoch)).or_insert(now.leader);
-                        prop_assert_eq!(leader, now.leader, "two leaders in one epoch");
+                    if current.leader != NO_LEADER {
+                        let leader = *leaders.entry((index, current.leader_epoch)).or_insert(current.leader);
+                        prop_assert_eq!(leader, current.leader, "two leaders in one epoch");
                     }
                 }
             }

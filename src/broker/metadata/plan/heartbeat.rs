@@ -1,4 +1,4 @@
-//! Heartbeats: how a broker becomes active, and how it shuts down without interrupting clients.
+//! Broker heartbeats: how a broker becomes active, and how it shuts down without interrupting clients.
 //!
 //! ```text
 //!             registers            caught up               is about to stop               leads nothing
@@ -6,9 +6,9 @@
 //!                           ^                   |                                |
 //!                           +--- no heartbeat within its session (failover) -----+
 //! ```
-//! Every `broker.heartbeat.interval.ms`, a broker sends its progress in the metadata and its requested state. The
-//! response contains its current state. This module does not check when the last heartbeat of a broker arrived; the owner of the
-//! sessions fences it.
+//! Every `broker.heartbeat.interval.ms`, a broker reports its metadata progress and requested state, and the response
+//! carries its current state. This module does not track heartbeat times: the caller manages sessions and fences
+//! brokers whose session expires.
 
 use strandline_common::ids::NodeId;
 use strandline_protocol::ErrorCode;
@@ -20,24 +20,24 @@ use crate::records::{BrokerRegistrationChangeRecord, MetadataRecord};
 /// The state that a broker reports and requests (BrokerHeartbeat).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct BrokerHeartbeatState {
-    /// Its broker id.
+    /// The broker ID.
     pub id: NodeId,
-    /// Its broker epoch.
+    /// The broker epoch.
     pub epoch: i64,
-    /// Whether it has read the metadata up to its own registration, and so knows its partitions.
+    /// Whether the broker has applied the metadata up to its own registration, and so knows its partitions.
     pub is_caught_up: bool,
-    /// Whether it requests to be fenced.
+    /// Whether the broker asks to be fenced.
     pub want_fence: bool,
-    /// Whether it requests to shut down.
+    /// Whether the broker asks to shut down.
     pub want_shut_down: bool,
 }
 
 /// A broker's state after the records of its heartbeat are applied.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct BrokerStatus {
-    /// Whether it is fenced.
+    /// Whether the broker is fenced.
     pub is_fenced: bool,
-    /// Whether it may shut down now, because no partition depends on it.
+    /// Whether the broker may shut down, because it no longer leads any partition.
     pub may_stop: bool,
 }
 
@@ -57,30 +57,30 @@ pub fn heartbeat(
         let sentence = format!("broker {id} is registered at epoch {}, not at {}", broker.epoch, beat.epoch);
         return Err(ApiError::new(ErrorCode::STALE_BROKER_EPOCH, sentence));
     }
-    let standing = |is_fenced, may_stop| BrokerStatus { is_fenced, may_stop };
+    let status = |is_fenced, may_stop| BrokerStatus { is_fenced, may_stop };
     if broker.fenced {
-        // A broker that was allowed to shut down comes back only by registering again, because this heartbeat may be
-        // late.
+        // A broker that was cleared to shut down must register again to be unfenced, because this heartbeat may be a
+        // delayed one.
         let may_lead = beat.is_caught_up && !beat.want_fence && !beat.want_shut_down && !broker.in_controlled_shutdown;
         let records = if may_lead { failover::unfence_broker(image, id) } else { Vec::new() };
-        return Ok((standing(!may_lead, beat.want_shut_down), records));
+        return Ok((status(!may_lead, beat.want_shut_down), records));
     }
     if beat.want_shut_down {
         if leads(image, id) && !broker.in_controlled_shutdown {
-            return Ok((standing(false, false), begin_shutdown(image, broker)));
+            return Ok((status(false, false), begin_shutdown(image, broker)));
         }
-        // The remaining partitions have no other in-sync replica. They have no leader until this broker is back.
+        // Any partitions that it still leads have no other in-sync replica, and stay leaderless until it returns.
         let mut records = failover::fence_broker(image, id);
         if let Some(MetadataRecord::BrokerRegistrationChange(change)) = records.first_mut() {
             change.in_controlled_shutdown = 1;
         }
-        return Ok((standing(true, true), records));
+        return Ok((status(true, true), records));
     }
     let records = if beat.want_fence { failover::fence_broker(image, id) } else { Vec::new() };
-    Ok((standing(beat.want_fence, false), records))
+    Ok((status(beat.want_fence, false), records))
 }
 
-/// Elects other leaders for a broker's partitions, and removes it from every ISR.
+/// Starts a controlled shutdown: moves the broker's leaderships to other replicas and removes it from every ISR.
 fn begin_shutdown(image: &MetadataImage, broker: &BrokerImage) -> Vec<MetadataRecord> {
     let change = BrokerRegistrationChangeRecord {
         broker_id: broker.id,
@@ -119,10 +119,10 @@ mod tests {
         let epoch = image.broker(id).unwrap().epoch;
         let mut beat = BrokerHeartbeatState { id, epoch, is_caught_up: true, want_fence: false, want_shut_down: false };
         want(&mut beat);
-        let (standing, records) = heartbeat(image, &beat).unwrap();
+        let (status, records) = heartbeat(image, &beat).unwrap();
         apply(image, records);
-        assert_eq!(image.broker(id).unwrap().fenced, standing.is_fenced);
-        standing
+        assert_eq!(image.broker(id).unwrap().fenced, status.is_fenced);
+        status
     }
 
     fn cluster() -> MetadataImage {
@@ -144,7 +144,7 @@ mod tests {
     }
 
     #[test]
-    fn a_broker_that_stops_hands_over_first() {
+    fn controlled_shutdown_moves_leadership_before_stopping() {
         let mut image = cluster();
         let stop = |beat: &mut BrokerHeartbeatState| beat.want_shut_down = true;
         assert_eq!(beat(&mut image, 1, stop), BrokerStatus { is_fenced: false, may_stop: false });
@@ -153,7 +153,7 @@ mod tests {
         assert_eq!(image.partition("t", 1).unwrap().leader, NO_LEADER);
         assert_eq!(beat(&mut image, 1, stop), BrokerStatus { is_fenced: true, may_stop: true });
         assert!(beat(&mut image, 1, |_| ()).is_fenced, "a late heartbeat does not bring it back");
-        // After a restart, it becomes the leader of the partitions that only it has.
+        // After a restart, broker 1 leads the partition for which it is the only replica.
         register(&mut image, 1);
         assert!(!image.broker(1).unwrap().in_controlled_shutdown);
         beat(&mut image, 1, |_| ());
@@ -162,13 +162,13 @@ mod tests {
     }
 
     #[test]
-    fn a_broker_that_leads_nothing_may_stop_at_once() {
+    fn broker_without_leaderships_may_stop_immediately() {
         let mut image = cluster();
         assert!(beat(&mut image, 3, |beat| beat.want_shut_down = true).may_stop);
     }
 
     #[test]
-    fn an_older_broker_epoch_is_refused() {
+    fn stale_broker_epoch_is_rejected() {
         let mut image = cluster();
         let old = image.broker(1).unwrap().epoch;
         register(&mut image, 1);
@@ -201,7 +201,7 @@ mod tests {
         apply(&mut image, records);
         beat(&mut image, 1, |_| ());
         let before = image.clone();
-        // The broker sent the request twice, and the first one arrives last. It may already be a leader.
+        // A duplicate registration request arrives late, when the broker may already be a leader.
         let records = plan::register_broker(&image, &registration, true).unwrap();
         apply(&mut image, records);
         assert_eq!(image, before);

@@ -8,10 +8,10 @@ use super::reassign::{ReassignmentTarget, reassign};
 use crate::image::{BrokerImage, MetadataImage, PartitionImage};
 use crate::records::MetadataRecord;
 
-/// Brings each partition of `topic` that has fewer than `factor` replicas as close to it as the brokers allow.
+/// Adds replicas to each partition of `topic` until it has `factor` replicas or no suitable broker is left.
 ///
-/// New replicas go to brokers in racks that the partition lacks, then to those with the fewest replicas of the topic.
-/// The preferred leaders are spread as well, because a topic that was created on one broker is led by it alone.
+/// New replicas go to racks that the partition does not use yet, then to the brokers with the fewest replicas of the
+/// topic. Preferred leaders are spread too, because a topic created on a single broker has all its leaders there.
 pub fn add_replicas(image: &MetadataImage, topic: &str, factor: usize) -> Vec<MetadataRecord> {
     let Some(found) = image.topic(topic) else { return Vec::new() };
     let brokers: Vec<&BrokerImage> =
@@ -31,7 +31,7 @@ pub fn add_replicas(image: &MetadataImage, topic: &str, factor: usize) -> Vec<Me
         let had = target.len();
         while target.len() < factor {
             let racks: Vec<_> =
-                target.iter().map(|node| image.broker(*node).and_then(|it| it.rack.as_deref())).collect();
+                target.iter().map(|node| image.broker(*node).and_then(|broker| broker.rack.as_deref())).collect();
             let others = brokers.iter().filter(|broker| !target.contains(&broker.id));
             let best = others.min_by_key(|broker| {
                 let same_rack = racks.contains(&broker.rack.as_deref());
@@ -70,7 +70,7 @@ mod tests {
     }
 
     #[test]
-    fn a_topic_gets_the_replicas_that_it_lacks_spread_over_all_brokers() {
+    fn added_replicas_and_leaders_are_spread_over_all_brokers() {
         // Five brokers are registered.
         let mut image = cluster(&[&[1], &[1], &[1], &[1], &[1]]);
         let records = add_replicas(&image, "t", 3);

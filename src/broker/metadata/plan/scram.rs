@@ -1,7 +1,7 @@
-//! The passwords of users for SCRAM (AlterUserScramCredentials).
+//! Plans changes to users' SCRAM credentials (AlterUserScramCredentials).
 //!
-//! The rules are those of Kafka's `ScramControlManager`. A user that is named twice is refused as a whole. The other
-//! users of the request are changed.
+//! The rules follow Kafka's `ScramControlManager`. If a user appears twice in a request, all changes for that user are
+//! rejected, but other users are still updated.
 
 use std::collections::BTreeMap;
 
@@ -13,7 +13,7 @@ use super::ApiError;
 use crate::image::{MetadataImage, scram_hash};
 use crate::records::{MetadataRecord, RemoveUserScramCredentialRecord, UserScramCredentialRecord};
 
-/// The most iterations that Kafka allows.
+/// The maximum iteration count that Kafka allows.
 const MAX_ITERATIONS: i32 = 16_384;
 
 /// A change of one credential.
@@ -21,7 +21,7 @@ const MAX_ITERATIONS: i32 = 16_384;
 pub struct ScramCredentialChange {
     /// The user.
     pub user: String,
-    /// Kafka's number for the mechanism.
+    /// Kafka's numeric code for the SCRAM mechanism.
     pub mechanism: i8,
     /// The new credential; `None` deletes it.
     pub new: Option<NewScramCredential>,
@@ -41,18 +41,18 @@ pub struct NewScramCredential {
 /// The result for each user.
 pub type AlterScramResults = Vec<(String, Result<(), ApiError>)>;
 
-/// Returns the result for each user, and the records for those that are changed.
+/// Returns a result for each user, and the records for the accepted changes.
 pub fn alter_scram(
     image: &MetadataImage,
     changes: Vec<ScramCredentialChange>,
 ) -> (AlterScramResults, Vec<MetadataRecord>) {
-    let mut times: BTreeMap<String, usize> = BTreeMap::new();
-    changes.iter().for_each(|change| *times.entry(change.user.clone()).or_default() += 1);
+    let mut counts: BTreeMap<String, usize> = BTreeMap::new();
+    changes.iter().for_each(|change| *counts.entry(change.user.clone()).or_default() += 1);
     let (mut results, mut records) = (AlterScramResults::new(), Vec::new());
     for change in changes {
         let user = change.user.clone();
-        let result = match times.get_mut(&user) {
-            // It was reported already.
+        let result = match counts.get_mut(&user) {
+            // This duplicate user already has an error result.
             Some(0) => continue,
             Some(count) if *count > 1 => {
                 *count = 0;
@@ -96,7 +96,7 @@ fn record(image: &MetadataImage, change: ScramCredentialChange) -> Result<Metada
     Ok(credential_record(&user, mechanism, &credential))
 }
 
-/// Returns the record of a credential.
+/// Converts a credential to its metadata record.
 pub fn credential_record(user: &str, mechanism: i8, credential: &StoredScramCredential) -> MetadataRecord {
     MetadataRecord::UserScram(UserScramCredentialRecord {
         name: Str::from(user),
@@ -130,7 +130,7 @@ mod tests {
     }
 
     #[test]
-    fn each_user_gets_a_result_of_its_own() {
+    fn alter_scram_returns_a_separate_result_per_user() {
         let mut image = MetadataImage::default();
         let twice = [set("twice", 1, 4096), set("twice", 2, 4096)];
         let wrong =

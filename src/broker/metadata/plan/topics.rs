@@ -1,6 +1,6 @@
 //! Creating and deleting topics, and adding partitions.
 //!
-//! The refusals of common mistakes begin with Apache Kafka's words, because programs match them.
+//! Error messages for common mistakes start with Apache Kafka's wording, because applications match on it.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -15,13 +15,13 @@ use crate::image::{BrokerImage, MetadataImage, ResourceConfigMap, ResourceType, 
 use crate::records::{MetadataRecord, PartitionRecord, RemoveTopicRecord, TopicRecord};
 use crate::topic_name;
 
-/// How many partitions one request may create, as in Apache Kafka.
-const MAX_PARTITIONS_AT_ONCE: usize = 10_000;
+/// The maximum number of partitions that one request may create, as in Apache Kafka.
+const MAX_PARTITIONS_PER_REQUEST: usize = 10_000;
 
 /// A request to create a topic.
 #[derive(Debug, Clone, Default)]
 pub struct CreateTopic {
-    /// Its name.
+    /// The topic name.
     pub name: String,
     /// The number of partitions; -1 for the broker's `num.partitions`, or if `assignments` is set.
     pub partitions: i32,
@@ -29,13 +29,13 @@ pub struct CreateTopic {
     pub replication_factor: i16,
     /// The replicas of each partition, if the client chose them.
     pub assignments: BTreeMap<i32, Vec<NodeId>>,
-    /// Its explicit configs.
+    /// The topic's explicit configs.
     pub configs: ResourceConfigMap,
 }
 
 impl CreateTopic {
-    /// Returns the request for a topic that is created by its use. The broker's `num.partitions` and
-    /// `default.replication.factor` apply if they are set, otherwise the controller's.
+    /// Builds the request for an auto-created topic. Uses the broker's `num.partitions` and
+    /// `default.replication.factor` if they are set, and otherwise the controller's.
     pub fn by_use(name: &str, broker: &ConfigValues) -> CreateTopic {
         let (partitions, factor) = (broker_key::NUM_PARTITIONS, broker_key::DEFAULT_REPLICATION_FACTOR);
         CreateTopic {
@@ -51,7 +51,7 @@ impl CreateTopic {
     }
 }
 
-/// Creates a topic. Values that the request lacks come from `broker`'s configs.
+/// Creates a topic. Values that the request omits are taken from `broker`'s configs.
 pub fn create_topic(image: &MetadataImage, request: &CreateTopic, broker: &Arc<ConfigValues>) -> MetadataRecordsResult {
     topic_name::validate(&request.name)
         .map_err(|why| ApiError::new(ErrorCode::INVALID_TOPIC_EXCEPTION, format!("Topic name is invalid: {why}")))?;
@@ -77,7 +77,7 @@ pub fn create_topic(image: &MetadataImage, request: &CreateTopic, broker: &Arc<C
             "mirror.state needs a newer release on some brokers, which would accept writes: upgrade them first";
         return Err(ApiError::new(ErrorCode::INVALID_CONFIG, sentence));
     }
-    // The records of a restored topic have the epochs of their leaders, and new ones must have later epochs.
+    // A restored topic's records keep their original leader epochs, so new records must use later epochs.
     let origin = values.get(topic::REMOTE_LOG_RESTORE_FROM).as_deref().and_then(tiered::TopicOrigin::parse);
     let first_epoch = origin.as_ref().map_or(0, |origin| origin.epoch);
     if let Some(origin) = &origin {
@@ -106,7 +106,7 @@ pub fn delete_topic(topic: &TopicImage) -> Vec<MetadataRecord> {
     vec![MetadataRecord::RemoveTopic(RemoveTopicRecord { topic_id: topic.id })]
 }
 
-/// Increases a topic's partitions to `count`. `assignments` has the replicas of the new ones, if the client chose them.
+/// Increases a topic's partition count to `count`. `assignments` optionally lists the replicas of each new partition.
 pub fn create_partitions(
     image: &MetadataImage,
     name: &str,
@@ -115,18 +115,18 @@ pub fn create_partitions(
 ) -> MetadataRecordsResult {
     let unknown = || ApiError::new(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION, format!("there is no topic '{name}'"));
     let topic = image.topic(name).ok_or_else(unknown)?;
-    let have = topic.partitions.len();
+    let current = topic.partitions.len();
     let wanted = usize::try_from(count).unwrap_or(0);
-    if wanted <= have {
-        let problem = match wanted == have {
-            true => format!("Topic already has {have} partition(s)"),
-            false => format!("The topic {name} currently has {have} partition(s); {count} would not be an increase"),
+    if wanted <= current {
+        let problem = match wanted == current {
+            true => format!("Topic already has {current} partition(s)"),
+            false => format!("The topic {name} currently has {current} partition(s); {count} would not be an increase"),
         };
-        let sentence = format!("{problem}: the new number of partitions of topic '{name}' must be more than {have}");
+        let sentence = format!("{problem}: the new number of partitions of topic '{name}' must be more than {current}");
         return Err(ApiError::new(ErrorCode::INVALID_PARTITIONS, sentence));
     }
-    let new = wanted - have;
-    too_many(new)?;
+    let new = wanted - current;
+    check_partition_limit(new)?;
     let replicas = match assignments {
         Some(assignments) if assignments.len() != new => {
             let sentence = format!(
@@ -143,7 +143,7 @@ pub fn create_partitions(
         None => spread(image, new, topic.partitions.first().map_or(1, |first| first.replicas.len()))?,
     };
     let new = replicas.into_iter().enumerate();
-    new.map(|(index, replicas)| partition(image, topic.id, have + index, replicas)).collect()
+    new.map(|(index, replicas)| partition(image, topic.id, current + index, replicas)).collect()
 }
 
 /// Returns the record of a new partition. Its available replicas are in sync, and the first of them is the leader.
@@ -153,8 +153,8 @@ pub(super) fn partition(
     index: usize,
     replicas: Vec<NodeId>,
 ) -> Result<MetadataRecord, ApiError> {
-    let is_there = |id: &NodeId| image.broker(*id).is_some_and(BrokerImage::is_active);
-    let isr: Vec<NodeId> = replicas.iter().copied().filter(is_there).collect();
+    let is_active = |id: &NodeId| image.broker(*id).is_some_and(BrokerImage::is_active);
+    let isr: Vec<NodeId> = replicas.iter().copied().filter(is_active).collect();
     let Some(leader) = isr.first().copied() else {
         let sentence = format!(
             "partition {index} would have no leader, because none of its replicas {replicas:?} is \
@@ -175,7 +175,7 @@ pub(super) fn partition(
     }))
 }
 
-/// Kafka's id for "in some log dir of that broker".
+/// Kafka's ID for an unspecified log dir.
 const UNASSIGNED_DIRECTORY: Uuid = Uuid::ZERO;
 
 fn assign(image: &MetadataImage, request: &CreateTopic, broker: &ConfigValues) -> Result<Vec<Vec<NodeId>>, ApiError> {
@@ -185,7 +185,7 @@ fn assign(image: &MetadataImage, request: &CreateTopic, broker: &ConfigValues) -
                             factor";
             return Err(ApiError::new(ErrorCode::INVALID_REQUEST, sentence));
         }
-        too_many(request.assignments.len())?;
+        check_partition_limit(request.assignments.len())?;
         for (expected, index) in (0..).zip(request.assignments.keys()) {
             if *index != expected {
                 let sentence = format!(
@@ -219,15 +219,15 @@ fn assign(image: &MetadataImage, request: &CreateTopic, broker: &ConfigValues) -
         );
         ApiError::new(ErrorCode::INVALID_REPLICATION_FACTOR, sentence)
     })?;
-    too_many(partitions)?;
+    check_partition_limit(partitions)?;
     spread(image, partitions, factor)
 }
 
-/// Spreads replicas over the registered brokers. It continues after the partitions that the cluster has, so that small
-/// topics are not all led by the same broker.
+/// Assigns replicas across the registered brokers. The round-robin starts at the cluster's partition count, so that
+/// small topics are not all led by the same broker.
 ///
-/// Brokers that are down get replicas only if the others are too few, and never the first one, which leads.
-/// Cordoned brokers get none.
+/// Inactive brokers get replicas only if there are too few active brokers, and never the first replica, which is the
+/// leader. Cordoned brokers get none.
 fn spread(image: &MetadataImage, count: usize, factor: usize) -> Result<Vec<Vec<NodeId>>, ApiError> {
     let in_state = |is_active: bool| -> Vec<(NodeId, Option<&str>)> {
         let brokers = image.brokers().filter(|broker| broker.is_active() == is_active && !image.is_cordoned(broker.id));
@@ -281,30 +281,30 @@ fn check_assignments(
     Ok(())
 }
 
-/// Checks the replicas of one partition, which has `current` so far. A cordoned broker may keep a replica.
+/// Validates one partition's replica list. A cordoned broker is allowed only if it is already in `current`.
 pub(super) fn check_replicas(image: &MetadataImage, replicas: &[NodeId], current: &[NodeId]) -> Result<(), ApiError> {
-    let refuse = |sentence: String| Err(ApiError::new(ErrorCode::INVALID_REPLICA_ASSIGNMENT, sentence));
+    let reject = |sentence: String| Err(ApiError::new(ErrorCode::INVALID_REPLICA_ASSIGNMENT, sentence));
     if replicas.is_empty() {
-        return refuse("an assignment has no replicas: it must have at least one".to_owned());
+        return reject("an assignment has no replicas: it must have at least one".to_owned());
     }
-    for (place, replica) in replicas.iter().enumerate() {
-        if replicas[..place].contains(replica) {
-            return refuse(format!("an assignment has broker {replica} twice"));
+    for (index, replica) in replicas.iter().enumerate() {
+        if replicas[..index].contains(replica) {
+            return reject(format!("an assignment has broker {replica} twice"));
         }
         if !image.brokers().any(|broker| broker.id == *replica) {
-            return refuse(format!("an assignment has broker {replica}, which is not registered"));
+            return reject(format!("an assignment has broker {replica}, which is not registered"));
         }
         if !current.contains(replica) && image.is_cordoned(*replica) {
-            return refuse(format!("an assignment has broker {replica}, which is cordoned (cordoned.log.dirs)"));
+            return reject(format!("an assignment has broker {replica}, which is cordoned (cordoned.log.dirs)"));
         }
     }
     Ok(())
 }
 
-fn too_many(partitions: usize) -> Result<(), ApiError> {
-    if partitions > MAX_PARTITIONS_AT_ONCE {
+fn check_partition_limit(partitions: usize) -> Result<(), ApiError> {
+    if partitions > MAX_PARTITIONS_PER_REQUEST {
         let sentence =
-            format!("the request has {partitions} new partitions: it may have at most {MAX_PARTITIONS_AT_ONCE}");
+            format!("the request has {partitions} new partitions: it may have at most {MAX_PARTITIONS_PER_REQUEST}");
         return Err(ApiError::new(ErrorCode::POLICY_VIOLATION, sentence));
     }
     Ok(())

@@ -1,4 +1,4 @@
-//! The ISR rules by example, and against a simulated controller that grants, rejects, and answers late.
+//! Tests of the ISR rules: examples, and a simulated controller that accepts, rejects and delays requests.
 
 use proptest::prelude::*;
 
@@ -21,7 +21,7 @@ fn led(isr: &[NodeId]) -> LeaderAndIsr {
     }
 }
 
-/// Returns the state of broker 1 as leader from offset 100 on, with a known high watermark of 90.
+/// Returns the state of broker 1 after becoming leader at offset 100, with a known high watermark of 90.
 fn leading(isr: &[NodeId]) -> LeaderState {
     LeaderState::new(1, &led(isr), (90, 100), LAG, at(0), ANY).0
 }
@@ -36,17 +36,17 @@ fn nodes(proposal: &Option<IsrProposal>) -> Vec<NodeId> {
 }
 
 #[test]
-fn a_single_replica_commits_at_once() {
+fn sole_replica_commits_immediately() {
     let alone = LeaderAndIsr { replicas: vec![1], isr: vec![1], min_in_sync_replicas: 2, ..led(&[]) };
     let (mut leadership, effects) = LeaderState::new(1, &alone, (0, 100), LAG, at(0), ANY);
     assert!(effects.high_watermark_advanced && leadership.high_watermark() == 100);
     assert!(leadership.handle_append(101, at(0), ANY).high_watermark_advanced && leadership.high_watermark() == 101);
-    // The requirement is limited to the number of replicas.
+    // The minimum is capped at the number of replicas.
     assert_eq!(leadership.effective_min_isr(), 1);
 }
 
 #[test]
-fn the_high_watermark_is_the_lowest_end_of_the_isr() {
+fn high_watermark_is_the_lowest_log_end_in_the_isr() {
     let mut leadership = leading(&[1, 2, 3]);
     assert_eq!(leadership.high_watermark(), 90);
     assert!(!fetch(&mut leadership, 2, 100, 1).high_watermark_advanced);
@@ -58,7 +58,7 @@ fn the_high_watermark_is_the_lowest_end_of_the_isr() {
 }
 
 #[test]
-fn the_high_watermark_never_goes_back() {
+fn high_watermark_never_decreases() {
     let mut leadership = leading(&[1, 2]);
     let _ = fetch(&mut leadership, 2, 100, 1);
     // A follower that lost the end of its log fetches from a lower offset.
@@ -67,7 +67,7 @@ fn the_high_watermark_never_goes_back() {
 }
 
 #[test]
-fn below_min_insync_replicas_the_high_watermark_stays() {
+fn high_watermark_does_not_advance_below_min_isr() {
     let few = LeaderAndIsr { min_in_sync_replicas: 2, ..led(&[1]) };
     let (mut leadership, effects) = LeaderState::new(1, &few, (90, 100), LAG, at(0), ANY);
     assert!(!effects.high_watermark_advanced && !leadership.handle_append(120, at(0), ANY).high_watermark_advanced);
@@ -97,7 +97,7 @@ fn only_a_lagging_follower_is_removed_from_the_isr() {
 }
 
 #[test]
-fn a_follower_that_reaches_the_end_of_its_last_fetch_counts_as_caught_up() {
+fn follower_reaching_previous_log_end_counts_as_caught_up() {
     let mut leadership = leading(&[1, 2]);
     for second in 1..100 {
         // The follower is always one append behind.
@@ -114,8 +114,8 @@ fn a_follower_at_the_log_end_stays_in_sync_without_fetches() {
     let third = FollowerFetch { node: 3, broker_epoch: 7, offset: 100, log_start: 0 };
     let _ = leadership.handle_fetch(third, at(1), &|node, _| node != 3);
     assert_eq!(leadership.maybe_shrink_isr(at(1_000), LAG, ANY).proposal, None);
-    // From here on it lags. The high watermark does not wait for a follower that is not in sync and does not fetch,
-    // even if it was at the end.
+    // After this append the followers lag. The high watermark does not wait for follower 3, which is outside the ISR
+    // and has stopped fetching, even though it was at the log end.
     let _ = leadership.handle_append(101, at(1_000), ANY);
     assert!(fetch(&mut leadership, 2, 101, 1_000).high_watermark_advanced);
     let _ = leadership.handle_append(102, at(1_000), ANY);
@@ -137,7 +137,7 @@ fn a_follower_at_the_high_watermark_is_added_to_the_isr() {
     assert_eq!((leadership.isr_size(), leadership.maximal_isr_size()), (1, 2));
     let state = IsrState { leader_epoch: 5, partition_epoch: 11, isr: vec![1, 2] };
     let _ = leadership.handle_isr_response(Ok(&state), at(3), ANY);
-    // Replica 3 was at the end a moment ago and is about to join, so a busy leader waits for it.
+    // Replica 3 was recently at the log end and is about to join, so the high watermark waits for it.
     assert!(!fetch(&mut leadership, 2, 105, 3).high_watermark_advanced);
     let at_end = fetch(&mut leadership, 3, 105, 3);
     assert!(at_end.high_watermark_advanced);
@@ -145,9 +145,9 @@ fn a_follower_at_the_high_watermark_is_added_to_the_isr() {
 }
 
 #[test]
-fn no_follower_joins_before_the_leader_epoch_started() {
-    // Records from before the leader epoch may not be committed yet. A follower that lacks them could not become
-    // leader.
+fn follower_must_reach_the_epoch_start_offset_to_join_the_isr() {
+    // Any record from before this leader epoch may already be committed, so a follower that is missing some must not
+    // become electable.
     let (mut leadership, _) = LeaderState::new(1, &led(&[1, 2]), (50, 100), LAG, at(0), ANY);
     assert_eq!(fetch(&mut leadership, 3, 60, 1).proposal, None);
     assert_eq!(nodes(&fetch(&mut leadership, 3, 100, 1).proposal), [1, 2, 3]);
@@ -163,7 +163,7 @@ fn a_fenced_broker_is_not_added_to_the_isr() {
 }
 
 #[test]
-fn a_refused_isr_change_is_requested_again_after_a_delay() {
+fn rejected_isr_change_is_retried_after_a_backoff() {
     let mut leadership = leading(&[1]);
     let first = fetch(&mut leadership, 2, 100, 10).proposal;
     assert!(first.is_some());
@@ -185,7 +185,7 @@ fn an_isr_request_that_may_have_succeeded_waits_for_the_image() {
     let _ = leadership.handle_append(105, at(0), ANY);
     assert_eq!((leadership.high_watermark(), leadership.maximal_isr_size()), (100, 2));
     let image = LeaderAndIsr { partition_epoch: 11, isr: vec![1], ..led(&[]) };
-    // Replica 2 is not in the ISR. But it is about to reach the end, and the high watermark waits for it until then.
+    // Replica 2 was not added to the ISR, but it is about to catch up, so the high watermark still waits for it.
     let _ = leadership.apply_metadata(&image, at(3), ANY);
     assert_eq!(leadership.maximal_isr_size(), 1);
     assert_eq!(nodes(&fetch(&mut leadership, 2, 105, 4).proposal), [1, 2]);
@@ -198,11 +198,11 @@ fn a_replica_removed_from_the_isr_is_not_waited_for() {
     let _ = fetch(&mut leadership, 3, 100, 1);
     let _ = leadership.handle_append(105, at(0), ANY);
     let _ = fetch(&mut leadership, 2, 105, 1);
-    // Broker 3 died. By its lag alone, the high watermark would still wait for it.
+    // Broker 3 died. Judging only by its lag, the high watermark would still wait for it.
     let image = LeaderAndIsr { partition_epoch: 11, isr: vec![1, 2], ..led(&[]) };
     assert!(leadership.apply_metadata(&image, at(2), ANY).high_watermark_advanced);
     assert_eq!(leadership.high_watermark(), 105);
-    // It returns, and continues where its last fetch has ended.
+    // Broker 3 returns and resumes from its last fetch offset.
     let _ = leadership.handle_append(200, at(10), ANY);
     let _ = fetch(&mut leadership, 3, 100, 11);
     assert!(fetch(&mut leadership, 2, 200, 11).high_watermark_advanced);
@@ -210,10 +210,10 @@ fn a_replica_removed_from_the_isr_is_not_waited_for() {
 }
 
 #[test]
-fn offsets_of_followers_from_an_earlier_epoch_do_not_count() {
+fn follower_offsets_from_an_earlier_leader_epoch_are_ignored() {
     let mut leadership = leading(&[1, 2, 3]);
     assert!(!fetch(&mut leadership, 2, 100, 1).high_watermark_advanced);
-    // Broker 3 was the leader in epoch 6, without the ten records after 90, and this broker did not notice.
+    // Broker 3 led epoch 6 without the ten records after offset 90, and this broker missed that epoch.
     let led = LeaderAndIsr { leader_epoch: 7, partition_epoch: 12, ..led(&[1, 2]) };
     assert!(!leadership.apply_metadata(&led, at(2), ANY).high_watermark_advanced);
     assert_eq!(leadership.high_watermark(), 90);
@@ -232,31 +232,31 @@ fn an_outdated_partition_state_is_ignored() {
 }
 
 #[test]
-fn fetches_of_other_brokers_or_old_broker_epochs_are_refused() {
+fn fetch_from_non_replica_or_stale_broker_epoch_is_rejected() {
     let mut leadership = leading(&[1, 2]);
-    let of = |node, broker_epoch| FollowerFetch { node, broker_epoch, offset: 100, log_start: 0 };
-    assert!(leadership.handle_fetch(of(9, 7), at(1), ANY).is_none());
-    assert!(leadership.handle_fetch(of(2, 7), at(1), ANY).is_some());
-    assert!(leadership.handle_fetch(of(2, 6), at(1), ANY).is_none());
+    let fetch_from = |node, broker_epoch| FollowerFetch { node, broker_epoch, offset: 100, log_start: 0 };
+    assert!(leadership.handle_fetch(fetch_from(9, 7), at(1), ANY).is_none());
+    assert!(leadership.handle_fetch(fetch_from(2, 7), at(1), ANY).is_some());
+    assert!(leadership.handle_fetch(fetch_from(2, 6), at(1), ANY).is_none());
 }
 
 #[test]
 fn the_low_watermark_is_the_lowest_log_start_of_all_replicas() {
     let mut leadership = leading(&[1, 2, 3]);
-    let of = |node, log_start| FollowerFetch { node, broker_epoch: 7, offset: 100, log_start };
-    assert!(leadership.handle_fetch(of(2, 20), at(1), ANY).unwrap().low_watermark_changed);
+    let fetch_from = |node, log_start| FollowerFetch { node, broker_epoch: 7, offset: 100, log_start };
+    assert!(leadership.handle_fetch(fetch_from(2, 20), at(1), ANY).unwrap().low_watermark_changed);
     assert_eq!(leadership.low_watermark(50, |_| true), -1);
-    let _ = leadership.handle_fetch(of(3, 60), at(1), ANY).unwrap();
+    let _ = leadership.handle_fetch(fetch_from(3, 60), at(1), ANY).unwrap();
     assert_eq!(leadership.low_watermark(50, |_| true), 20);
     assert_eq!(leadership.low_watermark(50, |node| node == 3), 50);
 }
 
 #[test]
-fn consumers_are_sent_to_in_sync_followers_with_their_offset() {
+fn in_sync_followers_with_returns_followers_containing_the_offset() {
     let mut leadership = leading(&[1, 2, 3]);
-    let of = |node, offset, log_start| FollowerFetch { node, broker_epoch: 7, offset, log_start };
-    let _ = leadership.handle_fetch(of(2, 100, 20), at(1), ANY);
-    let _ = leadership.handle_fetch(of(3, 95, 0), at(1), ANY);
+    let fetch_from = |node, offset, log_start| FollowerFetch { node, broker_epoch: 7, offset, log_start };
+    let _ = leadership.handle_fetch(fetch_from(2, 100, 20), at(1), ANY);
+    let _ = leadership.handle_fetch(fetch_from(3, 95, 0), at(1), ANY);
     let at = |offset| leadership.in_sync_followers_with(offset).map(|(node, ..)| node).collect::<Vec<_>>();
     assert_eq!((at(10), at(95), at(98), at(101)), (vec![3], vec![2, 3], vec![2], vec![]));
 }
@@ -265,13 +265,13 @@ fn consumers_are_sent_to_in_sync_followers_with_their_offset() {
 #[derive(Debug, Clone)]
 enum Event {
     Append(Offset),
-    /// A follower fetches from this far behind the log's end, but at most from the offset that it has reached.
+    /// A follower fetches this far behind the log end, but never below the offset that it has already reached.
     Fetch(NodeId, Offset),
     Pass(u64),
     Shrink,
-    /// The controller decides on the pending request, if it can be granted.
+    /// The controller processes the pending request, and accepts a valid one if the flag is set.
     Decide(bool),
-    /// The controller's answer arrives, or an error because no controller answered.
+    /// The controller's response arrives (`true`), or the request times out (`false`).
     Answer(bool),
     /// The metadata image arrives.
     Image,
@@ -289,7 +289,7 @@ fn event() -> impl Strategy<Value = Event> {
     ]
 }
 
-/// A simulated controller with its pending request and answer, and the real log end offset of each follower.
+/// A leader with a simulated controller, the in-flight request and response, and each replica's true log end offset.
 struct World {
     leadership: LeaderState,
     truth: LeaderAndIsr,

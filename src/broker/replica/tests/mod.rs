@@ -1,4 +1,4 @@
-//! Replicas that follow one another, with disks in memory and function calls instead of sockets.
+//! Replication tests, using in-memory disks and direct function calls instead of sockets.
 
 mod fetching;
 mod follow;
@@ -68,25 +68,25 @@ struct Net {
 }
 
 #[derive(Debug)]
-struct Way {
+struct InMemoryConnector {
     net: Arc<Net>,
     from: NodeId,
 }
 
 #[derive(Debug)]
-struct Call {
+struct InMemoryLeaderClient {
     net: Arc<Net>,
     from: NodeId,
     to: NodeId,
 }
 
-impl LeaderConnector for Way {
+impl LeaderConnector for InMemoryConnector {
     fn link(&self, to: NodeId) -> Arc<dyn LeaderClient> {
-        Arc::new(Call { net: self.net.clone(), from: self.from, to })
+        Arc::new(InMemoryLeaderClient { net: self.net.clone(), from: self.from, to })
     }
 }
 
-impl Call {
+impl InMemoryLeaderClient {
     fn leader(&self) -> Result<Arc<ReplicaManager>, LeaderRequestError> {
         let cut = self.net.cut.lock();
         if cut.contains(&self.from) || cut.contains(&self.to) {
@@ -96,14 +96,14 @@ impl Call {
     }
 }
 
-impl LeaderClient for Call {
+impl LeaderClient for InMemoryLeaderClient {
     fn fetch(&self, request: FetchRequest) -> LeaderResponseFuture<'_, FetchResponse> {
         Box::pin(async move {
             let leader = self.leader()?;
             let requested = &request.topics[0].partitions[0];
-            let refuse = |error_code| PartitionData { error_code, ..Default::default() };
+            let error_response = |error_code| PartitionData { error_code, ..Default::default() };
             let data = match leader.get(TOPIC, 0) {
-                None => refuse(ErrorCode::NOT_LEADER_OR_FOLLOWER),
+                None => error_response(ErrorCode::NOT_LEADER_OR_FOLLOWER),
                 Some(partition) => {
                     let from = PartitionReadParams {
                         offset: requested.fetch_offset,
@@ -125,11 +125,11 @@ impl LeaderClient for Call {
                         partition.wait_as_replica(&waiter);
                         match fetched {
                             Ok(found) if found.records.is_empty() && found.diverging_epoch.is_none() => {
-                                let news = found.high_watermark > requested.high_watermark
+                                let has_new_offsets = found.high_watermark > requested.high_watermark
                                     || found.log_start_offset > requested.log_start_offset;
                                 fetched = partition.fetch_again_as_replica(replica.node, from);
                                 let empty = fetched.as_ref().is_ok_and(|fetched| fetched.records.is_empty());
-                                if news || !empty {
+                                if has_new_offsets || !empty {
                                     break;
                                 }
                             }
@@ -141,7 +141,7 @@ impl LeaderClient for Call {
                     // A broker that was cut off in the meantime gets no response.
                     self.leader()?;
                     match fetched {
-                        Err(error) => refuse(error.code()),
+                        Err(error) => error_response(error.code()),
                         Ok(fetched) => PartitionData {
                             high_watermark: fetched.high_watermark,
                             log_start_offset: fetched.log_start_offset,
@@ -206,7 +206,7 @@ impl Trio {
     fn boot(&mut self, node: NodeId, fs: Arc<MemoryFs>) {
         let dir = LogDir::open(FileCache::new(fs.clone(), 64), Path::new("/data"), "test").unwrap();
         let manager = Arc::new(ReplicaManager::new(dir, self.clock.clone()).unwrap());
-        let way = Way { net: self.net.clone(), from: node };
+        let way = InMemoryConnector { net: self.net.clone(), from: node };
         let rules = self.rules(node, &manager, Arc::new(way));
         let shutdown = rules.shutdown.clone();
         manager.start_fetchers_over(rules);
@@ -266,7 +266,7 @@ impl Trio {
     }
 
     fn update_all(&self) {
-        // The leader comes first. Otherwise a follower might fetch from it too early, and pause for a second.
+        // Update the leader first. Otherwise a follower might fetch from it too early and back off.
         self.update(self.leader);
         self.brokers.keys().filter(|node| **node != self.leader).for_each(|node| self.update(*node));
     }
@@ -291,7 +291,7 @@ impl Trio {
         self.leader().append_acks_all(batch(value), NOW).unwrap().1
     }
 
-    /// Grants the leader's ISR request.
+    /// Accepts the leader's next ISR change request, and returns the new ISR.
     async fn grant(&mut self) -> Vec<NodeId> {
         let broker = self.brokers.get_mut(&self.leader).unwrap();
         let request = broker.isr_requests.recv().await.unwrap();
@@ -304,8 +304,8 @@ impl Trio {
         self.isr.clone()
     }
 
-    /// Removes the followers from the ISR that have not fetched from the leader, broker 1, for
-    /// `replica.lag.time.max.ms`.
+    /// Advances time past `replica.lag.time.max.ms`, and removes the lagging followers from the ISR. Assumes that
+    /// broker 1 leads.
     async fn put_out(&mut self) {
         self.clock.advance(Duration::from_secs(31));
         self.brokers[&1].manager.shrink_isrs(self.clock.monotonic());
@@ -327,7 +327,7 @@ impl Trio {
         }
     }
 
-    /// Lets paused followers try again.
+    /// Advances time past the fetch backoff, so that followers retry.
     async fn rested(&self) {
         self.clock.advance(Duration::from_secs(1));
         tokio::task::yield_now().await;
@@ -342,7 +342,7 @@ impl Trio {
     }
 }
 
-/// Waits until `done` returns `true`, without using a clock.
+/// Yields until `done` returns `true`, without using a clock. Panics with `what()` if it never does.
 async fn until(done: impl Fn() -> bool, what: impl Fn() -> String) {
     for _ in 0..200_000 {
         if done() {
@@ -373,7 +373,7 @@ fn stored(partition: &Partition) -> Vec<u8> {
     }
 }
 
-/// Returns the values of its records.
+/// Returns the values of a partition's records.
 fn values(partition: &Partition) -> Vec<String> {
     let stored = stored(partition);
     let mut values = Vec::new();

@@ -1,4 +1,4 @@
-//! The life of delegation tokens, with time as an argument.
+//! Tests of the delegation token lifecycle, with explicit timestamps.
 
 use strandline_security::Secret;
 
@@ -27,14 +27,14 @@ fn apply(image: &mut MetadataImage, records: Vec<MetadataRecord>) {
 }
 
 /// A cluster with a token that `owner` created at time 0 and `renewer` may renew.
-struct Story {
+struct TokenFixture {
     image: MetadataImage,
     token: DelegationToken,
     hmac: Vec<u8>,
 }
 
-impl Story {
-    fn begin(max_lifetime: i64) -> Story {
+impl TokenFixture {
+    fn begin(max_lifetime: i64) -> TokenFixture {
         let new_token = NewDelegationToken {
             owner: user("owner"),
             requester: user("owner"),
@@ -46,7 +46,7 @@ impl Story {
         apply(&mut image, records);
         assert_eq!(image.delegation_tokens().get(&token.id), Some(&token));
         let hmac = rules().key.hmac(&token.id);
-        Story { image, token, hmac }
+        TokenFixture { image, token, hmac }
     }
 
     fn renew(&mut self, client: &str, period: i64, now: Timestamp) -> Result<Timestamp, ErrorCode> {
@@ -71,66 +71,66 @@ impl Story {
 }
 
 #[test]
-fn a_token_lives_as_long_as_the_request_and_the_broker_allow() {
+fn token_lifetime_is_capped_by_request_and_config() {
     for (requested, max, expires) in
         [(-1, 7 * DAY, DAY), (0, 7 * DAY, DAY), (HOUR, HOUR, HOUR), (3 * DAY, 3 * DAY, DAY), (30 * DAY, 7 * DAY, DAY)]
     {
-        let token = Story::begin(requested).token;
+        let token = TokenFixture::begin(requested).token;
         assert_eq!((token.issued, token.max, token.expires), (0, max, expires), "{requested}");
     }
 }
 
 #[test]
-fn a_renewal_ends_with_the_lifetime() {
-    let mut story = Story::begin(2 * DAY);
-    assert_eq!(story.renew("renewer", HOUR, 0), Ok(HOUR));
-    assert_eq!(story.renew("owner", -1, HOUR), Ok(DAY + HOUR));
-    assert_eq!(story.renew("owner", 5 * DAY, DAY + HOUR), Ok(2 * DAY));
-    assert_eq!(story.renew("owner", i64::MAX, 2 * DAY), Ok(2 * DAY));
-    assert_eq!(story.renew("owner", -1, 2 * DAY + 1), Err(ErrorCode::DELEGATION_TOKEN_EXPIRED));
+fn renewal_cannot_exceed_the_maximum_lifetime() {
+    let mut fixture = TokenFixture::begin(2 * DAY);
+    assert_eq!(fixture.renew("renewer", HOUR, 0), Ok(HOUR));
+    assert_eq!(fixture.renew("owner", -1, HOUR), Ok(DAY + HOUR));
+    assert_eq!(fixture.renew("owner", 5 * DAY, DAY + HOUR), Ok(2 * DAY));
+    assert_eq!(fixture.renew("owner", i64::MAX, 2 * DAY), Ok(2 * DAY));
+    assert_eq!(fixture.renew("owner", -1, 2 * DAY + 1), Err(ErrorCode::DELEGATION_TOKEN_EXPIRED));
 }
 
 #[test]
 fn only_the_owner_and_the_renewers_change_a_token() {
-    let mut story = Story::begin(-1);
-    assert_eq!(story.renew("other", -1, 0), Err(ErrorCode::DELEGATION_TOKEN_OWNER_MISMATCH));
-    assert_eq!(story.expire("other", -1, 0), Err(ErrorCode::DELEGATION_TOKEN_OWNER_MISMATCH));
-    // The order of Kafka's checks.
-    assert_eq!(story.renew("other", -1, 2 * DAY), Err(ErrorCode::DELEGATION_TOKEN_EXPIRED));
-    assert_eq!(story.expire("other", 1, 2 * DAY), Err(ErrorCode::DELEGATION_TOKEN_OWNER_MISMATCH));
-    story.hmac[0] ^= 1;
-    assert_eq!(story.renew("owner", -1, 0), Err(ErrorCode::DELEGATION_TOKEN_NOT_FOUND));
-    assert_eq!(story.expire("owner", -1, 0), Err(ErrorCode::DELEGATION_TOKEN_NOT_FOUND));
+    let mut fixture = TokenFixture::begin(-1);
+    assert_eq!(fixture.renew("other", -1, 0), Err(ErrorCode::DELEGATION_TOKEN_OWNER_MISMATCH));
+    assert_eq!(fixture.expire("other", -1, 0), Err(ErrorCode::DELEGATION_TOKEN_OWNER_MISMATCH));
+    // The checks run in the same order as in Kafka.
+    assert_eq!(fixture.renew("other", -1, 2 * DAY), Err(ErrorCode::DELEGATION_TOKEN_EXPIRED));
+    assert_eq!(fixture.expire("other", 1, 2 * DAY), Err(ErrorCode::DELEGATION_TOKEN_OWNER_MISMATCH));
+    fixture.hmac[0] ^= 1;
+    assert_eq!(fixture.renew("owner", -1, 0), Err(ErrorCode::DELEGATION_TOKEN_NOT_FOUND));
+    assert_eq!(fixture.expire("owner", -1, 0), Err(ErrorCode::DELEGATION_TOKEN_NOT_FOUND));
 }
 
 #[test]
-fn a_token_expires_after_a_period_or_at_once() {
-    let mut story = Story::begin(-1);
-    assert_eq!(story.expire("renewer", HOUR, 0), Ok(HOUR));
-    assert_eq!(story.expire("owner", i64::MAX, HOUR), Ok(7 * DAY));
-    assert_eq!(story.expire("owner", 0, HOUR), Ok(HOUR));
-    assert_eq!(story.expire("owner", HOUR, HOUR + 1), Err(ErrorCode::DELEGATION_TOKEN_EXPIRED));
-    assert!(story.exists());
-    assert_eq!(story.expire("owner", -1, HOUR + 1), Ok(HOUR + 1));
-    assert!(!story.exists());
-    assert_eq!(story.image, MetadataImage::default());
+fn expire_sets_the_expiry_or_deletes_the_token() {
+    let mut fixture = TokenFixture::begin(-1);
+    assert_eq!(fixture.expire("renewer", HOUR, 0), Ok(HOUR));
+    assert_eq!(fixture.expire("owner", i64::MAX, HOUR), Ok(7 * DAY));
+    assert_eq!(fixture.expire("owner", 0, HOUR), Ok(HOUR));
+    assert_eq!(fixture.expire("owner", HOUR, HOUR + 1), Err(ErrorCode::DELEGATION_TOKEN_EXPIRED));
+    assert!(fixture.exists());
+    assert_eq!(fixture.expire("owner", -1, HOUR + 1), Ok(HOUR + 1));
+    assert!(!fixture.exists());
+    assert_eq!(fixture.image, MetadataImage::default());
 }
 
 #[test]
 fn expired_tokens_are_removed() {
-    let mut story = Story::begin(-1);
-    assert_eq!(remove_expired_tokens(&story.image, DAY), []);
-    let records = remove_expired_tokens(&story.image, DAY + 1);
-    apply(&mut story.image, records);
-    assert!(!story.exists());
+    let mut fixture = TokenFixture::begin(-1);
+    assert_eq!(remove_expired_tokens(&fixture.image, DAY), []);
+    let records = remove_expired_tokens(&fixture.image, DAY + 1);
+    apply(&mut fixture.image, records);
+    assert!(!fixture.exists());
 }
 
 #[test]
-fn a_snapshot_has_the_tokens() {
-    let story = Story::begin(-1);
+fn snapshot_round_trips_tokens_without_the_secret() {
+    let fixture = TokenFixture::begin(-1);
     let mut restored = MetadataImage::default();
-    apply(&mut restored, story.image.records());
-    assert_eq!(restored, story.image);
+    apply(&mut restored, fixture.image.records());
+    assert_eq!(restored, fixture.image);
     assert!(!format!("{restored:?}").contains("hush"));
 }
 
@@ -143,7 +143,7 @@ fn a_renewer_must_be_a_user() {
 }
 
 #[test]
-fn tokens_need_a_login_without_token() {
+fn token_requests_reject_anonymous_and_token_logins() {
     assert!(may_use_tokens(&user("a"), false).is_ok());
     for (client, is_delegated) in [(user("a"), true), (Principal::anonymous(), false)] {
         let refusal = may_use_tokens(&client, is_delegated).unwrap_err();
