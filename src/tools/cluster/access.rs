@@ -71,7 +71,9 @@ impl ClusterAccess {
             (false, false) => SecurityProtocol::SaslPlaintext,
             (true, false) => SecurityProtocol::SaslSsl,
         };
-        let further = SecurityProtocol::ALL.into_iter().filter(|it| *it != protocol && protocols.contains(it));
+        let further = SecurityProtocol::ALL
+            .into_iter()
+            .filter(|candidate| *candidate != protocol && protocols.contains(candidate));
         let mut access = ClusterAccess { protocol, further: further.collect(), ..ClusterAccess::open() };
         let all: Vec<SecurityProtocol> = access.protocols().collect();
         if all != [SecurityProtocol::Plaintext] {
@@ -82,16 +84,16 @@ impl ClusterAccess {
             access.users.push((OWN_USER.to_owned(), own));
             access.users.extend(users);
         }
-        for listener in all.iter().filter(|it| it.has_login()) {
+        for listener in all.iter().filter(|protocol| protocol.has_login()) {
             access.admit(settings, *listener)?;
         }
         if has_client_certificates && !all.contains(&SecurityProtocol::Ssl) {
             return Err("client_certificates requires an SSL listener: add protocols=['SSL']".to_owned());
         }
-        if all.iter().any(|it| it.has_tls()) {
+        if all.iter().any(|protocol| protocol.has_tls()) {
             let authority = certify(settings, host)?;
             if has_client_certificates {
-                access.demand_certificates(settings, &authority)?;
+                access.require_client_certificates(settings, &authority)?;
             }
             access.authority = Some(authority.certificate);
         }
@@ -110,7 +112,11 @@ impl ClusterAccess {
         found.filter(|_| protocol == SecurityProtocol::Ssl).map(|(_, certificate, key)| (certificate.as_str(), key))
     }
 
-    fn demand_certificates(&mut self, settings: &mut BrokerSettings, ca: &CertificateAuthority) -> Result<(), String> {
+    fn require_client_certificates(
+        &mut self,
+        settings: &mut BrokerSettings,
+        ca: &CertificateAuthority,
+    ) -> Result<(), String> {
         settings.set("listener.name.ssl.ssl.client.auth", "required");
         settings.set("ssl.principal.mapping.rules", "RULE:^CN=(.*)$/$1/,DEFAULT");
         for user in std::iter::once(OWN_USER).chain(self.users.iter().skip(1).map(|(user, _)| user.as_str())) {
@@ -257,7 +263,7 @@ mod tests {
     }
 
     #[test]
-    fn the_protocol_follows_from_tls_and_users() {
+    fn protocol_is_derived_from_tls_and_users() {
         let protocol = |tls, users: &[_]| protect(tls, users).unwrap().0.protocol;
         assert_eq!(protocol(false, &[]), SecurityProtocol::Plaintext);
         assert_eq!(protocol(true, &[]), SecurityProtocol::Ssl);
@@ -266,7 +272,7 @@ mod tests {
     }
 
     #[test]
-    fn the_clusters_own_user_may_do_everything() {
+    fn authorize_adds_internal_user_to_super_users() {
         let (access, mut settings) = protect(false, &[("a", "b")]).unwrap();
         settings.set("super.users", "User:boss");
         access.authorize(&mut settings).unwrap();
@@ -275,7 +281,7 @@ mod tests {
     }
 
     #[test]
-    fn controllers_take_the_clusters_own_user_alone() {
+    fn controller_listener_accepts_only_internal_user() {
         let (access, mut settings) = protect(false, &[("a", "b")]).unwrap();
         settings.set("listeners", "SASL_PLAINTEXT://:0,OPEN://:0");
         settings.set("listener.security.protocol.map", "SASL_PLAINTEXT:SASL_PLAINTEXT,OPEN:PLAINTEXT");
@@ -294,7 +300,7 @@ mod tests {
     }
 
     #[test]
-    fn odd_users_are_refused_and_odd_passwords_are_not() {
+    fn protect_rejects_invalid_users_and_escapes_passwords() {
         for user in ["", "a b", "a=b", OWN_USER] {
             assert!(protect(false, &[(user, "x")]).is_err(), "{user}");
         }

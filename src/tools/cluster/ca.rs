@@ -67,20 +67,21 @@ impl CertificateAuthority {
     /// Makes a CA. Without a validity it does not expire.
     pub(super) fn new(name: &str, validity: Option<Validity>) -> Result<CertificateAuthority, String> {
         let fail = |cause: rcgen::Error| format!("a certificate for {name}: {cause}");
-        let (key, mut own) = (KeyPair::generate().map_err(fail)?, of_authority(name));
+        let (key, mut params) = (KeyPair::generate().map_err(fail)?, of_authority(name));
         if let Some(validity) = validity {
-            validity.apply(&mut own);
+            validity.apply(&mut params);
         }
-        let certificate = own.self_signed(&key).map_err(fail)?.pem();
+        let certificate = params.self_signed(&key).map_err(fail)?.pem();
         let text = key.serialize_pem();
-        Ok(CertificateAuthority { issuer: Issuer::new(own, key), certificate, key: text })
+        Ok(CertificateAuthority { issuer: Issuer::new(params, key), certificate, key: text })
     }
 
     /// Reads a CA that [`CertificateAuthority::new`] has made, from its key and a text with its certificate among others.
     /// Returns it with that certificate.
     pub(super) fn read(certificates: &str, key: &str) -> Result<(CertificateAuthority, CertificateSummary), String> {
         let pair = KeyPair::from_pem(key).map_err(|cause| format!("ca.key: {cause}"))?;
-        let own = CertificateSummary::all_in(certificates).into_iter().find(|one| one.public_key == pair.der_bytes());
+        let own =
+            CertificateSummary::all_in(certificates).into_iter().find(|summary| summary.public_key == pair.der_bytes());
         let own = own.ok_or("ca.key does not match any certificate in ca.pem")?;
         let name = own.subject.strip_prefix("CN=").filter(|name| name.starts_with(NAME));
         let name = name.ok_or_else(|| format!("the CA {} was not made by strandline init", own.subject))?;
@@ -98,25 +99,25 @@ impl CertificateAuthority {
     ) -> Result<(String, String), String> {
         let fail = |cause: rcgen::Error| format!("a certificate for {name}: {cause}");
         let key = KeyPair::generate().map_err(fail)?;
-        let mut own = CertificateParams::new(hosts).map_err(fail)?;
-        own.distinguished_name.push(DnType::CommonName, name);
-        own.is_ca = IsCa::ExplicitNoCa;
-        own.use_authority_key_identifier_extension = true;
-        own.key_usages = vec![KeyUsagePurpose::DigitalSignature];
-        own.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
+        let mut params = CertificateParams::new(hosts).map_err(fail)?;
+        params.distinguished_name.push(DnType::CommonName, name);
+        params.is_ca = IsCa::ExplicitNoCa;
+        params.use_authority_key_identifier_extension = true;
+        params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
+        params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
         if let Some(validity) = validity {
-            validity.apply(&mut own);
+            validity.apply(&mut params);
         }
-        Ok((own.signed_by(&key, &self.issuer).map_err(fail)?.pem(), key.serialize_pem()))
+        Ok((params.signed_by(&key, &self.issuer).map_err(fail)?.pem(), key.serialize_pem()))
     }
 }
 
 fn of_authority(name: &str) -> CertificateParams {
-    let mut own = CertificateParams::default();
-    own.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-    own.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
-    own.distinguished_name.push(DnType::CommonName, name);
-    own
+    let mut params = CertificateParams::default();
+    params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+    params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
+    params.distinguished_name.push(DnType::CommonName, name);
+    params
 }
 
 /// Returns the host names and addresses in the certificate of a node. A node on this machine has those of the machine.

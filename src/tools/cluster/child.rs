@@ -93,7 +93,7 @@ impl Child {
         Supervisor::default().spawn_thread("strandline-child", move || {
             // If the caller no longer waits, the process is dropped, and so killed, at once.
             match command.spawn() {
-                Ok(process) => keep(process, started, changed),
+                Ok(process) => supervise(process, started, changed),
                 Err(error) => drop(started.send(Err(error))),
             }
         })?;
@@ -198,7 +198,7 @@ pub(super) fn kill_this_process() {
 }
 
 /// Reads the answers of a process until it ends, and reaps it.
-fn keep(
+fn supervise(
     mut process: std::process::Child,
     started: oneshot::Sender<io::Result<Arc<Child>>>,
     changed: impl FnOnce() + Send + 'static,

@@ -16,7 +16,7 @@ use super::local::LocalCluster;
 use super::runner::BrokerState;
 
 /// The longest step of a manual clock, in milliseconds: a century.
-const LONGEST: f64 = 100.0 * 365.25 * 86_400e3;
+const MAX_ADVANCE_MS: f64 = 100.0 * 365.25 * 86_400e3;
 
 /// Lets a console stop and start the brokers of a cluster, cut its network and advance its clock.
 #[derive(Debug)]
@@ -56,7 +56,7 @@ impl LocalControl {
 
     async fn advance(&self, duration: &str) -> Result<(), String> {
         let clock = self.clock.as_ref().ok_or("this cluster uses the system clock, which cannot be advanced")?;
-        let millis = units::millis(duration).filter(|millis| (0.0..=LONGEST).contains(millis));
+        let millis = units::millis(duration).filter(|millis| (0.0..=MAX_ADVANCE_MS).contains(millis));
         let wrong = || {
             format!(
                 "the duration is {duration:?}: it must be a duration like 90s, 15m, 12h or 7d, and at most 100 years"

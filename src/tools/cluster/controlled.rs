@@ -124,10 +124,10 @@ fn reply(id: u64, message: FromChild) -> io::Result<()> {
 }
 
 /// A future with the reason for which a broker ended unexpectedly.
-type Death = Pin<Box<dyn Future<Output = Option<String>> + Send>>;
+type UnexpectedExit = Pin<Box<dyn Future<Output = Option<String>> + Send>>;
 
 /// Returns when a running broker has died.
-async fn died(death: &mut Option<Death>) -> String {
+async fn died(death: &mut Option<UnexpectedExit>) -> String {
     if let Some(death) = death
         && let Some(reason) = death.await
     {
@@ -147,7 +147,7 @@ struct Controlled {
     settings: BrokerSettings,
     disk: DiskFaults,
     stage: Stage,
-    died: Option<Death>,
+    died: Option<UnexpectedExit>,
     /// For commands that no task handles.
     subject: Running,
 }
@@ -210,13 +210,13 @@ impl Controlled {
         };
         let supervisor = subject.broker.node().shutdown.supervisor().clone();
         let subject = subject.clone();
-        let mut obeying = Box::pin(async move { subject.obey(order).await });
-        if let Some(answer) = (&mut obeying).now_or_never() {
+        let mut execution = Box::pin(async move { subject.obey(order).await });
+        if let Some(answer) = (&mut execution).now_or_never() {
             return reply(id, FromChild::Did(answer));
         }
         let replying = async move {
             // If the parent does not read the answer, it has ended.
-            let _ = reply(id, FromChild::Did(obeying.await));
+            let _ = reply(id, FromChild::Did(execution.await));
         };
         supervisor.spawn(&Handle::current(), replying.boxed());
         Ok(())

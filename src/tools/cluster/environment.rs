@@ -26,7 +26,7 @@ const SECRETS: &str = "/etc/kafka/secrets";
 /// The cluster id of the image if `CLUSTER_ID` is not set.
 const DEFAULT_CLUSTER_ID: &str = "5L6g3nShT-eMCtK--X86sw";
 /// How the keys begin that are for the JVM or the image's scripts.
-const OF_JAVA: [&str; 7] = ["version", "heap.", "jvm.", "jmx.", "gc.", "log4j.", "tools."];
+const JVM_KEY_PREFIXES: [&str; 7] = ["version", "heap.", "jvm.", "jmx.", "gc.", "log4j.", "tools."];
 /// The option of the JVM that names a JAAS file.
 const JAAS_OPTION: &str = "-Djava.security.auth.login.config=";
 /// How the keys begin that have a default, and with which no node starts if they are empty.
@@ -72,9 +72,9 @@ impl BrokerSettings {
                     self.set(&format!("{store}.password"), &password);
                 }
                 _ if BrokerSettings::knows(&key) || key.starts_with("listener.name.") || key.starts_with(PROVIDERS) => {
-                    self.set(&key, &as_in_a_file(value));
+                    self.set(&key, &unescape_property(value));
                 }
-                _ if OF_JAVA.iter().any(|start| key.starts_with(start)) => {}
+                _ if JVM_KEY_PREFIXES.iter().any(|start| key.starts_with(start)) => {}
                 _ => tracing::warn!("the variable {name} has no effect because {key} is not a broker setting"),
             }
         }
@@ -126,8 +126,10 @@ impl BrokerSettings {
             let section = if modules.iter().any(|(section, _)| *section == own) { &own } else { "KafkaServer" };
             let keys = SecurityConfigReader::of_listener(values, &name);
             let between_nodes = [key::SASL_MECHANISM_CONTROLLER_PROTOCOL, key::SASL_MECHANISM_INTER_BROKER_PROTOCOL];
-            for mechanism in
-                keys.get(key::SASL_ENABLED_MECHANISMS).into_iter().chain(between_nodes.map(|it| values.get(it)))
+            for mechanism in keys
+                .get(key::SASL_ENABLED_MECHANISMS)
+                .into_iter()
+                .chain(between_nodes.map(|config_key| values.get(config_key)))
             {
                 let keys = keys.of_mechanism(&mechanism);
                 let module = modules.iter().find(|(name, text)| name == section && is_module_of(text, &mechanism));
@@ -153,12 +155,12 @@ fn is_module_of(text: &str, mechanism: &str) -> bool {
 /// Returns whether an empty text is a value of a key, and not the same as no variable.
 fn may_be_empty(key: &str) -> bool {
     let key = key.strip_prefix("listener.name.").and_then(|rest| rest.split_once('.')).map_or(key, |(_, key)| key);
-    let accepts = find(ConfigScope::Broker, key).is_some_and(|it| it.default_text().is_some());
+    let accepts = find(ConfigScope::Broker, key).is_some_and(|definition| definition.default_text().is_some());
     accepts && ConfigValues::broker([(key, "")]).is_ok() && !NEVER_EMPTY.iter().any(|start| key.starts_with(start))
 }
 
 /// Returns a value as a properties file gives it. On Windows, for which there is no image, a backslash is part of a path.
-fn as_in_a_file(value: String) -> String {
+fn unescape_property(value: String) -> String {
     match properties::parse(&format!("key={value}")) {
         Ok(mut pairs) if pairs.len() == 1 && !cfg!(windows) => pairs.remove(0).1,
         _ => value,
@@ -204,21 +206,21 @@ mod tests {
     }
 
     #[test]
-    fn underscores_are_points_underscores_and_dashes() {
+    fn variable_underscores_map_to_dots_underscores_and_dashes() {
         assert_eq!(key_of("KAFKA_LISTENER_NAME_A__B_SCRAM___SHA_X").unwrap(), "listener.name.a_b.scram-sha.x");
         assert_eq!(key_of("KAFKA_CFG_NODE_ID").unwrap(), "node.id");
         assert_eq!(key_of("NODE_ID"), None);
     }
 
     #[test]
-    fn listeners_follow_from_the_advertised_ones() {
+    fn listeners_default_to_advertised_ports_on_all_addresses() {
         let settings = read(&[("KAFKA_ADVERTISED_LISTENERS", "A://kafka:1,B://[::1]:2"), ("KAFKA_LISTENERS", "")]);
         assert_eq!(settings.get("listeners"), Some("A://0.0.0.0:1,B://0.0.0.0:2"));
         assert_eq!(read(&[]).get("advertised.listeners"), Some("PLAINTEXT://localhost:9092"));
     }
 
     #[test]
-    fn an_empty_value_counts_if_its_key_can_be_empty() {
+    fn empty_variable_is_applied_only_if_key_allows_empty() {
         for (name, key, counts) in [
             ("KAFKA_SSL_ENDPOINT_IDENTIFICATION_ALGORITHM", "ssl.endpoint.identification.algorithm", true),
             (
@@ -236,7 +238,7 @@ mod tests {
     }
 
     #[test]
-    fn a_key_store_is_in_the_folder_of_secrets() {
+    fn keystore_filename_resolves_in_secrets_directory() {
         let settings = read(&[("KAFKA_SSL_KEYSTORE_FILENAME", "a.jks")]);
         assert_eq!(settings.get("ssl.keystore.location"), Some("/etc/kafka/secrets/a.jks"));
     }

@@ -56,8 +56,8 @@ impl LocalCluster {
     pub async fn change_links(&self, change: impl FnOnce(&mut LinkFaults)) {
         let mut links = self.links.lock().await;
         change(&mut links);
-        let telling = self.members.iter().map(|member| member.runner.send(Order::Links(links.clone())));
-        futures_util::future::join_all(telling).await;
+        let sends = self.members.iter().map(|member| member.runner.send(Order::Links(links.clone())));
+        futures_util::future::join_all(sends).await;
         self.changes.send_replace(());
     }
 
@@ -104,7 +104,7 @@ impl LocalCluster {
         let fault = self.refusals.fetch_add(1, Ordering::Relaxed);
         let effect = RequestFaultEffect::Refuse(code.code());
         let order = RequestFault { id: fault, api: api as i16, effect, left: times, topic, client_id };
-        self.ask_of(id, Order::Refuse(order)).await.map(|_| fault)
+        self.send_to_running(id, Order::Refuse(order)).await.map(|_| fault)
     }
 
     /// Lets a running broker interrupt requests. Returns the id of the fault, which ends with the broker.
@@ -116,7 +116,7 @@ impl LocalCluster {
         let fault = self.refusals.fetch_add(1, Ordering::Relaxed);
         let effect = RequestFaultEffect::Interrupt(interruption, selection);
         let order = RequestFault { id: fault, api: api as i16, effect, left: times, topic, client_id };
-        self.ask_of(id, Order::Refuse(order)).await.map(|_| fault)
+        self.send_to_running(id, Order::Refuse(order)).await.map(|_| fault)
     }
 
     /// Lets a running broker begin an empty list of requests, or stop adding to its list.
@@ -124,7 +124,7 @@ impl LocalCluster {
     /// # Errors
     /// [`LocalError::State`], [`LocalError::Unknown`].
     pub async fn record_requests(&self, id: NodeId, is_on: bool) -> Result<(), LocalError> {
-        self.ask_of(id, Order::RecordRequests(is_on)).await.map(drop)
+        self.send_to_running(id, Order::RecordRequests(is_on)).await.map(drop)
     }
 
     /// Returns the requests that a broker has recorded, from the number `start` on; `None` if it never recorded any.
@@ -132,7 +132,7 @@ impl LocalCluster {
     /// # Errors
     /// [`LocalError::State`], [`LocalError::Unknown`].
     pub async fn requests(&self, id: NodeId, start: u64) -> Result<Option<Vec<RequestLogEntry>>, LocalError> {
-        match self.ask_of(id, Order::Requests(start)).await? {
+        match self.send_to_running(id, Order::Requests(start)).await? {
             Answer::Requests(requests) => Ok(requests),
             _ => Ok(None),
         }
@@ -143,7 +143,7 @@ impl LocalCluster {
     /// # Errors
     /// [`LocalError::State`], [`LocalError::Unknown`].
     pub async fn advertise(&self, id: NodeId, release: Option<KafkaRelease>) -> Result<(), LocalError> {
-        self.ask_of(id, Order::Advertise(release)).await.map(drop)
+        self.send_to_running(id, Order::Advertise(release)).await.map(drop)
     }
 
     /// Lets all brokers advertise their own API versions.
@@ -158,7 +158,7 @@ impl LocalCluster {
     /// UNKNOWN_MEMBER_ID, or the reason why the group has no coordinator.
     pub async fn end_session(&self, group_id: &str, member_id: &str) -> Result<(), ErrorCode> {
         let order = Order::EndSession(group_id.to_owned(), member_id.to_owned());
-        let asking = self.responsive().into_iter().map(|member| self.ask_of(member.id, order.clone()));
+        let asking = self.responsive().into_iter().map(|member| self.send_to_running(member.id, order.clone()));
         let answers = futures_util::future::join_all(asking).await;
         let mut codes = answers.into_iter().filter_map(|answer| match answer {
             Ok(Answer::Code(code)) => Some(ErrorCode::from_code(code)),
@@ -172,7 +172,7 @@ impl LocalCluster {
     /// # Errors
     /// [`LocalError::State`], [`LocalError::Unknown`].
     pub async fn end_refusal(&self, id: NodeId, fault: u64) -> Result<(), LocalError> {
-        self.ask_of(id, Order::EndRefusal(fault)).await.map(drop)
+        self.send_to_running(id, Order::EndRefusal(fault)).await.map(drop)
     }
 
     /// Returns the number of requests that are still to be refused; `None` if there is no limit.
@@ -180,7 +180,7 @@ impl LocalCluster {
     /// # Errors
     /// [`LocalError::NoRefusal`], [`LocalError::State`], [`LocalError::Unknown`].
     pub async fn refusals_left(&self, id: NodeId, fault: u64) -> Result<Option<u64>, LocalError> {
-        match self.ask_of(id, Order::RefusalsLeft(fault)).await? {
+        match self.send_to_running(id, Order::RefusalsLeft(fault)).await? {
             Answer::Left(left) => Ok(left),
             _ => Err(LocalError::NoRefusal { id }),
         }
@@ -192,7 +192,7 @@ impl LocalCluster {
     /// [`LocalError::NotRefused`] after `within`; the errors of [`LocalCluster::refusals_left`].
     pub async fn wait_refused(&self, id: NodeId, fault: u64, within: Duration) -> Result<(), LocalError> {
         tokio::select! {
-            answer = self.ask_of(id, Order::UntilRefused(fault)) => match answer? {
+            answer = self.send_to_running(id, Order::UntilRefused(fault)) => match answer? {
                 Answer::Refused(true) => Ok(()),
                 _ => Err(LocalError::NoRefusal { id }),
             },
@@ -201,7 +201,7 @@ impl LocalCluster {
     }
 
     /// Sends a command to a broker, which must run.
-    async fn ask_of(&self, id: NodeId, order: Order) -> Result<Answer, LocalError> {
+    async fn send_to_running(&self, id: NodeId, order: Order) -> Result<Answer, LocalError> {
         let member = self.member(id)?;
         up(member)?;
         let mut changes = self.changes.subscribe();

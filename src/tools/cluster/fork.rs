@@ -42,9 +42,9 @@ use warehouse::Warehouses;
 /// How long to wait for the leader of a partition.
 const PATIENCE: Duration = Duration::from_secs(10);
 /// The pause before the next attempt.
-const REST: Duration = Duration::from_millis(20);
+const RETRY_BACKOFF: Duration = Duration::from_millis(20);
 /// How long brokers in processes of their own may take to lock their logs.
-const LOCKING: Duration = Duration::from_secs(1);
+const LOCK_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The options of a fork.
 #[derive(Debug, Clone, Default)]
@@ -205,9 +205,9 @@ impl LocalCluster {
         let deadline = self.clock.monotonic() + PATIENCE;
         loop {
             let parts = if self.is_apart() {
-                self.cut_apart(root, selection).await
+                self.cut_subprocesses(root, selection).await
             } else {
-                self.cut_here(root, selection).await
+                self.cut_in_process(root, selection).await
             };
             let Some((parts, image)) = parts? else {
                 if self.up().is_empty() || self.clock.monotonic() >= deadline {
@@ -220,7 +220,7 @@ impl LocalCluster {
             match in_place(|| assemble(&fs, root, &image, &parts, &spec)) {
                 Err(CopyError::Leaderless { .. }) if self.clock.monotonic() < deadline => {
                     clear(fs.as_ref(), root)?;
-                    self.clock.sleep(REST).await;
+                    self.clock.sleep(RETRY_BACKOFF).await;
                 }
                 assembled => return Ok(assembled?),
             }
@@ -229,7 +229,7 @@ impl LocalCluster {
 
     /// Lets all running brokers write the partitions that they lead, as of one moment. Returns these, and the newest
     /// metadata, which was read after that moment; `None` if no broker runs.
-    async fn cut_here(
+    async fn cut_in_process(
         &self,
         root: &Path,
         selection: &Selection<'_>,
@@ -259,8 +259,8 @@ impl LocalCluster {
         Ok(in_place(cutting)?)
     }
 
-    /// As [`LocalCluster::cut_here`], for brokers in processes of their own.
-    async fn cut_apart(
+    /// As [`LocalCluster::cut_in_process`], for brokers in processes of their own.
+    async fn cut_subprocesses(
         &self,
         root: &Path,
         selection: &Selection<'_>,
@@ -270,15 +270,15 @@ impl LocalCluster {
         let is_alone = self.members.len() == 1;
         join_all(running.iter().map(|member| member.runner.ask(Order::PrepareCut))).await;
         // A broker that is paused or killed meanwhile must not keep the others waiting.
-        let within = |locking: bool| async move {
+        let set_locked = |locking: bool| async move {
             let all = join_all(running.iter().map(|member| member.runner.lock(locking)));
             tokio::select! {
                 locked = all => Some(locked),
-                () = self.clock.sleep(LOCKING) => None,
+                () = self.clock.sleep(LOCK_TIMEOUT) => None,
             }
         };
-        let locked = within(true).await;
-        within(false).await;
+        let locked = set_locked(true).await;
+        set_locked(false).await;
         let Some(locked) = locked else { return Ok(None) };
         let (mut parts, mut newest) = (Vec::new(), None);
         for member in running.iter().zip(locked).filter(|(_, locked)| *locked).map(|(member, _)| member) {

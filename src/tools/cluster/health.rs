@@ -50,13 +50,13 @@ pub(super) async fn until_well(broker: &Arc<Broker>, conditions: &Conditions) {
 
 /// Returns when `find` finds something in the metadata of `broker`; never, if the broker stops before.
 pub(super) async fn until<T>(broker: &Arc<Broker>, find: impl Fn(&MetadataImage) -> Option<T>) -> T {
-    let mut news = broker.controller().subscribe();
+    let mut updates = broker.controller().subscribe();
     loop {
         if let Some(found) = broker.controller().read(&find) {
             broker.published().await;
             return found;
         }
-        if news.recv().await.is_none() {
+        if updates.recv().await.is_none() {
             std::future::pending::<()>().await;
         }
     }

@@ -52,7 +52,7 @@ use super::BrokerSettings;
 use super::running::StartError;
 
 /// How long responses may take after the node has begun to stop.
-const DRAIN: Duration = Duration::from_secs(2);
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A bound HTTP server that does not answer yet.
 #[derive(Debug)]
@@ -154,7 +154,7 @@ impl HttpServer {
             let serving = http::serve(self.listener, clock.clone(), router, async move { ending.begun().await });
             let late = async {
                 ended.begun().await;
-                clock.sleep(DRAIN).await;
+                clock.sleep(DRAIN_TIMEOUT).await;
             };
             tokio::select! {
                 served = serving => {
@@ -251,11 +251,11 @@ fn admin(settings: &BrokerSettings, open: &Server, advertised: &[BrokerEndpoint]
 }
 
 /// A broker that may have ended. A client that reads slowly must not keep its data dir locked.
-type Served = Weak<Broker>;
+type WeakBroker = Weak<Broker>;
 
 /// What clients push to this node, for its console.
 #[derive(Debug)]
-struct Pushed(NodeId, Served);
+struct Pushed(NodeId, WeakBroker);
 
 impl PushedMetrics for Pushed {
     fn samples(&self) -> ControlFuture<'_, Vec<(NodeId, Vec<MetricSample>)>> {
@@ -264,13 +264,13 @@ impl PushedMetrics for Pushed {
     }
 }
 
-fn router(broker: &Served) -> Router {
+fn router(broker: &WeakBroker) -> Router {
     let broker_runtime = Handle::current();
     // Unlike pages for people, these are also read under names that the node does not know, such as that of a service.
     Router::new()
         .route(
             "/metrics",
-            get(move |broker: State<Served>, headers: HeaderMap| metrics(broker, headers, broker_runtime.clone())),
+            get(move |broker: State<WeakBroker>, headers: HeaderMap| metrics(broker, headers, broker_runtime.clone())),
         )
         .route("/healthz", get(async || "ok\n"))
         .route("/readyz", get(ready))
@@ -278,8 +278,8 @@ fn router(broker: &Served) -> Router {
         .with_state(broker.clone())
 }
 
-async fn metrics(State(broker): State<Served>, headers: HeaderMap, broker_runtime: Handle) -> Response {
-    let Some(broker) = broker.upgrade() else { return ending() };
+async fn metrics(State(broker): State<WeakBroker>, headers: HeaderMap, broker_runtime: Handle) -> Response {
+    let Some(broker) = broker.upgrade() else { return stopping_response() };
     let accept = headers.get(ACCEPT).and_then(|accept| accept.to_str().ok()).unwrap_or_default();
     let format = ExpositionFormat::accepted(accept);
     let samples = tokio::select! {
@@ -287,11 +287,11 @@ async fn metrics(State(broker): State<Served>, headers: HeaderMap, broker_runtim
         samples = broker.metrics_once_disk_stalls() => Some(samples),
         samples = collect(broker.clone(), &broker_runtime) => samples,
     };
-    let Some(samples) = samples else { return ending() };
+    let Some(samples) = samples else { return stopping_response() };
     // The page of a large cluster takes a moment.
     match broker.node().shutdown.blocking(move || encode(&samples, format)).await {
         Some(text) => ([(CONTENT_TYPE, format.content_type())], text).into_response(),
-        None => ending(),
+        None => stopping_response(),
     }
 }
 
@@ -314,8 +314,8 @@ async fn collect(broker: Arc<Broker>, broker_runtime: &Handle) -> Option<MetricS
     receiver.await.ok().flatten()
 }
 
-async fn ready(State(broker): State<Served>) -> Response {
-    let Some(broker) = broker.upgrade() else { return ending() };
+async fn ready(State(broker): State<WeakBroker>) -> Response {
+    let Some(broker) = broker.upgrade() else { return stopping_response() };
     let problems = broker.health().problems;
     let line =
         |problem: &HealthProblem| format!("{}{}\n", if problem.is_severe { "" } else { "warning: " }, problem.text);
@@ -329,8 +329,8 @@ async fn ready(State(broker): State<Served>) -> Response {
     }
 }
 
-async fn in_sync(State(broker): State<Served>) -> Response {
-    let Some(broker) = broker.upgrade() else { return ending() };
+async fn in_sync(State(broker): State<WeakBroker>) -> Response {
+    let Some(broker) = broker.upgrade() else { return stopping_response() };
     let reasons = broker.out_of_sync_reasons();
     match reasons.is_empty() {
         true => "in sync\n".into_response(),
@@ -338,6 +338,6 @@ async fn in_sync(State(broker): State<Served>) -> Response {
     }
 }
 
-fn ending() -> Response {
+fn stopping_response() -> Response {
     (StatusCode::SERVICE_UNAVAILABLE, "the node is stopping\n").into_response()
 }

@@ -32,8 +32,8 @@ impl LinkFaults {
     /// Cuts all links between brokers of different groups, in both directions. Links within a group, and links of
     /// brokers that are in no group, stay as they are.
     pub fn partition(&mut self, groups: &[BTreeSet<NodeId>]) {
-        for (place, group) in groups.iter().enumerate() {
-            for other in groups.iter().skip(place + 1) {
+        for (index, group) in groups.iter().enumerate() {
+            for other in groups.iter().skip(index + 1) {
                 for (one, two) in group.iter().flat_map(|one| other.iter().map(move |two| (*one, *two))) {
                     self.block(one, two);
                     self.block(two, one);

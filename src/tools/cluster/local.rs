@@ -37,10 +37,10 @@ use super::settings::BrokerSettings;
 use super::transition::ClusterTransition;
 
 /// The id of a single broker in the network.
-const ALONE: NodeId = 0;
+const SINGLE_BROKER_ID: NodeId = 0;
 
 /// Returns the APIs that can be refused for one topic.
-fn by_topic() -> String {
+fn per_topic_apis() -> String {
     let apis: Vec<&str> =
         ApiKey::ALL.iter().filter(|api| can_be_refused_for_a_topic(**api)).map(|api| api.name()).collect();
     apis.join(", ")
@@ -107,7 +107,7 @@ pub enum LocalError {
     /// Responses of this API cannot have an error for only one topic.
     #[error(
         "{api} cannot be rejected for one topic because its response has no per-topic error code (supported: {})",
-        by_topic()
+        per_topic_apis()
     )]
     CannotRefuseTopic {
         /// The API.
@@ -225,8 +225,8 @@ impl LocalCluster {
         let network = Network::new(settings.transport.clone(), settings.socket_clock.clone());
         let changes = Changes::default();
         // The broker's id is not known before its settings are read, and a network of one broker needs no id.
-        let runner = Runner::new(&settings, ALONE, &network, &changes);
-        let member = Member::new(ALONE, settings, runner);
+        let runner = Runner::new(&settings, SINGLE_BROKER_ID, &network, &changes);
+        let member = Member::new(SINGLE_BROKER_ID, settings, runner);
         LocalCluster::of(vec![member], changes, |_| Ok(Vec::new())).await
     }
 

@@ -23,7 +23,7 @@ use super::settings::BrokerSettings;
 
 const FILE: &str = "brokers.json";
 /// The largest size of that file.
-const LARGEST: usize = 1 << 20;
+const MAX_FILE_BYTES: usize = 1 << 20;
 
 /// The brokers in the order of their ids. A removed one stays in memory, because a caller may still refer to it.
 #[derive(Debug)]
@@ -107,8 +107,8 @@ impl Roster {
     pub(super) fn read(fs: &dyn FileSystem, data_dir: &Path, count: NodeId) -> Result<Roster, LocalError> {
         let path = data_dir.join(FILE);
         let fail = |source| LocalError::DataDir { path: path.clone(), source };
-        let Some(bytes) = read_file(fs, &path, LARGEST).map_err(fail)? else {
-            check_folders(fs, data_dir, count)?;
+        let Some(bytes) = read_file(fs, &path, MAX_FILE_BYTES).map_err(fail)? else {
+            check_broker_count(fs, data_dir, count)?;
             return Ok(Roster::of((0..count).collect()));
         };
         let roster: Roster = serde_json::from_slice(&bytes).map_err(|error| fail(io::Error::other(error)))?;
@@ -136,11 +136,13 @@ impl Roster {
 pub fn check_single(settings: &BrokerSettings) -> Result<(), LocalError> {
     // The start reports invalid settings.
     let Ok(values) = settings.values() else { return Ok(()) };
-    rules::data_dirs(&values).iter().try_for_each(|dir| check_folders(settings.file_system.as_ref(), Path::new(dir), 1))
+    rules::data_dirs(&values)
+        .iter()
+        .try_for_each(|dir| check_broker_count(settings.file_system.as_ref(), Path::new(dir), 1))
 }
 
 /// Refuses a number of brokers that cannot serve the data in `data_dir`. Brokers without a vote may be left out: they are down.
-fn check_folders(fs: &dyn FileSystem, data_dir: &Path, count: NodeId) -> Result<(), LocalError> {
+fn check_broker_count(fs: &dyn FileSystem, data_dir: &Path, count: NodeId) -> Result<(), LocalError> {
     // The start creates a missing folder, and reports one that cannot be read.
     let entries = fs.list(data_dir).unwrap_or_default();
     // A partition of the topic "broker" has such a name too, but no meta.properties.

@@ -36,7 +36,7 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use super::links::LinkFaults;
 
 /// How many bytes of a delayed stream are read at once.
-const DELAYED: usize = 64 << 10;
+const DELAYED_READ_BYTES: usize = 64 << 10;
 
 /// Holds back one direction of a link, or all traffic of a broker.
 #[derive(Debug, Default)]
@@ -293,7 +293,7 @@ impl AsyncRead for Gated {
         if delay == 0 {
             return Pin::new(&mut this.under).poll_read(context, buffer);
         }
-        let mut bytes = vec![0; DELAYED];
+        let mut bytes = vec![0; DELAYED_READ_BYTES];
         let mut read = ReadBuf::new(&mut bytes);
         ready!(Pin::new(&mut this.under).poll_read(context, &mut read))?;
         let length = read.filled().len();

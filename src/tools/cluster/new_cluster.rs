@@ -99,12 +99,12 @@ impl NewCluster {
         let target = target.to_str().ok_or("the directory path is not valid UTF-8")?;
         let validity = Validity::days(now, days);
         let authority = CertificateAuthority::new(ca::NAME, Some(validity.of_authority()))?;
-        let mut places: Vec<NodeAddress> = Vec::new();
+        let mut addresses: Vec<NodeAddress> = Vec::new();
         for host in hosts {
-            let before = places.iter().filter(|place| place.host == *host).count();
+            let before = addresses.iter().filter(|address| address.host == *host).count();
             let next = u16::try_from(2 * before).ok().and_then(|offset| port.checked_add(offset));
             let port = next.filter(|port| *port < u16::MAX).ok_or("the ports are too high: choose a lower --port")?;
-            places.push(NodeAddress { host: host.clone(), port });
+            addresses.push(NodeAddress { host: host.clone(), port });
         }
         let mut passwords = Vec::new();
         for user in [BROKER, ADMIN].into_iter().chain(users.iter().map(String::as_str)) {
@@ -118,21 +118,21 @@ impl NewCluster {
             passwords.push((user.to_owned(), Secret::new(format!("{:032x}", rand::random::<u128>()))));
         }
         let join = |port: fn(&NodeAddress) -> u16| {
-            places
+            addresses
                 .iter()
-                .map(|place| format!("{}:{}", bracketed(&place.host), port(place)))
+                .map(|address| format!("{}:{}", bracketed(&address.host), port(address)))
                 .collect::<Vec<_>>()
                 .join(",")
         };
-        let (clients, controllers) = (join(|place| place.port), join(|place| place.port + 1));
+        let (clients, controllers) = (join(|address| address.port), join(|address| address.port + 1));
         let mut nodes = Vec::new();
-        for (index, place) in places.iter().enumerate() {
+        for (index, address) in addresses.iter().enumerate() {
             let id = NodeId::try_from(index + 1).unwrap_or(NodeId::MAX);
             let folder = format!("node-{id}");
-            let (certificate, key) = authority.certify(&folder, names_of(&place.host), Some(validity.of_node(id)))?;
+            let (certificate, key) = authority.certify(&folder, names_of(&address.host), Some(validity.of_node(id)))?;
             // In a properties file, a backslash begins an escape.
             let path = format!("{target}/{folder}").replace('\\', r"\\");
-            let settings = settings(id, places.len(), place, &path, &controllers, &passwords[0].1);
+            let settings = settings(id, addresses.len(), address, &path, &controllers, &passwords[0].1);
             nodes.push(NewNode {
                 folder,
                 files: vec![
@@ -140,7 +140,12 @@ impl NewCluster {
                     NewFile::secret("keystore.pem", format!("{certificate}{key}")),
                     NewFile::open("ca.pem", &authority.certificate),
                 ],
-                voter: QuorumNode { id, directory_id: Uuid::random(), host: place.host.clone(), port: place.port + 1 },
+                voter: QuorumNode {
+                    id,
+                    directory_id: Uuid::random(),
+                    host: address.host.clone(),
+                    port: address.port + 1,
+                },
             });
         }
         let mut files = vec![NewFile::open("ca.pem", &authority.certificate), NewFile::secret("ca.key", authority.key)];
@@ -153,13 +158,13 @@ impl NewCluster {
         Ok(NewCluster { nodes, files, valid_until: validity.last_day(), cluster_id, records })
     }
 
-    /// Formats the data dir of a node, whose folder is `folder`.
+    /// Formats the data dir of a node, whose folder is `node_dir`.
     ///
     /// # Errors
     /// File system errors.
-    pub fn format(&self, node: &NewNode, folder: &Path, fs: &dyn FileSystem, now: Timestamp) -> Result<(), String> {
+    pub fn format(&self, node: &NewNode, node_dir: &Path, fs: &dyn FileSystem, now: Timestamp) -> Result<(), String> {
         let voters: Vec<QuorumNode> = self.nodes.iter().map(|node| node.voter.clone()).collect();
-        let root = folder.join("data");
+        let root = node_dir.join("data");
         make_root(fs, &root).map_err(|error| format!("{}: {error}", root.display()))?;
         controller::format_dir(fs, &root, &voters, &self.records, now).map_err(|error| error.to_string())?;
         let meta = MetaProperties {
@@ -186,8 +191,15 @@ pub(super) fn bracketed(host: &str) -> String {
     if host.contains(':') { format!("[{host}]") } else { host.to_owned() }
 }
 
-fn settings(id: NodeId, count: usize, place: &NodeAddress, path: &str, controllers: &str, password: &Secret) -> String {
-    let (host, client, controller) = (bracketed(&place.host), place.port, place.port + 1);
+fn settings(
+    id: NodeId,
+    count: usize,
+    address: &NodeAddress,
+    path: &str,
+    controllers: &str,
+    password: &Secret,
+) -> String {
+    let (host, client, controller) = (bracketed(&address.host), address.port, address.port + 1);
     let (copies, in_sync, password) = (count.min(3), count.min(3).div_ceil(2), password.reveal());
     format!(
         "# Node {id} of {count}. All keys are Kafka's.
@@ -291,7 +303,7 @@ mod tests {
     }
 
     #[test]
-    fn odd_users_and_ports_are_refused() {
+    fn new_rejects_invalid_users_and_ports() {
         for users in [&["a b"][..], &["admin"], &["a", "a"]] {
             assert!(cluster(&["localhost"], users).is_err(), "{users:?}");
         }

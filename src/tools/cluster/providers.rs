@@ -85,8 +85,8 @@ impl BrokerSettings {
                 found.map(|(_, value)| value).ok_or_else(|| format!("{path} does not contain the key {key}"))
             }
             Provider::Directory => {
-                let (folder, name) = parts()?;
-                String::from_utf8(read(&Path::new(folder).join(name))?).map_err(|_| format!("{name} is not UTF-8"))
+                let (dir, name) = parts()?;
+                String::from_utf8(read(&Path::new(dir).join(name))?).map_err(|_| format!("{name} is not UTF-8"))
             }
         }
     }

@@ -29,7 +29,7 @@ use super::running::{BoundBroker, RunningBroker, StartError};
 use super::settings::BrokerSettings;
 
 /// How long a process may take to end after the command to stop, before it is killed.
-const ENDING: Duration = Duration::from_secs(30);
+const STOP_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The state of a broker.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -198,7 +198,7 @@ impl Runner {
     /// Locks the logs of a broker in a process of its own, or unlocks them. Returns whether it has answered.
     pub(super) async fn lock(&self, is_locked: bool) -> bool {
         let Runner::Apart(apart) = self else { return false };
-        let Some(child) = apart.living() else { return false };
+        let Some(child) = apart.running_child() else { return false };
         let command = if is_locked { ToChild::Lock } else { ToChild::Unlock };
         matches!(child.ask(command).await, Ok(FromChild::Did(_)))
     }
@@ -215,7 +215,7 @@ impl Runner {
     pub(super) fn pid(&self) -> Option<i32> {
         match self {
             Runner::Here(_) => None,
-            Runner::Apart(apart) => apart.living().map(|child| child.pid()),
+            Runner::Apart(apart) => apart.running_child().map(|child| child.pid()),
         }
     }
 
@@ -278,7 +278,7 @@ impl Here {
         *self.stage.lock() = Stage::Running(running);
         let monitor = async move {
             if let (Some(reason), Some(here)) = (died.await, here.upgrade()) {
-                here.bury(reason);
+                here.mark_died(reason);
             }
         };
         Supervisor::default().spawn(&Handle::current(), monitor.boxed());
@@ -305,15 +305,15 @@ impl Here {
 
     /// Records that it has died, and drops what is left of it. This closes its connections, from which the other
     /// brokers notice its end.
-    fn bury(&self, reason: String) {
+    fn mark_died(&self, reason: String) {
         let mut stage = self.stage.lock();
-        let buried = match &*stage {
+        let dead_broker = match &*stage {
             // The broker may have been restarted meanwhile.
             Stage::Running(running) if running.death().is_some() => std::mem::replace(&mut *stage, Stage::Died(reason)),
             _ => return,
         };
         drop(stage);
-        drop(buried);
+        drop(dead_broker);
         self.changes.send_replace(());
     }
 
@@ -412,7 +412,7 @@ impl Apart {
     }
 
     async fn stop(&self, settings: &BrokerSettings, hand_over: bool) -> Result<(), String> {
-        let Some(child) = self.living() else { return Ok(()) };
+        let Some(child) = self.running_child() else { return Ok(()) };
         let ending = async {
             let answer = if hand_over {
                 child.signal(Signal::TERM);
@@ -424,7 +424,7 @@ impl Apart {
         };
         let ended = tokio::select! {
             ended = ending => Ok(ended),
-            () = settings.socket_clock.sleep(ENDING) => Err(format!("its process did not exit within {ENDING:?}, and was killed")),
+            () = settings.socket_clock.sleep(STOP_TIMEOUT) => Err(format!("its process did not exit within {STOP_TIMEOUT:?}, and was killed")),
         };
         if ended.is_err() {
             child.signal(Signal::KILL);
@@ -439,7 +439,7 @@ impl Apart {
     }
 
     async fn kill(&self) {
-        if let Some(child) = self.living() {
+        if let Some(child) = self.running_child() {
             child.signal(Signal::KILL);
             child.ended().await;
         }
@@ -454,13 +454,13 @@ impl Apart {
     }
 
     fn pause(&self) {
-        if let Some(child) = self.living() {
+        if let Some(child) = self.running_child() {
             child.pause();
         }
     }
 
     fn resume(&self) {
-        if let Some(child) = self.living() {
+        if let Some(child) = self.running_child() {
             child.resume();
         }
     }
@@ -471,7 +471,7 @@ impl Apart {
     }
 
     /// Returns the process, if it still runs.
-    fn living(&self) -> Option<Arc<Child>> {
+    fn running_child(&self) -> Option<Arc<Child>> {
         self.last().filter(|child| child.exit().is_none())
     }
 
@@ -486,17 +486,17 @@ impl Apart {
     }
 
     async fn send(&self, order: Order) {
-        let Some(child) = self.living() else { return };
+        let Some(child) = self.running_child() else { return };
         let mut changes = self.changes.subscribe();
-        let mut telling = std::pin::pin!(self.ask(order));
+        let mut request = std::pin::pin!(self.ask(order));
         loop {
             if child.is_paused() {
                 // The command is at least sent.
-                let _ = telling.as_mut().now_or_never();
+                let _ = request.as_mut().now_or_never();
                 return;
             }
             tokio::select! {
-                _ = &mut telling => return,
+                _ = &mut request => return,
                 _ = changes.changed() => {}
             }
         }

@@ -36,9 +36,9 @@ use super::owner::{DirectoryOwner, clear_stale_address};
 use super::services::{Service, ServiceServer};
 
 /// The delay between two attempts to bind a port that may still be in use.
-const REBIND: Duration = Duration::from_millis(50);
+const REBIND_BACKOFF: Duration = Duration::from_millis(50);
 /// The number of attempts.
-const REBINDS: usize = 40;
+const MAX_REBIND_RETRIES: usize = 40;
 
 /// Why a broker failed to start.
 #[derive(Debug, thiserror::Error)]
@@ -125,10 +125,10 @@ pub struct BoundBroker {
 impl BoundBroker {
     /// Like [`BoundBroker::bind`], for a restarted broker: its own port may not be free yet.
     pub(super) async fn bind_again(settings: &BrokerSettings) -> Result<BoundBroker, StartError> {
-        for _ in 0..REBINDS {
+        for _ in 0..MAX_REBIND_RETRIES {
             match BoundBroker::bind(settings.clone()).await {
                 Err(StartError::Bind { source, .. }) if source.kind() == std::io::ErrorKind::AddrInUse => {
-                    settings.socket_clock.sleep(REBIND).await;
+                    settings.socket_clock.sleep(REBIND_BACKOFF).await;
                 }
                 bound => return bound,
             }

@@ -13,7 +13,7 @@ use strandline_registry::RegistryApiError;
 use super::services::HttpRequest;
 
 /// The types of responses; the first is the default.
-const TYPES: [&str; 3] =
+const MEDIA_TYPES: [&str; 3] =
     ["application/vnd.schemaregistry.v1+json", "application/vnd.schemaregistry+json", "application/json"];
 
 /// Returns an error for a client.
@@ -23,13 +23,13 @@ pub(super) fn refuse(status: u16, sentence: &str, headers: &HeaderMap) -> Respon
 
 /// Answers a request.
 pub(super) async fn answer(broker: &Broker, request: HttpRequest<'_>, client: (&Principal, IpAddr)) -> Response {
-    let own = SchemaRegistryHttpRequest {
+    let registry_request = SchemaRegistryHttpRequest {
         method: request.method.as_str().to_owned(),
         path: request.uri.path().to_owned(),
         query: request.uri.query().unwrap_or_default().to_owned(),
         body: request.body,
     };
-    respond(broker.schemas().answer(&own, client).await, request.headers)
+    respond(broker.schemas().answer(&registry_request, client).await, request.headers)
 }
 
 fn respond(response: SchemaRegistryHttpResponse, headers: &HeaderMap) -> Response {
@@ -37,7 +37,7 @@ fn respond(response: SchemaRegistryHttpResponse, headers: &HeaderMap) -> Respons
     // The first type that the client names.
     let named =
         |kind: &&str| accepted.split(',').position(|part| part.split(';').next().is_some_and(|p| p.trim() == *kind));
-    let kind = TYPES.into_iter().filter(|kind| named(kind).is_some()).min_by_key(named).unwrap_or(TYPES[0]);
+    let kind = MEDIA_TYPES.into_iter().filter(|kind| named(kind).is_some()).min_by_key(named).unwrap_or(MEDIA_TYPES[0]);
     let status = StatusCode::from_u16(response.status).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
     (status, [(CONTENT_TYPE, kind)], response.body).into_response()
 }

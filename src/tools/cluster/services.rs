@@ -38,13 +38,13 @@ use super::service_login::ServiceLogin;
 use super::{iceberg_catalog, schema_registry};
 
 /// How long a handshake may take.
-const HANDSHAKE: Duration = Duration::from_secs(10);
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 /// The delay before the next connection is accepted if the system refused one.
-const RETRY: Duration = Duration::from_millis(100);
+const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
 /// How long responses may take after the node has begun to stop.
-const DRAIN: Duration = Duration::from_secs(2);
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long a connection's login is remembered: its password may change, and its token may expire.
-const REMEMBERED: Duration = Duration::from_secs(60);
+const LOGIN_CACHE_TTL: Duration = Duration::from_secs(60);
 /// The largest request.
 const MAX_BODY: usize = 16 << 20;
 
@@ -170,7 +170,7 @@ impl ServiceServer {
         let service = self.service;
         tracing::info!(node = broker.node().id, at = %self.address, "serving the {} over HTTP", service.name());
         let names = self.address.ip().is_loopback().then_some([self.spec.endpoint.host]);
-        let served = Served {
+        let served = ServiceState {
             service,
             broker: Arc::downgrade(broker),
             security: self.security,
@@ -183,7 +183,7 @@ impl ServiceServer {
 }
 
 /// Accepts connections, and serves them beside each other.
-async fn accept(listener: Box<dyn TransportListener>, served: Arc<Served>, shutdown: Shutdown) {
+async fn accept(listener: Box<dyn TransportListener>, served: Arc<ServiceState>, shutdown: Shutdown) {
     loop {
         let accepted = tokio::select! {
             accepted = listener.accept() => accepted,
@@ -194,7 +194,7 @@ async fn accept(listener: Box<dyn TransportListener>, served: Arc<Served>, shutd
             Err(error) => {
                 tracing::debug!(%error, "could not accept an HTTP connection");
                 tokio::select! {
-                    () = served.clock.sleep(RETRY) => continue,
+                    () = served.clock.sleep(ACCEPT_BACKOFF) => continue,
                     () = shutdown.begun() => return,
                 }
             }
@@ -206,12 +206,12 @@ async fn accept(listener: Box<dyn TransportListener>, served: Arc<Served>, shutd
 }
 
 /// Performs the handshake of a connection, and answers its requests.
-async fn serve(stream: BoxStream, peer: SocketAddr, served: Arc<Served>, shutdown: Shutdown) {
+async fn serve(stream: BoxStream, peer: SocketAddr, served: Arc<ServiceState>, shutdown: Shutdown) {
     let secured = match &served.security.tls {
         None => Ok((stream, None)),
         Some(tls) => tokio::select! {
             secured = tls.accept(stream, served.clock.monotonic()) => secured,
-            () = served.clock.sleep(HANDSHAKE) => Err(io::ErrorKind::TimedOut.into()),
+            () = served.clock.sleep(HANDSHAKE_TIMEOUT) => Err(io::ErrorKind::TimedOut.into()),
             () = shutdown.begun() => return,
         },
     };
@@ -230,7 +230,7 @@ async fn serve(stream: BoxStream, peer: SocketAddr, served: Arc<Served>, shutdow
     }
     tokio::select! {
         _ = connection => {}
-        () = served.clock.sleep(DRAIN) => {}
+        () = served.clock.sleep(DRAIN_TIMEOUT) => {}
     }
 }
 
@@ -245,7 +245,7 @@ struct Client {
 }
 
 /// What answers need.
-struct Served {
+struct ServiceState {
     service: Service,
     /// A client that reads slowly must not keep the broker's data dir locked.
     broker: Weak<Broker>,
@@ -256,7 +256,7 @@ struct Served {
     clock: SharedClock,
 }
 
-impl Served {
+impl ServiceState {
     /// Returns the principal of a request; `None` if it must log in.
     async fn principal(&self, broker: &Broker, client: &Client, headers: &HeaderMap) -> Option<Principal> {
         let logins = match &self.login {
@@ -267,7 +267,7 @@ impl Served {
         let header = headers.get(AUTHORIZATION)?.to_str().ok()?;
         let now = self.clock.monotonic();
         let known = client.known.lock().clone();
-        if let Some((_, principal, _)) = known.filter(|(known, _, at)| known == header && now < *at + REMEMBERED) {
+        if let Some((_, principal, _)) = known.filter(|(known, _, at)| known == header && now < *at + LOGIN_CACHE_TTL) {
             return Some(principal);
         }
         let principal = broker.log_in_over_http(logins, header).await?;
@@ -276,12 +276,12 @@ impl Served {
     }
 }
 
-async fn answer(served: &Served, client: &Client, request: Request) -> Response {
+async fn answer(served: &ServiceState, client: &Client, request: Request) -> Response {
     let (Parts { method, uri, headers, .. }, body) = request.into_parts();
     if let Some(reason) = served.names.as_ref().and_then(|names| http::refusal(&headers, names)) {
         return (StatusCode::FORBIDDEN, reason).into_response();
     }
-    let body = match whole(body).await {
+    let body = match read_body(body).await {
         Ok(body) => body,
         Err(refusal) => return refusal.into_response(),
     };
@@ -301,7 +301,7 @@ async fn answer(served: &Served, client: &Client, request: Request) -> Response 
 }
 
 /// Reads a body of at most [`MAX_BODY`].
-async fn whole(body: Body) -> Result<Bytes, BytesRejection> {
+async fn read_body(body: Body) -> Result<Bytes, BytesRejection> {
     if body.is_end_stream() {
         return Ok(Bytes::new());
     }

@@ -125,11 +125,12 @@ impl BrokerSettings {
         }
         let bucket = ObjectStoreFs::open(opening).map_err(|error| failed(to, error))?;
         // An archive is unpacked on the local disk, so that its bytes are uploaded once.
-        let folder = if is_archive(from) { bucket.scratch() } else { from.to_owned() };
+        let snapshot_dir = if is_archive(from) { bucket.scratch() } else { from.to_owned() };
         if is_archive(from) {
-            unpack(self.file_system.as_ref(), from, &folder)?;
+            unpack(self.file_system.as_ref(), from, &snapshot_dir)?;
         }
-        let restored = snapshot::restore(&(bucket.clone() as SharedFs), &folder, to, options, values, self.clock.now());
+        let restored =
+            snapshot::restore(&(bucket.clone() as SharedFs), &snapshot_dir, to, options, values, self.clock.now());
         let closed = bucket.close_blocking().map_err(|error| failed(to, error));
         restored.and_then(|restored| closed.map(|()| restored))
     }

@@ -18,7 +18,7 @@ use super::orders::{Answer, Order};
 use super::runner::BrokerState;
 
 /// How long a broker may take to answer after the time limit of a wait, or to learn of a change from the controller.
-const LAST_WORD: Duration = Duration::from_secs(1);
+const GRACE_PERIOD: Duration = Duration::from_secs(1);
 
 impl LocalCluster {
     /// Waits until every running broker can lead, and every partition has a leader and all its running replicas in
@@ -32,7 +32,7 @@ impl LocalCluster {
             () = self.clock.sleep(within) => {
                 let what = tokio::select! {
                     what = self.problem() => what,
-                    () = self.clock.sleep(LAST_WORD) => Some("not all brokers reported their state".to_owned()),
+                    () = self.clock.sleep(GRACE_PERIOD) => Some("not all brokers reported their state".to_owned()),
                 };
                 what.map_or(Ok(()), |what| Err(LocalError::Unhealthy { within, what }))
             }
@@ -200,12 +200,13 @@ impl LocalCluster {
         topics: &[NewTopic],
     ) -> client::Result<PerItemResults<String, CreatedTopic>> {
         self.doubt_unheard(admin.network());
-        let each = admin.create_topics(topics, false).await?;
-        let made: Vec<String> = each.iter().filter(|(_, made)| made.is_ok()).map(|(name, _)| name.clone()).collect();
-        if !made.is_empty() {
-            self.send_to_all(&Order::UntilKnown(made)).await;
+        let results = admin.create_topics(topics, false).await?;
+        let created: Vec<String> =
+            results.iter().filter(|(_, created)| created.is_ok()).map(|(name, _)| name.clone()).collect();
+        if !created.is_empty() {
+            self.send_to_all(&Order::UntilKnown(created)).await;
         }
-        Ok(each)
+        Ok(results)
     }
 
     /// Waits in the same way until every reachable broker knows that a broker is fenced.
@@ -221,7 +222,7 @@ impl LocalCluster {
         let asking = members.into_iter().map(|member| member.runner.ask(order.clone()));
         tokio::select! {
             _ = futures_util::future::join_all(asking) => {}
-            () = self.clock.sleep(LAST_WORD) => {}
+            () = self.clock.sleep(GRACE_PERIOD) => {}
         }
     }
 

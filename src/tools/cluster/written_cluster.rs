@@ -147,7 +147,7 @@ impl<'a> WrittenCluster<'a> {
         // Clients look for the CA of a certificate by its name.
         let name = format!("{} {:08x}", ca::NAME, rand::random::<u32>());
         let authority = CertificateAuthority::new(&name, Some(Validity::days(now, days).of_authority()))?;
-        let mut files = self.trusting(&format!("{}{}", authority.certificate, self.text("ca.pem")?))?;
+        let mut files = self.trust_store_files(&format!("{}{}", authority.certificate, self.text("ca.pem")?))?;
         files.push(NewFile::secret("ca.key", authority.key));
         Ok(files)
     }
@@ -166,11 +166,11 @@ impl<'a> WrittenCluster<'a> {
         }
         let block =
             authority.certificate.split_inclusive(END).find(|block| CertificateSummary::all_in(block).contains(&own));
-        self.trusting(&format!("{}\n", block.unwrap_or(&authority.certificate).trim()))
+        self.trust_store_files(&format!("{}\n", block.unwrap_or(&authority.certificate).trim()))
     }
 
     /// Returns all files that name the trusted CAs, with these certificates.
-    fn trusting(&self, certificates: &str) -> Result<Vec<NewFile>, String> {
+    fn trust_store_files(&self, certificates: &str) -> Result<Vec<NewFile>, String> {
         let mut files = vec![NewFile::open("ca.pem", certificates)];
         files.extend(self.nodes.iter().map(|node| NewFile::open(format!("node-{}/ca.pem", node.id), certificates)));
         for name in &self.clients {
@@ -219,7 +219,8 @@ impl WrittenNode {
         let addresses: Vec<(String, u16)> = bound.map(|spec| (spec.endpoint.host, spec.endpoint.port)).collect();
         let advertised =
             if values.is_set(key::ADVERTISED_LISTENERS) { listener::advertised(&values)? } else { Vec::new() };
-        let hosts = addresses.iter().map(|(host, _)| host.clone()).chain(advertised.into_iter().map(|it| it.host));
+        let hosts =
+            addresses.iter().map(|(host, _)| host.clone()).chain(advertised.into_iter().map(|endpoint| endpoint.host));
         let mut hosts: Vec<String> = hosts.filter(|host| !["", "0.0.0.0", "::"].contains(&host.as_str())).collect();
         hosts.sort();
         hosts.dedup();

@@ -16,7 +16,7 @@ use strandline_scan::ScanError;
 use super::Options;
 
 /// The number of rows in a page, unless the request has another.
-const ROWS: usize = 50;
+const DEFAULT_ROWS: usize = 50;
 /// The largest number of rows in a page.
 const MAX_ROWS: usize = 500;
 
@@ -106,7 +106,7 @@ pub(super) struct Page {
 impl Page {
     /// Returns the rows of this page.
     pub(super) fn of<T>(&self, all: Vec<T>) -> Vec<T> {
-        let rows = self.rows.map_or(ROWS, |rows| usize::try_from(rows).unwrap_or(MAX_ROWS).clamp(1, MAX_ROWS));
+        let rows = self.rows.map_or(DEFAULT_ROWS, |rows| usize::try_from(rows).unwrap_or(MAX_ROWS).clamp(1, MAX_ROWS));
         let page = usize::try_from(self.page.unwrap_or(0)).unwrap_or(usize::MAX);
         all.into_iter().skip(page.saturating_mul(rows)).take(rows).collect()
     }
@@ -148,7 +148,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_wrong_parameter_is_named() {
+    async fn invalid_parameter_error_names_the_parameter() {
         let read = async |query: &str| {
             let request = axum::http::Request::builder().uri(format!("/?{query}")).body(()).unwrap();
             let (mut parts, ()) = request.into_parts();
@@ -160,7 +160,7 @@ mod tests {
     }
 
     #[test]
-    fn a_page_has_at_most_its_rows() {
+    fn pagination_applies_default_and_maximum_page_size() {
         let page = |page, rows| Page { page, rows }.of((0..1_000).collect::<Vec<_>>());
         assert_eq!(page(None, None), (0..50).collect::<Vec<_>>());
         assert_eq!(page(Some(2), Some(3)), [6, 7, 8]);
@@ -168,13 +168,13 @@ mod tests {
     }
 
     #[test]
-    fn a_file_name_cannot_end_its_header() {
+    fn content_disposition_sanitizes_file_name() {
         assert_eq!(saved_as("flights-v1.csv"), "attachment; filename=\"flights-v1.csv\"");
         assert_eq!(saved_as("a\"; x\r\n\u{e9}/.csv"), "attachment; filename=\"a___x____.csv\"");
     }
 
     #[test]
-    fn changes_must_be_switched_on_and_come_from_a_page() {
+    fn changes_require_opt_in_and_origin_header() {
         let mut headers = HeaderMap::new();
         let allowed = Options { can_change: true, ..Options::default() };
         assert!(check_change(&allowed, &headers).unwrap_err().sentence.contains("Origin"));

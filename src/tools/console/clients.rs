@@ -101,7 +101,9 @@ pub(super) async fn get(
 fn grouped(samples: Vec<(NodeId, Vec<MetricSample>)>) -> BTreeMap<String, (ClientRow, Vec<ValueRow>)> {
     let mut clients: BTreeMap<String, (ClientRow, Vec<ValueRow>)> = BTreeMap::new();
     let prefix = Metric::ClientInfo.row().name.trim_end_matches("info");
-    for (broker, sample) in samples.into_iter().flat_map(|(id, of_one)| of_one.into_iter().map(move |one| (id, one))) {
+    for (broker, sample) in
+        samples.into_iter().flat_map(|(id, broker_samples)| broker_samples.into_iter().map(move |metric| (id, metric)))
+    {
         if !sample.name.starts_with(prefix) {
             continue;
         }
@@ -132,7 +134,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_values_of_a_client_are_under_its_instance() {
+    fn client_metrics_are_grouped_by_instance_id() {
         let mut samples = MetricSamples::default();
         samples.add(Metric::ClientInfo, &["billing", "a1", "librdkafka 2.12.0", "group_id=payments"], 1);
         samples.add(Metric::ClientInfo, &["other", "b2", "", ""], 1);

@@ -13,7 +13,7 @@ use super::Console;
 use super::answer::Problem;
 
 /// The largest number of partitions with problems that are named.
-const NAMED: usize = 5;
+const MAX_EXAMPLES: usize = 5;
 
 #[derive(Debug, Serialize)]
 pub(super) struct Summary {
@@ -98,7 +98,7 @@ impl Summary {
                 Some(_) if partition.isr.len() < partition.replicas.len() => self.out_of_sync += 1,
                 Some(_) => continue,
             }
-            if self.examples.len() < NAMED {
+            if self.examples.len() < MAX_EXAMPLES {
                 self.examples.push(format!("{}-{index}", topic.name));
             }
         }

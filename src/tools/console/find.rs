@@ -19,13 +19,13 @@ use crate::answer::{Params, Problem};
 use crate::{Console, PATIENCE};
 
 /// How long a search may take before it answers with what it has found.
-const SEARCH: Duration = Duration::from_secs(1);
+const SEARCH_BUDGET: Duration = Duration::from_secs(1);
 /// The number of topics that are read together.
 const CONCURRENT_TOPICS: usize = 100;
 /// The largest number of hits in an answer.
-const HITS: usize = 200;
+const MAX_HITS: usize = 200;
 /// The largest number of characters of a key, a value or a header.
-const PREVIEW: usize = 300;
+const PREVIEW_CHARS: usize = 300;
 
 #[derive(Debug, Deserialize)]
 pub(super) struct Search {
@@ -44,7 +44,7 @@ pub(super) async fn get(
     State(console): State<Arc<Console>>,
     Params(search): Params<Search>,
 ) -> Result<Json<Value>, Problem> {
-    let finder = TopicSearcher::new(&search.text, HITS)?;
+    let finder = TopicSearcher::new(&search.text, MAX_HITS)?;
     let (first, resume) = search.next.as_deref().map_or(Ok(("", (0, 0))), parse)?;
     let topics = console.ask(console.admin().list_topics(false)).await?;
     let names: Vec<Arc<str>> = topics.iter().map(|topic| topic.name.clone()).filter(|name| **name >= *first).collect();
@@ -56,18 +56,18 @@ pub(super) async fn get(
         true => GroupOffsetsByTopic::default(),
         false => console.ask(GroupOffsetsByTopic::of_cluster(console.admin())).await?,
     };
-    let cut = |text: &String| text.chars().take(PREVIEW).collect::<String>();
+    let truncate = |text: &String| text.chars().take(PREVIEW_CHARS).collect::<String>();
     let hits = found.hits.iter().map(|hit| {
         let [committed_by, waiting_for] = groups.of(hit);
         let headers: Vec<_> =
-            hit.headers.iter().take(10).map(|(key, value)| (cut(key), value.as_ref().map(cut))).collect();
+            hit.headers.iter().take(10).map(|(key, value)| (truncate(key), value.as_ref().map(truncate))).collect();
         json!({
             "topic": hit.partition.topic.as_str(),
             "partition": hit.partition.partition,
             "offset": hit.offset,
             "timestamp": hit.timestamp,
-            "key": hit.key.as_ref().map(cut),
-            "value": hit.value.as_ref().map(cut),
+            "key": hit.key.as_ref().map(truncate),
+            "value": hit.value.as_ref().map(truncate),
             "headers": headers,
             "transaction": hit.transaction,
             "committed_by": committed_by,
@@ -99,7 +99,7 @@ fn read(
 ) -> Result<Page, ScanError> {
     let (network, catalog) = (console.admin().network(), console.catalog());
     let clock = &network.connector().clock;
-    let until = clock.monotonic() + SEARCH;
+    let until = clock.monotonic() + SEARCH_BUDGET;
     for (index, group) in topics.chunks(CONCURRENT_TOPICS).enumerate() {
         if index > 0 && clock.monotonic() >= until {
             return Ok((finder.finish(), Some((group[0].clone(), (0, 0)))));

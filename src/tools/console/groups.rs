@@ -17,7 +17,7 @@ use super::jobs::group_state;
 use super::lag::{self, Lags};
 
 /// The number of groups that are requested at the same time.
-const AT_ONCE: usize = 8;
+const CONCURRENCY: usize = 8;
 
 #[derive(Debug, Default, Deserialize)]
 pub(super) struct Selection {
@@ -69,7 +69,7 @@ pub(super) async fn list(
         let pipeline = group_state(&console, &group.id).await;
         ((group, pipeline), described.ok())
     });
-    let groups: Vec<_> = stream::iter(asking).buffered(AT_ONCE).collect().await;
+    let groups: Vec<_> = stream::iter(asking).buffered(CONCURRENCY).collect().await;
     let mut partitions: Vec<&TopicPartition> = Vec::new();
     for (_, offsets) in groups.iter().filter_map(|(_, described)| described.as_ref()) {
         partitions.extend(offsets.committed.keys());

@@ -16,7 +16,7 @@ use strandline_common::transport::{BoxStream, TransportListener};
 
 /// The delay before the next connection is accepted if the system refused one, for example because the process has too
 /// many open files.
-const RETRY: Duration = Duration::from_millis(100);
+const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
 
 /// Serves `router` on `listener` until `ending` completes.
 ///
@@ -29,17 +29,17 @@ pub async fn serve(
     ending: impl Future<Output = ()> + Send + 'static,
 ) -> io::Result<()> {
     let address = listener.local_addr()?;
-    axum::serve(Accepting { listener, clock, address }, router).with_graceful_shutdown(ending).await
+    axum::serve(AxumListener { listener, clock, address }, router).with_graceful_shutdown(ending).await
 }
 
 /// A listener for `axum`.
-struct Accepting {
+struct AxumListener {
     listener: Box<dyn TransportListener>,
     clock: SharedClock,
     address: SocketAddr,
 }
 
-impl axum::serve::Listener for Accepting {
+impl axum::serve::Listener for AxumListener {
     type Io = BoxStream;
     type Addr = SocketAddr;
 
@@ -49,7 +49,7 @@ impl axum::serve::Listener for Accepting {
                 Ok(accepted) => return accepted,
                 Err(error) => {
                     tracing::debug!(%error, "could not accept an HTTP connection");
-                    self.clock.sleep(RETRY).await;
+                    self.clock.sleep(ACCEPT_BACKOFF).await;
                 }
             }
         }
@@ -115,7 +115,7 @@ mod tests {
     }
 
     #[test]
-    fn only_names_and_addresses_of_this_server_are_accepted() {
+    fn host_check_accepts_only_ip_addresses_and_known_names() {
         for host in ["localhost", "localhost:8080", "127.0.0.1:8080", "[::1]:8080", "10.0.0.7", "Kafka.internal:80"] {
             assert!(!refused(host, None), "{host}");
         }
@@ -125,7 +125,7 @@ mod tests {
     }
 
     #[test]
-    fn requests_from_other_websites_are_refused() {
+    fn origin_check_rejects_other_websites() {
         assert!(!refused("localhost:8080", Some("http://localhost:8080")));
         for origin in ["http://evil.example", "http://localhost:9090", "null", "http://127.0.0.1:8080"] {
             assert!(refused("localhost:8080", Some(origin)), "{origin}");

@@ -14,7 +14,7 @@ use super::{Console, PATIENCE, SOON};
 /// The largest number of partitions whose end offsets one answer looks up.
 const MAX_PARTITIONS: usize = 20_000;
 /// The largest size to which a batch may decompress, in bytes.
-const DECOMPRESSED: usize = 64 << 20;
+const MAX_DECOMPRESSED_BYTES: usize = 64 << 20;
 
 /// Returns the end offset of each partition whose leader answers soon.
 pub(super) async fn ends(console: &Console, mut wanted: Vec<&TopicPartition>) -> HashMap<TopicPartition, Offset> {
@@ -89,6 +89,6 @@ pub(super) async fn behind(
 /// Returns the timestamp of the first record at or after `offset`.
 fn timestamp(chunk: &[u8], offset: Offset) -> Option<Timestamp> {
     let batch = batches(chunk).flatten().find(|batch| batch.next_offset() > offset)?;
-    let body = batch.body(DECOMPRESSED).ok()?;
+    let body = batch.body(MAX_DECOMPRESSED_BYTES).ok()?;
     body.iter().flatten().find(|record| record.offset >= offset).map(|record| record.timestamp)
 }

@@ -101,13 +101,13 @@ impl Console {
     /// Returns the schemas in its registry.
     fn catalog(&self) -> SchemaLookup {
         let (registry, runtime) = (self.options.registry.clone(), self.admin.network().connector().runtime.clone());
-        Arc::new(move |form| Ok(registry.clone().map(|it| ValueSchemas::new(it, runtime.clone(), form))))
+        Arc::new(move |form| Ok(registry.clone().map(|client| ValueSchemas::new(client, runtime.clone(), form))))
     }
 
     /// Waits for a request to the cluster, but not longer than [`PATIENCE`].
-    async fn ask<T>(&self, asking: impl Future<Output = client::Result<T>>) -> Result<T, Problem> {
+    async fn ask<T>(&self, request: impl Future<Output = client::Result<T>>) -> Result<T, Problem> {
         tokio::select! {
-            answer = asking => Ok(answer?),
+            answer = request => Ok(answer?),
             () = self.admin.network().connector().clock.sleep(PATIENCE) => {
                 let error = ClientError::timeout("the cluster's response", PATIENCE);
                 Err(error.because(self.admin.network().trouble()).into())
@@ -144,13 +144,13 @@ fn pages(console: Arc<Console>) -> Router {
         .route("/subject", get(subjects::get))
         .route("/control", get(control::get).post(control::post))
         .fallback(async || Problem::missing("the console has no such address"))
-        .layer(middleware::map_response(private))
+        .layer(middleware::map_response(add_privacy_headers))
         .with_state(console);
     Router::new().nest("/api", api).merge(page::router())
 }
 
 /// Keeps records out of the browser's cache, and its guesses away from them.
-async fn private(mut response: Response) -> Response {
+async fn add_privacy_headers(mut response: Response) -> Response {
     response.headers_mut().insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));
     response.headers_mut().insert(X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
     response

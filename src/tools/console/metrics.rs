@@ -25,7 +25,7 @@ use super::answer::Problem;
 use super::{Console, PATIENCE, SOON};
 
 /// The number of groups whose offsets are requested at the same time.
-const AT_ONCE: usize = 32;
+const CONCURRENCY: usize = 32;
 
 pub(super) fn router(console: Arc<Console>) -> Router {
     Router::new().route("/metrics", get(metrics)).with_state(console)
@@ -99,7 +99,7 @@ async fn add_groups(
         }
     }
     let share_groups = &share_groups;
-    let asking = ids.iter().map(|id| async move {
+    let requests = ids.iter().map(|id| async move {
         let offsets = match share_groups.get(id) {
             Some(group) => admin.offsets_of(group).await,
             None => {
@@ -108,8 +108,8 @@ async fn add_groups(
         };
         (id, offsets)
     });
-    let late = admin.network().connector().clock.sleep(PATIENCE);
-    let mut answers = stream::iter(asking).buffer_unordered(AT_ONCE).take_until(late).boxed();
+    let deadline = admin.network().connector().clock.sleep(PATIENCE);
+    let mut answers = stream::iter(requests).buffer_unordered(CONCURRENCY).take_until(deadline).boxed();
     while let Some((id, offsets)) = answers.next().await {
         if let Ok(offsets) = offsets {
             let progress = offsets.committed.iter().map(|(name, committed)| {

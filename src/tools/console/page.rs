@@ -54,7 +54,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_page_is_small_and_writes_no_markup_from_text() {
+    fn page_is_small_and_avoids_html_injection_apis() {
         let size: usize = FILES.iter().map(|(.., text)| text.len()).sum();
         assert!(size < 150_000, "the page has {size} bytes, and must stay below 150 KB");
         for (path, _, text) in FILES {

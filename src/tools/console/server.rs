@@ -14,7 +14,7 @@ use super::{Console, Options, metrics, pages};
 use crate::http;
 
 /// How long open requests may take when the server ends.
-const ENDING: Duration = Duration::from_millis(500);
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// A console that is served. It ends when it is closed or dropped.
 #[derive(Debug)]
@@ -57,7 +57,7 @@ impl ConsoleServer {
         self.end.take();
         tokio::select! {
             _ = &mut self.task => {}
-            () = self.clock.sleep(ENDING) => self.task.abort(),
+            () = self.clock.sleep(SHUTDOWN_TIMEOUT) => self.task.abort(),
         }
     }
 }
@@ -76,7 +76,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_address_is_one_that_a_browser_can_open() {
+    fn console_url_replaces_wildcard_host_with_localhost() {
         let shown = |host: &str, address: &str| shown(host, address.parse().unwrap());
         assert_eq!(shown("127.0.0.1", "127.0.0.1:80"), "127.0.0.1:80");
         assert_eq!(shown("::1", "[::1]:80"), "[::1]:80");

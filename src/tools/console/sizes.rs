@@ -71,7 +71,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_topic_has_the_size_of_one_replica_of_each_partition() {
+    fn topic_size_counts_one_replica_per_partition() {
         let replica = |partition, size, is_future| LogDirReplica {
             partition: TopicPartition::new("t", partition),
             size,

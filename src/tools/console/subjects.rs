@@ -44,9 +44,9 @@ pub(super) struct Version {
 
 impl Console {
     /// Waits for a request to the registry, but not longer than [`PATIENCE`].
-    async fn ask_registry<T>(&self, asking: impl Future<Output = Result<T, RegistryError>>) -> Result<T, Problem> {
+    async fn ask_registry<T>(&self, request: impl Future<Output = Result<T, RegistryError>>) -> Result<T, Problem> {
         tokio::select! {
-            answer = asking => answer.map_err(|error| match error.is_missing() {
+            answer = request => answer.map_err(|error| match error.is_missing() {
                 true => Problem::missing(error.to_string()),
                 false => Problem::failed(error.to_string()),
             }),
@@ -84,9 +84,9 @@ pub(super) async fn get(
     let version = version.ok_or_else(|| Problem::missing(format!("there is no subject {name}")))?;
     let (id, schema) = console.ask_registry(registry.version(&name, version)).await?;
     let before = versions.iter().copied().rfind(|number| *number < version);
-    let new = shown(&schema);
+    let new = pretty_print(&schema);
     let old = match before {
-        Some(before) => shown(&console.ask_registry(registry.version(&name, before)).await?.1),
+        Some(before) => pretty_print(&console.ask_registry(registry.version(&name, before)).await?.1),
         None => new.clone(),
     };
     let mut lines = differences(&old.lines().collect::<Vec<_>>(), &new.lines().collect::<Vec<_>>());
@@ -97,7 +97,7 @@ pub(super) async fn get(
 }
 
 /// Returns a schema with one attribute a line.
-fn shown(schema: &Definition) -> String {
+fn pretty_print(schema: &Definition) -> String {
     let json = serde_json::from_str::<Value>(&schema.text).ok().filter(|_| schema.kind != SchemaType::Protobuf);
     json.map_or_else(|| schema.text.clone(), |json| format!("{json:#}"))
 }
@@ -106,11 +106,11 @@ fn shown(schema: &Definition) -> String {
 fn differences(old: &[&str], new: &[&str]) -> Vec<(char, String)> {
     let start = old.iter().zip(new).take_while(|(one, other)| one == other).count();
     let end = old[start..].iter().rev().zip(new[start..].iter().rev()).take_while(|(one, other)| one == other).count();
-    let (gone, added) = (&old[start..old.len() - end], &new[start..new.len() - end]);
+    let (removed, added) = (&old[start..old.len() - end], &new[start..new.len() - end]);
     // The number of lines that both have from each pair of positions on.
     let width = added.len() + 1;
-    let mut shared = vec![0u16; if gone.len() * width <= MAX_PAIRS { (gone.len() + 1) * width } else { 0 }];
-    for (row, one) in gone.iter().enumerate().rev().filter(|_| gone.len() * width <= MAX_PAIRS) {
+    let mut shared = vec![0u16; if removed.len() * width <= MAX_PAIRS { (removed.len() + 1) * width } else { 0 }];
+    for (row, one) in removed.iter().enumerate().rev().filter(|_| removed.len() * width <= MAX_PAIRS) {
         for (column, other) in added.iter().enumerate().rev() {
             let at = row * width + column;
             shared[at] = if one == other { shared[at + width + 1] + 1 } else { shared[at + width].max(shared[at + 1]) };
@@ -120,7 +120,7 @@ fn differences(old: &[&str], new: &[&str]) -> Vec<(char, String)> {
     let (mut row, mut column) = (0, 0);
     loop {
         let at = row * width + column;
-        let line = match (gone.get(row), added.get(column)) {
+        let line = match (removed.get(row), added.get(column)) {
             (Some(one), Some(other)) if one == other => (' ', *one),
             (Some(one), other) if other.is_none() || shared.get(at + width) >= shared.get(at + 1) => ('-', *one),
             (_, Some(other)) => ('+', *other),
@@ -138,7 +138,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn lines_that_both_versions_have_are_not_marked() {
+    fn diff_marks_only_added_and_removed_lines() {
         let lines = differences(&["a", "b", "c", "d", "e"], &["a", "x", "c", "e", "f"]);
         assert_eq!(lines.iter().map(|(mark, line)| format!("{mark}{line}")).collect::<String>(), " a-b+x c-d e+f");
     }

@@ -76,8 +76,8 @@ pub(super) async fn list(
     let with_internal = query.internal.unwrap_or(false);
     let mut topics = console.ask(console.admin().list_topics(with_internal)).await?;
     let jobs = super::jobs::available(&console).await;
-    let of_jobs: HashSet<String> = jobs.iter().flat_map(StreamingJobDescription::internal_topics).collect();
-    topics.retain(|topic| with_internal || !of_jobs.contains(&*topic.name));
+    let job_topics: HashSet<String> = jobs.iter().flat_map(StreamingJobDescription::internal_topics).collect();
+    topics.retain(|topic| with_internal || !job_topics.contains(&*topic.name));
     if let Some(search) = query.search.map(|search| search.to_lowercase()) {
         topics.retain(|topic| topic.name.to_lowercase().contains(&search));
     }
@@ -89,7 +89,7 @@ pub(super) async fn list(
     }
     let mut rows = rows(&console, &page.of(topics), &sizes).await;
     for row in &mut rows {
-        row.is_internal |= of_jobs.contains(&row.name);
+        row.is_internal |= job_topics.contains(&row.name);
     }
     Ok(Json(Rows { total, rows }))
 }

@@ -58,16 +58,16 @@ impl Access {
 
     /// Gives the target these entries, and deletes those that only `before` has.
     async fn write(&self, target: &Admin, before: &Access) -> ClientResult<()> {
-        let here = Access::read(target).await?;
-        for quota in self.quotas.iter().filter(|quota| !here.quotas.contains(quota)) {
+        let existing = Access::read(target).await?;
+        for quota in self.quotas.iter().filter(|quota| !existing.quotas.contains(quota)) {
             target.alter_quotas(&quota.entity, &[(quota.name.clone(), Some(quota.limit))], false).await?;
         }
-        for quota in before.quotas.iter().filter(|quota| here.quotas.contains(quota)) {
+        for quota in before.quotas.iter().filter(|quota| existing.quotas.contains(quota)) {
             if !self.quotas.iter().any(|kept| kept.entity == quota.entity && kept.name == quota.name) {
                 target.alter_quotas(&quota.entity, &[(quota.name.clone(), None)], false).await?;
             }
         }
-        let missing: Vec<Acl> = self.acls.difference(&here.acls).cloned().collect();
+        let missing: Vec<Acl> = self.acls.difference(&existing.acls).cloned().collect();
         // A controller limits the number of changes in one request.
         for acls in missing.chunks(1000) {
             target.create_acls(acls).await?.into_iter().try_for_each(|(_, created)| created)?;
@@ -111,13 +111,13 @@ impl Mirror {
             };
             Some(MirrorError::Clusters(format!("ACLs and quotas cannot be copied, because {problem}")))
         };
-        let now = Access::read(&self.source).await.map_err(|error| {
+        let current = Access::read(&self.source).await.map_err(|error| {
             explained("source", "Describe and DescribeConfigs", &error).unwrap_or(MirrorError::Source(error))
         })?;
-        now.write(&self.target, before).await.map_err(|error| {
+        current.write(&self.target, before).await.map_err(|error| {
             explained("target", "Alter and AlterConfigs", &error).unwrap_or(MirrorError::Target(error))
         })?;
-        *before = now;
+        *before = current;
         Ok(())
     }
 }

@@ -24,9 +24,9 @@ use super::{CALL, MirrorError};
 /// Kafka's number for a topic among the resources with configs.
 const TOPIC: i8 = 2;
 /// Kafka's number for a config that is set on the topic itself.
-const OF_TOPIC: i8 = 1;
+const TOPIC_CONFIG_SOURCE: i8 = 1;
 /// The beginnings of the configs that depend on the target's brokers and its object store.
-const OF_TARGET: [&str; 6] =
+const TARGET_SPECIFIC_PREFIXES: [&str; 6] =
     ["min.insync.replicas", "leader.replication.", "follower.replication.", "remote.", "local.retention.", "iceberg."];
 
 /// New values of configs; `None` deletes one.
@@ -92,10 +92,10 @@ impl Plan {
         overrides: &BTreeMap<String, String>,
         keeps_overrides: bool,
     ) -> Plan {
-        let taken_before: BTreeSet<&str> =
+        let previously_copied: BTreeSet<&str> =
             copy.own(key::MIRROR_CONFIGS.name()).unwrap_or("").split_terminator(',').collect();
         let mut plan = Plan::default();
-        let mut taken = Vec::new();
+        let mut copied = Vec::new();
         for (name, value) in &original.effective {
             let is_followed = FOLLOWED.contains(&name.as_str());
             let is_own = mirror::is_own_key(name) || name == key::REMOTE_LOG_RESTORE_FROM.name();
@@ -111,24 +111,24 @@ impl Plan {
                     continue;
                 }
             };
-            let may_be_override = keeps_overrides && !taken_before.contains(name.as_str());
-            if let Some(here) = copy.own(name).filter(|_| may_be_override) {
-                if here != value {
-                    let reason = format!("it is {here} on the target");
+            let may_be_override = keeps_overrides && !previously_copied.contains(name.as_str());
+            if let Some(target_value) = copy.own(name).filter(|_| may_be_override) {
+                if target_value != value {
+                    let reason = format!("it is {target_value} on the target");
                     plan.left_out.push(LeftOut { config: format!("{name}={value}"), reason });
                 }
                 continue;
             }
             plan.set(copy, name, &value);
             if !is_followed {
-                taken.push(name.as_str());
+                copied.push(name.as_str());
             }
         }
-        for name in taken_before.iter().filter(|name| !taken.contains(name)) {
+        for name in previously_copied.iter().filter(|name| !copied.contains(name)) {
             plan.edits.insert((*name).to_owned(), None);
         }
-        if taken.iter().ne(&taken_before) {
-            plan.edits.insert(key::MIRROR_CONFIGS.name().to_owned(), (!taken.is_empty()).then(|| taken.join(",")));
+        if copied.iter().ne(&previously_copied) {
+            plan.edits.insert(key::MIRROR_CONFIGS.name().to_owned(), (!copied.is_empty()).then(|| copied.join(",")));
         }
         for (name, value) in overrides {
             plan.edits.remove(name);
@@ -160,7 +160,7 @@ impl Plan {
 
 /// Returns the value of a config as the target spells it, or why a copy does not get the config.
 fn for_copy(topic: &str, name: &str, value: &str) -> Result<String, String> {
-    if OF_TARGET.iter().any(|beginning| name.starts_with(beginning)) {
+    if TARGET_SPECIFIC_PREFIXES.iter().any(|prefix| name.starts_with(prefix)) {
         return Err("it belongs to the target".to_owned());
     }
     match strandline_config::check(&ConfigOwner::topic(topic), name, value) {
@@ -193,7 +193,7 @@ pub(super) async fn describe(
         for config in &result.configs {
             let Some(value) = &config.value else { continue };
             configs.effective.insert(config.name.to_string(), value.to_string());
-            if config.config_source == OF_TOPIC {
+            if config.config_source == TOPIC_CONFIG_SOURCE {
                 configs.set.insert(config.name.to_string());
             }
         }
@@ -252,7 +252,7 @@ mod tests {
     }
 
     #[test]
-    fn configs_that_only_kafka_accepts_are_left_out_with_the_reason() {
+    fn plan_skips_unsupported_configs_and_reports_why() {
         let original = set(&[("message.format.version", "3.0"), ("segment.bytes", "1024"), ("segment.ms", "5")]);
         let plan = Plan::new("orders", (&original, &Configs::default()), &BTreeMap::new(), false);
         assert_eq!(plan.edits, setting([("mirror.configs", "segment.ms"), ("segment.ms", "5")]));
@@ -263,7 +263,7 @@ mod tests {
     }
 
     #[test]
-    fn the_origin_continues_that_of_a_source_that_has_only_its_own_source() {
+    fn inherit_falls_back_to_mirror_source_when_origin_is_unset() {
         let mut plan = Plan::default();
         plan.inherit((&set(&[("mirror.source", "cluster/first")]), &Configs::default()), "second");
         assert_eq!(plan.edits, setting([("mirror.origin", "first,second")]));

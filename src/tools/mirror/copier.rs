@@ -26,7 +26,7 @@ use super::{CALL, SCHEMAS};
 const MAX_WAIT: Duration = Duration::from_millis(500);
 const SHORT_WAIT: Duration = Duration::from_millis(5);
 /// The number of fetched bytes of all partitions above which none is fetched.
-const BUFFER: usize = 16 << 20;
+const MAX_BUFFERED_BYTES: usize = 16 << 20;
 /// How often the copier looks for new lanes and for ended backoffs.
 const TICK: Duration = Duration::from_millis(50);
 /// How often a request in flight is checked for progress. A fetch that finds no records ends sooner, so it never counts.
@@ -86,7 +86,7 @@ impl Run {
                     let first = turn % tickets.len();
                     tickets.rotate_left(first);
                     let is_new =
-                        |ticket: &Ticket| self.progress.lock().lane(ticket).is_some_and(|it| it.source.is_none());
+                        |ticket: &Ticket| self.progress.lock().lane(ticket).is_some_and(|state| state.source.is_none());
                     let is_hurried = due.hurried.contains(&leader) || tickets.iter().any(is_new);
                     let max_wait = if is_hurried { SHORT_WAIT } else { MAX_WAIT };
                     send(Slot::Fetch(leader), Box::pin(self.fetch(leader, tickets, max_wait)));
@@ -109,11 +109,11 @@ impl Run {
         let mut due = Due::default();
         due.doubted.extend(std::mem::take(&mut progress.doubts_source).then_some(Side::Source));
         due.doubted.extend(std::mem::take(&mut progress.doubts_target).then_some(Side::Target));
-        let is_full = progress.lanes.values().map(PartitionCopy::buffered).sum::<usize>() >= BUFFER;
+        let is_full = progress.lanes.values().map(PartitionCopy::buffered).sum::<usize>() >= MAX_BUFFERED_BYTES;
         // No record is copied before the schemas that existed when the run began.
         let schemas = progress.lanes.get(&TopicPartition::new(SCHEMAS, 0)).filter(|lane| lane.failure.is_none());
         progress.has_schemas |=
-            is_dry || schemas.is_none_or(|it| it.source.is_some_and(|ends| it.has_reached(ends.stable)));
+            is_dry || schemas.is_none_or(|state| state.source.is_some_and(|ends| state.has_reached(ends.stable)));
         let failed: BTreeSet<String> = progress.failures().map(|(topic, _)| topic.to_owned()).collect();
         for (id, lane) in
             progress.lanes.iter_mut().filter(|(id, lane)| lane.is_ready(now) && !failed.contains(&id.topic))
@@ -234,7 +234,7 @@ impl Run {
 
     async fn append(&self, leader: NodeId, tickets: Vec<Ticket>, appends: Vec<Append>) {
         let counts: BTreeMap<_, _> =
-            tickets.iter().zip(&appends).map(|(it, append)| (&it.id, append.records)).collect();
+            tickets.iter().zip(&appends).map(|(ticket, append)| (&ticket.id, append.records)).collect();
         let target = self.mirror.target.network();
         let answers = self.watched(target, requests::append(target, leader, &tickets, appends)).await;
         let (now, mut copied, mut refusal) = (self.mirror.clock().now(), 0, None);
@@ -284,18 +284,19 @@ impl Run {
         let answers = self.watched(source, requests::fetch(source, leader, &tickets, max_wait)).await;
         let is_empty = |data: &PartitionData| data.records.as_ref().is_none_or(|records| records.is_empty());
         // Only then can a partition without batches not have lost its room to others.
-        let has_nothing = answers.iter().flatten().flatten().all(is_empty);
-        let (mut outside, mut hollow) = (Vec::new(), Vec::new());
+        let is_response_empty = answers.iter().flatten().flatten().all(is_empty);
+        let (mut out_of_range, mut at_gap) = (Vec::new(), Vec::new());
         let mut storage_errors = Vec::new();
         self.answer((Side::Source, &tickets), answers, |lane, ticket, data| {
             match data.error_code {
                 ErrorCode::NONE => {
-                    if has_nothing && lane.spec.tombstones_ms.is_some() && ticket.offset < data.last_stable_offset {
-                        hollow.push(ticket.clone());
+                    if is_response_empty && lane.spec.tombstones_ms.is_some() && ticket.offset < data.last_stable_offset
+                    {
+                        at_gap.push(ticket.clone());
                     }
                     lane.fetched(&ticket.id, data, sent);
                 }
-                ErrorCode::OFFSET_OUT_OF_RANGE => outside.push(ticket.clone()),
+                ErrorCode::OFFSET_OUT_OF_RANGE => out_of_range.push(ticket.clone()),
                 // Copy the intact batches before the damage first.
                 code @ ErrorCode::CORRUPT_MESSAGE if lane.buffered() > 0 => return Err(code),
                 code @ ErrorCode::CORRUPT_MESSAGE => {
@@ -313,14 +314,14 @@ impl Run {
         for error in storage_errors {
             self.warn_once(format!("could not read from the source: {error}; trying again"));
         }
-        if !outside.is_empty() {
-            let ranges = requests::ranges(source, &outside).await;
-            self.answer((Side::Source, &outside), ranges, |lane, ticket, range| {
+        if !out_of_range.is_empty() {
+            let ranges = requests::ranges(source, &out_of_range).await;
+            self.answer((Side::Source, &out_of_range), ranges, |lane, ticket, range| {
                 lane.out_of_range(&ticket.id, range, clock.now());
                 if lane.next() == Some(ticket.offset) { Err(ErrorCode::OFFSET_OUT_OF_RANGE) } else { Ok(()) }
             });
         }
-        for ticket in hollow {
+        for ticket in at_gap {
             let end = requests::end_of_hole(source, &ticket).await.map(|end| vec![end]);
             self.answer((Side::Source, &[ticket]), end, |lane, ticket, end| {
                 lane.skip_to(&ticket.id, end, sent);

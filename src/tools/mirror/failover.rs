@@ -27,7 +27,7 @@ use super::writable::{self, fail_with};
 use super::{CALL, MirrorError, SCHEMAS};
 
 /// How long a failover waits for the ends of a topic.
-const PATIENCE: Duration = Duration::from_secs(30);
+const END_OFFSETS_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// What the leaders of a stopping topic report.
 #[derive(Debug, PartialEq, Eq)]
@@ -133,13 +133,13 @@ async fn freeze(
 }
 
 /// Stops each of these stopping topics as soon as its ends are final. Returns the sentences of those that stay read-only.
-async fn record_ends(target: &Admin, mut left: Vec<String>) -> Result<BTreeMap<String, String>, MirrorError> {
+async fn record_ends(target: &Admin, mut remaining: Vec<String>) -> Result<BTreeMap<String, String>, MirrorError> {
     let network = target.network();
     let clock = &network.connector().clock;
-    let deadline = clock.monotonic() + PATIENCE;
+    let deadline = clock.monotonic() + END_OFFSETS_TIMEOUT;
     let mut failures = BTreeMap::new();
-    while !left.is_empty() {
-        let responses = offsets::retrying(network, 2 * CALL, || writable::ask_leaders(network, &left)).await;
+    while !remaining.is_empty() {
+        let responses = offsets::retrying(network, 2 * CALL, || writable::ask_leaders(network, &remaining)).await;
         let mut ends = BTreeMap::new();
         let mut waiting = BTreeMap::new();
         for (name, responses) in responses.map_err(MirrorError::Target)? {
@@ -157,8 +157,8 @@ async fn record_ends(target: &Admin, mut left: Vec<String>) -> Result<BTreeMap<S
             failures.extend(waiting);
             break;
         }
-        left = waiting.into_keys().collect();
-        if !left.is_empty() {
+        remaining = waiting.into_keys().collect();
+        if !remaining.is_empty() {
             clock.sleep(POLL).await;
         }
     }
@@ -207,7 +207,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_end_counts_only_if_its_leader_is_stopping_and_has_replicated_it() {
+    fn end_offset_is_final_only_when_stopping_and_replicated() {
         let response =
             |error_code, mirror_end| Some(PartitionProduceResponse { error_code, mirror_end, ..Default::default() });
         let report = |second| Report::of(&[response(ErrorCode::OFFSET_NOT_AVAILABLE, 7), second]);

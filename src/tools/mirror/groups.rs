@@ -22,7 +22,7 @@ use super::run::{POLL, Run};
 use super::{CALL, Mirror, MirrorError, State};
 
 /// How long a round waits before it names the partition that holds it up.
-const PATIENCE: Duration = Duration::from_secs(10);
+const BLOCKED_WARNING_DELAY: Duration = Duration::from_secs(10);
 /// The number of groups whose requests are in flight together.
 const CONCURRENT_GROUPS: usize = 256;
 
@@ -66,14 +66,18 @@ async fn concurrently<T>(requests: Vec<impl Future<Output = ClientResult<T>>>) -
 /// Returns the offsets to commit in the target, which has `current`. `before` are the source's in the last round.
 fn changes(now: &Offsets, before: Option<&Offsets>, current: &Offsets) -> Offsets {
     let is_due = |(id, offset): &(&TopicPartition, &CommittedOffset)| {
-        let has_gone_back = before.and_then(|before| before.get(id)).is_some_and(|it| it.offset > offset.offset);
-        let is_behind = |it: &CommittedOffset| it.offset < offset.offset;
-        let has_other_metadata = |it: &CommittedOffset| it.offset == offset.offset && it.metadata != offset.metadata;
-        has_gone_back || current.get(id).is_none_or(|it| is_behind(it) || has_other_metadata(it))
+        let has_gone_back =
+            before.and_then(|before| before.get(id)).is_some_and(|previous| previous.offset > offset.offset);
+        let is_behind = |target: &CommittedOffset| target.offset < offset.offset;
+        let has_other_metadata =
+            |target: &CommittedOffset| target.offset == offset.offset && target.metadata != offset.metadata;
+        has_gone_back || current.get(id).is_none_or(|target| is_behind(target) || has_other_metadata(target))
     };
     // With the source's leader epoch, which may be higher than the copy's, Java's consumer would read nothing.
-    let commit =
-        |it: &CommittedOffset| CommittedOffset { metadata: it.metadata.clone(), ..CommittedOffset::new(it.offset) };
+    let commit = |source: &CommittedOffset| CommittedOffset {
+        metadata: source.metadata.clone(),
+        ..CommittedOffset::new(source.offset)
+    };
     now.iter().filter(is_due).map(|(id, offset)| (id.clone(), commit(offset))).collect()
 }
 
@@ -84,7 +88,9 @@ impl Mirror {
         let request = DescribeGroupsRequest { groups: vec!["*".into()], ..Default::default() };
         let source = self.source.network();
         let sentence = match offsets::retrying(source, CALL, || source.call_any(&request)).await {
-            Ok(response) if response.groups.iter().any(|it| it.error_code == ErrorCode::GROUP_AUTHORIZATION_FAILED) => {
+            Ok(response)
+                if response.groups.iter().any(|group| group.error_code == ErrorCode::GROUP_AUTHORIZATION_FAILED) =>
+            {
                 "any groups that the source hides from its user, who lacks Describe on all groups".to_owned()
             }
             Ok(_) => return None,
@@ -95,11 +101,11 @@ impl Mirror {
 
     /// Returns the partitions in which a group is further in the target than in the source.
     pub(super) async fn further_here(&self, id: &str, group: &Group) -> Vec<TopicPartition> {
-        let here = offsets_of(&self.target, id, group.is_share_group).await.unwrap_or_default();
-        let is_further = |(id, it): &(TopicPartition, CommittedOffset)| {
-            group.offsets.get(id).is_some_and(|there| there.offset < it.offset)
+        let target_offsets = offsets_of(&self.target, id, group.is_share_group).await.unwrap_or_default();
+        let is_further = |(id, target): &(TopicPartition, CommittedOffset)| {
+            group.offsets.get(id).is_some_and(|source| source.offset < target.offset)
         };
-        let mut further: Vec<_> = here.into_iter().filter(is_further).map(|(id, _)| id).collect();
+        let mut further: Vec<_> = target_offsets.into_iter().filter(is_further).map(|(id, _)| id).collect();
         further.sort();
         further
     }
@@ -115,11 +121,11 @@ impl Run {
         // A topic or a partition that was created before the groups were read may have their results.
         self.survey().await?;
         let marks = self.mirror.source_offsets(&self.partitions(), LATEST, false).await?;
-        self.reach(&marks).await;
+        self.wait_until_copied(&marks).await;
         // After a failover, the round may have ended only because the topics that it waited for were stopped.
         self.survey().await?;
         let states = self.status().topics;
-        let has_state = |id: &TopicPartition, state| states.get(&id.topic).is_some_and(|(it, _)| *it == state);
+        let has_state = |id: &TopicPartition, state| states.get(&id.topic).is_some_and(|(actual, _)| *actual == state);
         if marks.keys().any(|id| has_state(id, State::Stopping) || has_state(id, State::Stopped)) {
             return Ok(());
         }
@@ -187,11 +193,11 @@ impl Run {
     }
 
     /// Waits until each partition whose topic is mirroring has reached its mark.
-    async fn reach(&self, marks: &HashMap<TopicPartition, Offset>) {
+    async fn wait_until_copied(&self, marks: &HashMap<TopicPartition, Offset>) {
         let clock = self.mirror.clock();
-        let patience = clock.monotonic() + PATIENCE;
+        let warn_at = clock.monotonic() + BLOCKED_WARNING_DELAY;
         while let Some((id, stable)) = self.first_behind(marks) {
-            if let Some(stable) = stable.filter(|_| clock.monotonic() >= patience) {
+            if let Some(stable) = stable.filter(|_| clock.monotonic() >= warn_at) {
                 self.warn_once(format!(
                     "the mirror is waiting for an open transaction at offset {stable} of {id} in the source"
                 ));
@@ -246,10 +252,10 @@ mod tests {
     }
 
     #[test]
-    fn a_group_is_set_back_only_if_it_has_gone_back_on_the_source() {
+    fn offset_is_rewound_only_if_it_was_rewound_on_the_source() {
         let due = |before: Option<Offset>, now, here| {
             let due = changes(&offsets(Some(now)), Some(&offsets(before)), &offsets(here));
-            due.into_values().next().map(|it| (it.offset, it.leader_epoch))
+            due.into_values().next().map(|committed| (committed.offset, committed.leader_epoch))
         };
         assert_eq!(due(None, 5, None), Some((5, -1)));
         assert_eq!(due(Some(3), 5, Some(3)), Some((5, -1)));

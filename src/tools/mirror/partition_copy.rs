@@ -142,7 +142,7 @@ impl PartitionCopy {
 
     /// Returns whether the copy has all offsets before `end` on all its in-sync replicas, and the source's log start.
     pub(super) fn has_reached(&self, end: Offset) -> bool {
-        let is_settled = |it: &Position| it.verified_in.is_some() && it.start >= self.wanted_start;
+        let is_settled = |position: &Position| position.verified_in.is_some() && position.start >= self.wanted_start;
         self.source.is_some() && self.copied_to >= Some(end) && self.position.as_ref().is_some_and(is_settled)
     }
 

@@ -9,7 +9,7 @@ use strandline_common::ids::{LeaderEpoch, Offset, ProducerId};
 use strandline_record::{Batch, BatchBuilder, BatchError, BatchOptions, EndTxnMarker, batches};
 
 /// The largest size to which a batch may decompress, as in a broker.
-const DECOMPRESSED: usize = 256 << 20;
+const MAX_DECOMPRESSED_BYTES: usize = 256 << 20;
 
 /// The batches for the copy, and what they show of the source.
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -59,7 +59,8 @@ pub(super) fn convert(
         plain.has_holes |= batch.base_offset() > plain.next || batch.record_count() <= batch.last_offset_delta();
         let is_aborted = batch.is_transactional() && aborting.contains(&batch.producer_id());
         if !batch.is_control() && !is_aborted && batch.record_count() > 0 {
-            let cut = (batch.base_offset() < from).then(|| batch.starting_at(from, DECOMPRESSED)).transpose()?;
+            let cut =
+                (batch.base_offset() < from).then(|| batch.starting_at(from, MAX_DECOMPRESSED_BYTES)).transpose()?;
             let kept = cut.as_deref().map_or(Ok(batch), Batch::parse)?;
             kept.write_without_producer(&mut plain.batches);
             plain.records += u64::from(kept.record_count().unsigned_abs());

@@ -16,9 +16,9 @@ use super::writable::{self, fail_with};
 use super::{Mirror, MirrorError, MirrorSummary, SCHEMAS, State};
 
 /// How long the source's ends must not have moved before a promotion.
-const QUIET: Duration = Duration::from_secs(2);
+const QUIET_PERIOD: Duration = Duration::from_secs(2);
 /// How often they are read.
-const LOOK: Duration = Duration::from_millis(100);
+const END_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 type Ends = HashMap<TopicPartition, Offset>;
 
@@ -49,7 +49,7 @@ impl Mirror {
                 ends = run.settle(&mut groups, &problems) => ends?,
                 () = self.clock().sleep(deadline.saturating_sub(self.clock().monotonic())) => {
                     let late = format!("nothing was promoted because the timeout of {timeout:?} was too short: the \
-                                        source's end offsets must be stable for {QUIET:?} before the groups are \
+                                        source's end offsets must be stable for {QUIET_PERIOD:?} before the groups are \
                                         copied");
                     return Err(problems.lock().clone().err().unwrap_or(MirrorError::Clusters(late)));
                 }
@@ -109,7 +109,7 @@ impl Mirror {
 }
 
 impl Run {
-    /// Returns the source's ends once they have been the copy's for [`QUIET`], and a round has followed. Until then
+    /// Returns the source's ends once they have been the copy's for [`QUIET_PERIOD`], and a round has followed. Until then
     /// `problems` has what is in the way.
     async fn settle(
         &self,
@@ -126,11 +126,11 @@ impl Run {
             let found = ends.and_then(|ends| {
                 let changed = ends.iter().filter(|(id, end)| !known.is_empty() && known.get(*id) != Some(*end));
                 moved.extend(changed.map(|(id, _)| (id.topic.clone(), now)));
-                moved.retain(|_, at| now < *at + QUIET);
+                moved.retain(|_, at| now < *at + QUIET_PERIOD);
                 known = ends;
-                fail_with(self.in_the_way(&known, &moved))
+                fail_with(self.promotion_blockers(&known, &moved))
             });
-            let is_quiet = found.is_ok() && now >= began + QUIET;
+            let is_quiet = found.is_ok() && now >= began + QUIET_PERIOD;
             *problems.lock() = found;
             if is_quiet && has_round {
                 return Ok(known);
@@ -142,7 +142,7 @@ impl Run {
                     has_round = round.is_ok();
                     *problems.lock() = round;
                 }
-                false => clock.sleep(LOOK).await,
+                false => clock.sleep(END_POLL_INTERVAL).await,
             }
         }
     }
@@ -159,7 +159,7 @@ impl Run {
     }
 
     /// Returns why topics cannot be promoted yet. `moved` has those whose ends have moved lately.
-    fn in_the_way(&self, ends: &Ends, moved: &BTreeMap<String, Duration>) -> BTreeMap<String, String> {
+    fn promotion_blockers(&self, ends: &Ends, moved: &BTreeMap<String, Duration>) -> BTreeMap<String, String> {
         let (states, progress) = (self.status().topics, self.progress.lock());
         let mut problems = BTreeMap::new();
         for (name, (state, _)) in &states {
@@ -168,8 +168,10 @@ impl Run {
                 let Some(end) = ends.get(&**id).filter(|_| id.topic == *name) else { break };
                 if !lane.has_reached(*end) {
                     *behind.get_or_insert(0) += (end - lane.copied_to.unwrap_or(0)).max(0);
-                    let held = lane.source.filter(|it| it.stable < it.high_watermark && lane.has_reached(it.stable));
-                    open = open.or(held.map(|it| (it.stable, id.partition)));
+                    let held = lane
+                        .source
+                        .filter(|source| source.stable < source.high_watermark && lane.has_reached(source.stable));
+                    open = open.or(held.map(|source| (source.stable, id.partition)));
                 }
             }
             let problem = match (open, behind) {

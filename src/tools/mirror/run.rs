@@ -21,12 +21,12 @@ use super::topics::{Cause, Changes, Surveyed, partitions_of};
 use super::{Mirror, MirrorError, SCHEMAS, State, Status};
 
 /// The pauses between two surveys, and between two rounds.
-const SURVEY: Duration = Duration::from_secs(2);
-const ROUND: Duration = Duration::from_secs(5);
+const SURVEY_INTERVAL: Duration = Duration::from_secs(2);
+const ROUND_INTERVAL: Duration = Duration::from_secs(5);
 /// How often a wait looks at the lanes.
 pub(super) const POLL: Duration = Duration::from_millis(20);
 /// How long `status` waits for the leaders of all partitions.
-const STATUS: Duration = Duration::from_secs(30);
+const STATUS_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// What the parts of a run share.
 #[derive(Debug, Default)]
@@ -57,7 +57,7 @@ impl Progress {
     }
 
     /// Gives each partition of a mirroring topic a lane, and removes the lanes of other topics.
-    fn follow(&mut self, topics: BTreeMap<String, Surveyed>) {
+    fn apply_survey(&mut self, topics: BTreeMap<String, Surveyed>) {
         self.surveys += 1;
         self.lanes.retain(|id, lane| match topics.get(&id.topic) {
             Some(Surveyed { spec: Some(spec), .. }) => {
@@ -100,7 +100,7 @@ impl Mirror {
     pub fn begin(self: &Arc<Self>) -> BoxFuture<'_, Result<Run, MirrorError>> {
         Box::pin(async move {
             let run = self.begin_with(Changes::All).await?;
-            run.check_taken()?;
+            run.check_name_conflicts()?;
             if run.lacks_history() {
                 run.warn_once(
                     "the target rejected mirror.origin, which jobs need after repeated migrations: upgrade it"
@@ -130,7 +130,7 @@ impl Mirror {
         let (topics, created) = self.survey(&self.copies().await?, changes).await?;
         let starts = self.starts(&created).await?;
         run.progress.lock().starts = starts;
-        run.progress.lock().follow(topics);
+        run.progress.lock().apply_survey(topics);
         if changes > Changes::None {
             run.survey().await?;
         }
@@ -151,14 +151,14 @@ impl Mirror {
                     .lanes
                     .iter()
                     .find(|(id, lane)| lane.source.is_none() && is_mirroring(id))
-                    .map(|it| it.0.clone())
+                    .map(|entry| entry.0.clone())
             };
-            let deadline = self.clock().monotonic() + STATUS;
+            let deadline = self.clock().monotonic() + STATUS_TIMEOUT;
             let waiting = async {
                 while let Some(id) = unknown() {
                     if self.clock().monotonic() >= deadline {
                         return Err(MirrorError::Clusters(format!(
-                            "a leader of {id} did not respond within {STATUS:?}"
+                            "a leader of {id} did not respond within {STATUS_TIMEOUT:?}"
                         )));
                     }
                     self.clock().sleep(POLL).await;
@@ -218,7 +218,7 @@ impl Run {
     }
 
     /// Fails if nothing is copied but schemas, and the target has a topic of the source from elsewhere.
-    fn check_taken(&self) -> Result<(), MirrorError> {
+    fn check_name_conflicts(&self) -> Result<(), MirrorError> {
         let status = self.status();
         let is_idle = status.topics.iter().all(|(name, (state, _))| name == SCHEMAS || !state.is_copied());
         if is_idle && !self.failed_by(Cause::Taken).is_empty() { status.check() } else { Ok(()) }
@@ -234,7 +234,8 @@ impl Run {
     fn has_ended(&self) -> bool {
         let topics = &self.progress.lock().topics;
         let is_stopped = |topic: &Surveyed| topic.state == State::Stopped;
-        topics.values().any(is_stopped) && topics.values().all(|it| is_stopped(it) || it.cause == Some(Cause::Deleted))
+        topics.values().any(is_stopped)
+            && topics.values().all(|topic| is_stopped(topic) || topic.cause == Some(Cause::Deleted))
     }
 
     /// Copies until all topics are stopped. With `is_once` it ends after one complete round.
@@ -250,7 +251,7 @@ impl Run {
                         Ok(()) if is_once => return self.status().check(),
                         Ok(()) => {
                             self.progress.lock().last_round = self.mirror.clock().now();
-                            self.mirror.clock().sleep(ROUND).await;
+                            self.mirror.clock().sleep(ROUND_INTERVAL).await;
                         }
                         // A cluster refuses the ACLs, and a further attempt would not change that.
                         Err(error @ MirrorError::Clusters(_)) if is_once => return Err(error),
@@ -268,7 +269,7 @@ impl Run {
 
     async fn wait_after(&self, error: &MirrorError) {
         self.warn_once(format!("{error}; trying again"));
-        self.mirror.clock().sleep(SURVEY / 4).await;
+        self.mirror.clock().sleep(SURVEY_INTERVAL / 4).await;
     }
 
     async fn survey_until_stopped(&self) -> Result<(), MirrorError> {
@@ -276,11 +277,14 @@ impl Run {
             if self.has_ended() {
                 return Ok(());
             }
-            self.check_taken()?;
+            self.check_name_conflicts()?;
             let topics = self.status().topics;
-            topics.values().filter_map(|(state, _)| state.failure()).for_each(|it| self.warn_once(it.to_owned()));
+            topics
+                .values()
+                .filter_map(|(state, _)| state.failure())
+                .for_each(|failure| self.warn_once(failure.to_owned()));
             let is_pending = topics.values().any(|(state, _)| *state == State::Pending);
-            self.mirror.clock().sleep(if is_pending { SURVEY / 10 } else { SURVEY }).await;
+            self.mirror.clock().sleep(if is_pending { SURVEY_INTERVAL / 10 } else { SURVEY_INTERVAL }).await;
             if let Err(error) = self.survey().await {
                 self.warn_once(format!("{error}; trying again"));
             }
@@ -308,10 +312,10 @@ impl Run {
                         *topic = state.into();
                     }
                 }
-                progress.follow(topics);
+                progress.apply_survey(topics);
             }
             let (topics, created) = self.mirror.survey(&copies, self.changes).await?;
-            self.progress.lock().follow(topics);
+            self.progress.lock().apply_survey(topics);
             if created.is_empty() {
                 return Ok(());
             }
@@ -321,8 +325,10 @@ impl Run {
     /// Returns the source's partitions of the topics that are copied, or are about to be.
     pub(super) fn partitions(&self) -> Vec<TopicPartition> {
         let (states, progress) = (self.status().topics, self.progress.lock());
-        let topics =
-            progress.topics.iter().filter(|(name, _)| states.get(*name).is_some_and(|it| it.0.failure().is_none()));
+        let topics = progress
+            .topics
+            .iter()
+            .filter(|(name, _)| states.get(*name).is_some_and(|entry| entry.0.failure().is_none()));
         topics.flat_map(|(name, topic)| partitions_of(name, topic.partitions)).collect()
     }
 

@@ -13,7 +13,7 @@ use super::run::Run;
 use super::{Mirror, MirrorError};
 
 /// How many names a sentence has.
-const NAMES: usize = 5;
+const MAX_NAMES: usize = 5;
 
 /// What the target has of the source, besides records.
 #[derive(Debug, Clone, Default)]
@@ -26,11 +26,11 @@ pub struct MirrorSummary {
 
 /// Returns the first names for a sentence, after the singular or the plural of `noun`.
 fn listed(noun: &str, names: &[&str]) -> String {
-    let quoted: Vec<String> = names.iter().take(NAMES).map(|name| format!("{name:?}")).collect();
+    let quoted: Vec<String> = names.iter().take(MAX_NAMES).map(|name| format!("{name:?}")).collect();
     let quoted = quoted.join(", ");
     match names.len() {
         1 => format!("{noun} {quoted}"),
-        count if count > NAMES => format!("{noun}s {quoted} and {} more", count - NAMES),
+        count if count > MAX_NAMES => format!("{noun}s {quoted} and {} more", count - MAX_NAMES),
         _ => format!("{noun}s {quoted}"),
     }
 }
@@ -53,8 +53,8 @@ fn lacking<T: PartialEq>(
     target: ClientResult<Vec<T>>,
 ) -> Result<Vec<T>, String> {
     let mut items = source.map_err(|error| unlisted(things, &error))?;
-    let here = target.unwrap_or_default();
-    items.retain(|item| !here.contains(item));
+    let on_target = target.unwrap_or_default();
+    items.retain(|item| !on_target.contains(item));
     Ok(items)
 }
 
@@ -64,7 +64,7 @@ async fn users_of(cluster: &Admin) -> ClientResult<Vec<String>> {
 
 impl Mirror {
     /// Returns a sentence each for the users, the ACLs and the quotas that the target lacks.
-    async fn lacking_access(&self) -> Vec<String> {
+    async fn missing_access(&self) -> Vec<String> {
         let (source, target) = (&self.source, &self.target);
         let users = lacking("users", users_of(source).await, users_of(target).await);
         let acls = async |cluster| acls_of(cluster).await.map(Vec::from_iter);
@@ -94,11 +94,11 @@ impl Mirror {
     }
 
     /// Returns the groups of the source, each with whether the target has it.
-    async fn groups_here(&self) -> Result<BTreeMap<String, bool>, MirrorError> {
-        let there = self.source.list_groups().await.map_err(MirrorError::Source)?;
-        let here = self.target.list_groups().await.map_err(MirrorError::Target)?;
-        let here: BTreeSet<String> = here.into_iter().map(|group| group.id).collect();
-        Ok(there.into_iter().map(|group| (group.id.clone(), here.contains(&group.id))).collect())
+    async fn group_presence(&self) -> Result<BTreeMap<String, bool>, MirrorError> {
+        let source_groups = self.source.list_groups().await.map_err(MirrorError::Source)?;
+        let target_groups = self.target.list_groups().await.map_err(MirrorError::Target)?;
+        let target_groups: BTreeSet<String> = target_groups.into_iter().map(|group| group.id).collect();
+        Ok(source_groups.into_iter().map(|group| (group.id.clone(), target_groups.contains(&group.id))).collect())
     }
 }
 
@@ -107,7 +107,7 @@ impl Run {
     pub(super) async fn summary(&self) -> MirrorSummary {
         let mut summary = MirrorSummary::default();
         if self.mirror.options.has_groups {
-            match self.mirror.groups_here().await {
+            match self.mirror.group_presence().await {
                 Ok(groups) => summary.groups = groups,
                 Err(error) => summary.left_out.push(format!("any groups, which could not be listed: {error}")),
             }
@@ -115,13 +115,13 @@ impl Run {
         } else {
             summary.left_out.push("group offsets, because of --no-groups".to_owned());
         }
-        summary.left_out.extend(self.lacking_groups_and_configs());
-        summary.left_out.extend(self.mirror.lacking_access().await);
+        summary.left_out.extend(self.skipped_groups_and_configs());
+        summary.left_out.extend(self.mirror.missing_access().await);
         summary
     }
 
     /// Returns a sentence for each refused group, and one for each config with all the topics that lack it.
-    fn lacking_groups_and_configs(&self) -> Vec<String> {
+    fn skipped_groups_and_configs(&self) -> Vec<String> {
         let progress = self.progress.lock();
         let mut sentences = Vec::new();
         for (group, reason) in &progress.refused_groups {

@@ -129,12 +129,13 @@ fn mismatch(name: &str, copy: &Configs, cluster_id: &str, topic_id: Option<Uuid>
             return failed(sentence, Some(Cause::Taken));
         }
         None => ("exists on the target and is not a mirror topic".to_owned(), Some(Cause::Taken)),
-        Some((of, _)) if of != cluster_id => {
-            (format!("is a mirror of cluster {of}, but the source is cluster {cluster_id}"), Some(Cause::Taken))
-        }
+        Some((mirrored_cluster, _)) if mirrored_cluster != cluster_id => (
+            format!("is a mirror of cluster {mirrored_cluster}, but the source is cluster {cluster_id}"),
+            Some(Cause::Taken),
+        ),
         Some(_) if topic_id.is_none() => ("was deleted on the source".to_owned(), Some(Cause::Deleted)),
         // A source before Kafka 2.8 has no topic ids, and may get them by an upgrade.
-        Some((_, id)) if id == Uuid::ZERO.to_string() || topic_id.is_some_and(|it| it.to_string() == id) => {
+        Some((_, id)) if id == Uuid::ZERO.to_string() || topic_id.is_some_and(|actual| actual.to_string() == id) => {
             return None;
         }
         Some(_) if copy.state() != Some(MIRRORING) => {
@@ -157,7 +158,7 @@ fn ended(name: &str, state: State, copy: &Configs, source: &MetadataSnapshot) ->
 
 /// What a survey has found that the target lacks.
 #[derive(Default)]
-struct Lacking {
+struct MissingOnTarget {
     topics: Vec<NewTopic>,
     partitions: Vec<(String, i32)>,
     configs: BTreeMap<String, Edits>,
@@ -182,14 +183,14 @@ impl Mirror {
         }
         let is_ours =
             |configs: &Configs| configs.source().is_some_and(|source| mirror::cluster_of(source) == cluster_id);
-        let theirs = view.topics.values().filter(|topic| !topic.internal && self.options.selects(&topic.name));
-        let ours = copies.configs.iter().filter(|(_, configs)| configs.as_ref().is_ok_and(is_ours));
-        let mut names: BTreeSet<String> = theirs.map(|topic| topic.name.to_string()).collect();
-        names.extend(ours.map(|(name, _)| name).chain(self.options.topics.iter().flatten()).cloned());
+        let source_topics = view.topics.values().filter(|topic| !topic.internal && self.options.selects(&topic.name));
+        let mirror_topics = copies.configs.iter().filter(|(_, configs)| configs.as_ref().is_ok_and(is_ours));
+        let mut names: BTreeSet<String> = source_topics.map(|topic| topic.name.to_string()).collect();
+        names.extend(mirror_topics.map(|(name, _)| name).chain(self.options.topics.iter().flatten()).cloned());
         // Asked by name, the source also says whether its user may not see a topic.
         let asked = names.iter().filter(|name| copies.ended(name).is_none()).cloned().collect();
         let mut originals = configs::describe(&self.source, asked).await.map_err(MirrorError::Source)?;
-        let (mut found, mut lacking) = (BTreeMap::new(), Lacking::default());
+        let (mut found, mut missing) = (BTreeMap::new(), MissingOnTarget::default());
         for name in names {
             if let Some((state, copy)) = copies.ended(&name).zip(copies.of(&name)) {
                 let surveyed = ended(&name, state, copy, &view);
@@ -206,7 +207,7 @@ impl Mirror {
                     let original = original.and_then(Result::ok);
                     let copy = copies.view.topics.get(name.as_str()).zip(copy.and_then(|copy| copy.as_ref().ok()));
                     match topic.is_some() == original.is_some() {
-                        true => self.compare(&name, cluster_id, topic.zip(original), copy, changes, &mut lacking),
+                        true => self.compare(&name, cluster_id, topic.zip(original), copy, changes, &mut missing),
                         // The topic was created between the two requests.
                         false => State::Pending.into(),
                     }
@@ -216,7 +217,7 @@ impl Mirror {
         }
         // Once both registries give out ids, an id of the source may mean another schema here.
         if self.options.has_schemas && copies.ended(SCHEMAS).is_some() {
-            for topic in std::mem::take(&mut lacking.topics) {
+            for topic in std::mem::take(&mut missing.topics) {
                 let sentence = format!(
                     "topic {:?} is not copied, because {SCHEMAS:?} is writable on the target, so the ids in its \
                      records may refer to different schemas: if it has no schemas, or both registries agree, use \
@@ -226,7 +227,8 @@ impl Mirror {
                 found.insert(topic.name, State::Failed(sentence).into());
             }
         }
-        let created = if changes > Changes::None { self.supply(lacking, &mut found).await? } else { Vec::new() };
+        let created =
+            if changes > Changes::None { self.create_missing(missing, &mut found).await? } else { Vec::new() };
         Ok((found, created))
     }
 
@@ -237,7 +239,7 @@ impl Mirror {
         original: Option<(&Arc<CachedTopicMetadata>, Configs)>,
         copy: Option<(&Arc<CachedTopicMetadata>, &Configs)>,
         changes: Changes,
-        lacking: &mut Lacking,
+        missing: &mut MissingOnTarget,
     ) -> Surveyed {
         let topic_id = original.as_ref().map(|(topic, _)| topic.id);
         if let Some(failed) = copy.and_then(|(_, configs)| mismatch(name, configs, cluster_id, topic_id)) {
@@ -247,46 +249,46 @@ impl Mirror {
             return State::Failed(format!("topic {name:?} does not exist on the source")).into();
         };
         let (no_configs, no_overrides) = (Configs::default(), BTreeMap::new());
-        let both = (&configs, copy.map_or(&no_configs, |(_, have)| have));
+        let both = (&configs, copy.map_or(&no_configs, |(_, target_configs)| target_configs));
         let overrides = if name == SCHEMAS { &no_overrides } else { &self.options.config };
         let mut plan = Plan::new(name, both, overrides, changes < Changes::All);
         plan.inherit(both, &topic.id.to_string());
         let Plan { mut edits, left_out } = plan;
         let partitions = i32::try_from(topic.partitions.len()).unwrap_or(i32::MAX);
         let pending = Surveyed { partitions, left_out, ..State::Pending.into() };
-        let Some((copy, have)) = copy else {
+        let Some((copy, target_configs)) = copy else {
             edits.extend(configs::setting([
                 (key::MIRROR_SOURCE.name(), &format!("{cluster_id}/{}", topic.id)),
                 (key::MIRROR_STATE.name(), MIRRORING),
                 (key::MIRROR_SYNCED_MS.name(), &self.clock().now().to_string()),
             ]));
             let configs = edits.into_iter().filter_map(|(name, value)| Some((name, value?))).collect();
-            lacking.topics.push(NewTopic { configs, ..NewTopic::new(name, partitions) });
+            missing.topics.push(NewTopic { configs, ..NewTopic::new(name, partitions) });
             return pending;
         };
         if !edits.is_empty() {
-            lacking.configs.insert(name.to_owned(), edits);
+            missing.configs.insert(name.to_owned(), edits);
         }
         if copy.partitions.len() < topic.partitions.len() {
-            lacking.partitions.push((name.to_owned(), partitions));
+            missing.partitions.push((name.to_owned(), partitions));
             return pending;
         }
         let is_compacted = configs.get(key::CLEANUP_POLICY.name()).is_some_and(|policy| policy.contains("compact"));
         let tombstones_ms = configs.number(key::DELETE_RETENTION_MS.name()).filter(|_| is_compacted);
-        let synced = have.number(key::MIRROR_SYNCED_MS.name()).unwrap_or(0);
+        let synced = target_configs.number(key::MIRROR_SYNCED_MS.name()).unwrap_or(0);
         let spec = LaneSpec { source_id: topic.id, target_id: copy.id, tombstones_ms, synced };
         Surveyed { state: State::Mirroring, spec: Some(spec), ..pending }
     }
 
     /// Creates and changes what the target lacks, notes its refusals, and returns the topics that were created.
-    async fn supply(
+    async fn create_missing(
         &self,
-        lacking: Lacking,
+        missing: MissingOnTarget,
         found: &mut BTreeMap<String, Surveyed>,
     ) -> Result<Vec<String>, MirrorError> {
         let (mut refusals, mut created) = (Vec::new(), Vec::new());
         // One request may create only 10,000 partitions.
-        for topics in lacking.topics.chunks(20) {
+        for topics in missing.topics.chunks(20) {
             for (name, mut result) in self.create(topics).await? {
                 let is_refused = result.as_ref().is_err_and(|error| error.code() == Some(ErrorCode::INVALID_CONFIG));
                 if let Some(topic) = topics.iter().find(|topic| is_refused && topic.name == name) {
@@ -302,12 +304,12 @@ impl Mirror {
                 }
             }
         }
-        if !lacking.partitions.is_empty() {
+        if !missing.partitions.is_empty() {
             let results =
-                self.target.create_partitions(&lacking.partitions, false).await.map_err(MirrorError::Target)?;
+                self.target.create_partitions(&missing.partitions, false).await.map_err(MirrorError::Target)?;
             refusals.extend(results.into_iter().filter_map(|(name, result)| Some((name, "Alter", result.err()?))));
         }
-        let errors = self.configure(lacking.configs, found).await?;
+        let errors = self.configure(missing.configs, found).await?;
         refusals.extend(errors.into_iter().map(|(name, error)| (name, "AlterConfigs", error)));
         for (name, operation, error) in refusals {
             if let state @ State::Failed(_) = refused("target", operation, &name, &error) {

@@ -105,9 +105,11 @@ pub(super) async fn ask_leaders(target: &NetworkClient, topics: &[String]) -> Re
             by_leader.entry(leader).or_default().push(ticket);
         }
     }
-    let answers = join_all(by_leader.iter().map(|(leader, tickets)| ask_leader(target, *leader, tickets))).await;
-    let ids =
-        by_leader.values().zip(answers).flat_map(|(tickets, answers)| tickets.iter().map(|it| &*it.id).zip(answers));
+    let answers = join_all(by_leader.iter().map(|(leader, tickets)| probe_leader(target, *leader, tickets))).await;
+    let ids = by_leader
+        .values()
+        .zip(answers)
+        .flat_map(|(tickets, answers)| tickets.iter().map(|ticket| &*ticket.id).zip(answers));
     let mut by_partition: HashMap<&TopicPartition, _> = ids.collect();
     let mut responses = Responses::new();
     for topic in topics {
@@ -118,14 +120,14 @@ pub(super) async fn ask_leaders(target: &NetworkClient, topics: &[String]) -> Re
 }
 
 /// Returns the responses of one leader. There are none if it fails or hangs, which must not hold up the others.
-async fn ask_leader(
+async fn probe_leader(
     target: &NetworkClient,
     leader: NodeId,
     tickets: &[Ticket],
 ) -> Vec<Option<PartitionProduceResponse>> {
-    let question = Append { expected_end: -1, log_start: 0, batches: Bytes::new(), records: 0 };
+    let probe = Append { expected_end: -1, log_start: 0, batches: Bytes::new(), records: 0 };
     tokio::select! {
-        answers = requests::append(target, leader, tickets, vec![question; tickets.len()]) => answers.unwrap_or_default(),
+        answers = requests::append(target, leader, tickets, vec![probe; tickets.len()]) => answers.unwrap_or_default(),
         () = target.connector().clock.sleep(CALL) => Vec::new(),
     }
 }

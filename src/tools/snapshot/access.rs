@@ -18,8 +18,8 @@ use strandline_protocol::{ErrorCode, Str};
 use strandline_security::sasl::SaslMechanism;
 
 /// Kafka's numbers for a dynamic config of one broker, and of all.
-const OF_BROKER: i8 = 2;
-const OF_ALL_BROKERS: i8 = 3;
+const DYNAMIC_BROKER_CONFIG: i8 = 2;
+const DYNAMIC_DEFAULT_BROKER_CONFIG: i8 = 3;
 
 /// The settings of a cluster.
 #[derive(Debug, Default)]
@@ -167,14 +167,15 @@ impl Access {
 
 /// Returns whether a config of brokers is a dynamic default of topics.
 fn is_copied(config: &ConfigEntry) -> bool {
-    config.source == OF_ALL_BROKERS && (config.name.starts_with("log.") || config.name == "min.insync.replicas")
+    config.source == DYNAMIC_DEFAULT_BROKER_CONFIG
+        && (config.name.starts_with("log.") || config.name == "min.insync.replicas")
 }
 
 /// Returns whether a broker with the same properties has another value for a config after a restore.
 fn is_lost(config: &ConfigEntry) -> bool {
-    let is_dynamic = |source: i8| [OF_BROKER, OF_ALL_BROKERS].contains(&source);
-    let of_properties = config.synonyms.iter().find(|(.., source)| !is_dynamic(*source));
-    let is_same = of_properties.is_some_and(|(_, value, _)| value.is_some() && *value == config.value);
+    let is_dynamic = |source: i8| [DYNAMIC_BROKER_CONFIG, DYNAMIC_DEFAULT_BROKER_CONFIG].contains(&source);
+    let static_value = config.synonyms.iter().find(|(.., source)| !is_dynamic(*source));
+    let is_same = static_value.is_some_and(|(_, value, _)| value.is_some() && *value == config.value);
     is_dynamic(config.source) && !is_copied(config) && !is_same
 }
 

@@ -114,7 +114,7 @@ pub fn unpack(fs: &dyn FileSystem, from: &Path, to: &Path) -> Result<(), CopyErr
     let mut unpacking = || -> io::Result<()> {
         let zstd = zstd::stream::read::Decoder::new(Stream { file: file.clone(), at: 0 })?;
         let mut tar = tar::Archive::new(zstd);
-        let mut folder = to.to_owned();
+        let mut current_dir = to.to_owned();
         fs.create_dir_all(to)?;
         for entry in tar.entries()? {
             let mut entry = entry?;
@@ -129,9 +129,9 @@ pub fn unpack(fs: &dyn FileSystem, from: &Path, to: &Path) -> Result<(), CopyErr
             };
             last = name.display().to_string();
             let path = to.join(&name);
-            if let Some(dir) = path.parent().filter(|dir| *dir != to && *dir != folder) {
+            if let Some(dir) = path.parent().filter(|dir| *dir != to && *dir != current_dir) {
                 create_folder(fs, dir)?;
-                folder = dir.to_owned();
+                current_dir = dir.to_owned();
             }
             let mut out =
                 io::BufWriter::with_capacity(BUFFER, Stream { file: fs.open(&path, OpenMode::Fresh)?, at: 0 });

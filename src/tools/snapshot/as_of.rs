@@ -17,7 +17,7 @@ use super::later_schemas;
 /// How long before the moment the markers of a transaction may have been written that reaches over it.
 const LONGEST_TRANSACTION: i64 = 15 * 60 * 1000;
 /// The maximum size of a decompressed batch.
-const LIMIT: usize = 256 << 20;
+const MAX_DECOMPRESSED_BYTES: usize = 256 << 20;
 
 /// Calls `visit` for each batch from `offset` on.
 fn walk(reader: &LogReader, offset: Offset, mut visit: impl FnMut(&Batch<'_>)) -> Result<(), TruncateToTimeError> {
@@ -36,7 +36,7 @@ pub(super) fn walk_records(
 ) -> Result<(), TruncateToTimeError> {
     let mut result = Ok(());
     let mut visit_all = |batch: &Batch<'_>| -> Result<(), TruncateToTimeError> {
-        for record in batch.body(LIMIT)?.iter() {
+        for record in batch.body(MAX_DECOMPRESSED_BYTES)?.iter() {
             Some(record?).iter().filter(|record| record.offset >= offset).for_each(&mut visit);
         }
         Ok(())
@@ -76,7 +76,7 @@ fn after_last_record(reader: &LogReader, end: Offset) -> Result<Offset, Truncate
         let mut found = None;
         let mut batches = reader.batches(from..end);
         while let Some(batch) = batches.next_batch()? {
-            for record in batch.body(LIMIT)?.iter() {
+            for record in batch.body(MAX_DECOMPRESSED_BYTES)?.iter() {
                 found = Some(record?.offset + 1).filter(|after| *after <= end).or(found);
             }
         }
@@ -112,18 +112,18 @@ impl AssembledLogDir {
                 return Err(CopyError::RemoteMoment { partition: id, offset: first });
             }
             as_of.cuts.extend(cut.map(|cut| (id.clone(), cut)));
-            let (is_internal, parted) = (id.topic.starts_with("__"), cut.unwrap_or(reader.log_end_offset()));
-            let known = after_last_record(&reader, parted).map_err(fail)?;
-            if known < parted {
+            let (is_internal, cut_offset) = (id.topic.starts_with("__"), cut.unwrap_or(reader.log_end_offset()));
+            let known = after_last_record(&reader, cut_offset).map_err(fail)?;
+            if known < cut_offset {
                 as_of.unknown.insert(id.clone(), known);
             }
-            if let Some(cause) = self.loss(&id, &reader, start, parted).map_err(fail)? {
+            if let Some(cause) = self.loss(&id, &reader, start, cut_offset).map_err(fail)? {
                 match is_internal {
                     true => _ = as_of.lossy.insert(id.clone()),
                     false => _ = lost.entry(cause).or_default().insert(id.topic.clone()),
                 }
             }
-            as_of.add_offsets(&id, &reader, parted)?;
+            as_of.add_offsets(&id, &reader, cut_offset)?;
             if let Some(cut) = cut.filter(|_| PointInTimeRestore::is_truncated(&id.topic)) {
                 let (mut schemas, mut has_older) = (Vec::new(), false);
                 if id.topic == SCHEMAS_TOPIC {

@@ -338,8 +338,8 @@ pub fn distribute(
     durability: FsyncMode,
     now: Timestamp,
 ) -> Result<(), CopyError> {
-    let folders = fs.list(&copy.root).map_err(CopyError::file(&copy.root))?;
-    let ids: Vec<TopicPartition> = folders
+    let entries = fs.list(&copy.root).map_err(CopyError::file(&copy.root))?;
+    let ids: Vec<TopicPartition> = entries
         .iter()
         .filter(|entry| entry.is_dir)
         .filter_map(|entry| {

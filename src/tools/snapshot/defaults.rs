@@ -28,7 +28,7 @@ pub(super) fn shorter_retention(defaults: &BTreeMap<String, String>) -> Option<C
 }
 
 /// Returns a key of a topic without configs on a broker with these properties.
-fn of_topic(broker: &ConfigValues, key: &str) -> Option<String> {
+fn topic_default(broker: &ConfigValues, key: &str) -> Option<String> {
     ConfigValues::topic("topic", Arc::new(broker.clone()), std::iter::empty::<(&str, &str)>())
         .ok()?
         .describe(key)?
@@ -54,7 +54,7 @@ impl AssembledLogDir {
     pub(super) fn note_default(&mut self, key: &str, value: &str) {
         let Some((_, name)) = KEYS.iter().find(|(known, _)| *known == key) else { return };
         let plain = ConfigValues::broker(std::iter::empty::<(&str, &str)>()).ok();
-        let default = plain.and_then(|(plain, _)| of_topic(&plain, key));
+        let default = plain.and_then(|(plain, _)| topic_default(&plain, key));
         match default.filter(|default| default != value) {
             Some(default) if keeps_more(value, &default) => {
                 _ = self.defaults.insert((*name).to_owned(), value.to_owned())
@@ -67,7 +67,7 @@ impl AssembledLogDir {
     /// Notes the properties of the origin's brokers.
     pub fn note_defaults(&mut self, broker: &ConfigValues) {
         for (key, _) in KEYS {
-            if let Some(value) = of_topic(broker, key) {
+            if let Some(value) = topic_default(broker, key) {
                 self.note_default(key, &value);
             }
         }

@@ -9,7 +9,7 @@ use strandline_common::shutdown::{Shutdown, ShutdownOnDrop};
 use strandline_network::{MetadataRequestScope, NetworkClient};
 
 /// The pause between two looks at the client's metadata. A reader that fails refreshes it.
-const BETWEEN_LOOKS: Duration = Duration::from_millis(500);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Watches some topics until it is dropped.
 pub(super) struct Watch {
@@ -28,8 +28,8 @@ impl Watch {
             Watch { network: network.clone(), ids: Arc::new(topics.collect()), deleted: Shutdown::new(), _ends };
         let (network, ids, deleted) = (network.clone(), watch.ids.clone(), watch.deleted.clone());
         watch.network.connector().runtime.spawn(async move {
-            while ended.unless_begun(network.connector().clock.sleep(BETWEEN_LOOKS)).await.is_some() {
-                if lacks_any(&network, &ids) {
+            while ended.unless_begun(network.connector().clock.sleep(POLL_INTERVAL)).await.is_some() {
+                if is_any_deleted(&network, &ids) {
                     return deleted.begin();
                 }
             }
@@ -46,11 +46,11 @@ impl Watch {
     pub(super) async fn has_deletions(&self) -> bool {
         self.deleted.has_begun()
             || self.network.refresh(MetadataRequestScope::All, false).await.is_ok()
-                && lacks_any(&self.network, &self.ids)
+                && is_any_deleted(&self.network, &self.ids)
     }
 }
 
-fn lacks_any(network: &NetworkClient, ids: &HashMap<String, Uuid>) -> bool {
+fn is_any_deleted(network: &NetworkClient, ids: &HashMap<String, Uuid>) -> bool {
     let view = network.view();
     ids.iter().any(|(name, id)| view.topics.get(name.as_str()).is_none_or(|topic| topic.id != *id))
 }

@@ -32,7 +32,7 @@ use strandline_protocol::ErrorCode;
 use strandline_scan::ScanError;
 
 /// Kafka's number for a config of the topic itself.
-const OF_TOPIC: i8 = 1;
+const TOPIC_CONFIG_SOURCE: i8 = 1;
 
 /// Returns the offsets of a partition whose records both clusters have in the same files, in ascending order. It gets the
 /// partition's leader in each cluster.
@@ -203,9 +203,10 @@ fn contents(admin: &Admin, wanted: Option<&[String]>) -> Result<ClusterContents,
         for (topic, (_, configs)) in found.iter().zip(configs) {
             let configs = configs?;
             let followed = configs.iter().filter(|config| mirror::FOLLOWED.contains(&config.name.as_str()));
-            let followed = followed.map(|it| (it.name.clone(), it.value.clone().unwrap_or_default())).collect();
+            let followed =
+                followed.map(|entry| (entry.name.clone(), entry.value.clone().unwrap_or_default())).collect();
             let is_mirror = mirror_state(&configs).is_some();
-            let own = configs.into_iter().filter(|config| config.source == OF_TOPIC);
+            let own = configs.into_iter().filter(|config| config.source == TOPIC_CONFIG_SOURCE);
             // Each fork has another origin.
             let own = own.filter(|config| config.name != key::REMOTE_LOG_RESTORE_FROM.name());
             let own = own.filter(|config| !mirror::is_own_key(&config.name));

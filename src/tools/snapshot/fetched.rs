@@ -52,11 +52,11 @@ use super::mask::Mask;
 use super::remote::deleted_meanwhile;
 
 /// The pause between two requests for the transactions whose commit has begun.
-const REST: Duration = Duration::from_millis(10);
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// How often new records are read, at most.
 const MAX_ROUNDS: usize = 5;
 /// Kafka's number for a config of the topic itself.
-const OF_TOPIC: i8 = 1;
+const TOPIC_CONFIG_SOURCE: i8 = 1;
 
 /// Why a cluster cannot be copied.
 #[derive(Debug, thiserror::Error)]
@@ -145,7 +145,7 @@ struct FetchedTopic {
 }
 
 /// A partition that is read in a round.
-struct Part {
+struct PartitionSource {
     source: KafkaFetchSource,
     id: TopicPartition,
     /// The id of its topic in the copy.
@@ -156,7 +156,7 @@ struct Part {
 
 /// What one round has found in a partition.
 #[derive(Debug, Default)]
-struct Found {
+struct PartitionObservations {
     /// The offset after the last batch.
     next: Offset,
     /// Whether compaction has removed any record.
@@ -167,7 +167,7 @@ struct Found {
     open: BTreeSet<ProducerId>,
 }
 
-impl Found {
+impl PartitionObservations {
     /// Notes the next batch. Those from offset `recent` on were written while the high watermarks were read.
     fn add(&mut self, batch: &Batch<'_>, recent: Offset) {
         self.has_gaps |= batch.base_offset() > self.next || batch.record_count() <= batch.last_offset_delta();
@@ -191,7 +191,7 @@ impl Fetched<'_> {
         let (began, mut round, mut is_first) = (clock.monotonic(), 0, true);
         let groups = loop {
             let views = self.views(topics, std::mem::take(&mut is_first))?;
-            self.leave_out(&views)?;
+            self.remove_deleted_topics(&views)?;
             let watch =
                 Watch::begin(self.admin.network(), views.iter().map(|topic| (topic.name.to_string(), topic.id)));
             let (groups, note, overtaken) = match self.round(&views, &watch, topics.is_none(), mask) {
@@ -217,9 +217,10 @@ impl Fetched<'_> {
             write_positions(self.fs, &copy.root, &mut copy.image, self.node, &groups.positions, values, self.now);
         copy.ends.extend(written.map_err(CopyError::from)?);
         copy.notes.extend(groups.notes.into_iter().chain(access.notes));
-        let took = clock.monotonic().saturating_sub(began).as_millis();
-        let hasty = self.topics.iter().filter(|(_, topic)| topic.has_gaps && topic.tombstone_ms <= took);
-        copy.notes.extend(hasty.map(|(name, _)| {
+        let elapsed_ms = clock.monotonic().saturating_sub(began).as_millis();
+        let tombstones_at_risk =
+            self.topics.iter().filter(|(_, topic)| topic.has_gaps && topic.tombstone_ms <= elapsed_ms);
+        copy.notes.extend(tombstones_at_risk.map(|(name, _)| {
             format!(
                 "the snapshot may be missing tombstones of topic {name}, because it took longer than \
                  delete.retention.ms"
@@ -242,11 +243,11 @@ impl Fetched<'_> {
         let is_copied = |id: &TopicPartition| self.copy.image.partition(&id.topic, id.partition).is_some();
         let groups = self.wait(Groups::read(self.admin, is_copied, is_whole))?;
         let found = self.add_new_records(views, &before, watch.deleted(), mask)?;
-        Ok((groups, note, self.overtaken(&found)?))
+        Ok((groups, note, self.inconsistencies(&found)?))
     }
 
     /// Removes the topics from the copy that the cluster lacks, or has with another id.
-    fn leave_out(&mut self, current: &[Arc<CachedTopicMetadata>]) -> Result<(), FetchedError> {
+    fn remove_deleted_topics(&mut self, current: &[Arc<CachedTopicMetadata>]) -> Result<(), FetchedError> {
         let current: HashMap<&str, Uuid> = current.iter().map(|topic| (&*topic.name, topic.id)).collect();
         let is_gone = |name: &String, topic: &mut FetchedTopic| current.get(name.as_str()) != Some(&topic.ids.0);
         for (name, topic) in self.topics.extract_if(.., is_gone) {
@@ -338,7 +339,7 @@ impl Fetched<'_> {
                 if name == key::DELETE_RETENTION_MS.name() {
                     added.tombstone_ms = value.and_then(|value| value.parse().ok()).unwrap_or(u128::MAX);
                 }
-                if config.source == OF_TOPIC {
+                if config.source == TOPIC_CONFIG_SOURCE {
                     self.copy.image.set_config((ResourceType::Topic, &topic.name), name, value)?;
                 } else if name == key::MIN_INSYNC_REPLICAS.name() && value.is_some() {
                     // The metadata always has this default, and it overrides the properties of the new brokers.
@@ -359,7 +360,7 @@ impl Fetched<'_> {
         before: &CheckpointOffsets,
         stop: &Shutdown,
         mask: &mut Option<Mask>,
-    ) -> Result<BTreeMap<TopicPartition, Found>, FetchedError> {
+    ) -> Result<BTreeMap<TopicPartition, PartitionObservations>, FetchedError> {
         let ends = self.wait(offsets(self.admin, partitions(topics), LATEST))?;
         let starts = self.wait(offsets(self.admin, partitions(topics), EARLIEST))?;
         let mut all = BTreeMap::new();
@@ -368,7 +369,7 @@ impl Fetched<'_> {
             let source =
                 KafkaFetchSource::new(self.admin.network().clone(), &id.topic, self.admin.timeout()).with_id(ids.0);
             let source = source.until(stop);
-            let part = Part { source, topic_id: ids.1, recent: before.get(&id).copied().unwrap_or(end), id };
+            let part = PartitionSource { source, topic_id: ids.1, recent: before.get(&id).copied().unwrap_or(end), id };
             let found = self.add_partition(&part, start.min(end)..end, mask)?;
             self.topics.entry(part.id.topic.clone()).and_modify(|topic| topic.has_gaps |= found.has_gaps);
             all.insert(part.id, found);
@@ -377,12 +378,17 @@ impl Fetched<'_> {
     }
 
     /// Returns a sentence for each way in which the cluster may have overtaken a round.
-    fn overtaken(&self, found: &BTreeMap<TopicPartition, Found>) -> Result<Vec<String>, ClientError> {
+    fn inconsistencies(
+        &self,
+        found: &BTreeMap<TopicPartition, PartitionObservations>,
+    ) -> Result<Vec<String>, ClientError> {
         let compacted = found.iter().filter(|(_, found)| found.has_gaps).map(|(id, _)| id.clone());
         let ends = self.wait(offsets(self.admin, compacted.collect(), LATEST))?;
         let grown = ends.iter().filter(|(id, end)| self.copy.ends.get(*id) < Some(*end)).map(|(id, _)| id);
         let ended: BTreeSet<&ProducerId> = found.values().flat_map(|found| &found.ended).collect();
-        let is_torn = |found: &Found| found.open.difference(&found.ended).any(|producer| ended.contains(producer));
+        let is_torn = |found: &PartitionObservations| {
+            found.open.difference(&found.ended).any(|producer| ended.contains(producer))
+        };
         let torn = found.iter().filter(|(_, found)| is_torn(found)).map(|(id, _)| id);
         let causes: [(Vec<_>, _); 2] = [
             (grown.collect(), "keys that were overwritten and compacted while it was taken"),
@@ -414,10 +420,10 @@ impl Fetched<'_> {
     /// at the new log start offset.
     fn add_partition(
         &mut self,
-        part: &Part,
+        part: &PartitionSource,
         offsets: Range<Offset>,
         mask: &mut Option<Mask>,
-    ) -> Result<Found, FetchedError> {
+    ) -> Result<PartitionObservations, FetchedError> {
         let (id, dir) = (&part.id, self.copy.root.join(part.id.to_string()));
         let copied = self.copy.ends.get(id).copied();
         let first = copied.map_or(offsets.start, |_| self.copy.starts.get(id).copied().unwrap_or(0));
@@ -443,12 +449,13 @@ impl Fetched<'_> {
     /// Copies these records of a partition.
     fn add_records(
         &mut self,
-        Part { source, id: partition, topic_id, recent }: &Part,
+        PartitionSource { source, id: partition, topic_id, recent }: &PartitionSource,
         range: PartitionOffsetRange,
         mask: &mut Option<Mask>,
-    ) -> Result<Found, FetchedError> {
+    ) -> Result<PartitionObservations, FetchedError> {
         let mut log = open_log(self.fs, &self.copy.root, partition, self.copy.ends.contains_key(partition), self.now)?;
-        let (mut last_producer, mut found) = (-1, Found { next: range.start, ..Found::default() });
+        let (mut last_producer, mut found) =
+            (-1, PartitionObservations { next: range.start, ..PartitionObservations::default() });
         log.set_topic_id(*topic_id)?;
         let mut cursor = (range.start < range.end).then(|| source.open(range, false)).transpose()?;
         while let Some(chunk) = cursor.as_mut().map_or(Ok(None), |cursor| cursor.next())? {
@@ -492,7 +499,7 @@ impl Fetched<'_> {
         self.copy.image.set_next_producer_id(last_producer.saturating_add(1))?;
         self.copy.ends.insert(partition.clone(), log.log_end_offset().max(range.end));
         let open = log.producers().describe().into_iter().filter(|(_, entry)| entry.current_txn_first_offset.is_some());
-        Ok(Found {
+        Ok(PartitionObservations {
             open: open.map(|(id, _)| id).collect(),
             has_gaps: found.has_gaps || found.next < range.end,
             ..found
@@ -516,7 +523,7 @@ async fn wait_for_commits(admin: &Admin) -> Result<Option<String>, ClientError> 
                 first.id
             )));
         }
-        clock.sleep(REST).await;
+        clock.sleep(POLL_INTERVAL).await;
         let still = committing().await?;
         waiting.retain(|transaction| still.contains(transaction));
     }

@@ -95,16 +95,16 @@ pub(super) fn damaged(path: &Path, text: String) -> CopyError {
 }
 
 /// Returns the partition whose log is in a folder; `None` for the metadata and for other folders.
-pub(super) fn partition_of(folder: &str) -> Option<TopicPartition> {
-    let (topic, index) = folder.rsplit_once('-').filter(|(topic, _)| *topic != METADATA_TOPIC)?;
+pub(super) fn partition_of(dir_name: &str) -> Option<TopicPartition> {
+    let (topic, index) = dir_name.rsplit_once('-').filter(|(topic, _)| *topic != METADATA_TOPIC)?;
     Some(TopicPartition::new(topic, index.parse().ok()?))
 }
 
 /// Returns whether a broker or `open_log` would read a file.
 fn is_read(name: &str) -> bool {
     match name.split_once('/') {
-        Some((folder, file)) => {
-            let is_log = partition_of(folder).is_some() || folder.starts_with(METADATA_TOPIC);
+        Some((dir_name, file)) => {
+            let is_log = partition_of(dir_name).is_some() || dir_name.starts_with(METADATA_TOPIC);
             is_log && (file.starts_with(|first: char| first.is_ascii_digit()) || file.ends_with("-checkpoint"))
         }
         None => name.ends_with("-checkpoint"),
@@ -363,7 +363,7 @@ mod tests {
     }
 
     #[test]
-    fn a_replacement_that_is_interrupted_leaves_a_whole_snapshot() {
+    fn interrupted_replacement_leaves_a_complete_snapshot() {
         let path = Path::new("/backup");
         for step in 0.. {
             let fs = MemoryFs::new();

@@ -16,7 +16,7 @@ use strandline_protocol::ErrorCode;
 use strandline_protocol::messages::list_config_resources::ListConfigResourcesRequest;
 
 /// Kafka's number for a config of the group itself.
-const OF_GROUP: i8 = 8;
+const GROUP_CONFIG_SOURCE: i8 = 8;
 
 /// The groups of a cluster.
 #[derive(Debug, Default)]
@@ -107,7 +107,7 @@ impl Groups {
                      permission"
                 ));
             }
-            let own = configs.into_iter().flatten().filter(|config| config.source == OF_GROUP);
+            let own = configs.into_iter().flatten().filter(|config| config.source == GROUP_CONFIG_SOURCE);
             self.configs.extend(own.filter_map(|config| Some((id.to_owned(), config.name, config.value?))));
         }
         Ok(())

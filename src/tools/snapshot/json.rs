@@ -68,7 +68,7 @@ impl<'a, 'p> Walk<'a, 'p> {
         let brackets = match self.json.peek().filter(|_| !self.is_deep)? {
             b'[' => b"[]",
             b'{' => b"{}",
-            _ => return self.single(is_named),
+            _ => return self.scalar(is_named),
         };
         self.token(&brackets[..1], is_named);
         let mut has_more = self.json.open(brackets[1])?;
@@ -84,7 +84,7 @@ impl<'a, 'p> Walk<'a, 'p> {
     }
 
     /// Reads a value that is neither a list nor an object.
-    fn single(&mut self, is_named: bool) -> Option<()> {
+    fn scalar(&mut self, is_named: bool) -> Option<()> {
         let value = self.json.skip()?;
         self.token(value, is_named);
         if is_named && value != b"null" {

@@ -178,8 +178,12 @@ impl AssembledLogDir {
             let ids = || (0..).zip(&topic.partitions).map(|(index, _)| TopicPartition::new(name, index));
             let shares = lineage.shares_segments && is_tiered(image, name);
             let lacks_records = ids().any(|id| remote.contains_key(&id));
-            let before = earlier.iter().flat_map(TopicOrigin::lives).filter(|life| is_table && life.folder != folder);
-            let before: Vec<TopicOrigin> = before.map(|life| TopicOrigin { earlier: None, ..life.clone() }).collect();
+            let before = earlier
+                .iter()
+                .flat_map(TopicOrigin::lives)
+                .filter(|incarnation| is_table && incarnation.folder != folder);
+            let before: Vec<TopicOrigin> =
+                before.map(|incarnation| TopicOrigin { earlier: None, ..incarnation.clone() }).collect();
             // A snapshot has the record already, with the ends before its own markers.
             let earlier = earlier.filter(|earlier| earlier.folder == folder);
             let end = |id: TopicPartition| match lacks_records && !shares {

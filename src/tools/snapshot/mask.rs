@@ -23,15 +23,15 @@ use strandline_record::{Batch, BatchError, RecordKeyValueHeaders};
 use super::json;
 
 /// The maximum size of a decompressed batch.
-const LIMIT: usize = 256 << 20;
+const MAX_DECOMPRESSED_BYTES: usize = 256 << 20;
 /// How many bytes of a pseudonym are shown.
-const SHOWN: usize = 6;
+const PSEUDONYM_BYTES: usize = 6;
 /// The name of the record's key.
 const KEY: &str = "key";
 /// What the name of a header begins with.
 const HEADER: &str = "header:";
 /// The number of records in each topic whose names an error lists.
-const LISTED: usize = 1_000;
+const SAMPLE_RECORDS: usize = 1_000;
 
 /// Returns what the copy of a record contains, or why there is none.
 pub type MaskFunction = Box<dyn FnMut(&str, RecordKeyValueHeaders) -> Result<RecordKeyValueHeaders, String> + Send>;
@@ -72,7 +72,7 @@ impl Mask {
             return Ok(Bytes::copy_from_slice(batch.as_bytes()));
         }
         let mut masked = 0;
-        let replaced = batch.replacing(LIMIT, |content| {
+        let replaced = batch.replacing(MAX_DECOMPRESSED_BYTES, |content| {
             let replaced = match &mut self.0 {
                 Kind::Function(function) => function(topic, content),
                 Kind::Names(names) => names.replace(topic, content),
@@ -81,7 +81,8 @@ impl Mask {
         });
         replaced.map_err(|Problem(problem)| {
             // Compaction leaves gaps between the offsets.
-            let offset = batch.body(LIMIT).ok().and_then(|body| Some(body.iter().nth(masked)?.ok()?.offset));
+            let offset =
+                batch.body(MAX_DECOMPRESSED_BYTES).ok().and_then(|body| Some(body.iter().nth(masked)?.ok()?.offset));
             (offset.unwrap_or(batch.base_offset()), problem)
         })
     }
@@ -128,7 +129,7 @@ impl Names {
         let names = self.names.iter().map(String::as_str).enumerate();
         let fields: Vec<_> = names.filter(|(_, name)| *name != KEY && !name.starts_with(HEADER)).collect();
         let value = content.value.as_deref().filter(|_| !fields.is_empty());
-        if seen.records <= LISTED {
+        if seen.records <= SAMPLE_RECORDS {
             let headers = content.headers.iter().map(|(name, _)| format!("{HEADER}{}", String::from_utf8_lossy(name)));
             seen.present.extend(headers);
             add_names(
@@ -217,7 +218,7 @@ impl From<BatchError> for Problem {
 
 fn pseudonym(secret: &hmac::Key, text: &[u8]) -> String {
     let tag = hmac::sign(secret, text);
-    hex::encode(&tag.as_ref()[..SHOWN])
+    hex::encode(&tag.as_ref()[..PSEUDONYM_BYTES])
 }
 
 #[cfg(test)]
@@ -235,7 +236,7 @@ mod tests {
     }
 
     #[test]
-    fn names_get_the_same_pseudonym_everywhere() {
+    fn equal_strings_get_the_same_pseudonym() {
         let mut names = names(&["name", "card.number", "key", "header:user"]);
         let mut masked = |text: &str| {
             let content = names.replace("t", record(text)).unwrap();
@@ -259,7 +260,7 @@ mod tests {
     }
 
     #[test]
-    fn a_name_that_no_record_has_is_refused() {
+    fn check_rejects_a_name_that_matches_no_record() {
         for (name, is_known) in
             [("name", true), ("nmae", false), ("card.name", false), ("header:usr", false), ("key", true)]
         {

@@ -18,9 +18,9 @@ use super::assemble::{AssembledLogDir, CopyError};
 use super::folder::Reference;
 
 /// How many partitions of a fork get their first state at a time.
-const AT_ONCE: usize = 16;
+const CONCURRENCY: usize = 16;
 /// How many bytes are downloaded with one request.
-const READ: usize = 16 << 20;
+const DOWNLOAD_CHUNK_BYTES: usize = 16 << 20;
 
 fn failed(files: &RemoteSegmentStore) -> impl Fn(RemoteStorageError) -> CopyError {
     |source| RemoteTopicLookupError::Read { url: files.url(), source }.into()
@@ -74,7 +74,7 @@ impl AssembledLogDir {
                 if lacking.is_empty() { Ok(()) } else { Err(missing(&files, &name, lacking)) }
             })
         });
-        futures_util::stream::iter(checks.collect::<Vec<_>>()).buffer_unordered(AT_ONCE).try_collect().await
+        futures_util::stream::iter(checks.collect::<Vec<_>>()).buffer_unordered(CONCURRENCY).try_collect().await
     }
 
     /// Lets the life with this cluster id use the remote segments of the origin that the metadata names, which then does not
@@ -104,7 +104,7 @@ impl AssembledLogDir {
                 });
             }
         }
-        futures_util::stream::iter(adoptions).buffer_unordered(AT_ONCE).try_collect().await.map_err(failed(files))
+        futures_util::stream::iter(adoptions).buffer_unordered(CONCURRENCY).try_collect().await.map_err(failed(files))
     }
 
     /// Adds the records that the cluster `origin` has only in the store to the logs. Files that the earlier snapshot in
@@ -217,7 +217,7 @@ impl Download<'_> {
         let file = self.fs.open(path, OpenMode::Fresh).map_err(CopyError::file(path))?;
         let state = RemoteLogState { segments: vec![segment.clone()], ..RemoteLogState::default() };
         let (log, mut offset, mut position) = (RemoteLog { state: &state, reader: self.files }, segment.start, 0);
-        while let Some(bytes) = log.read(offset, READ, true).await.map_err(failed(self.files))? {
+        while let Some(bytes) = log.read(offset, DOWNLOAD_CHUNK_BYTES, true).await.map_err(failed(self.files))? {
             let last = strandline_record::batches(&bytes).map_while(Result::ok).last();
             offset = last.map_or(segment.end, |batch| batch.next_offset());
             file.write_at(position, &mut [IoSlice::new(&bytes)]).map_err(CopyError::file(path))?;

@@ -111,12 +111,12 @@ impl Restoring<'_> {
         copy.notes.extend(references.iter().map(|reference| format!("{reference}: the new cluster needs that store")));
         copy.set_defaults(&manifest.defaults, self.values)?;
         if self.options.has_properties && !self.values.get(broker_key::REMOTE_LOG_STORAGE_SYSTEM_ENABLE) {
-            end_tiering(fs, &mut copy)?;
+            disable_tiering(fs, &mut copy)?;
         }
         self.options.users.iter().try_for_each(|record| copy.image.apply(record))?;
         let as_of = self.options.as_of.map(|moment| copy.cut_at(self.fs, moment, self.now)).transpose()?;
-        let of_origin = shorter_retention(&manifest.defaults).filter(|_| !self.options.has_properties);
-        copy.note_expired(self.fs, of_origin.as_ref().unwrap_or(self.values), self.now)?;
+        let origin_values = shorter_retention(&manifest.defaults).filter(|_| !self.options.has_properties);
+        copy.note_expired(self.fs, origin_values.as_ref().unwrap_or(self.values), self.now)?;
         let lineage = Lineage {
             origin: Some(manifest.cluster_id.as_str()).filter(|_| !manifest.is_masked),
             is_fork: !self.options.durable,
@@ -166,9 +166,9 @@ impl Restoring<'_> {
         check_topics(fs, staged, image.topics().map(|topic| topic.name.as_str())).map_err(CopyError::file(staged))?;
         let place = |topic: &str, index: i32| self.replicas(manifest, topic, index);
         let mut copy = AssembledLogDir::new(image.copy(|_| true, Some(&place), |_, _| None)?, staged);
-        for folder in manifest.folders() {
-            let Some(partition) = partition_of(folder) else { continue };
-            copy_log(fs, &self.root.join(folder), &staged.join(folder))?;
+        for dir_name in manifest.folders() {
+            let Some(partition) = partition_of(dir_name) else { continue };
+            copy_log(fs, &self.root.join(dir_name), &staged.join(dir_name))?;
             // Snapshots of earlier releases may have open transactions, and counters that the metadata lacks.
             copy.unchecked.push(partition);
         }
@@ -195,7 +195,7 @@ impl Restoring<'_> {
 }
 
 /// Deletes `remote.storage.enable` of the topics whose records are all in the copy.
-fn end_tiering(fs: &dyn FileSystem, copy: &mut AssembledLogDir) -> Result<(), CopyError> {
+fn disable_tiering(fs: &dyn FileSystem, copy: &mut AssembledLogDir) -> Result<(), CopyError> {
     let remote = copy.remote_ranges(fs)?;
     let tiered = copy.image.topics().map(|topic| topic.name.clone()).filter(|topic| is_tiered(&copy.image, topic));
     for topic in tiered.filter(|topic| remote.keys().all(|id| id.topic != *topic)).collect::<Vec<_>>() {

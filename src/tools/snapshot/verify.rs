@@ -68,9 +68,9 @@ impl Manifest {
                 return Err(damaged(&path, damage));
             }
             let headers = Headers::of(fs, &path)?;
-            let (folder, file) = name.split_once('/').unwrap_or_default();
+            let (dir_name, file) = name.split_once('/').unwrap_or_default();
             let base = file.trim_end_matches(".log").parse().unwrap_or(0);
-            let (partition, later) = (partition_of(folder), next.insert(folder, base));
+            let (partition, later) = (partition_of(dir_name), next.insert(dir_name, base));
             let limit = later.or_else(|| ends.get(partition.as_ref()?).copied());
             if let (Some(end), Some(limit)) = (headers.end, limit)
                 && end > limit

@@ -76,7 +76,7 @@ fn keep_system_entries(fs: &dyn FileSystem, old: &Path, new: &Path) -> std::io::
 }
 
 /// Returns the path that a symbolic link finally points to, or `path` if it is no link.
-fn followed(fs: &dyn FileSystem, path: &Path) -> std::io::Result<PathBuf> {
+fn resolve_symlinks(fs: &dyn FileSystem, path: &Path) -> std::io::Result<PathBuf> {
     // Without a slash at its end, the path names the link itself.
     let mut path: PathBuf = path.components().collect();
     for _ in 0..MAX_LINKS {
@@ -94,7 +94,8 @@ fn followed(fs: &dyn FileSystem, path: &Path) -> std::io::Result<PathBuf> {
 impl Workspace {
     /// Creates the workspace for a snapshot at `path`. If that is a symbolic link, the link stays and its target is replaced.
     pub(super) fn for_replacing(fs: &SharedFs, path: &Path) -> Result<Workspace, CopyError> {
-        let mut workspace = Workspace::beside(fs, &followed(fs.as_ref(), path).map_err(CopyError::file(path))?)?;
+        let mut workspace =
+            Workspace::beside(fs, &resolve_symlinks(fs.as_ref(), path).map_err(CopyError::file(path))?)?;
         workspace.is_for_archive = is_archive(path);
         Ok(workspace)
     }

@@ -113,7 +113,7 @@ async fn numbers(cluster: &LocalCluster, topic: &str) -> Vec<u32> {
     numbers
 }
 
-async fn forks_everything(fs: SharedFs, brokers: i32) {
+async fn assert_fork_is_complete_and_independent(fs: SharedFs, brokers: i32) {
     let original = cluster(fs, brokers).await;
     let replicas = brokers.min(3) as i16;
     create(&original, "t", replicas).await;
@@ -154,13 +154,13 @@ async fn forks_everything(fs: SharedFs, brokers: i32) {
 }
 
 #[test]
-fn a_fork_of_one_broker_has_everything_and_is_independent() {
-    run(forks_everything(Arc::new(MemoryFs::new()), 1));
+fn single_broker_fork_is_complete_and_independent() {
+    run(assert_fork_is_complete_and_independent(Arc::new(MemoryFs::new()), 1));
 }
 
 #[test]
-fn a_fork_of_three_brokers_has_everything_and_is_independent() {
-    run(forks_everything(windows::windows(&MemoryFs::new()), 3));
+fn three_broker_fork_is_complete_and_independent() {
+    run(assert_fork_is_complete_and_independent(windows::windows(&MemoryFs::new()), 3));
 }
 
 #[test]

@@ -66,12 +66,12 @@ impl Warehouses<'_> {
             self.share(Path::new(&cluster.name), &|name| cluster.name == self.fork || segments.contains(name))?;
         }
         let origins: Vec<TopicOrigin> = image.topics().filter_map(|topic| image.origin_of(&topic.name)).collect();
-        let lives = origins
+        let incarnations = origins
             .iter()
             .flat_map(TopicOrigin::lives)
-            .filter_map(|life| RemotePartitionDir::in_folder(&life.folder, 0));
+            .filter_map(|incarnation| RemotePartitionDir::in_folder(&incarnation.folder, 0));
         let (mut clusters, mut ids): (BTreeSet<_>, BTreeSet<_>) =
-            lives.map(|life| (life.cluster_id, life.topic_id.to_string())).unzip();
+            incarnations.map(|incarnation| (incarnation.cluster_id, incarnation.topic_id.to_string())).unzip();
         clusters.insert(self.origin.to_owned());
         ids.extend(image.topics().map(|topic| topic.id.to_string()));
         clusters.iter().try_for_each(|cluster| self.share_tables(cluster, &ids))
@@ -90,21 +90,21 @@ impl Warehouses<'_> {
     }
 
     /// Lists a folder of the origin's store, which may have been deleted.
-    fn list(&self, folder: &Path) -> io::Result<Vec<strandline_log::fs::DirEntry>> {
-        match self.fs.list(&self.from.join(folder)) {
+    fn list(&self, dir: &Path) -> io::Result<Vec<strandline_log::fs::DirEntry>> {
+        match self.fs.list(&self.from.join(dir)) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),
             listed => listed,
         }
     }
 
     /// Shares the files with the selected names in a folder and in all folders in it.
-    fn share(&self, folder: &Path, is_selected: &dyn Fn(&str) -> bool) -> io::Result<()> {
-        for entry in self.list(folder)? {
-            let path = folder.join(&entry.name);
+    fn share(&self, dir: &Path, is_selected: &dyn Fn(&str) -> bool) -> io::Result<()> {
+        for entry in self.list(dir)? {
+            let path = dir.join(&entry.name);
             if entry.is_dir {
                 self.share(&path, is_selected)?;
             } else if is_selected(&entry.name) {
-                self.fs.create_dir_all(&self.to.join(folder))?;
+                self.fs.create_dir_all(&self.to.join(dir))?;
                 match share_or_copy(self.fs, &self.from.join(&path), &self.to.join(&path), None) {
                     // A table has expired an old version.
                     Err(error) if error.kind() == io::ErrorKind::NotFound => {}

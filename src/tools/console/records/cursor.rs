@@ -61,7 +61,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_cursor_is_read_as_it_was_written() {
+    fn cursor_round_trips_and_rejects_malformed_text() {
         for (text, positions, rest) in
             [("", vec![], None), ("3:120,4:77;64", vec![(3, 120), (4, 77)], Some(64)), (";64", vec![], Some(64))]
         {

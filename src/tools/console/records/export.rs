@@ -31,7 +31,7 @@ use crate::{Console, topics};
 /// The number of records that are written at once.
 const ROWS: usize = 500;
 /// Nothing is left out.
-const WHOLE: Cut = Cut { bytes: usize::MAX, headers: usize::MAX, is_readable: false };
+const UNTRUNCATED: Cut = Cut { bytes: usize::MAX, headers: usize::MAX, is_readable: false };
 const HEADINGS: &str = "partition,offset,timestamp,key,value,headers\n";
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Deserialize)]
@@ -79,11 +79,11 @@ pub(crate) async fn get(
     search.text.get_or_insert_default();
     let (reader, rest) = Export::reader(&console, &topic, &search).await?;
     let export = Export { console, topic, search, format, is_decoded, reader, rest };
-    let (kind, ending, headings) = match format {
+    let (kind, extension, headings) = match format {
         Format::Csv => ("text/csv; charset=utf-8", "csv", HEADINGS),
         Format::Jsonl => ("application/x-ndjson", "jsonl", ""),
     };
-    let file = saved_as(&format!("{name}.{ending}"));
+    let file = saved_as(&format!("{name}.{extension}"));
     let lines = stream::try_unfold(export, |mut export| async move {
         let next = export.next().await.map_err(|problem| std::io::Error::other(format!("{problem:?}")))?;
         Ok::<_, std::io::Error>(next.map(|lines| (lines, export)))
@@ -111,7 +111,7 @@ impl Export {
                 topic,
                 plan.order,
                 Filter::new(search, &topic.name, console.catalog())?,
-                WHOLE,
+                UNTRUNCATED,
                 plan.lanes,
             ),
             plan.rest,
@@ -123,7 +123,7 @@ impl Export {
         loop {
             let mut records = self.reader.read(ROWS, Duration::MAX).await?;
             if let Some(registry) = self.console.options.registry.as_ref().filter(|_| self.is_decoded) {
-                decode(&mut records, &self.topic.name, registry, WHOLE).await;
+                decode(&mut records, &self.topic.name, registry, UNTRUNCATED).await;
             }
             if !records.is_empty() {
                 return Ok(Some(self.format.lines(&records)));
@@ -203,7 +203,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn cells_are_text_for_a_spreadsheet() {
+    fn csv_cells_escape_spreadsheet_formulas() {
         let shown = |text: &str| cell(Some(&Data::new(text.as_bytes(), usize::MAX)));
         for text in ["=1+1", "+cmd", "-a", "@SUM(A1)", "\t=1"] {
             assert_eq!(shown(text), format!("'{text}"));
@@ -214,7 +214,7 @@ mod tests {
     }
 
     #[test]
-    fn records_are_lines_of_csv_or_json() {
+    fn records_serialize_as_csv_and_json_lines() {
         let data = |bytes: &[u8]| Data::new(bytes, usize::MAX);
         let record = Record {
             partition: 1,

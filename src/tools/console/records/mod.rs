@@ -36,7 +36,7 @@ const ROWS: u64 = 50;
 /// The largest number of records in an answer.
 const MAX_ROWS: u64 = 500;
 /// How long a search may take before it answers with what it has found.
-const SEARCH: Duration = Duration::from_secs(1);
+const SEARCH_BUDGET: Duration = Duration::from_secs(1);
 /// The part of a record that a list shows.
 const PREVIEW: Cut = Cut { bytes: 300, headers: 10, is_readable: true };
 
@@ -104,7 +104,7 @@ pub(super) async fn get(
 ) -> Result<Json<Found>, Problem> {
     let topic = topics::find(&console, &name).await?;
     let clock = &console.admin().network().connector().clock;
-    let until = clock.monotonic() + SEARCH;
+    let until = clock.monotonic() + SEARCH_BUDGET;
     let Plan { lanes, order, rest, key_partition, unavailable } = Plan::new(&console, &topic, &search).await?;
     let partitions = lanes.len();
     let mut reader = reader::Reader::new(

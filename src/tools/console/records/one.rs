@@ -16,9 +16,9 @@ use crate::answer::{Params, Problem, saved_as};
 use crate::{Console, PATIENCE, SOON, topics};
 
 /// The part of a record that is sent as JSON. A larger value can be downloaded as a file.
-const WHOLE: Cut = Cut { bytes: 1 << 20, headers: 1_000, is_readable: false };
+const DETAIL_LIMITS: Cut = Cut { bytes: 1 << 20, headers: 1_000, is_readable: false };
 /// The largest size to which its batch may decompress, in bytes.
-const DECOMPRESSED: usize = 256 << 20;
+const MAX_DECOMPRESSED_BYTES: usize = 256 << 20;
 
 #[derive(Debug, Deserialize)]
 pub(crate) struct Selection {
@@ -54,18 +54,18 @@ pub(crate) async fn get(
         check_crcs: true,
     };
     let fetched = console.ask(fetch.fetch(console.admin().network(), PATIENCE)).await?;
-    let wrong = |error: strandline_record::BatchError| Problem::failed(format!("{name}-{partition}: {error}"));
-    let Some(batch) = batches(&fetched.batches).next().transpose().map_err(wrong)? else { return Err(missing()) };
+    let batch_error = |error: strandline_record::BatchError| Problem::failed(format!("{name}-{partition}: {error}"));
+    let Some(batch) = batches(&fetched.batches).next().transpose().map_err(batch_error)? else { return Err(missing()) };
     if batch.is_control() {
         return Err(missing());
     }
-    let body = batch.body(DECOMPRESSED).map_err(wrong)?;
+    let body = batch.body(MAX_DECOMPRESSED_BYTES).map_err(batch_error)?;
     let Some(record) = body.iter().flatten().find(|record| record.offset == offset) else { return Err(missing()) };
     let Some(part) = part else {
-        let mut shown = [Record::new(partition, &record, WHOLE)];
+        let mut shown = [Record::new(partition, &record, DETAIL_LIMITS)];
         if let Some(registry) = &console.options.registry {
             tokio::select! {
-                () = decode(&mut shown, &name, registry, WHOLE) => {}
+                () = decode(&mut shown, &name, registry, DETAIL_LIMITS) => {}
                 () = console.admin().network().connector().clock.sleep(SOON) => {}
             }
         }

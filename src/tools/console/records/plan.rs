@@ -168,7 +168,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_search_ends_after_its_last_group() {
+    fn partition_groups_advance_until_the_last_group() {
         let all: Vec<i32> = (0..100).collect();
         assert_eq!(group(all.clone(), None), (all[..64].to_vec(), Some(64)));
         let cursor = |text: &str| Some(text.parse::<Cursor>().unwrap());
@@ -177,7 +177,7 @@ mod tests {
     }
 
     #[test]
-    fn without_a_filter_the_partitions_with_the_nearest_records_are_read() {
+    fn unfiltered_search_picks_partitions_with_nearest_timestamps() {
         let listed = |offset, timestamp| ListedOffset { offset, timestamp, leader_epoch: 0 };
         let all: HashMap<i32, _> = (0..200).map(|index| (index, listed(5, i64::from(index)))).collect();
         assert_eq!(nearest(all.clone(), true), (136..200).collect::<Vec<_>>());

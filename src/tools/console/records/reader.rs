@@ -25,13 +25,13 @@ use super::record::{Cut, Record};
 use crate::{Console, PATIENCE};
 
 /// The size of the fetches of all lanes together, and the limits for one, in bytes.
-const CHUNKS: usize = 16 << 20;
+const TOTAL_FETCH_BYTES: usize = 16 << 20;
 const CHUNK: std::ops::RangeInclusive<usize> = 64 << 10..=1 << 20;
 /// The number of offsets that are read at once for a list with falling offsets: at first, and at most.
 const FIRST_STEP: Offset = 100;
 const MAX_STEP: Offset = 20_000;
 /// The largest size to which a batch may decompress, in bytes.
-const DECOMPRESSED: usize = 256 << 20;
+const MAX_DECOMPRESSED_BYTES: usize = 256 << 20;
 
 /// The order of a list.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -115,7 +115,7 @@ impl Reader {
         lanes: Vec<Lane>,
     ) -> Reader {
         let count = lanes.len().max(1);
-        let chunk = (CHUNKS / count).clamp(*CHUNK.start(), *CHUNK.end());
+        let chunk = (TOTAL_FETCH_BYTES / count).clamp(*CHUNK.start(), *CHUNK.end());
         let (network, topic) = (console.admin().network().clone(), topic.name.clone());
         Reader {
             from: From { network, topic, filter: Arc::new(filter), cut, chunk, estimates: FetchEstimates::default() },
@@ -125,15 +125,15 @@ impl Reader {
         }
     }
 
-    /// Returns the next records that match: `most`, or fewer if the lanes end or the time `until` on the monotonic
+    /// Returns the next records that match: `max_records`, or fewer if the lanes end or the time `until` on the monotonic
     /// clock has come. Each call makes progress.
     ///
     /// # Errors
     /// The errors of the fetches.
-    pub(super) async fn read(&mut self, most: usize, until: Duration) -> Result<Vec<Record>> {
+    pub(super) async fn read(&mut self, max_records: usize, until: Duration) -> Result<Vec<Record>> {
         let mut found = Vec::new();
         let mut is_late = false;
-        while found.len() < most {
+        while found.len() < max_records {
             if self.lanes.iter().any(Lane::is_empty) {
                 if is_late {
                     break;
@@ -248,19 +248,19 @@ impl Chunk {
         filter: &Filter,
         cut: Cut,
     ) -> Result<Chunk> {
-        let Range { start: at, end } = offsets;
-        let wrong = |cause: BatchError| ClientError::Batch { partition: name.clone(), cause };
+        let Range { start: start, end } = offsets;
+        let batch_error = |cause: BatchError| ClientError::Batch { partition: name.clone(), cause };
         let mut aborted = AbortedProducers::new(fetched.aborted);
         let mut chunk = Chunk { items: Vec::new(), next: fetched.next_offset.min(end), bytes: fetched.batches.len() };
         for batch in batches(&fetched.batches) {
-            let batch = batch.map_err(wrong)?;
-            if aborted.drops(&batch).map_err(wrong)? || batch.is_control() {
+            let batch = batch.map_err(batch_error)?;
+            if aborted.drops(&batch).map_err(batch_error)? || batch.is_control() {
                 continue;
             }
-            let body = batch.body(DECOMPRESSED).map_err(wrong)?;
+            let body = batch.body(MAX_DECOMPRESSED_BYTES).map_err(batch_error)?;
             for record in body.iter() {
-                let record = record.map_err(wrong)?;
-                if record.offset < at || record.offset >= end {
+                let record = record.map_err(batch_error)?;
+                if record.offset < start || record.offset >= end {
                     continue;
                 }
                 let (offset, timestamp) = (record.offset, record.timestamp);

@@ -72,10 +72,10 @@ pub(super) struct Data {
 }
 
 impl Data {
-    /// Returns the first `most` bytes; text is cut between two characters.
-    pub(super) fn new(bytes: &[u8], most: usize) -> Data {
-        let (size, is_cut) = (bytes.len(), bytes.len() > most);
-        let shown = &bytes[..size.min(most)];
+    /// Returns the first `max_bytes` bytes; text is cut between two characters.
+    pub(super) fn new(bytes: &[u8], max_bytes: usize) -> Data {
+        let (size, is_cut) = (bytes.len(), bytes.len() > max_bytes);
+        let shown = &bytes[..size.min(max_bytes)];
         let text = match str::from_utf8(shown) {
             Ok(text) => Some(text),
             // Only the last character is incomplete, because it was cut.
@@ -148,15 +148,15 @@ impl Encoded {
 
 /// Shows the keys and values of these records as JSON, if the registry has their schemas. Otherwise their bytes are shown.
 pub(super) async fn decode(records: &mut [Record], topic: &str, registry: &RegistryClient, cut: Cut) {
-    let (of_keys, of_values) = (format!("{topic}-key"), format!("{topic}-value"));
+    let (key_subject, value_subject) = (format!("{topic}-key"), format!("{topic}-value"));
     for record in records {
         if let Some(encoded) = record.encoded_key.take()
-            && let Ok(Some((data, schema))) = encoded.decode(registry, &of_keys, cut).await
+            && let Ok(Some((data, schema))) = encoded.decode(registry, &key_subject, cut).await
         {
             (record.key, record.key_schema) = (Some(data), Some(schema));
         }
         let Some(encoded) = record.encoded.take() else { continue };
-        match encoded.decode(registry, &of_values, cut).await {
+        match encoded.decode(registry, &value_subject, cut).await {
             Ok(Some((data, schema))) => (record.value, record.schema) = (Some(data), Some(schema)),
             Ok(None) => {}
             Err(problem) => record.problem = Some(problem),
@@ -169,7 +169,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn text_is_cut_between_characters_and_bytes_are_base64() {
+    fn data_truncates_at_char_boundary_and_base64_encodes_binary() {
         let text = |text: &str, is_cut| Data { text: Some(text.into()), base64: None, size: 4, is_cut };
         assert_eq!(Data::new("a\u{e9}b".as_bytes(), 4), text("a\u{e9}b", false));
         assert_eq!(Data::new("a\u{e9}b".as_bytes(), 2), text("a", true));

@@ -117,7 +117,7 @@ fn fetch(lane: &mut PartitionCopy, source: &Source, count: usize) {
 
 proptest! {
     #[test]
-    fn a_copy_is_a_prefix_of_the_committed_records_whatever_two_processes_do(
+    fn target_is_prefix_of_committed_records_with_two_mirror_processes(
         start in 0..3i64,
         steps in prop::collection::vec((0..8u8, 0..3usize, 1..4i64), 0..120),
     ) {
@@ -125,7 +125,7 @@ proptest! {
         source.write(None, 3);
         let mut lanes = [0, 1].map(|_| PartitionCopy::new(SPEC, start, 0));
         let expected = |source: &Source, end| {
-            let mut offsets: Vec<Offset> = source.committed.iter().copied().filter(|it| (start..end).contains(it)).collect();
+            let mut offsets: Vec<Offset> = source.committed.iter().copied().filter(|offset| (start..end).contains(offset)).collect();
             offsets.sort_unstable();
             offsets
         };
@@ -153,7 +153,7 @@ proptest! {
 }
 
 #[test]
-fn a_source_without_the_last_batch_of_the_copy_fails_it() {
+fn copy_fails_if_source_lost_the_last_copied_batch() {
     for (answer, lost_from) in
         [((2, 8), None), ((2, 30), None), ((2, 5), Some(5)), ((1, 30), Some(7)), ((-1, -1), Some(0))]
     {
@@ -164,12 +164,12 @@ fn a_source_without_the_last_batch_of_the_copy_fails_it() {
         lane.verified(&id(), LEADER.1, answer);
         let expected =
             lost_from.map(|from| format!("the source has lost the records of orders-0 from offset {from} onward"));
-        assert_eq!(lane.failure.as_deref().and_then(|it| it.split(',').next()), expected.as_deref());
+        assert_eq!(lane.failure.as_deref().and_then(|message| message.split(',').next()), expected.as_deref());
     }
 }
 
 #[test]
-fn a_batch_of_an_old_format_names_its_offset() {
+fn old_batch_format_error_names_the_offset() {
     let mut source = Source::default();
     source.write(None, 1);
     let mut old = source.batches[0].to_vec();
@@ -177,5 +177,5 @@ fn a_batch_of_an_old_format_names_its_offset() {
     let mut lane = PartitionCopy::new(SPEC, 0, 0);
     lane.continue_at((0, 0), -1, 0);
     lane.fetched(&id(), PartitionData { records: Some(Bytes::from(old).into()), ..source.fetch(0, 1) }, 0);
-    assert!(lane.failure.is_some_and(|it| it.contains("older than Kafka 0.11 at offset 0") && it.contains("--start")));
+    assert!(lane.failure.is_some_and(|message| message.contains("older than Kafka 0.11 at offset 0") && message.contains("--start")));
 }

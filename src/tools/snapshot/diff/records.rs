@@ -29,7 +29,7 @@ pub(super) fn compare(
 ) -> Result<(), DiffError> {
     let is_by_offset = !options.ignores("offset");
     let scans = || Ok([scan(here, topic, Some(partition))?, scan(there, topic, Some(partition))?]);
-    despite_deletions(scans, is_by_offset, found, |[ours, theirs], found| {
+    retry_on_deletion(scans, is_by_offset, found, |[ours, theirs], found| {
         for offsets in unshared(bounds(ours), bounds(theirs), shared) {
             let range = [PartitionOffsetRange { partition, start: offsets.start, end: offsets.end }];
             compare_rows(Rows::of(&ours.within(&range))?, Rows::of(&theirs.within(&range))?, options, found)?;
@@ -41,7 +41,7 @@ pub(super) fn compare(
 /// Calls `compare` with the scans of both clusters, and again with their remaining records whenever some were deleted before
 /// they were read. The ends stay, so the attempts are finite. With `is_by_offset` the scans are of one partition, and both
 /// continue at the later start.
-fn despite_deletions(
+fn retry_on_deletion(
     new_scans: impl Fn() -> Result<[TopicScan; 2], DiffError>,
     is_by_offset: bool,
     found: &mut Vec<Difference>,
@@ -78,7 +78,7 @@ pub(super) fn compare_by_key(
     found: &mut Vec<Difference>,
 ) -> Result<(), DiffError> {
     let scans = || Ok([scan(here, topic, None)?, scan(there, topic, None)?]);
-    despite_deletions(scans, false, found, |[ours, theirs], found| {
+    retry_on_deletion(scans, false, found, |[ours, theirs], found| {
         compare_keys(Rows::of(ours)?, Rows::of(theirs)?, options, found)
     })
 }

@@ -52,7 +52,7 @@ fn a_snapshot_replaces_an_older_one_and_is_restored() {
 }
 
 #[test]
-fn topics_without_folders_of_their_own_are_refused_with_the_reason() {
+fn create_topics_rejects_case_collisions_and_device_names() {
     run(async {
         let disk = MemoryFs::new();
         let broker = cluster(windows(&disk), 1).await;
@@ -86,7 +86,7 @@ fn topics_without_folders_of_their_own_are_refused_with_the_reason() {
 }
 
 #[test]
-fn a_broker_that_is_assigned_both_topics_leaves_the_folder_to_its_owner() {
+fn case_colliding_topic_does_not_touch_existing_topic_directory() {
     run(async {
         // A controller on Linux has created both, and this broker has folders for only one of them.
         let disk = MemoryFs::new();
