@@ -1,7 +1,7 @@
-//! TLS and users for a cluster on this machine: one call makes the certificates and the configuration of all brokers.
+//! TLS and authentication for a local cluster. Generates the certificates and the security settings of all brokers.
 //!
-//! The certificates are valid only for this cluster: its CA is made with them, and its key is not kept. Brokers
-//! log in to each other as a user of their own.
+//! Each cluster gets its own CA, whose private key is discarded after signing. Brokers authenticate to each other as a
+//! dedicated internal user.
 
 use strandline_config::listener::SecurityProtocol;
 use strandline_security::Secret;
@@ -9,42 +9,42 @@ use strandline_security::Secret;
 use super::ca::{CertificateAuthority, names_of};
 use super::settings::BrokerSettings;
 
-/// The user of the brokers, and of the clients that the cluster itself creates.
+/// The internal user that brokers and the cluster's own clients authenticate as.
 const OWN_USER: &str = "strandline";
-/// The listener for controllers in a cluster of several brokers.
+/// The name of the controller listener in a multi-broker cluster.
 pub(super) const CONTROLLERS: &str = "CONTROLLER";
 const PLAIN: &str = "org.apache.kafka.common.security.plain.PlainLoginModule";
 
-/// What a client needs to connect to a cluster.
+/// The protocols, certificates and credentials that clients need to connect to a cluster.
 #[derive(Debug, Clone)]
 pub struct ClusterAccess {
-    /// How connections are protected.
+    /// The security protocol of the main listener.
     pub protocol: SecurityProtocol,
-    /// The certificate of the CA, in PEM.
+    /// The CA certificate, in PEM.
     pub authority: Option<String>,
-    /// The users with their passwords, the cluster's own user first.
+    /// User names and passwords. The cluster's internal user comes first.
     pub users: Vec<(String, Secret)>,
-    /// The protocols of the listeners besides the main one.
+    /// The protocols of the additional listeners.
     pub further: Vec<SecurityProtocol>,
-    /// The certificate and the key of each user in PEM, if the listener SSL demands them.
+    /// `(user, certificate, key)` in PEM for each user. Empty unless the SSL listener requires client certificates.
     certificates: Vec<(String, String, Secret)>,
 }
 
-/// What protects a new cluster.
+/// Security options for a new cluster.
 #[derive(Debug, Default)]
 pub struct ClusterSecurity {
-    /// Whether its main listener has TLS.
+    /// Whether the main listener uses TLS.
     pub has_tls: bool,
-    /// The users with their passwords. If there are any, clients of the main listener must log in.
+    /// User names and passwords. If not empty, the main listener requires authentication.
     pub users: Vec<(String, Secret)>,
-    /// The protocols of further listeners, each of which has the name of its protocol.
+    /// The protocols of additional listeners. Each listener is named after its protocol.
     pub protocols: Vec<SecurityProtocol>,
-    /// Whether the listener SSL demands a certificate, whose common name is then the client's user.
+    /// Whether the SSL listener requires a client certificate. The certificate's common name becomes the principal.
     pub has_client_certificates: bool,
 }
 
 impl ClusterAccess {
-    /// Returns access to a cluster without TLS and users.
+    /// Returns the access settings of a cluster without TLS or authentication.
     pub fn open() -> ClusterAccess {
         ClusterAccess {
             protocol: SecurityProtocol::Plaintext,
@@ -55,10 +55,10 @@ impl ClusterAccess {
         }
     }
 
-    /// Makes certificates for `host` if there is TLS, and sets the keys of the brokers.
+    /// Adds the broker security settings to `settings`, and generates certificates for `host` if a listener uses TLS.
     ///
     /// # Errors
-    /// A sentence about a user, a protocol or the host.
+    /// Returns a message if a user, a protocol or the host is invalid.
     pub fn protect(
         settings: &mut BrokerSettings,
         host: &str,
@@ -105,8 +105,8 @@ impl ClusterAccess {
         std::iter::once(self.protocol).chain(self.further.iter().copied())
     }
 
-    /// Returns the certificate and the key with which a user connects to a listener, if that demands them. Without a
-    /// user, they are those of the cluster itself.
+    /// Returns the client certificate and key of `user`, or `None` if the listener does not require client
+    /// certificates. `user` defaults to the cluster's internal user.
     pub fn certificate(&self, protocol: SecurityProtocol, user: Option<&str>) -> Option<(&str, &Secret)> {
         let found = self.certificates.iter().find(|(name, ..)| name == user.unwrap_or(OWN_USER));
         found.filter(|_| protocol == SecurityProtocol::Ssl).map(|(_, certificate, key)| (certificate.as_str(), key))
@@ -126,7 +126,8 @@ impl ClusterAccess {
         Ok(())
     }
 
-    /// Lets brokers log in to controllers, if there are users. Call this after all other settings are made.
+    /// Enables authentication on the controller listener if the cluster has users. Call this after all other settings
+    /// are in place.
     pub fn protect_controllers(&self, settings: &mut BrokerSettings) {
         let Some((user, password)) = self.users.first() else { return };
         let by_name = || SecurityProtocol::ALL.map(|protocol| format!("{protocol}:{protocol}")).join(",");
@@ -140,11 +141,10 @@ impl ClusterAccess {
         settings.set(&format!("{listener}.plain.sasl.jaas.config"), &login);
     }
 
-    /// Lets ACLs decide what users may do. Besides those in `super.users`, only the cluster's own user
-    /// may do everything.
+    /// Enables ACL authorization, and adds the cluster's internal user to `super.users`.
     ///
     /// # Errors
-    /// A sentence if there are no users.
+    /// Returns a message if the cluster has no users.
     pub fn authorize(&self, settings: &mut BrokerSettings) -> Result<(), String> {
         if self.users.is_empty() {
             return Err("acls requires users: ACLs cannot identify a client without authentication".to_owned());
@@ -164,7 +164,8 @@ impl ClusterAccess {
         self.users.iter().find(|(known, _)| known == user).map(|(_, password)| password)
     }
 
-    /// Returns the config keys of a client, of the listener with this protocol, for this user or without authentication.
+    /// Returns the client config for the listener that uses `protocol`. If `user` is `None`, the config has no SASL
+    /// credentials.
     pub fn client(&self, protocol: SecurityProtocol, user: Option<(&str, &Secret)>) -> Vec<(String, String)> {
         let mut pairs = Vec::new();
         let mut set = |key: &str, value: &str| pairs.push((key.to_owned(), value.to_owned()));
@@ -186,12 +187,12 @@ impl ClusterAccess {
         pairs
     }
 
-    /// Returns the config keys of the cluster's own clients.
+    /// Returns the config for the cluster's internal clients.
     pub fn own_client(&self) -> Vec<(String, String)> {
         self.client(self.protocol, self.users.first().map(|(user, password)| (user.as_str(), password)))
     }
 
-    /// Sets the users of a listener, by every mechanism with passwords.
+    /// Configures the users of a listener for every password-based SASL mechanism.
     fn admit(&self, settings: &mut BrokerSettings, protocol: SecurityProtocol) -> Result<(), String> {
         if self.users.is_empty() {
             return Err(format!("protocols contains {protocol}, which requires users: pass users={{'app': 'secret'}}"));
@@ -228,12 +229,12 @@ impl ClusterAccess {
     }
 }
 
-/// Returns a value for JAAS text.
+/// Quotes and escapes a password for a JAAS config.
 fn quoted(password: &Secret) -> String {
     format!("\"{}\"", password.reveal().replace('\\', "\\\\").replace('"', "\\\""))
 }
 
-/// Makes a CA and a certificate for this machine and `host`; returns the CA.
+/// Generates a CA and a broker certificate for localhost and `host`, adds them to `settings`, and returns the CA.
 fn certify(settings: &mut BrokerSettings, host: &str) -> Result<CertificateAuthority, String> {
     let authority = CertificateAuthority::new("Strandline test CA", None)?;
     let mut names = names_of("");

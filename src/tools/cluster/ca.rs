@@ -1,6 +1,7 @@
-//! A CA that is made for one cluster, and the certificates that it signs.
+//! Generates a per-cluster certificate authority (CA) and signs node certificates with it.
 //!
-//! They have the key usages and key identifiers that RFC 5280 requires, and strict clients check.
+//! The certificates include the key usages and key identifiers that RFC 5280 requires, because strict clients check
+//! them.
 
 use rcgen::{
     BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair, KeyUsagePurpose,
@@ -10,12 +11,12 @@ use strandline_common::datetime;
 use strandline_common::ids::{NodeId, Timestamp};
 use strandline_security::expiry::CertificateSummary;
 
-/// The name of a cluster's CA begins with this.
+/// The prefix of a cluster CA's common name.
 pub(super) const NAME: &str = "Strandline cluster CA";
 /// A day, in milliseconds.
 const DAY: Timestamp = 86_400_000;
 
-/// From when and until when certificates are valid, as days in UTC.
+/// The validity period of a certificate, truncated to UTC days when applied.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Validity {
     from: Timestamp,
@@ -23,22 +24,23 @@ pub(super) struct Validity {
 }
 
 impl Validity {
-    /// Returns the validity for this number of days from `now`. It begins a day earlier, because clocks differ.
+    /// Returns a period that ends `days` days after `now`. It starts one day before `now` to tolerate clock skew.
     pub(super) fn days(now: Timestamp, days: u32) -> Validity {
         Validity { from: now - DAY, until: now + Timestamp::from(days) * DAY }
     }
 
-    /// Returns the validity of a node's certificate: a week more for each node before it, so that no two expire together.
+    /// Returns the validity period of a node's certificate. Expiry is staggered by one week per node id, so that the
+    /// certificates do not all expire at once.
     pub(super) fn of_node(self, id: NodeId) -> Validity {
         Validity { until: self.until + Timestamp::from(id.clamp(1, 100) - 1) * 7 * DAY, ..self }
     }
 
-    /// Returns the validity of the CA of such certificates: ten years more, in which it can renew them.
+    /// Returns the validity period of the CA. The CA outlives its certificates by ten years, so that it can renew them.
     pub(super) fn of_authority(self) -> Validity {
         Validity { until: self.until + 3650 * DAY, ..self }
     }
 
-    /// Returns the last day, such as `2036-12-31`.
+    /// Returns the expiry date, such as `2036-12-31`.
     pub(super) fn last_day(self) -> String {
         datetime::show(self.until).chars().take(10).collect()
     }
@@ -47,24 +49,24 @@ impl Validity {
         let day = |time: Timestamp| {
             let text = datetime::show(time);
             let part = |from: usize, to: usize| text.get(from..to).and_then(|part| part.parse().ok()).unwrap_or(1);
-            // A year has four digits, and a month and a day have two.
+            // The casts cannot truncate: the month and the day have two digits.
             date_time_ymd(part(0, 4), part(5, 7) as u8, part(8, 10) as u8)
         };
         (certificate.not_before, certificate.not_after) = (day(self.from), day(self.until));
     }
 }
 
-/// A CA with its key.
+/// A CA certificate and its private key.
 pub(super) struct CertificateAuthority {
     issuer: Issuer<'static, KeyPair>,
-    /// Its certificate in PEM; for a CA that was read, the text that had it.
+    /// The CA certificate in PEM. For a CA loaded by `read`, this is the whole PEM bundle.
     pub(super) certificate: String,
-    /// Its private key in PEM.
+    /// The private key in PEM.
     pub(super) key: String,
 }
 
 impl CertificateAuthority {
-    /// Makes a CA. Without a validity it does not expire.
+    /// Generates a CA. If `validity` is `None`, the CA never expires.
     pub(super) fn new(name: &str, validity: Option<Validity>) -> Result<CertificateAuthority, String> {
         let fail = |cause: rcgen::Error| format!("a certificate for {name}: {cause}");
         let (key, mut params) = (KeyPair::generate().map_err(fail)?, of_authority(name));
@@ -76,8 +78,8 @@ impl CertificateAuthority {
         Ok(CertificateAuthority { issuer: Issuer::new(params, key), certificate, key: text })
     }
 
-    /// Reads a CA that [`CertificateAuthority::new`] has made, from its key and a text with its certificate among others.
-    /// Returns it with that certificate.
+    /// Loads a CA created by [`CertificateAuthority::new`] from its private key and a PEM bundle that contains its
+    /// certificate. Also returns a summary of that certificate.
     pub(super) fn read(certificates: &str, key: &str) -> Result<(CertificateAuthority, CertificateSummary), String> {
         let pair = KeyPair::from_pem(key).map_err(|cause| format!("ca.key: {cause}"))?;
         let own =
@@ -89,8 +91,8 @@ impl CertificateAuthority {
         Ok((CertificateAuthority { issuer, certificate: certificates.to_owned(), key: key.to_owned() }, own))
     }
 
-    /// Returns a certificate for a node with these host names and addresses, and its key, in PEM. Without a validity it does
-    /// not expire.
+    /// Issues a certificate for the given host names and addresses, and returns the certificate and its key in PEM. If
+    /// `validity` is `None`, the certificate never expires.
     pub(super) fn certify(
         &self,
         name: &str,
@@ -120,7 +122,8 @@ fn of_authority(name: &str) -> CertificateParams {
     params
 }
 
-/// Returns the host names and addresses in the certificate of a node. A node on this machine has those of the machine.
+/// Returns the subject alternative names for a node's certificate. An empty or loopback `host` yields all loopback
+/// names.
 pub(super) fn names_of(host: &str) -> Vec<String> {
     let host = host.trim_matches(['[', ']']);
     let local = ["localhost", "127.0.0.1", "::1"];

@@ -1,16 +1,16 @@
-//! The parent's side of a broker's process: starts it, sends commands and signals, and detects its end.
+//! The parent side of a broker subprocess: spawns the child, sends it commands and signals, and detects its exit.
 //!
-//! The process ends with its parent in every case:
+//! The child never outlives its parent:
 //!
-//! | event | what ends the process |
+//! | event | how the child terminates |
 //! |---|---|
-//! | the parent is killed, or exits without stopping it | its stdin closes, and it exits at once |
-//! | the same while it is stopped (SIGSTOP), or while a fork of the parent holds its stdin | Linux sends it SIGKILL when the thread that started it ends, because it has requested that |
-//! | the parent drops it | SIGKILL |
+//! | the parent is killed, or exits without stopping the child | its stdin closes, and it exits immediately |
+//! | the same, while the child is stopped (SIGSTOP) or a fork of the parent holds its stdin | Linux sends the requested parent-death signal (SIGKILL) when the spawning thread exits |
+//! | the parent drops the child | SIGKILL |
 //!
-//! So each process has a thread of its own in the parent, which starts it, reads its answers, and outlives it. It is in
-//! a process group of its own: Ctrl-C reaches only the parent, as with brokers in threads. A signal is never sent to a
-//! process that was reaped, because another process may have its id by then.
+//! Each child therefore has a dedicated thread in the parent, which spawns it, reads its responses, and outlives it.
+//! The child runs in its own process group, so Ctrl-C reaches only the parent, as with in-process brokers. A reaped
+//! child is never signalled, because its pid may have been reused.
 
 use std::collections::{HashMap, VecDeque};
 use std::ffi::OsString;
@@ -29,17 +29,17 @@ use tokio::sync::{oneshot, watch};
 
 use super::orders::{FromChild, ProcessLine, ToChild};
 
-/// The number of lines of its log that are kept,
+/// The number of recent log lines to keep per child.
 const KEPT_LINES: usize = 100;
-/// and the number that are part of the error after its end.
+/// The number of log lines to include in the error after a child exits.
 const SHOWN_LINES: usize = 10;
 
-/// How a process ended.
+/// The exit status of a child process.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Exit(ExitStatus);
 
 impl Exit {
-    /// Returns its exit code, or the negative number of the signal that ended it.
+    /// Returns the exit code, or the negated signal number if a signal terminated the process.
     pub(super) fn code(&self) -> i32 {
         self.0.code().or_else(|| self.0.signal().map(|signal| -signal)).unwrap_or(-1)
     }
@@ -54,36 +54,36 @@ impl fmt::Display for Exit {
     }
 }
 
-/// The error for a process that has ended, and does not answer any more.
+/// The error returned when the child has exited and can no longer respond.
 #[derive(Debug)]
 pub(super) struct Gone;
 
-/// The pipe to its stdin.
+/// The pipe to the child's stdin.
 #[derive(Debug)]
 struct Pipe {
     stdin: ChildStdin,
-    /// Whether it is stopped, and does not read.
+    /// Whether the child is stopped (SIGSTOP), and therefore not reading.
     paused: bool,
-    /// Commands that are sent after the pause, because a pipe without a reader has a limited buffer.
+    /// Commands buffered until the child resumes. Writing them during the pause could fill the pipe and block.
     later: Vec<u8>,
 }
 
-/// A broker's process.
+/// A handle to a broker subprocess.
 #[derive(Debug)]
 pub(super) struct Child {
     pid: Pid,
     pipe: Mutex<Pipe>,
     next: AtomicU64,
-    /// The requests that wait for an answer; `None` after its end.
+    /// In-flight requests by id, or `None` after the child has exited.
     pending: Mutex<Option<HashMap<u64, oneshot::Sender<FromChild>>>>,
-    /// Locked while it is signalled or reaped.
+    /// Whether the pid is still safe to signal. The lock serializes signalling with reaping.
     alive: Mutex<bool>,
     ended: watch::Sender<Option<Exit>>,
     log: Mutex<VecDeque<String>>,
 }
 
 impl Child {
-    /// Starts `command`. `changed` is called after its end.
+    /// Spawns `command`. `changed` is called after the child exits.
     pub(super) async fn start(command: &[OsString], changed: impl FnOnce() + Send + 'static) -> io::Result<Arc<Child>> {
         let (program, arguments) = command.split_first().ok_or(io::ErrorKind::InvalidInput)?;
         let mut command = Command::new(program);
@@ -91,7 +91,7 @@ impl Child {
         command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
         let (started, starting) = oneshot::channel();
         Supervisor::default().spawn_thread("strandline-child", move || {
-            // If the caller no longer waits, the process is dropped, and so killed, at once.
+            // If the caller has stopped waiting, the child is killed immediately.
             match command.spawn() {
                 Ok(process) => supervise(process, started, changed),
                 Err(error) => drop(started.send(Err(error))),
@@ -100,12 +100,12 @@ impl Child {
         starting.await.unwrap_or_else(|_| Err(io::ErrorKind::BrokenPipe.into()))
     }
 
-    /// Returns its process id.
+    /// Returns the child's process id.
     pub(super) fn pid(&self) -> i32 {
         self.pid.as_raw_nonzero().get()
     }
 
-    /// Sends a command, and waits for the answer.
+    /// Sends a command and waits for the response.
     pub(super) async fn ask(&self, message: ToChild) -> Result<FromChild, Gone> {
         let id = self.next.fetch_add(1, Ordering::Relaxed);
         let (sender, answer) = oneshot::channel();
@@ -121,23 +121,23 @@ impl Child {
         if pipe.paused {
             pipe.later.extend(line);
         } else {
-            // If writing fails, the process has ended, and no answer will come.
+            // A failed write means that the child has exited, so no response will arrive.
             let _ = pipe.stdin.write_all(line);
         }
     }
 
-    /// Stops it (SIGSTOP): when this returns, it does nothing until it is resumed.
+    /// Suspends the child with SIGSTOP, and waits until it has stopped.
     pub(super) fn pause(&self) {
         self.pipe.lock().paused = true;
         let alive = self.alive.lock();
         if *alive && kill_process(self.pid, Signal::STOP).is_ok() {
-            // The signal takes effect a moment later; `waitid` waits for that.
+            // Signal delivery is asynchronous, so wait until the child has stopped or exited.
             let either = WaitIdOptions::STOPPED | WaitIdOptions::EXITED | WaitIdOptions::NOWAIT;
             let _ = waitid(WaitId::Pid(self.pid), either);
         }
     }
 
-    /// Ends a pause (SIGCONT), and sends the commands from the time of the pause.
+    /// Resumes the child with SIGCONT, and sends the commands buffered during the pause.
     pub(super) fn resume(&self) {
         let mut pipe = self.pipe.lock();
         self.signal(Signal::CONT);
@@ -150,7 +150,7 @@ impl Child {
         self.pipe.lock().paused
     }
 
-    /// Sends a signal, unless it has ended.
+    /// Sends a signal unless the child has exited.
     pub(super) fn signal(&self, signal: Signal) {
         let alive = self.alive.lock();
         if *alive {
@@ -159,29 +159,29 @@ impl Child {
         }
     }
 
-    /// Returns how it ended; `None` while it runs.
+    /// Returns the exit status, or `None` while the child is running.
     pub(super) fn exit(&self) -> Option<Exit> {
         *self.ended.borrow()
     }
 
-    /// Waits for its end.
+    /// Waits for the child to exit.
     pub(super) async fn ended(&self) -> Exit {
         let mut ended = self.ended.subscribe();
         loop {
             if let Some(exit) = *ended.borrow_and_update() {
                 return exit;
             }
-            // This struct has the sender, so it is not closed.
+            // Cannot fail, because `self` owns the sender.
             let _ = ended.changed().await;
         }
     }
 
-    /// Returns the last lines of its log.
+    /// Returns the child's most recent log lines.
     pub(super) fn log(&self) -> Vec<String> {
         self.log.lock().iter().cloned().collect()
     }
 
-    /// Returns how it ended, with the last lines of its log.
+    /// Describes how the child exited, followed by its last log lines.
     pub(super) fn last_words(&self) -> String {
         let exit = self.exit().map_or_else(|| "its process ends".to_owned(), |exit| exit.to_string());
         let log = self.log();
@@ -192,12 +192,12 @@ impl Child {
     }
 }
 
-/// Ends this process at once, without destructors.
+/// Kills the current process immediately, without running destructors.
 pub(super) fn kill_this_process() {
     let _ = kill_process(getpid(), Signal::KILL);
 }
 
-/// Reads the answers of a process until it ends, and reaps it.
+/// Dispatches the child's responses until it exits, and then reaps it.
 fn supervise(
     mut process: std::process::Child,
     started: oneshot::Sender<io::Result<Arc<Child>>>,
@@ -207,7 +207,7 @@ fn supervise(
     let (Some(pid), Some(stdin), Some(stdout), Some(stderr)) =
         (pid, process.stdin.take(), process.stdout.take(), process.stderr.take())
     else {
-        // All pipes were requested.
+        // Unreachable: all three pipes were requested at spawn.
         return;
     };
     let child = Arc::new(Child {
@@ -230,11 +230,11 @@ fn supervise(
                 continue;
             };
             let pending = child.pending.lock().as_mut().and_then(|pending| pending.remove(&id));
-            // The caller may no longer wait.
+            // The caller may have stopped waiting.
             pending.map(|pending| pending.send(message));
         }
     });
-    // The process stays a zombie, and keeps its id, until nothing can signal it any more.
+    // Leave the child a zombie, which reserves its pid, until `alive` is cleared and nothing can signal it.
     let _ = waitid(WaitId::Pid(pid), WaitIdOptions::EXITED | WaitIdOptions::NOWAIT);
     *child.alive.lock() = false;
     let exit = process.wait().unwrap_or_else(|_| ExitStatus::from_raw(0));
@@ -255,7 +255,7 @@ fn read_log(child: &Child, stderr: ChildStderr) {
     }
 }
 
-/// Repeats a warning or an error in this process's log. A line has the form `TIME LEVEL LOGGER: MESSAGE`.
+/// Forwards a child's warning or error to this process's log. Lines have the form `TIME LEVEL LOGGER: MESSAGE`.
 fn forward_warning(process: i32, line: &str) {
     let Some((prefix, message)) = line.split_once(": ") else { return };
     match prefix.split_whitespace().nth(1) {

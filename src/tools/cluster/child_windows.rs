@@ -1,6 +1,7 @@
-//! Refuses to start a broker's process on Windows, which has no signals that pause a process or end it with its parent.
+//! A Windows stub that rejects broker subprocesses. Windows has no signals to pause a process or to terminate it with
+//! its parent.
 //!
-//! The types have the methods of those in `child.rs`, but no [`Child`] can exist.
+//! The types mirror the API of `child.rs`, but [`Child`] is uninhabited.
 
 use std::ffi::OsString;
 use std::io;
@@ -75,7 +76,7 @@ impl Child {
     }
 }
 
-/// Ends this process at once, without destructors.
+/// Kills the current process immediately, without running destructors.
 pub(super) fn kill_this_process() {
     std::process::abort()
 }

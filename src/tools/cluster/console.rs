@@ -1,4 +1,4 @@
-//! What a console shows of a cluster on this machine, and its control.
+//! Exposes the state and the controls of a local cluster to the web console.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -15,10 +15,10 @@ use strandline_network::NetworkClient;
 use super::local::LocalCluster;
 use super::runner::BrokerState;
 
-/// The longest step of a manual clock, in milliseconds: a century.
+/// The maximum amount by which a manual clock can advance in one call: a century, in milliseconds.
 const MAX_ADVANCE_MS: f64 = 100.0 * 365.25 * 86_400e3;
 
-/// Lets a console stop and start the brokers of a cluster, cut its network and advance its clock.
+/// Lets the console stop and start brokers, partition the network, and advance the clock.
 #[derive(Debug)]
 pub struct LocalControl {
     cluster: Arc<LocalCluster>,
@@ -26,7 +26,7 @@ pub struct LocalControl {
 }
 
 impl LocalControl {
-    /// Creates the control of `cluster`, with its clock if that is a manual one.
+    /// Creates the controls for `cluster`. Pass `clock` if the cluster uses a manual clock.
     pub fn new(cluster: Arc<LocalCluster>, clock: Option<Arc<ManualClock>>) -> LocalControl {
         LocalControl { cluster, clock }
     }

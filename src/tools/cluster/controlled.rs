@@ -1,6 +1,6 @@
-//! The child's side of a broker in a process of its own: it executes the parent's commands, and ends with the parent.
+//! The child side of a broker subprocess: executes the parent's commands, and exits when the parent does.
 //!
-//! The parent's side, and how the process is certain to end, are described in [`child`](super::child).
+//! [`child`](super::child) describes the parent side, and why the child cannot outlive its parent.
 
 use std::io::{self, BufRead, Write};
 use std::pin::Pin;
@@ -19,22 +19,22 @@ use super::orders::{Answer, Birth, Bound, FromChild, Order, ProcessLine, Subject
 use super::running::{BoundBroker, RunningBroker, StartError};
 use super::settings::BrokerSettings;
 
-/// Why a controlled broker ends with an error.
+/// An error that terminates a broker subprocess.
 #[derive(Debug, thiserror::Error)]
 pub enum ControlError {
-    /// The communication with its parent failed.
+    /// Communication with the parent failed.
     #[error("{0}")]
     Parent(#[from] io::Error),
-    /// The broker failed to start or stop. The parent has got the error.
+    /// The broker failed to start or stop. The error has also been reported to the parent.
     #[error(transparent)]
     Broker(#[from] StartError),
-    /// The broker ended unexpectedly.
+    /// The broker exited unexpectedly.
     #[error("the broker has exited: {0}")]
     Died(String),
 }
 
-/// Executes commands from stdin, and answers on stdout, until the parent sends stop, or `terminated` completes. If the
-/// parent ends, this process exits at once.
+/// Executes commands from stdin and responds on stdout, until the parent sends `Stop` or `terminated` completes. If the
+/// parent exits, this process exits immediately.
 ///
 /// # Errors
 /// [`ControlError`].
@@ -57,7 +57,7 @@ pub async fn serve_for_parent(terminated: impl Future<Output = ()>) -> Result<()
             order = orders.recv() => match order {
                 Some(ProcessLine { id, message: ToChild::Stop }) => break (Some(id), false),
                 Some(order) => child.does(order).await?,
-                // The process is about to end.
+                // Stdin has closed, so the reader thread is about to kill the process.
                 None => std::future::pending().await,
             },
         }
@@ -74,10 +74,10 @@ pub async fn serve_for_parent(terminated: impl Future<Output = ()>) -> Result<()
     Ok(stopped?)
 }
 
-/// The broker, once it runs.
+/// The running broker, or `None` until it has started.
 type Running = Arc<Mutex<Option<Subject>>>;
 
-/// Reads the parent's commands, and ends the process when the parent ends.
+/// Reads the parent's commands, and kills this process when the parent exits.
 fn listen(orders: &mpsc::UnboundedSender<ProcessLine<ToChild>>, running: &Running) {
     let mut lines = io::stdin().lock().lines().map_while(Result::ok);
     let mut next = || {
@@ -93,7 +93,7 @@ fn listen(orders: &mpsc::UnboundedSender<ProcessLine<ToChild>>, running: &Runnin
         match (&order.message, running.lock().clone()) {
             (ToChild::Lock, Some(subject)) => {
                 let (cut, unlock) = BrokerSnapshot::of(subject.broker.replicas(), || {
-                    // If this fails, the parent has ended, and the next line is the last.
+                    // If this fails, the parent has exited, and the next read hits EOF.
                     let _ = reply(order.id, FromChild::Did(Answer::Done));
                     loop {
                         match next() {
@@ -123,10 +123,10 @@ fn reply(id: u64, message: FromChild) -> io::Result<()> {
     out.flush()
 }
 
-/// A future with the reason for which a broker ended unexpectedly.
+/// A future that resolves to the reason for a broker's unexpected exit.
 type UnexpectedExit = Pin<Box<dyn Future<Output = Option<String>> + Send>>;
 
-/// Returns when a running broker has died.
+/// Waits until the broker exits unexpectedly, and returns the reason. Never completes after a clean stop.
 async fn died(death: &mut Option<UnexpectedExit>) -> String {
     if let Some(death) = death
         && let Some(reason) = death.await
@@ -148,7 +148,7 @@ struct Controlled {
     disk: DiskFaults,
     stage: Stage,
     died: Option<UnexpectedExit>,
-    /// For commands that no task handles.
+    /// Shared with the stdin reader thread, which handles `Lock` and `Unlock` itself.
     subject: Running,
 }
 
@@ -169,7 +169,7 @@ impl Controlled {
             ToChild::Do(does) => {
                 return Ok(self.answer(order.id, does)?);
             }
-            // The thread that reads the commands handles the locks itself.
+            // The stdin reader thread handles `Lock` and `Unlock`, and the main loop handles `Stop`.
             ToChild::Stop | ToChild::Lock | ToChild::Unlock => return Ok(()),
         };
         reply(order.id, done.as_ref().map_or_else(StartError::report, Clone::clone))?;
@@ -178,7 +178,7 @@ impl Controlled {
     }
 
     async fn bind(&mut self) -> Result<Bound, StartError> {
-        // The broker's own id; a single broker's network needs none.
+        // The transport needs this broker's node id, except in a single-broker cluster.
         let id = strandline_config::rules::node_id(&self.settings.values()?);
         let settings = self.settings.clone().with_transport(self.network.of(id));
         let broker = BoundBroker::bind_again(&settings).await?;
@@ -203,7 +203,7 @@ impl Controlled {
         Ok(bootstrap)
     }
 
-    /// Executes a command at once; if the answer takes long, it is sent later.
+    /// Starts a command immediately. If it does not complete on the first poll, a background task sends the response.
     fn answer(&self, id: u64, order: Order) -> io::Result<()> {
         let Stage::Runs(_, subject) = &self.stage else {
             return reply(id, StartError::Listeners("it is not running yet".to_owned()).report());
@@ -215,7 +215,7 @@ impl Controlled {
             return reply(id, FromChild::Did(answer));
         }
         let replying = async move {
-            // If the parent does not read the answer, it has ended.
+            // A failed write means that the parent has exited.
             let _ = reply(id, FromChild::Did(execution.await));
         };
         supervisor.spawn(&Handle::current(), replying.boxed());

@@ -1,11 +1,11 @@
-//! Settings from variables, as the container image `apache/kafka` reads them.
+//! Reads broker settings from environment variables, following the `apache/kafka` container image.
 //!
-//! `KAFKA_NUM_PARTITIONS` is `num.partitions`: `_` is a point, `__` is `_`, and `___` is `-`. Bitnami's prefix `KAFKA_CFG_`
-//! works too. A variable that is no setting is named in the log and has no effect, because Kubernetes adds such as
-//! `KAFKA_PORT`.
+//! `KAFKA_NUM_PARTITIONS` sets `num.partitions`: `_` maps to `.`, `__` to `_`, and `___` to `-`. Bitnami's `KAFKA_CFG_`
+//! prefix also works. A variable that is not a broker setting is logged and ignored, because Kubernetes injects
+//! variables such as `KAFKA_PORT`.
 //!
-//! The image writes each variable as a line of a properties file, so a value has the escapes of that format, and may be empty.
-//! Where the image would fail, the variable does what its author meant: a value may have several lines, and an empty one is
+//! The image writes each variable to a properties file, so values use that format's escapes and may be empty. This
+//! parser is more lenient in two cases where the image fails: a value may span several lines, and an empty value is
 //! ignored if its key cannot be empty.
 
 use std::collections::BTreeMap;
@@ -21,15 +21,15 @@ use strandline_security::jaas;
 use super::providers::PROVIDERS;
 use super::settings::{BrokerSettings, SettingsError};
 
-/// The folder in which the image has key stores and their passwords.
+/// The directory in which the image expects key stores and their password files.
 const SECRETS: &str = "/etc/kafka/secrets";
-/// The cluster id of the image if `CLUSTER_ID` is not set.
+/// The image's default cluster id, used if `CLUSTER_ID` is not set.
 const DEFAULT_CLUSTER_ID: &str = "5L6g3nShT-eMCtK--X86sw";
-/// How the keys begin that are for the JVM or the image's scripts.
+/// Prefixes of keys that configure the JVM or the image's scripts. These keys are silently ignored.
 const JVM_KEY_PREFIXES: [&str; 7] = ["version", "heap.", "jvm.", "jmx.", "gc.", "log4j.", "tools."];
-/// The option of the JVM that names a JAAS file.
+/// The JVM option that specifies a JAAS file.
 const JAAS_OPTION: &str = "-Djava.security.auth.login.config=";
-/// How the keys begin that have a default, and with which no node starts if they are empty.
+/// Prefixes of keys that have a default, but whose empty value would prevent the node from starting.
 const NEVER_EMPTY: [&str; 8] = [
     "listener",
     "log.dir",
@@ -42,10 +42,10 @@ const NEVER_EMPTY: [&str; 8] = [
 ];
 
 impl BrokerSettings {
-    /// Adds the settings in these variables. They replace those of a file.
+    /// Applies the settings in these environment variables, overriding settings from a file.
     ///
     /// # Errors
-    /// A file with a password cannot be read.
+    /// Fails if a password file cannot be read.
     pub fn with_variables(mut self, variables: impl Iterator<Item = (String, String)>) -> Result<Self, SettingsError> {
         let variables: BTreeMap<String, String> = variables.collect();
         for (name, value) in &variables {
@@ -86,20 +86,20 @@ impl BrokerSettings {
         Ok(self)
     }
 
-    /// Returns the config keys that are set, and the topics that a broker creates at its start.
+    /// Returns the configured properties, and the topics to create at startup.
     pub fn into_parts(self) -> (Vec<(String, String)>, Vec<CreateTopic>) {
         (self.properties.0, self.first_topics)
     }
 
-    /// Adds what the image has besides its variables: the logins in its JAAS file, and a cluster id on which new nodes agree.
-    /// Call it when all other settings are known. Invalid ones are left for the start to report.
+    /// Applies the image's remaining behavior: the login modules in the JAAS file, and a default cluster id that new
+    /// nodes share. Call this after all other settings are in place. Invalid settings are left for startup to report.
     pub fn with_defaults_of_image(mut self) -> BrokerSettings {
         let Ok(values) = self.values() else { return self };
         let id = rules::node_id(&values);
         let has_voters = listener::voters(&values).is_ok_and(|voters| voters.iter().any(|voter| voter.0 != id));
         let has_servers = listener::bootstrap_servers(&values).is_ok_and(|servers| !servers.is_empty())
             && listener::names_itself_alone(&values) == Ok(None);
-        // The only voter cannot know whether brokers will join it, but a controller without the role of a broker needs them.
+        // A sole voter cannot know whether brokers will join it, but a controller-only node always needs some.
         let has_others = has_voters || has_servers || !listener::has_role(&values, "broker");
         if self.cluster_id.is_none() && has_others && !has_started_before(&values, &*self.file_system) {
             self.cluster_id = Some(DEFAULT_CLUSTER_ID.to_owned());
@@ -112,12 +112,14 @@ impl BrokerSettings {
         self
     }
 
-    /// Gives each mechanism of each listener its module of a JAAS file, unless it has a `sasl.jaas.config` of its own.
+    /// Assigns each listener's SASL mechanisms their login modules from a JAAS file, unless they set their own
+    /// `sasl.jaas.config`.
     fn add_logins(&mut self, values: &ConfigValues, modules: &[(String, String)]) {
         let bound = [ListenerRole::Client, ListenerRole::Controller]
             .map(|role| listener::bound(values, role).unwrap_or_default());
         let bound = bound.into_iter().flatten().map(|spec| spec.endpoint.name);
-        // A broker logs in to the controllers without such a listener of its own.
+        // Include the controller listeners: a broker authenticates to the controllers even if it does not bind such a
+        // listener.
         for name in bound.chain(values.get(strandline_config::broker::CONTROLLER_LISTENER_NAMES)) {
             if !listener::protocol_of(values, &name).is_ok_and(|protocol| protocol.has_login()) {
                 continue;
@@ -141,7 +143,7 @@ impl BrokerSettings {
     }
 }
 
-/// Returns whether the text of a login module has the class of a mechanism.
+/// Returns whether the login module in `text` has the class that `mechanism` uses.
 fn is_module_of(text: &str, mechanism: &str) -> bool {
     let class = match mechanism.to_ascii_uppercase().as_str() {
         "PLAIN" => ".PlainLoginModule",
@@ -152,14 +154,15 @@ fn is_module_of(text: &str, mechanism: &str) -> bool {
     text.split_whitespace().next().is_some_and(|name| name.ends_with(class))
 }
 
-/// Returns whether an empty text is a value of a key, and not the same as no variable.
+/// Returns whether the empty string is a meaningful value for `key`, rather than equivalent to an unset variable.
 fn may_be_empty(key: &str) -> bool {
     let key = key.strip_prefix("listener.name.").and_then(|rest| rest.split_once('.')).map_or(key, |(_, key)| key);
     let accepts = find(ConfigScope::Broker, key).is_some_and(|definition| definition.default_text().is_some());
     accepts && ConfigValues::broker([(key, "")]).is_ok() && !NEVER_EMPTY.iter().any(|start| key.starts_with(start))
 }
 
-/// Returns a value as a properties file gives it. On Windows, for which there is no image, a backslash is part of a path.
+/// Unescapes a value as a properties file would. Windows has no image, and backslashes there are path separators, so
+/// the value is left unchanged.
 fn unescape_property(value: String) -> String {
     match properties::parse(&format!("key={value}")) {
         Ok(mut pairs) if pairs.len() == 1 && !cfg!(windows) => pairs.remove(0).1,
@@ -167,7 +170,7 @@ fn unescape_property(value: String) -> String {
     }
 }
 
-/// Parses one topic of `KAFKA_CREATE_TOPICS`.
+/// Parses one entry of `KAFKA_CREATE_TOPICS`.
 fn topic(text: &str) -> Option<CreateTopic> {
     let mut parts = text.trim().splitn(4, ':').map(Some).chain(std::iter::repeat(None));
     let name = parts.next()?.filter(|name| !name.is_empty())?.to_owned();
@@ -188,7 +191,7 @@ fn key_of(variable: &str) -> Option<String> {
     Some(name.to_lowercase().replace('_', ".").replace("...", "-").replace("..", "_"))
 }
 
-/// Returns a listener with the same name and port on all addresses of the machine.
+/// Returns a listener with the same name and port that binds to `0.0.0.0`.
 fn on_all_addresses(listener: &str) -> String {
     match (listener.split_once("://"), listener.rsplit_once(':')) {
         (Some((name, _)), Some((_, port))) => format!("{name}://0.0.0.0:{port}"),

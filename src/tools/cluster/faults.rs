@@ -1,7 +1,8 @@
-//! Fault injection for tests: cut links, broken disks, refused and interrupted requests, and ended sessions.
+//! Fault injection for tests: network partitions, disk failures, rejected or interrupted requests, and expired
+//! sessions.
 //!
-//! Each fault is an [`Order`] to the brokers that it concerns. The cluster stores faults that outlive a restart of the
-//! broker (links, broken disks), and sends them to each broker that starts.
+//! Each fault is sent as an [`Order`] to the affected brokers. The cluster also stores the faults that survive a broker
+//! restart (link and disk faults), and sends them to each broker at startup.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -18,41 +19,40 @@ use super::links::LinkFaults;
 use super::local::{LocalCluster, LocalError, up};
 use super::orders::{Answer, Order};
 
-/// Requests that a broker refuses.
+/// Selects requests for a broker to reject with an error.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RefusedRequests {
-    /// The API.
+    /// The API to match.
     pub api: ApiKey,
-    /// The error.
+    /// The error code to respond with.
     pub code: ErrorCode,
-    /// The number of requests; `None` for all.
+    /// The number of requests to reject, or `None` for no limit.
     pub times: Option<u64>,
-    /// Refuse only the part of a request that concerns this topic; the rest is executed.
+    /// If set, only the part of a request for this topic is rejected. The rest is executed.
     pub topic: Option<String>,
-    /// Refuse only requests of this client (`client.id`).
+    /// If set, only requests with this `client.id` match.
     pub client_id: Option<String>,
 }
 
-/// Requests that a broker holds or delays, or whose responses it holds or loses.
+/// Selects requests for a broker to hold or delay, or whose responses it holds or drops.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct InterruptedRequests {
-    /// The API.
+    /// The API to match.
     pub api: ApiKey,
-    /// What happens to them.
+    /// The fault to apply to matching requests.
     pub interruption: TransportFault,
-    /// The number of requests; `None` for all.
+    /// The number of requests to interrupt, or `None` for no limit.
     pub times: Option<u64>,
-    /// Only requests that name this topic.
+    /// If set, only requests that name this topic match.
     pub topic: Option<String>,
-    /// Only requests of this client (`client.id`).
+    /// If set, only requests with this `client.id` match.
     pub client_id: Option<String>,
-    /// Which of these requests.
+    /// A further filter on the matching requests.
     pub selection: RequestFaultFilter,
 }
 
 impl LocalCluster {
-    /// Changes the faults of the links between the brokers with `change`. For a paused broker the change takes effect
-    /// when it is resumed.
+    /// Applies `change` to the faults on the links between brokers. A paused broker applies the change when it resumes.
     pub async fn change_links(&self, change: impl FnOnce(&mut LinkFaults)) {
         let mut links = self.links.lock().await;
         change(&mut links);
@@ -61,8 +61,8 @@ impl LocalCluster {
         self.changes.send_replace(());
     }
 
-    /// Lets a broker's disk fail from now on. A fault with a limited number of failures needs a running broker, and
-    /// ends with it. Any other fault remains until the disk is healed, even if the broker is restarted.
+    /// Injects a disk fault into a broker. A fault with a limited number of failures requires a running broker, and is
+    /// cleared when that broker stops. Any other fault survives restarts until the disk is healed.
     ///
     /// # Errors
     /// [`LocalError::State`], [`LocalError::Unknown`].
@@ -89,7 +89,8 @@ impl LocalCluster {
         Ok(())
     }
 
-    /// Lets a running broker refuse requests. Returns the id of the fault, which ends with the broker.
+    /// Makes a running broker reject matching requests. Returns the fault's id. The fault is cleared when the broker
+    /// stops.
     ///
     /// # Errors
     /// [`LocalError::CannotRefuse`], [`LocalError::CannotRefuseTopic`], [`LocalError::State`], [`LocalError::Unknown`].
@@ -107,7 +108,8 @@ impl LocalCluster {
         self.send_to_running(id, Order::Refuse(order)).await.map(|_| fault)
     }
 
-    /// Lets a running broker interrupt requests. Returns the id of the fault, which ends with the broker.
+    /// Makes a running broker interrupt matching requests. Returns the fault's id. The fault is cleared when the broker
+    /// stops.
     ///
     /// # Errors
     /// [`LocalError::State`], [`LocalError::Unknown`].
@@ -119,7 +121,7 @@ impl LocalCluster {
         self.send_to_running(id, Order::Refuse(order)).await.map(|_| fault)
     }
 
-    /// Lets a running broker begin an empty list of requests, or stop adding to its list.
+    /// Starts recording a running broker's requests into an empty log, or stops recording.
     ///
     /// # Errors
     /// [`LocalError::State`], [`LocalError::Unknown`].
@@ -127,7 +129,7 @@ impl LocalCluster {
         self.send_to_running(id, Order::RecordRequests(is_on)).await.map(drop)
     }
 
-    /// Returns the requests that a broker has recorded, from the number `start` on; `None` if it never recorded any.
+    /// Returns a broker's recorded requests, starting at index `start`, or `None` if recording was never enabled.
     ///
     /// # Errors
     /// [`LocalError::State`], [`LocalError::Unknown`].
@@ -138,7 +140,7 @@ impl LocalCluster {
         }
     }
 
-    /// Lets a running broker advertise the API versions of a release of Apache Kafka, or its own.
+    /// Makes a running broker advertise the API versions of an Apache Kafka release. `None` restores its own versions.
     ///
     /// # Errors
     /// [`LocalError::State`], [`LocalError::Unknown`].
@@ -146,13 +148,13 @@ impl LocalCluster {
         self.send_to_running(id, Order::Advertise(release)).await.map(drop)
     }
 
-    /// Lets all brokers advertise their own API versions.
+    /// Restores the default advertised API versions on all brokers.
     pub async fn advertise_own_versions(&self) {
         let sending = self.members.iter().map(|member| member.runner.send(Order::Advertise(None)));
         futures_util::future::join_all(sending).await;
     }
 
-    /// Removes a member from its group, as the timeout of its session would.
+    /// Removes a member from its group, as if its session had timed out.
     ///
     /// # Errors
     /// UNKNOWN_MEMBER_ID, or the reason why the group has no coordinator.
@@ -167,7 +169,7 @@ impl LocalCluster {
         codes.find(|code| *code != ErrorCode::NOT_COORDINATOR).unwrap_or(ErrorCode::COORDINATOR_NOT_AVAILABLE).ok()
     }
 
-    /// Ends a fault of [`LocalCluster::refuse`] or [`LocalCluster::interrupt`].
+    /// Removes a fault injected by [`LocalCluster::refuse`] or [`LocalCluster::interrupt`].
     ///
     /// # Errors
     /// [`LocalError::State`], [`LocalError::Unknown`].
@@ -175,7 +177,7 @@ impl LocalCluster {
         self.send_to_running(id, Order::EndRefusal(fault)).await.map(drop)
     }
 
-    /// Returns the number of requests that are still to be refused; `None` if there is no limit.
+    /// Returns how many more requests the fault will reject, or `None` if it has no limit.
     ///
     /// # Errors
     /// [`LocalError::NoRefusal`], [`LocalError::State`], [`LocalError::Unknown`].
@@ -186,7 +188,7 @@ impl LocalCluster {
         }
     }
 
-    /// Waits until all requests of a fault were refused.
+    /// Waits until a fault has rejected its configured number of requests.
     ///
     /// # Errors
     /// [`LocalError::NotRefused`] after `within`; the errors of [`LocalCluster::refusals_left`].
@@ -200,14 +202,14 @@ impl LocalCluster {
         }
     }
 
-    /// Sends a command to a broker, which must run.
+    /// Sends a command to a running broker. Fails if the broker is down, or goes down before it responds.
     async fn send_to_running(&self, id: NodeId, order: Order) -> Result<Answer, LocalError> {
         let member = self.member(id)?;
         up(member)?;
         let mut changes = self.changes.subscribe();
         let ended = async {
             while member.state().is_up() {
-                // This struct has the sender, so it is not closed.
+                // Cannot fail, because `self` owns the sender.
                 let _ = changes.changed().await;
             }
         };

@@ -1,13 +1,15 @@
-//! Forks: an independent copy of a running cluster, with all records, groups, transactions, users, permissions and configs.
+//! Forks a running cluster into an independent copy, including its records, groups, transactions, users, ACLs and
+//! configs.
 //!
 //! ```text
-//! 1. each broker closes large active segments, so that they are shared and not copied
-//! 2. all brokers lock the logs that they lead, and note their ends: the cut. Appends wait for this long
-//! 3. each broker writes its partitions into the folder of the copy; closed segments get a second name
-//! 4. the copy becomes a new life of the cluster, which shares its remote segments
-//! 5. each broker of the copy gets its replicas. The copy has a cluster id and ports of its own
+//! 1. Each broker rolls its large active segments, so that they can be shared instead of copied.
+//! 2. All brokers lock the logs they lead and record their end offsets (the "cut"). Appends block meanwhile.
+//! 3. Each broker writes its partitions to the fork's directory. Closed segments are hard-linked.
+//! 4. The fork becomes a new incarnation of the cluster, and shares the original's remote segments.
+//! 5. The replicas are distributed to the fork's brokers. The fork has its own cluster id and ports.
 //! ```
-//! If a partition has no leader at the cut, because a broker has just died, the steps are repeated when there is one.
+//! If a partition has no leader at the cut because a broker has just died, the copy is retried until a leader is
+//! elected.
 
 mod warehouse;
 
@@ -39,40 +41,40 @@ use super::orders::{Answer, Bound, Order};
 use super::runner::{BrokerState, Changes, Runner};
 use warehouse::Warehouses;
 
-/// How long to wait for the leader of a partition.
+/// How long to retry a copy while a partition has no leader, and how long `discard` waits for the object store.
 const PATIENCE: Duration = Duration::from_secs(10);
-/// The pause before the next attempt.
+/// The backoff between copy attempts.
 const RETRY_BACKOFF: Duration = Duration::from_millis(20);
-/// How long brokers in processes of their own may take to lock their logs.
+/// How long broker subprocesses may take to lock their logs.
 const LOCK_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The options of a fork.
 #[derive(Debug, Clone, Default)]
 pub struct ForkOptions {
-    /// The topics to copy, besides the internal ones; `None` for all.
+    /// The topics to copy in addition to the internal topics, or `None` for all.
     pub topics: Option<Vec<String>>,
-    /// The clock of the copy; `None` for that of the original.
+    /// The fork's clock, or `None` to share the original's clock.
     pub clock: Option<SharedClock>,
     /// Whether the copy must survive a power loss.
     pub durable: bool,
 }
 
-/// What a copy contains.
+/// Options that control the contents of a copy.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct Selection<'a> {
-    /// The topics, besides the internal ones; `None` for all.
+    /// The topics to copy in addition to the internal topics, or `None` for all.
     pub(super) topics: Option<&'a [String]>,
-    /// The only broker of the copy; `None` if it has the same brokers.
+    /// If set, the copy has this single broker. Otherwise it has the same brokers as the original.
     pub(super) only: Option<NodeId>,
-    /// An earlier copy, whose files are shared if those of the brokers cannot be.
+    /// An earlier copy to share files with when the brokers' own files cannot be shared.
     pub(super) earlier: Option<&'a Path>,
-    /// Whether to verify every batch. A fork does not, so that its cost is independent of its size.
+    /// Whether to verify every batch. Forks skip verification, so that their cost does not depend on the data size.
     pub(super) verify: bool,
 }
 
 impl LocalCluster {
-    /// Returns the store with the remote segments of a copy of this cluster, before the copy begins its life; `None` if
-    /// there is none.
+    /// Opens the object store that holds the remote segments of `copy`, or returns `None` if no store is configured.
+    /// Call this before the copy starts its new incarnation.
     pub(super) async fn store_for(&self, copy: &AssembledLogDir) -> Result<Option<RemoteSegmentStore>, CopyError> {
         let Some((url, options)) = self.store_of_remote_segments() else {
             let remote = copy.remote_ranges(self.file_system().as_ref())?;
@@ -81,18 +83,18 @@ impl LocalCluster {
         let store = store::parse(&options).and_then(|options| Store::open(&url, &options));
         let files = RemoteSegmentStore::new(store.map_err(RemoteTopicLookupError::from)?);
         copy.check_remote_segments(self.file_system().as_ref(), &files, &self.cluster_id().await?).await?;
-        // This cluster may have been restored so recently that it has no states of its own.
+        // A recently restored cluster may not have written its own states to the store yet.
         copy.share_remote_segments(&files, &self.cluster_id().await?, false).await?;
         Ok(Some(files))
     }
 
-    /// Stops this cluster for good, and deletes its remote segments and its tables. Objects that another cluster uses stay. If
-    /// the store does not respond, everything stays, with a warning.
+    /// Stops this cluster permanently, and deletes its remote segments and tables, except for objects that another
+    /// cluster uses. If the object store fails or times out, this logs a warning and leaves the remaining objects.
     ///
     /// # Errors
-    /// Those of [`LocalCluster::stop_all`].
+    /// Same as [`LocalCluster::stop_all`].
     pub async fn discard(&self) -> Result<(), LocalError> {
-        // The keys of the store may have been replaced since the start.
+        // Prefer a running broker's config, because the store credentials may have been rotated since startup.
         let values = match self.running().first() {
             Some(broker) => broker.node().values(),
             None => self.broker_values()?.into(),
@@ -110,7 +112,7 @@ impl LocalCluster {
 
     async fn delete_from_store(&self, values: &ConfigValues) -> Result<(), LocalError> {
         let Some(url) = values.get(key::OBJECT_STORE_URL) else { return Ok(()) };
-        // The folder of the store may be gone, and opening it would create its folder.
+        // A local store's directory may already be gone, and opening the store would recreate it.
         if !url.contains("://") && matches!(self.file_system().stat(Path::new(&url)), Ok(None)) {
             return Ok(());
         }
@@ -122,18 +124,19 @@ impl LocalCluster {
         Ok(deleted.map_err(|source| CopyError::from(RemoteTopicLookupError::Read { url, source }))?)
     }
 
-    /// Returns the configs of a broker.
+    /// Returns the config values of the first broker.
     pub(super) fn broker_values(&self) -> Result<ConfigValues, LocalError> {
         let first = self.members.first();
         first.settings.values().map_err(|source| LocalError::Start { id: first.id, source: source.into() })
     }
 
-    /// Returns a copy of this cluster as of a moment during this call. Its data is in the new folder `dir`.
+    /// Forks this cluster at a single point in time during this call. The fork stores its data in the new directory
+    /// `dir`.
     ///
     /// # Errors
     /// [`LocalError::Copy`], [`LocalError::Start`].
     pub async fn fork(&self, dir: &Path, options: &ForkOptions) -> Result<LocalCluster, LocalError> {
-        // No broker is added or removed meanwhile.
+        // Prevents brokers from being added or removed during the fork.
         let resizing = self.next_id.lock().await;
         let (is_alone, next_id) = (self.members.len() == 1, *resizing);
         let durability = if options.durable { FsyncMode::Synced } else { FsyncMode::Lazy };
@@ -200,7 +203,7 @@ impl LocalCluster {
         Ok(fork)
     }
 
-    /// Writes a copy of the running brokers into the new log dir `root`, which lacks only its metadata.
+    /// Copies the running brokers into the new log directory `root`. The caller must still write its metadata.
     pub(super) async fn copy_to(&self, root: &Path, selection: &Selection<'_>) -> Result<AssembledLogDir, LocalError> {
         let deadline = self.clock.monotonic() + PATIENCE;
         loop {
@@ -227,8 +230,8 @@ impl LocalCluster {
         }
     }
 
-    /// Lets all running brokers write the partitions that they lead, as of one moment. Returns these, and the newest
-    /// metadata, which was read after that moment; `None` if no broker runs.
+    /// Has all running brokers write the partitions they lead, as of a single point in time. Returns those partitions
+    /// and the newest metadata image, read after that point. Returns `None` if no broker is running.
     async fn cut_in_process(
         &self,
         root: &Path,
@@ -259,7 +262,7 @@ impl LocalCluster {
         Ok(in_place(cutting)?)
     }
 
-    /// As [`LocalCluster::cut_in_process`], for brokers in processes of their own.
+    /// Like [`LocalCluster::cut_in_process`], but for broker subprocesses.
     async fn cut_subprocesses(
         &self,
         root: &Path,
@@ -269,7 +272,7 @@ impl LocalCluster {
             &self.up().into_iter().filter(|member| member.state() == BrokerState::Running).collect();
         let is_alone = self.members.len() == 1;
         join_all(running.iter().map(|member| member.runner.ask(Order::PrepareCut))).await;
-        // A broker that is paused or killed meanwhile must not keep the others waiting.
+        // A broker that is paused or killed concurrently must not keep the others locked.
         let set_locked = |locking: bool| async move {
             let all = join_all(running.iter().map(|member| member.runner.lock(locking)));
             tokio::select! {
@@ -301,7 +304,7 @@ impl LocalCluster {
                 Some(Answer::NotWritten(problem)) => {
                     return Err(CopyError::File { path: dir, source: std::io::Error::other(problem) }.into());
                 }
-                // It has died. Others will lead its partitions.
+                // The broker has died. Other brokers will take over its partitions.
                 _ => {}
             }
         }
@@ -320,17 +323,17 @@ impl LocalCluster {
     }
 }
 
-/// Returns the file system that has both the data dir of a broker and the paths of `local`.
+/// Returns a file system that can access both the broker's data directory and the paths in `local`.
 pub(super) fn files_of(broker: &Broker, local: SharedFs) -> SharedFs {
     broker.node().bucket.clone().map_or(local, |bucket| bucket)
 }
 
-/// Returns the folder for the partitions that a broker writes.
+/// Returns the directory to which a broker writes its partitions.
 fn part_dir(root: &Path, is_alone: bool, id: NodeId) -> PathBuf {
     if is_alone { root.to_owned() } else { root.join(format!("of-{id}")) }
 }
 
-/// Returns the voters of a copy, with their new addresses.
+/// Returns the initial voters of a fork, with their new addresses.
 fn founders(bound: &[Bound], targets: &[TargetLogDir]) -> Vec<QuorumNode> {
     let voter = |(bound, target): (&Bound, &TargetLogDir)| {
         let (host, port) = bound.controller.clone().unwrap_or_default();
@@ -339,7 +342,7 @@ fn founders(bound: &[Bound], targets: &[TargetLogDir]) -> Vec<QuorumNode> {
     bound.iter().zip(targets).take(voters(bound.len())).map(voter).collect()
 }
 
-/// Runs work that waits for locks and the disk. Other tasks continue if the runtime has more threads.
+/// Runs work that blocks on locks or disk I/O. On a multi-threaded runtime, other tasks keep running.
 pub(super) fn in_place<T>(work: impl FnOnce() -> T) -> T {
     match Handle::current().runtime_flavor() {
         RuntimeFlavor::CurrentThread => work(),

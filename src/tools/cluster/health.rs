@@ -1,8 +1,9 @@
-//! The health of a cluster: every running broker can lead, and every partition has a leader and all its running
-//! replicas in sync. Each broker evaluates this, and the leaders and replicas of a topic, from its own metadata.
+//! Cluster health checks. A cluster is healthy if every running broker is active, and every partition has a leader and
+//! all of its running replicas in sync. Each broker evaluates these conditions against its own metadata.
 //!
-//! A broker's partitions learn of a change a moment after its metadata. So it answers only when it has carried out what it read.
-//! The metadata shows a dead broker or a cut link only after a timeout, and never without a quorum: [`Conditions`] has those.
+//! Partitions apply a metadata change slightly after the image does, so a broker responds only once it has applied the
+//! metadata that it read. The metadata reflects a dead broker or a cut link only after a timeout, and never without a
+//! quorum, so [`Conditions`] supplies that information directly.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -14,7 +15,7 @@ use strandline_metadata::MetadataImage;
 
 use super::links::LinkFaults;
 
-/// What the cluster knows of its brokers before their metadata does.
+/// Broker liveness and link faults, which the cluster harness knows before the metadata reflects them.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(super) struct Conditions {
     pub(super) running: Vec<NodeId>,
@@ -22,19 +23,19 @@ pub(super) struct Conditions {
 }
 
 impl Conditions {
-    /// Returns whether both brokers run, and requests and responses pass between them.
+    /// Returns whether both brokers are running and the link between them is open in both directions.
     fn are_connected(&self, one: NodeId, other: NodeId) -> bool {
         let is_cut = self.links.is_cut(one, other) || self.links.is_cut(other, one);
         !is_cut && self.running.contains(&one) && self.running.contains(&other)
     }
 
-    /// Returns whether other brokers run, and this one reaches none of them.
+    /// Returns whether other brokers are running but broker `id` cannot reach any of them.
     fn is_isolated(&self, id: NodeId) -> bool {
         self.running.len() > 1 && !self.running.iter().any(|other| *other != id && self.are_connected(id, *other))
     }
 }
 
-/// Returns why the cluster is not healthy according to `broker`.
+/// Returns the reason that `broker` considers the cluster unhealthy, or `None` if it is healthy.
 pub(super) async fn of(broker: &Broker, conditions: &Conditions) -> Option<String> {
     let problem = broker.controller().read(|image| problem(image, conditions));
     if problem.is_none() {
@@ -43,12 +44,12 @@ pub(super) async fn of(broker: &Broker, conditions: &Conditions) -> Option<Strin
     problem.map(|what| format!("according to broker {}, {what}", broker.node().id))
 }
 
-/// Returns when the cluster is healthy; never, if the broker stops before.
+/// Waits until the cluster is healthy. Never completes if the broker stops first.
 pub(super) async fn until_well(broker: &Arc<Broker>, conditions: &Conditions) {
     until(broker, |image| problem(image, conditions).is_none().then_some(())).await;
 }
 
-/// Returns when `find` finds something in the metadata of `broker`; never, if the broker stops before.
+/// Waits until `find` returns `Some` for the broker's metadata. Never completes if the broker stops first.
 pub(super) async fn until<T>(broker: &Arc<Broker>, find: impl Fn(&MetadataImage) -> Option<T>) -> T {
     let mut updates = broker.controller().subscribe();
     loop {
@@ -90,7 +91,7 @@ pub(super) fn fenced(image: &MetadataImage, id: NodeId) -> Option<()> {
     image.broker(id).is_none_or(|broker| broker.fenced).then_some(())
 }
 
-/// Returns whether a broker may lead.
+/// Returns whether a broker is eligible to lead.
 pub(super) fn active(image: &MetadataImage, id: NodeId) -> Option<()> {
     image.broker(id)?.is_active().then_some(())
 }

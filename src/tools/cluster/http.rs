@@ -1,16 +1,16 @@
-//! The HTTP server of a node: its metrics, health checks for supervisors, and the console.
+//! A node's HTTP server, which serves metrics, health checks and the console.
 //!
-//! | path | answer |
+//! | path | response |
 //! |---|---|
-//! | `/metrics` | all metrics, as text for Prometheus |
-//! | `/healthz` | 200 as long as the process answers |
-//! | `/readyz` | 200 if the node has no severe problem, otherwise 503; a line for each problem |
+//! | `/metrics` | all metrics, in the Prometheus text format |
+//! | `/healthz` | 200 as long as the process responds |
+//! | `/readyz` | 200 if the node has no severe problem, otherwise 503; one line per problem |
 //! | `/readyz/in-sync` | 200 if the node has caught up since its startup and has no severe problem of its own, otherwise 503 |
 //! | `/` | the [`console`](strandline_console), if clients need no authentication |
 //!
-//! The server begins before the node joins its cluster, so that
-//! `/readyz` can say what it waits for, and ends with the node. It has its own threads, because appends run on the broker's
-//! threads, and a hung disk can block them all.
+//! The server starts before the node joins its cluster, so that `/readyz` can report what the node is waiting for, and
+//! stops with the node. It runs on dedicated threads, because appends run on the broker's threads and a hung disk can
+//! block all of them.
 
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
@@ -51,10 +51,10 @@ use tokio::sync::oneshot;
 use super::BrokerSettings;
 use super::running::StartError;
 
-/// How long responses may take after the node has begun to stop.
+/// How long in-flight responses may take after shutdown starts.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// A bound HTTP server that does not answer yet.
+/// An HTTP server that is bound but not serving yet.
 #[derive(Debug)]
 pub(super) struct HttpServer {
     listener: Box<dyn TransportListener>,
@@ -63,7 +63,7 @@ pub(super) struct HttpServer {
     runtime: HttpRuntime,
 }
 
-/// The server's threads. Unlike a plain runtime, it can be dropped inside a task.
+/// The server's dedicated runtime. Unlike a plain runtime, it can be dropped inside a task.
 #[derive(Debug)]
 struct HttpRuntime {
     handle: Handle,
@@ -86,10 +86,10 @@ impl Drop for HttpRuntime {
 }
 
 impl HttpServer {
-    /// Binds the address in the settings; returns `None` if there is none.
+    /// Binds the configured HTTP address. Returns `None` if no address is configured.
     ///
     /// # Errors
-    /// [`StartError::Listeners`] if it is not an address, [`StartError::Bind`].
+    /// [`StartError::Listeners`] if the address is invalid, or [`StartError::Bind`].
     pub(super) async fn bind(settings: &BrokerSettings) -> Result<Option<HttpServer>, StartError> {
         let Some(text) = &settings.http else { return Ok(None) };
         let endpoint = listener::parse(&format!("HTTP://{text}")).map_err(|_| {
@@ -104,7 +104,7 @@ impl HttpServer {
     async fn bind_endpoint(transport: SharedTransport, endpoint: ListenerEndpoint) -> io::Result<HttpServer> {
         let runtime = HttpRuntime::new()?;
         let mut binding = transport.bind(&endpoint.host, endpoint.port);
-        // A socket belongs to the runtime in whose context it is created.
+        // A socket registers with the runtime that is current when it is created, so poll inside the HTTP runtime.
         let listener = std::future::poll_fn(|context| {
             let _entered = runtime.handle.enter();
             binding.as_mut().poll(context)
@@ -118,14 +118,14 @@ impl HttpServer {
         self.address
     }
 
-    /// Returns the address in the settings, with the port that was bound.
+    /// Returns the configured host with the port that was actually bound.
     pub(super) fn advertised(&self) -> String {
         let advertised = ListenerEndpoint { port: self.address.port(), ..self.endpoint.clone() }.to_string();
         advertised.trim_start_matches("HTTP://").to_owned()
     }
 
-    /// Answers requests until the node's shutdown begins. `clients` are the node's listeners for clients, and
-    /// `advertised` are their advertised addresses.
+    /// Serves requests until the node starts to shut down. `clients` are the node's client listeners, and `advertised`
+    /// are their advertised addresses.
     pub(super) fn start(
         self,
         broker: &Arc<Broker>,
@@ -168,7 +168,7 @@ impl HttpServer {
     }
 }
 
-/// Logs and counts a request that panics, and answers it with status 500.
+/// Logs and counts a panic in a request handler, and responds with status 500.
 async fn isolate_panics(
     State(supervisor): State<Supervisor>,
     request: Request,
@@ -180,8 +180,8 @@ async fn isolate_panics(
 const NEEDS_LOGIN: &str = "the console is disabled because this node requires authentication: run `strandline console \
                            HOST:PORT --command-config FILE`\n";
 
-/// Returns a listener whose clients need no authentication and may do everything. Without one, the console would
-/// show records to people who may not read them.
+/// Returns a listener that requires neither authentication nor authorization. Without such a listener the console is
+/// disabled, because it would expose records to unauthorized users.
 fn open_listener<'a>(broker: &Broker, clients: &'a [Server]) -> Option<&'a Server> {
     if !broker.node().values().get(key::AUTHORIZER_CLASS_NAME).is_empty() {
         return None;
@@ -189,7 +189,7 @@ fn open_listener<'a>(broker: &Broker, clients: &'a [Server]) -> Option<&'a Serve
     clients.iter().find(|server| server.spec().protocol == SecurityProtocol::Plaintext)
 }
 
-/// Returns the address at which this machine reaches a listener.
+/// Returns a listener's address, replacing a wildcard IP with loopback.
 fn local_address(listener: &Server) -> SocketAddr {
     let address = listener.address();
     match address.ip() {
@@ -199,8 +199,8 @@ fn local_address(listener: &Server) -> SocketAddr {
     }
 }
 
-/// A transport that reaches a listener of this node at its local address. The advertised one may work only elsewhere,
-/// such as in a network of containers.
+/// A transport that redirects this node's advertised address to its local address. The advertised address may be
+/// reachable only from elsewhere, such as a container network.
 #[derive(Debug)]
 struct Direct {
     inner: SharedTransport,
@@ -221,7 +221,7 @@ impl Transport for Direct {
     }
 }
 
-/// Returns a client of the node's own schema registry, if it has one without authentication at a fixed port.
+/// Returns a client for the node's own schema registry, if the registry listens on a fixed plaintext port.
 fn registry(broker: &Broker, settings: &BrokerSettings) -> Option<Arc<RegistryClient>> {
     let spec = listener::schema_registry(&broker.node().values()).ok()??;
     let url = (spec.protocol == SecurityProtocol::Plaintext && spec.endpoint.port != 0).then(|| spec.url())?;
@@ -229,7 +229,7 @@ fn registry(broker: &Broker, settings: &BrokerSettings) -> Option<Arc<RegistryCl
     Some(Arc::new(RegistryClient::new(found, settings.transport.clone(), settings.socket_clock.clone())))
 }
 
-/// Returns an admin client for the console. It connects when somebody opens the page.
+/// Returns an admin client for the console. The client connects lazily, when the page is first opened.
 fn admin(settings: &BrokerSettings, open: &Server, advertised: &[BrokerEndpoint]) -> Option<Admin> {
     let address = local_address(open);
     let direct = Direct {
@@ -250,10 +250,10 @@ fn admin(settings: &BrokerSettings, open: &Server, advertised: &[BrokerEndpoint]
     Admin::new(connector, &values).ok()
 }
 
-/// A broker that may have ended. A client that reads slowly must not keep its data dir locked.
+/// A weak reference to the broker, so that a slow HTTP client cannot keep a stopped broker's data directory locked.
 type WeakBroker = Weak<Broker>;
 
-/// What clients push to this node, for its console.
+/// Supplies the console with the metrics that clients have pushed to this node.
 #[derive(Debug)]
 struct Pushed(NodeId, WeakBroker);
 
@@ -266,7 +266,8 @@ impl PushedMetrics for Pushed {
 
 fn router(broker: &WeakBroker) -> Router {
     let broker_runtime = Handle::current();
-    // Unlike pages for people, these are also read under names that the node does not know, such as that of a service.
+    // Unlike the console, these routes accept any `Host`, because scrapers use names that the node does not know, such
+    // as a service name.
     Router::new()
         .route(
             "/metrics",
@@ -288,14 +289,15 @@ async fn metrics(State(broker): State<WeakBroker>, headers: HeaderMap, broker_ru
         samples = collect(broker.clone(), &broker_runtime) => samples,
     };
     let Some(samples) = samples else { return stopping_response() };
-    // The page of a large cluster takes a moment.
+    // Encoding can be slow for a large cluster, so keep it off the HTTP threads.
     match broker.node().shutdown.blocking(move || encode(&samples, format)).await {
         Some(text) => ([(CONTENT_TYPE, format.content_type())], text).into_response(),
         None => stopping_response(),
     }
 }
 
-/// Collects all metrics on the broker's threads, because that can block on the disk. Returns `None` if the broker ends.
+/// Collects all metrics on the broker's runtime, because collection can block on the disk. Returns `None` if the broker
+/// stops.
 async fn collect(broker: Arc<Broker>, broker_runtime: &Handle) -> Option<MetricSamples> {
     let (mut sender, receiver) = oneshot::channel();
     let shutdown = broker.node().shutdown.clone();

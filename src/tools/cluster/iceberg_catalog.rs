@@ -1,4 +1,4 @@
-//! The requests and responses of the catalog of tables over HTTP.
+//! HTTP handlers for the Iceberg REST catalog.
 
 use std::net::IpAddr;
 
@@ -11,7 +11,7 @@ use strandline_iceberg_sink::{CatalogResponse, IcebergTables};
 
 use super::services::HttpRequest;
 
-/// Returns an error for a client.
+/// Builds an error response in the catalog's format.
 pub(super) fn refuse(status: u16, sentence: &str) -> Response {
     let kind = match status {
         401 => "NotAuthorizedException",
@@ -21,7 +21,7 @@ pub(super) fn refuse(status: u16, sentence: &str) -> Response {
     respond(&CatalogResponse::error(status, kind, sentence))
 }
 
-/// Answers a request.
+/// Handles a catalog request.
 pub(super) async fn answer(broker: &Broker, request: HttpRequest<'_>, client: (&Principal, IpAddr)) -> Response {
     let path = request.uri.path_and_query().map_or("/", |path| path.as_str());
     match broker.tables().and_then(IcebergTables::of) {

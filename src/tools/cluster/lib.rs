@@ -1,32 +1,32 @@
 //! Runs the brokers of one cluster on one machine: starts and stops them, and injects faults.
 //!
-//! A [`RunningBroker`] is a broker with its listeners, on the caller's runtime. Its [`BrokerSettings`] contain all its
-//! dependencies: configs, clock, transport and file system. A [`LocalCluster`] is several brokers over a [`Network`]
-//! with fault injection, either in this process or each in a process of its own.
+//! A [`RunningBroker`] is a broker and its listeners, running on the caller's runtime. [`BrokerSettings`] holds all of
+//! its dependencies: configs, clock, transport and file system. A [`LocalCluster`] connects several brokers over a
+//! [`Network`] that supports fault injection. The brokers run either in this process or in one subprocess each.
 //!
-//! | file | what is in it |
+//! | file | contents |
 //! |---|---|
-//! | `settings`, `running` | the settings of a broker; a bound broker, and a running one |
+//! | `settings`, `running` | broker settings; bound and running brokers |
 //! | `monitor` | killing a broker that cannot continue safely |
-//! | `owner`, `shared_dir` | finding the broker of a data directory; starting it if there is none |
-//! | `environment`, `providers` | settings from variables, and values from variables and files |
-//! | `local`, `faults` | all brokers of a cluster; fault injection for tests |
-//! | `members`, `resize` | the list of brokers; adding and removing them while the cluster runs |
-//! | `fork`, `snapshots` | forks of a running cluster, and its snapshots |
+//! | `owner`, `shared_dir` | finding the broker that owns a data directory, or starting one |
+//! | `environment`, `providers` | settings from environment variables; Kafka's config providers |
+//! | `local`, `faults` | the local cluster; fault injection for tests |
+//! | `members`, `resize` | cluster membership; adding and removing brokers at runtime |
+//! | `fork`, `snapshots` | forks and snapshots of a running cluster |
 //! | `temporary` | private temporary data directories |
-//! | `transition` | the warnings that are expected while a whole cluster starts or stops |
-//! | `runner` | running a broker in this process or in a process of its own |
-//! | `orders` | commands to a broker outside of the Kafka protocol, wherever it runs |
-//! | `child`, `controlled` | the parent's and the child's side of a broker's process; `child_windows` refuses to start one |
-//! | `links`, `network` | the faults of the links between brokers, and their implementation |
-//! | `health`, `waits` | the health of a cluster, and other conditions to wait for |
-//! | `console` | what the console's page can change in a cluster |
-//! | `access` | TLS and users for a cluster in this process |
-//! | `new_cluster` | the files of a new cluster with TLS, users and access control |
-//! | `ca` | a certificate authority for one cluster |
-//! | `http`, `services` | the HTTP servers of a broker: for people, and for programs with authentication |
-//! | `schema_registry`, `iceberg_catalog` | the services |
-//! | `tables`, `metrics` | topics, and the metrics of all brokers, as tables |
+//! | `transition` | warnings that are expected while a whole cluster starts or stops |
+//! | `runner` | running a broker in this process or in a subprocess |
+//! | `orders` | control commands sent to a broker outside of the Kafka protocol |
+//! | `child`, `controlled` | the parent and child sides of a broker subprocess; `child_windows` is a stub |
+//! | `links`, `network` | link faults between brokers, and the transport that applies them |
+//! | `health`, `waits` | cluster health checks, and waiting for other conditions |
+//! | `console` | the cluster controls that the web console offers |
+//! | `access` | TLS and users for a local cluster |
+//! | `new_cluster` | generating the files of a new cluster with TLS, users and ACLs |
+//! | `ca` | a per-cluster certificate authority |
+//! | `http`, `services` | a broker's HTTP servers: metrics and console, and authenticated APIs |
+//! | `schema_registry`, `iceberg_catalog` | the handlers of those APIs |
+//! | `tables`, `metrics` | topics and broker metrics as tables |
 
 #![cfg_attr(not(test), deny(clippy::disallowed_methods))]
 

@@ -1,7 +1,7 @@
-//! The faults of the links between brokers, as one value that describes all of them.
+//! A single value that describes all network faults between brokers.
 //!
-//! A cluster has one such value, changes it, and sends it to the [`Network`](super::Network) of each of its brokers, in
-//! this process or in another. A broker that is restarted gets it again.
+//! The cluster owns this value, and sends it to each broker's [`Network`](super::Network) after every change and
+//! whenever a broker restarts.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -9,7 +9,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use strandline_common::ids::NodeId;
 
-/// The faults of the links between brokers; none by default.
+/// The network faults injected between brokers. The default has none.
 ///
 /// ```
 /// use std::collections::BTreeSet;
@@ -24,13 +24,13 @@ use strandline_common::ids::NodeId;
 pub struct LinkFaults {
     cut: BTreeSet<(NodeId, NodeId)>,
     delay_ms: u64,
-    /// In millionths.
+    /// The probability that a write breaks its connection, in parts per million.
     break_rate: u32,
 }
 
 impl LinkFaults {
     /// Cuts all links between brokers of different groups, in both directions. Links within a group, and links of
-    /// brokers that are in no group, stay as they are.
+    /// brokers that are in no group, are unaffected.
     pub fn partition(&mut self, groups: &[BTreeSet<NodeId>]) {
         for (index, group) in groups.iter().enumerate() {
             for other in groups.iter().skip(index + 1) {
@@ -47,7 +47,7 @@ impl LinkFaults {
         self.cut.insert((from, to));
     }
 
-    /// Removes all cuts, delays and breaks; data that was held back arrives.
+    /// Removes all faults. Data that was held back is then delivered.
     pub fn heal(&mut self) {
         *self = LinkFaults::default();
     }
@@ -57,22 +57,22 @@ impl LinkFaults {
         self.delay_ms = u64::try_from(delay.as_millis()).unwrap_or(u64::MAX);
     }
 
-    /// Breaks connections between brokers: each write closes its connection with this probability, from 0 to 1.
+    /// Makes each write between brokers reset its connection with probability `rate`, from 0 to 1.
     pub fn break_at(&mut self, rate: f64) {
         self.break_rate = (rate.clamp(0.0, 1.0) * 1e6) as u32;
     }
 
-    /// Returns whether data from `from` does not reach `to`.
+    /// Returns whether the link from `from` to `to` is cut.
     pub fn is_cut(&self, from: NodeId, to: NodeId) -> bool {
         self.cut.contains(&(from, to))
     }
 
-    /// Returns the delay of all data, in milliseconds.
+    /// Returns the injected delay, in milliseconds.
     pub(super) fn delay_ms(&self) -> u64 {
         self.delay_ms
     }
 
-    /// Returns how many of a million writes close their connection.
+    /// Returns the probability that a write breaks its connection, in parts per million.
     pub(super) fn break_rate(&self) -> u32 {
         self.break_rate
     }

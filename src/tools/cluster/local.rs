@@ -1,11 +1,15 @@
-//! The brokers of one cluster, each in this process or in one of its own ([`runner`](super::runner)).
+//! A cluster of brokers on this machine, each running in this process or in a subprocess ([`runner`](super::runner)).
 //!
-//! In a cluster of several brokers, node ids start at 0. Each broker has a folder `broker-<id>` in the cluster's data
-//! dir, a listener for clients, and a listener for the other brokers; the ports stay the same after a restart. The
-//! first three brokers are voters (one of two; five of ten or more), until brokers are added or removed
-//! ([`resize`](super::resize)). A single broker is configured only by its
-//! settings: its data dir is the cluster's, and it is its own controller. All brokers use one [`Network`]; brokers in
-//! processes of their own have one each, and all get the same [`LinkFaults`].
+//! In a multi-broker cluster, node ids start at 0. Each broker has a `broker-<id>` directory under the cluster's data
+//! directory, a client listener and a controller listener. Its ports are stable across restarts. The first three
+//! brokers are voters (one in a cluster of two, five in a cluster of ten or more), until brokers are added or removed
+//! ([`resize`](super::resize)).
+//!
+//! A single broker is configured only by its settings: it uses the cluster's data directory directly, and is its own
+//! controller.
+//!
+//! In-process brokers share one [`Network`]. Each subprocess has its own, and all of them receive the same
+//! [`LinkFaults`].
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -36,17 +40,17 @@ use super::running::StartError;
 use super::settings::BrokerSettings;
 use super::transition::ClusterTransition;
 
-/// The id of a single broker in the network.
+/// The placeholder id of the broker in a single-broker cluster's network.
 const SINGLE_BROKER_ID: NodeId = 0;
 
-/// Returns the APIs that can be refused for one topic.
+/// Lists the APIs whose requests can be rejected for a single topic.
 fn per_topic_apis() -> String {
     let apis: Vec<&str> =
         ApiKey::ALL.iter().filter(|api| can_be_refused_for_a_topic(**api)).map(|api| api.name()).collect();
     apis.join(", ")
 }
 
-/// An error of a cluster, or of one of its brokers.
+/// An error from a local cluster or one of its brokers.
 #[derive(Debug, thiserror::Error)]
 pub enum LocalError {
     /// A broker failed to start.
@@ -65,7 +69,7 @@ pub enum LocalError {
         /// The reason.
         reason: String,
     },
-    /// The data dir cannot be read or created.
+    /// The data directory cannot be read or created.
     #[error("{path}: {source}")]
     DataDir {
         /// The path.
@@ -76,10 +80,10 @@ pub enum LocalError {
     /// The cluster cannot be copied.
     #[error(transparent)]
     Copy(#[from] CopyError),
-    /// The cluster cannot have these brokers.
+    /// The requested broker count or membership change is invalid.
     #[error("{0}")]
     Members(String),
-    /// A request to the cluster has failed.
+    /// A request to the cluster failed.
     #[error(transparent)]
     Client(#[from] ClientError),
     /// The broker does not exist.
@@ -90,21 +94,21 @@ pub enum LocalError {
         /// The ids of all brokers.
         known: Vec<NodeId>,
     },
-    /// The broker is in the wrong state: it already runs and cannot be started, or does not run and cannot be stopped.
+    /// The broker is in the wrong state for the operation, such as starting a running broker or stopping a stopped one.
     #[error("broker {id} {state}")]
     State {
         /// The broker.
         id: NodeId,
-        /// Its state.
+        /// A description of the broker's current state.
         state: &'static str,
     },
-    /// Responses of this API cannot have an error.
+    /// Requests of this API cannot be rejected with an error code.
     #[error("{api} cannot be rejected: clients do not send it, or its response has no error code")]
     CannotRefuse {
         /// The API.
         api: ApiKey,
     },
-    /// Responses of this API cannot have an error for only one topic.
+    /// The API's response has no per-topic error code.
     #[error(
         "{api} cannot be rejected for one topic because its response has no per-topic error code (supported: {})",
         per_topic_apis()
@@ -119,7 +123,7 @@ pub enum LocalError {
         /// The broker.
         id: NodeId,
     },
-    /// Fewer requests arrived than the broker should refuse.
+    /// The broker received fewer matching requests than the fault was set to reject.
     #[error("broker {id} received too few requests matching this fault within {within:?}")]
     NotRefused {
         /// The broker.
@@ -135,7 +139,7 @@ pub enum LocalError {
         /// The time limit.
         within: Duration,
     },
-    /// The broker did not end in time.
+    /// The broker did not exit in time.
     #[error("broker {id} is still running after {within:?}")]
     StillUp {
         /// The broker.
@@ -153,19 +157,19 @@ pub enum LocalError {
     },
 }
 
-/// One of the brokers.
+/// A broker of the cluster, running or not.
 #[derive(Debug)]
 pub(super) struct Member {
     pub(super) id: NodeId,
     pub(super) settings: BrokerSettings,
     pub(super) runner: Runner,
-    /// The permanent faults of its disk; locked while they are sent.
+    /// The disk faults that survive a restart. The lock is held while they are sent to the broker.
     pub(super) disk: tokio::sync::Mutex<Vec<DiskFault>>,
-    /// Locked while the broker is started or stopped, so that these follow one another.
+    /// Serializes starting and stopping this broker.
     pub(super) turn: tokio::sync::Mutex<()>,
-    /// Its addresses for clients; empty before its first start.
+    /// The broker's bootstrap addresses. Empty until its first start.
     pub(super) bootstrap: Mutex<String>,
-    /// Its address for other controllers.
+    /// The address of the broker's controller listener.
     pub(super) controller: Option<(String, u16)>,
 }
 
@@ -175,7 +179,7 @@ impl Member {
         Member { id, settings, runner, disk, turn, bootstrap: Mutex::default(), controller: None }
     }
 
-    /// Keeps the ports that were bound, so that they stay the same after a restart.
+    /// Stores the bound ports in the settings, so that a restart reuses them.
     pub(super) fn keep_addresses(&mut self, bound: &Bound) {
         self.id = bound.id;
         self.controller.clone_from(&bound.controller);
@@ -198,20 +202,20 @@ impl Member {
     }
 }
 
-/// A cluster on this machine: all brokers are started together, and each can be stopped, killed, paused and restarted
-/// by its id.
+/// A cluster on this machine. All brokers start together, and each can then be stopped, killed, paused and restarted by
+/// id.
 #[derive(Debug)]
 pub struct LocalCluster {
     pub(super) members: Members,
     pub(super) voters: Mutex<Vec<QuorumNode>>,
     pub(super) ports: Mutex<Vec<(u16, NodeId)>>,
-    /// The id of the next new broker; locked while a broker is added or removed.
+    /// The id for the next added broker. The lock is held while a broker is added or removed.
     pub(super) next_id: tokio::sync::Mutex<NodeId>,
-    /// The faults of the links between the brokers; locked while they are sent.
+    /// The network faults between brokers. The lock is held while they are sent to the brokers.
     pub(super) links: tokio::sync::Mutex<LinkFaults>,
     pub(super) clock: SharedClock,
     pub(super) changes: Changes,
-    /// The number of request faults so far, from which each gets its id.
+    /// The id for the next request fault.
     pub(super) refusals: AtomicU64,
 }
 
@@ -224,14 +228,14 @@ impl LocalCluster {
         check_single(&settings)?;
         let network = Network::new(settings.transport.clone(), settings.socket_clock.clone());
         let changes = Changes::default();
-        // The broker's id is not known before its settings are read, and a network of one broker needs no id.
+        // The real id is unknown until the settings are parsed, and a single-broker network does not need it.
         let runner = Runner::new(&settings, SINGLE_BROKER_ID, &network, &changes);
         let member = Member::new(SINGLE_BROKER_ID, settings, runner);
         LocalCluster::of(vec![member], changes, |_| Ok(Vec::new())).await
     }
 
-    /// Starts `count` brokers with these settings, whose data is in `data_dir`. They listen at `host`: on consecutive
-    /// ports from `port` on, or on free ports if it is 0. All brokers serve requests when this returns.
+    /// Starts `count` brokers that store their data under `data_dir`. They listen on `host`, on consecutive ports
+    /// starting at `port`, or on free ports if `port` is 0. Returns once all brokers serve requests.
     ///
     /// # Errors
     /// [`LocalError::Start`], [`LocalError::DataDir`], [`LocalError::Members`].
@@ -257,7 +261,7 @@ impl LocalCluster {
             settings.set_data_dir(&dir);
             settings.set("controller.listener.names", CONTROLLERS);
             let own = if port == 0 { 0 } else { port.saturating_add(position) };
-            // The first listener in the settings is the one that `host` and `port` describe.
+            // `host` and `port` replace the first configured listener. The other listeners are kept.
             let further = settings.get("listeners").unwrap_or_default().split(',').skip(1);
             let further: String = further.map(|listener| format!(",{listener}")).collect();
             settings.set("listeners", &format!("{clients}://{host}:{own}{further},{CONTROLLERS}://{host}:0"));
@@ -274,7 +278,7 @@ impl LocalCluster {
         Ok(cluster)
     }
 
-    /// Binds the listeners of all brokers, and starts them with the voters that `voters` returns.
+    /// Binds all brokers' listeners, and then starts the brokers with the voters that the `voters` callback returns.
     pub(super) async fn of(
         mut members: Vec<Member>,
         changes: Changes,
@@ -325,7 +329,7 @@ impl LocalCluster {
         all(starting).await.map(drop)
     }
 
-    /// Returns what a bound broker needs to start. Later changes of the links are sent after this.
+    /// Returns the cluster state that a bound broker needs to start. Later link changes are sent separately.
     pub(super) async fn birth(&self) -> Birth {
         let links = self.links.lock().await.clone();
         let ports = self.ports.lock().clone();
@@ -338,7 +342,7 @@ impl LocalCluster {
         all.filter(|addresses| !addresses.is_empty()).collect::<Vec<_>>().join(",")
     }
 
-    /// Returns the addresses of all brokers on the listener with this name.
+    /// Returns every broker's address for the listener named `name`.
     pub fn addresses_of(&self, name: &str) -> String {
         let address = |member: &Member| {
             let port = member
@@ -351,7 +355,7 @@ impl LocalCluster {
         self.members.iter().filter_map(address).collect::<Vec<_>>().join(",")
     }
 
-    /// Returns the URL of each broker's schema registry; empty if they have none.
+    /// Returns each broker's schema registry URL. Empty if the registry is disabled.
     pub fn schema_registries(&self) -> Vec<String> {
         let specs = self.members.iter().filter_map(|member| {
             let values = member.settings.values().ok()?;
@@ -360,7 +364,7 @@ impl LocalCluster {
         specs.map(|spec| spec.url()).collect()
     }
 
-    /// Returns the URL of each broker's catalog of tables; empty if they have none.
+    /// Returns each broker's Iceberg catalog URL. Empty if the catalog is disabled.
     pub fn iceberg_catalogs(&self) -> Vec<String> {
         let specs = self.members.iter().filter_map(|member| {
             let values = member.settings.values().ok()?;
@@ -382,7 +386,7 @@ impl LocalCluster {
         Ok(self.member(id)?.state())
     }
 
-    /// Returns the id of a broker's own process; `None` if it runs in this process, or does not run.
+    /// Returns the pid of a broker's subprocess, or `None` if the broker runs in this process or is not running.
     ///
     /// # Errors
     /// [`LocalError::Unknown`].
@@ -390,8 +394,8 @@ impl LocalCluster {
         Ok(self.member(id)?.runner.pid())
     }
 
-    /// Returns how a broker's process ended: its exit code, or the negative number of the signal that ended it; `None`
-    /// if it has no process of its own, or the process still runs.
+    /// Returns the exit code of a broker's subprocess, or the negated signal number if a signal terminated it. Returns
+    /// `None` if the broker has no subprocess, or is still running.
     ///
     /// # Errors
     /// [`LocalError::Unknown`].
@@ -399,7 +403,7 @@ impl LocalCluster {
         Ok(self.member(id)?.runner.exit_code())
     }
 
-    /// Returns the last lines of a broker's log, if it is separate from this process's log.
+    /// Returns the last log lines of a broker's subprocess. Empty for an in-process broker.
     ///
     /// # Errors
     /// [`LocalError::Unknown`].
@@ -407,8 +411,8 @@ impl LocalCluster {
         Ok(self.member(id)?.runner.log())
     }
 
-    /// Freezes a broker until it is resumed, so that it neither sends nor receives: with SIGSTOP if it has its own
-    /// process, and otherwise with the same effect.
+    /// Pauses a broker, so that it neither sends nor receives until resumed. A subprocess gets SIGSTOP, and an
+    /// in-process broker has its network traffic held back.
     ///
     /// # Errors
     /// [`LocalError::State`], [`LocalError::Unknown`].
@@ -420,7 +424,7 @@ impl LocalCluster {
         Ok(())
     }
 
-    /// Ends a pause.
+    /// Resumes a paused broker.
     ///
     /// # Errors
     /// [`LocalError::Unknown`].
@@ -440,7 +444,7 @@ impl LocalCluster {
         self.members.iter().filter_map(|member| member.runner.broker()).collect()
     }
 
-    /// Returns whether the data dir of its only broker is in an object store.
+    /// Returns whether the cluster's single broker keeps its data directory in an object store.
     pub(super) fn is_in_bucket(&self) -> bool {
         self.members.first().settings.is_in_bucket()
     }
@@ -448,7 +452,7 @@ impl LocalCluster {
     /// Returns the cause, if a broker is down because one of its tasks panicked.
     pub fn panic(&self) -> Option<String> {
         self.members.iter().find_map(|member| match member.state() {
-            // The log is all that remains of a broker in another process.
+            // For a subprocess, the log text is the only evidence of a panic.
             BrokerState::Died { reason } if reason.contains(TASK_PANICKED) => Some(reason),
             _ => None,
         })
@@ -491,7 +495,7 @@ impl LocalCluster {
         }
     }
 
-    /// Returns whether the brokers have processes of their own.
+    /// Returns whether the brokers run in subprocesses.
     pub fn is_apart(&self) -> bool {
         self.members.iter().any(|member| matches!(member.runner, Runner::Apart(_)))
     }
@@ -506,7 +510,8 @@ impl LocalCluster {
         if member.state().is_up() {
             return Err(LocalError::State { id, state: "is already running" });
         }
-        // With no broker left to replicate from, it would recreate the directory empty, or open its replacement.
+        // With no peer to replicate from, the broker would recreate the lost directory empty, or open whatever replaced
+        // it.
         if let Some(sentence) = self.directory_loss() {
             let code = ErrorCode::KAFKA_STORAGE_ERROR;
             return Err(member.failed(StartError::Reported { code, errno: None, sentence }));
@@ -521,8 +526,8 @@ impl LocalCluster {
         started.map(drop)
     }
 
-    /// Stops a broker cleanly: other brokers first take over its partitions, and all reachable brokers know that it has
-    /// stopped when this returns.
+    /// Stops a broker cleanly, after other brokers take over its partitions. Returns once all reachable brokers know
+    /// that it has stopped.
     ///
     /// # Errors
     /// [`LocalError::Stop`], [`LocalError::State`], [`LocalError::Unknown`].
@@ -540,7 +545,7 @@ impl LocalCluster {
         Ok(())
     }
 
-    /// Kills a broker, as `kill -9` would; a broker in a process of its own gets SIGKILL.
+    /// Kills a broker, as `kill -9` would. A subprocess receives SIGKILL.
     ///
     /// # Errors
     /// [`LocalError::State`], [`LocalError::Unknown`].
@@ -556,9 +561,9 @@ impl LocalCluster {
     /// Stops all brokers at the same time, without handing over partitions.
     ///
     /// # Errors
-    /// [`LocalError::Stop`] of one of them; all others have stopped too.
+    /// [`LocalError::Stop`] for the first broker that failed to stop cleanly. The other brokers are still stopped.
     pub async fn stop_all(&self) -> Result<(), LocalError> {
-        // A table is read from all leaders, so it must be committed before the first broker stops.
+        // Committing a table reads from all leaders, so drain before the first broker stops.
         if self.members.iter().all(|member| member.state().is_up()) {
             let brokers = self.running();
             let draining: Vec<_> = brokers.iter().map(|broker| broker.drain()).collect();
@@ -580,7 +585,7 @@ impl LocalCluster {
         futures_util::future::join_all(self.members.iter().map(|member| member.runner.kill())).await;
     }
 
-    /// Returns the brokers that run.
+    /// Returns the brokers that are up, including paused brokers.
     pub(super) fn up(&self) -> Vec<&Member> {
         self.members.iter().filter(|member| member.state().is_up()).collect()
     }
@@ -591,14 +596,14 @@ impl LocalCluster {
     }
 }
 
-/// Returns an error if the broker does not run.
+/// Returns an error if the broker is not running.
 pub(super) fn up(member: &Member) -> Result<(), LocalError> {
     if member.state().is_up() { Ok(()) } else { Err(LocalError::State { id: member.id, state: "is not running" }) }
 }
 
 /// Returns the results of all futures, or the first error.
 async fn all<T, E>(futures: impl Iterator<Item = impl Future<Output = Result<T, E>>>) -> Result<Vec<T>, E> {
-    // Each future runs to its end, so that none leaves a broker half started.
+    // Run every future to completion, so that no broker is left half started.
     futures_util::future::join_all(futures).await.into_iter().collect()
 }
 
@@ -611,13 +616,14 @@ pub(super) fn voters(brokers: usize) -> usize {
     }
 }
 
-/// The ids of a cluster's data dirs.
+/// The cluster id and the directory ids of a cluster's data directories.
 pub(super) struct Directories {
     cluster_id: String,
     ids: Vec<Uuid>,
 }
 
-/// Formats new data dirs, with this cluster id or that of the existing ones.
+/// Formats the data directories that are new. The cluster id is `cluster_id`, else the id found in an existing
+/// directory, else random.
 pub(super) fn format(
     fs: &dyn FileSystem,
     dirs: &[(NodeId, PathBuf)],

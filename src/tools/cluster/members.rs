@@ -1,10 +1,11 @@
-//! The brokers of a cluster as a list that can change while others wait on its entries, and as a file.
+//! Cluster membership: an in-memory list that can change while its entries are borrowed, and its on-disk form.
 //!
-//! A data dir has the file `brokers.json` once a broker was added or removed: `{"brokers": [1, 2, 3], "voters": [1, 2, 3],
-//! "next": 4}`. Without it the ids are consecutive from 0, and the first ones vote.
+//! Once a broker has been added or removed, the data directory contains `brokers.json`: `{"brokers": [1, 2, 3],
+//! "voters": [1, 2, 3], "next": 4}`. Without that file, ids are consecutive from 0, and the first brokers are the
+//! voters.
 //!
-//! Crash: the file is replaced as a whole, after the cluster has changed. A broker that it lacks is not started, and one
-//! that it still has joins again without replicas.
+//! Crash: the file is replaced atomically, after the membership change. An added broker that is missing from the file
+//! is not started, and a removed broker that is still listed rejoins without replicas.
 
 use std::io;
 use std::path::Path;
@@ -22,10 +23,11 @@ use super::local::{LocalError, Member, voters};
 use super::settings::BrokerSettings;
 
 const FILE: &str = "brokers.json";
-/// The largest size of that file.
+/// The maximum size of `brokers.json`.
 const MAX_FILE_BYTES: usize = 1 << 20;
 
-/// The brokers in the order of their ids. A removed one stays in memory, because a caller may still refer to it.
+/// An append-only linked list of brokers, ordered by id. A removed broker stays in memory, because callers may still
+/// borrow it.
 #[derive(Debug)]
 pub(super) struct Members {
     member: Member,
@@ -34,7 +36,7 @@ pub(super) struct Members {
 }
 
 impl Members {
-    /// Returns the list of these brokers; `None` if there is none.
+    /// Builds the list, or returns `None` if `members` is empty.
     pub(super) fn of(members: Vec<Member>) -> Option<Members> {
         let mut members = members.into_iter();
         let list = Members::one(members.next()?);
@@ -67,7 +69,7 @@ impl Members {
         self.iter().next().unwrap_or(&self.member)
     }
 
-    /// Returns the broker that was the first one at the start, also if it was removed.
+    /// Returns the cluster's original first broker, even if it has been removed.
     pub(super) fn original(&self) -> &Member {
         &self.member
     }
@@ -92,7 +94,7 @@ impl Members {
 pub(super) struct Roster {
     pub(super) brokers: Vec<NodeId>,
     pub(super) voters: Vec<NodeId>,
-    /// The id of the next new broker. No id is used twice, because the metadata keeps the configs of a removed broker.
+    /// The id for the next added broker. Ids are never reused, because the metadata keeps a removed broker's configs.
     pub(super) next: NodeId,
 }
 
@@ -103,7 +105,8 @@ impl Roster {
         Roster { voters, next: brokers.iter().max().map_or(0, |id| id.saturating_add(1)), brokers }
     }
 
-    /// Returns the roster in a data dir, which must have `count` brokers; without the file, that of a new cluster.
+    /// Reads the roster from a data directory, and checks that it has `count` brokers. If the file is missing, returns
+    /// the default roster.
     pub(super) fn read(fs: &dyn FileSystem, data_dir: &Path, count: NodeId) -> Result<Roster, LocalError> {
         let path = data_dir.join(FILE);
         let fail = |source| LocalError::DataDir { path: path.clone(), source };
@@ -129,23 +132,25 @@ impl Roster {
     }
 }
 
-/// Refuses to start a single broker in the data dir of several, because it would take their folders for stray partitions.
+/// Rejects starting a single broker in a multi-broker data directory, where it would mistake the brokers' directories
+/// for stray partitions.
 ///
 /// # Errors
-/// A data dir has the folders of several brokers.
+/// Fails if a data directory contains `broker-<id>` directories.
 pub fn check_single(settings: &BrokerSettings) -> Result<(), LocalError> {
-    // The start reports invalid settings.
+    // Startup reports invalid settings.
     let Ok(values) = settings.values() else { return Ok(()) };
     rules::data_dirs(&values)
         .iter()
         .try_for_each(|dir| check_broker_count(settings.file_system.as_ref(), Path::new(dir), 1))
 }
 
-/// Refuses a number of brokers that cannot serve the data in `data_dir`. Brokers without a vote may be left out: they are down.
+/// Rejects a broker count that cannot serve the data in `data_dir`. Non-voters may be omitted, in which case they stay
+/// down.
 fn check_broker_count(fs: &dyn FileSystem, data_dir: &Path, count: NodeId) -> Result<(), LocalError> {
-    // The start creates a missing folder, and reports one that cannot be read.
+    // Startup creates a missing directory, and reports an unreadable one.
     let entries = fs.list(data_dir).unwrap_or_default();
-    // A partition of the topic "broker" has such a name too, but no meta.properties.
+    // Partitions of a topic named "broker" match this pattern too, but contain no `meta.properties`.
     let id_of = |name: &str| {
         let id = name.strip_prefix("broker-")?.parse::<NodeId>().ok()?;
         MetaProperties::is_in(fs, &data_dir.join(name)).then_some(id)

@@ -1,8 +1,8 @@
-//! The metrics of all brokers of a cluster as one table.
+//! Exposes the metrics of all brokers as one Arrow table.
 //!
 //! | column | type | content |
 //! |---|---|---|
-//! | `name` | text | the name, as `/metrics` has it |
+//! | `name` | text | the metric name, as in `/metrics` |
 //! | `value` | float | the value |
 //! | `broker` | int | the node id of the broker that reports it |
 //! | `type` | text | counter, gauge, summary or histogram |
@@ -47,7 +47,7 @@ fn label_names() -> Vec<&'static str> {
 /// Returns metrics as a table.
 ///
 /// # Errors
-/// The table would be too large for Arrow.
+/// Fails if the table is too large for Arrow.
 pub fn metrics_table(metrics: &[(NodeId, Vec<MetricSample>)]) -> Result<RecordBatch, ArrowError> {
     let names = label_names();
     let mut labels: Vec<StringBuilder> = names.iter().map(|_| StringBuilder::new()).collect();

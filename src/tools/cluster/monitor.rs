@@ -16,8 +16,8 @@ use tokio::sync::watch;
 /// How often a broker checks that its data directory is still in place.
 const DIRECTORY_CHECK_INTERVAL: Duration = Duration::from_millis(400);
 
-/// Kills a broker whose task has panicked, whose disk fails while other brokers can lead, that leads a second cluster, or
-/// that has lost its data directory. The channel receives the reason.
+/// Kills the broker if a task panics, its disk fails while other brokers can take over, it leads a second cluster, or
+/// it loses its data directory. The returned channel receives the reason.
 pub(super) fn kill_on_failure(
     broker: &Arc<Broker>,
     data_dir: Arc<PinnedDirFs>,
@@ -84,8 +84,9 @@ fn directory_lost(
     }
 }
 
-/// Checks the data directory, and its partitions if it has changed since either of the last two checks. One is not enough,
-/// because two changes can share a timestamp. Returns its modification time.
+/// Checks the data directory, and returns its modification time. Partition directories are checked only if that time
+/// differs from either of the last two checks. Comparing with one check is not enough, because two changes can share a
+/// timestamp.
 fn check_directories(
     broker: &Broker,
     data_dir: &PinnedDirFs,
@@ -102,8 +103,8 @@ fn check_directories(
     Ok(modified)
 }
 
-/// Finds an open partition whose directory is gone, so that appends to its open files would be acknowledged and lost.
-/// With several brokers, the scrub reports that as damage instead, and another replica repairs it.
+/// Finds an open partition whose directory is gone. Appends to its open files would be acknowledged and then lost. In a
+/// multi-broker cluster, the scrub reports this as corruption instead, and another replica repairs it.
 fn find_lost_partition(broker: &Broker, data_dir: &PinnedDirFs) -> Option<DirectoryLost> {
     if broker.controller().read(|image| image.brokers().count()) > 1 {
         return None;

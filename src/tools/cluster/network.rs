@@ -1,20 +1,19 @@
 //! The network between the brokers of one cluster, with fault injection.
 //!
 //! ```text
-//!            its own gate        the link's gates, one a direction       its own gate
+//!            broker gate         link gates, one per direction           broker gate
 //!  broker 0 ------||---------------------||------||------------------------||------ broker 1
 //!                  \
 //!                   \------- clients: only the broker's own gate
 //! ```
-//! Each broker has its own [`Transport`], over the real one. A connection between two brokers passes four gates; a
-//! connection of a client passes only the broker's own gate. A closed gate holds data back and loses nothing, as TCP
-//! does: the other side sees silence, not an error, until the gate opens again or a timeout expires. A broker whose own
-//! gate is closed is paused: it neither sends nor receives.
+//! Each broker has its own [`Transport`], which wraps the real one. A connection between two brokers passes through
+//! four gates, and a client connection passes only through the broker's gate. A closed gate holds data back without
+//! losing it, as TCP does: the peer sees silence rather than an error, until the gate reopens or a timeout expires.
+//! Closing a broker's gate pauses the broker, which then neither sends nor receives.
 //!
-//! The other end of a connection is identified by the port that it listens on, so this works only for brokers on one
-//! machine. Both gates of a link are passed at the end that opened the connection. So the effect is the same for
-//! brokers in processes of their own: each has its own network, and gets the same [`LinkFaults`] and the ports of all
-//! brokers.
+//! The peer of a connection is identified by its listening port, so this works only for brokers on one machine. The
+//! connecting side enforces both link gates. Broker subprocesses therefore behave the same way: each has its own
+//! network, which receives the same [`LinkFaults`] and the ports of all brokers.
 
 use std::collections::HashMap;
 use std::fmt;
@@ -35,7 +34,7 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 use super::links::LinkFaults;
 
-/// How many bytes of a delayed stream are read at once.
+/// The read buffer size for a delayed stream.
 const DELAYED_READ_BYTES: usize = 64 << 10;
 
 /// Holds back one direction of a link, or all traffic of a broker.
@@ -70,7 +69,7 @@ impl Gate {
             return Poll::Ready(());
         }
         let mut waiting = self.waiting.lock();
-        // The gate may have been opened since.
+        // Recheck under the lock, in case the gate has just opened.
         if !self.is_closed() {
             return Poll::Ready(());
         }
@@ -81,14 +80,14 @@ impl Gate {
     }
 }
 
-/// The network between brokers: it cuts, delays and breaks links, and pauses brokers.
+/// A fault-injecting network that can cut, delay and break links between brokers, and pause brokers.
 #[derive(Debug)]
 pub struct Network {
     under: SharedTransport,
     clock: SharedClock,
     ports: Mutex<HashMap<u16, NodeId>>,
     brokers: Mutex<HashMap<NodeId, Arc<Gate>>>,
-    /// The gates that connections use; locked before `state`, from which they are set.
+    /// The gate of each link, derived from `state`. Lock this before `state`.
     links: Mutex<HashMap<(NodeId, NodeId), Arc<Gate>>>,
     state: Mutex<LinkFaults>,
     faults: Arc<Faults>,
@@ -98,12 +97,12 @@ pub struct Network {
 #[derive(Debug, Default)]
 struct Faults {
     delay_ms: AtomicU64,
-    /// In millionths.
+    /// The probability that a write breaks its connection, in parts per million.
     break_rate: AtomicU32,
 }
 
 impl Network {
-    /// Creates a network over another transport, without faults; delays use `clock`.
+    /// Creates a fault-free network on top of `under`. Delays are measured with `clock`.
     pub fn new(under: SharedTransport, clock: SharedClock) -> Arc<Network> {
         Arc::new(Network {
             under,
@@ -121,7 +120,7 @@ impl Network {
         Arc::new(Port { network: self.clone(), id })
     }
 
-    /// Applies the faults in `links`; data that an open link has held back arrives.
+    /// Applies the faults in `links`. A link that reopens delivers the data it held back.
     pub fn set(&self, links: &LinkFaults) {
         let gates = self.links.lock();
         *self.state.lock() = links.clone();
@@ -137,12 +136,12 @@ impl Network {
         self.ports.lock().insert(port, id);
     }
 
-    /// Stops all traffic of a broker, also with clients, until it is resumed.
+    /// Holds back all of a broker's traffic, including client traffic, until it is resumed.
     pub fn pause(&self, id: NodeId) {
         self.gate(id).close();
     }
 
-    /// Ends a pause.
+    /// Resumes a paused broker.
     pub fn resume(&self, id: NodeId) {
         self.gate(id).open();
     }
@@ -242,7 +241,7 @@ impl TransportListener for GatedListener {
     }
 }
 
-/// A connection that passes gates.
+/// A connection whose reads and writes wait for their gates to be open.
 struct Gated {
     /// An accepted connection may outlive its listener.
     _close_on_fork: Option<Arc<CloseOnFork>>,
@@ -251,7 +250,7 @@ struct Gated {
     receive: Vec<Arc<Gate>>,
     faults: Arc<Faults>,
     clock: SharedClock,
-    /// Data that was read, and whose delay is not over yet.
+    /// Data that has been read but is still being delayed, and the timer that releases it.
     late: Option<(SleepFuture, Vec<u8>)>,
 }
 
@@ -302,7 +301,7 @@ impl AsyncRead for Gated {
         }
         bytes.truncate(length);
         this.late = Some((this.clock.sleep(Duration::from_millis(delay)), bytes));
-        // Registers for the end of the delay.
+        // Poll again to register the waker with the delay timer.
         Pin::new(this).poll_read(context, buffer)
     }
 }

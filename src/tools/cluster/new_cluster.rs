@@ -1,4 +1,4 @@
-//! The files of a new cluster with TLS, users and access control (`strandline init`).
+//! Generates the files of a new cluster with TLS, users and access control (`strandline init`).
 //!
 //! ```text
 //! ca.pem, ca.key                 the CA that signs the certificates of all nodes
@@ -7,8 +7,8 @@
 //! node-1/keystore.pem, ca.pem    its certificate with its key, and the CA
 //! node-1/data                    its data dir, formatted: it has the first voters and users
 //! ```
-//! Brokers and clients log in by SCRAM. Controllers log in by PLAIN, because they read the passwords of SCRAM from the log
-//! that they must first join.
+//! Brokers and clients authenticate with SCRAM. Controllers use PLAIN, because SCRAM credentials are stored in the
+//! metadata log, which a controller can read only after it has joined the quorum.
 
 use std::num::NonZeroU32;
 use std::path::Path;
@@ -25,33 +25,33 @@ use strandline_security::sasl::scram::{LEAST_ITERATIONS, ScramHashAlgorithm, Sto
 
 use super::ca::{self, CertificateAuthority, Validity, names_of};
 
-/// The user of the brokers.
+/// The user that brokers authenticate as.
 const BROKER: &str = "broker";
-/// The user who may do everything.
+/// The super user for administration.
 const ADMIN: &str = "admin";
 const PLAIN: &str = "org.apache.kafka.common.security.plain.PlainLoginModule";
 const SCRAM: &str = "org.apache.kafka.common.security.scram.ScramLoginModule";
 
-/// A new cluster.
+/// The generated files and credentials of a new cluster.
 #[derive(Debug)]
 pub struct NewCluster {
-    /// Its nodes.
+    /// The cluster's nodes.
     pub nodes: Vec<NewNode>,
-    /// The files that belong to no single node.
+    /// The cluster-wide files, such as the CA and the client configs.
     pub files: Vec<NewFile>,
-    /// The day on which the first of its certificates expires.
+    /// The earliest certificate expiry date.
     pub valid_until: String,
     cluster_id: String,
-    /// The passwords of its users.
+    /// The SCRAM credential records of the initial users.
     records: Vec<MetadataRecord>,
 }
 
-/// One of its nodes.
+/// A node of a [`NewCluster`].
 #[derive(Debug)]
 pub struct NewNode {
-    /// The folder of its files, in that of the cluster.
+    /// The node's directory, relative to the cluster's directory.
     pub folder: String,
-    /// Its files.
+    /// The files to write to that directory.
     pub files: Vec<NewFile>,
     voter: QuorumNode,
 }
@@ -59,11 +59,11 @@ pub struct NewNode {
 /// A file to write.
 #[derive(Debug)]
 pub struct NewFile {
-    /// Its name in its folder.
+    /// The file name, without a directory.
     pub name: String,
-    /// Its content.
+    /// The file's contents.
     pub text: String,
-    /// Whether it has a password or a key, so that only its owner may read it.
+    /// Whether the file contains a password or a private key, and must be readable only by its owner.
     pub is_secret: bool,
 }
 
@@ -77,18 +77,18 @@ impl NewFile {
     }
 }
 
-/// The address of a node: its client port, and the next one for controllers.
+/// A node's host and client port. The controller listener uses `port + 1`.
 struct NodeAddress {
     host: String,
     port: u16,
 }
 
 impl NewCluster {
-    /// Creates a cluster with a node on each host. Nodes on the same host get the next ports. `target` is the folder that
-    /// will have the nodes' folders.
+    /// Generates a cluster with one node per entry of `hosts`. Nodes that share a host get consecutive port pairs.
+    /// `target` is the parent of the node directories.
     ///
     /// # Errors
-    /// A sentence about a host, a port or a user.
+    /// Returns a message if a host, a port or a user is invalid.
     pub fn new(
         hosts: &[String],
         port: u16,
@@ -130,7 +130,7 @@ impl NewCluster {
             let id = NodeId::try_from(index + 1).unwrap_or(NodeId::MAX);
             let folder = format!("node-{id}");
             let (certificate, key) = authority.certify(&folder, names_of(&address.host), Some(validity.of_node(id)))?;
-            // In a properties file, a backslash begins an escape.
+            // Backslashes must be escaped in a properties file.
             let path = format!("{target}/{folder}").replace('\\', r"\\");
             let settings = settings(id, addresses.len(), address, &path, &controllers, &passwords[0].1);
             nodes.push(NewNode {
@@ -158,7 +158,7 @@ impl NewCluster {
         Ok(NewCluster { nodes, files, valid_until: validity.last_day(), cluster_id, records })
     }
 
-    /// Formats the data dir of a node, whose folder is `node_dir`.
+    /// Formats the `data` directory under `node_dir`.
     ///
     /// # Errors
     /// File system errors.
@@ -176,7 +176,7 @@ impl NewCluster {
     }
 }
 
-/// Returns the records of a user's password, for each mechanism.
+/// Returns a user's SCRAM credential records, one per mechanism.
 fn credentials(user: &str, password: &Secret) -> impl Iterator<Item = MetadataRecord> {
     let iterations = NonZeroU32::new(LEAST_ITERATIONS).unwrap_or(NonZeroU32::MIN);
     [(ScramHashAlgorithm::Sha256, 1), (ScramHashAlgorithm::Sha512, 2)].into_iter().map(move |(hash, code)| {
@@ -186,7 +186,7 @@ fn credentials(user: &str, password: &Secret) -> impl Iterator<Item = MetadataRe
     })
 }
 
-/// Returns a host as it is written before a port.
+/// Wraps an IPv6 address in brackets, so that a port can follow it.
 pub(super) fn bracketed(host: &str) -> String {
     if host.contains(':') { format!("[{host}]") } else { host.to_owned() }
 }
@@ -244,7 +244,7 @@ transaction.state.log.min.isr={in_sync}
     )
 }
 
-/// Returns certificates as the value of a property, in which their lines are joined by blanks.
+/// Formats PEM certificates as a property value, using line continuations.
 pub(super) fn as_value(certificates: &str) -> String {
     certificates.trim().lines().map(str::trim).collect::<Vec<_>>().join(" \\\n  ")
 }

@@ -1,13 +1,13 @@
-//! The commands that a broker gets outside of the Kafka protocol, and their answers: the same for brokers in this
-//! process and in processes of their own.
+//! Control commands sent to a broker outside of the Kafka protocol, and their responses. In-process brokers and
+//! subprocesses use the same commands.
 //!
 //! ```text
 //!  LocalCluster -- Order --> Runner::Here  ------------------------------------------> Subject::obey
 //!               \- Order --> Runner::Apart -- {"id": 7, "order": ...} -- its stdin --> Subject::obey
 //!                                          <- {"id": 7, "answer": ..} -- its stdout -
 //! ```
-//! A process also gets the commands to bind, start and stop ([`ToChild`]). Each message is one line of JSON; both ends
-//! are the same build.
+//! A subprocess also receives commands to bind, start and stop ([`ToChild`]). Each message is one line of JSON, and
+//! both ends run the same build.
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -35,7 +35,7 @@ use super::running::StartError;
 /// A command to a running broker.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(super) enum Order {
-    /// Set the faults of the links to the other brokers.
+    /// Set the network faults between brokers.
     Links(LinkFaults),
     /// Add a fault to the disk.
     BreakDisk(DiskFault),
@@ -45,33 +45,33 @@ pub(super) enum Order {
     Refuse(RequestFault),
     /// Remove a request fault.
     EndRefusal(u64),
-    /// Return the number of requests that are still to be refused.
+    /// Return how many more requests a fault will reject.
     RefusalsLeft(u64),
-    /// Answer when all requests of a fault were refused, or the fault has ended.
+    /// Respond once a fault has rejected all of its requests, or has been removed.
     UntilRefused(u64),
-    /// Begin an empty list of requests, or stop adding to it.
+    /// Start recording requests into an empty log, or stop recording.
     RecordRequests(bool),
-    /// Return the recorded requests from this number on.
+    /// Return the recorded requests, starting at this index.
     Requests(u64),
-    /// Advertise the API versions of a release of Apache Kafka, or the broker's own.
+    /// Advertise the API versions of an Apache Kafka release. `None` restores the broker's own versions.
     Advertise(Option<KafkaRelease>),
-    /// End the session of a member: the group's id and the member's.
+    /// Expire a group member's session. The fields are the group id and the member id.
     EndSession(String, String),
-    /// Return at once why the cluster is not healthy according to this broker.
+    /// Return the reason that this broker considers the cluster unhealthy, without waiting.
     Problem(Conditions),
-    /// Answer when the cluster is healthy according to this broker.
+    /// Respond once this broker considers the cluster healthy.
     UntilHealthy(Conditions),
-    /// Return the leader of a partition: answer when there is one that is not in this set.
+    /// Wait until a partition has a leader that is not in this set, and return that leader.
     UntilLed(String, i32, BTreeSet<NodeId>),
-    /// Answer when all replicas of a topic are in sync.
+    /// Respond once all replicas of a topic are in sync.
     UntilInSync(String, Conditions),
-    /// Answer when the broker knows these topics.
+    /// Respond once these topics appear in the broker's metadata.
     UntilKnown(Vec<String>),
-    /// Answer when the broker knows that this other broker is fenced.
+    /// Respond once the broker's metadata shows the given broker as fenced.
     UntilFenced(NodeId),
-    /// Answer when the broker knows that this other broker may lead.
+    /// Respond once the broker's metadata shows the given broker as active.
     UntilActive(NodeId),
-    /// Learn the ports of a new broker, so that the faults of links apply to it.
+    /// Register the ports of a new broker, so that link faults apply to it.
     Ports(Vec<(u16, NodeId)>),
     /// Return the values of all metrics.
     Metrics,
@@ -79,25 +79,25 @@ pub(super) enum Order {
     ClusterId,
     /// Prepare a cut ([`ToChild::Lock`]).
     PrepareCut,
-    /// Write the partitions of the last cut, of these topics or of all, into this folder, and the metadata. The last path
-    /// is that of an earlier copy. The flag says whether to verify every batch.
+    /// Write the last cut's partitions and the metadata. The fields are the target directory, the topics (`None` for
+    /// all), an earlier copy to share files with, and whether to verify every batch.
     WriteCut(PathBuf, Option<Vec<String>>, Option<PathBuf>, bool),
 }
 
-/// The answer to a command.
+/// The response to an [`Order`].
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(super) enum Answer {
     /// The command was executed.
     Done,
-    /// Why the cluster is not healthy.
+    /// The reason that the cluster is unhealthy, or `None` if it is healthy.
     Problem(Option<String>),
-    /// The number of requests that are still to be refused; `None` if there is no limit.
+    /// How many more requests the fault will reject, or `None` if it has no limit.
     Left(Option<u64>),
     /// The request fault does not exist.
     NoRefusal,
-    /// Whether all requests were refused.
+    /// Whether the fault rejected all of its requests.
     Refused(bool),
-    /// The recorded requests; `None` if none were ever recorded.
+    /// The recorded requests, or `None` if recording was never enabled.
     Requests(Option<Vec<RequestLogEntry>>),
     /// Kafka's error code.
     Code(i16),
@@ -107,19 +107,20 @@ pub(super) enum Answer {
     Metrics(Vec<MetricSample>),
     /// The id of the cluster.
     ClusterId(String),
-    /// The partitions that were written, the others with records, and how far the metadata was applied.
+    /// The partitions that were written, the followed partitions that contain records, and the last applied metadata
+    /// offset.
     Written(Vec<BrokerSnapshotPartition>, Vec<(String, i32)>, Offset),
     /// Why the copy could not be written.
     NotWritten(String),
 }
 
-/// A running broker, with its network and disk, that executes commands.
+/// The target of an [`Order`]: a running broker, with its network and disk faults.
 #[derive(Debug, Clone)]
 pub(super) struct Subject {
     pub(super) broker: Arc<Broker>,
     pub(super) network: Arc<Network>,
     pub(super) disk: DiskFaults,
-    /// The last cut, if it was not written yet.
+    /// The last cut, until it is written.
     pub(super) cut: Arc<Mutex<Option<BrokerSnapshot>>>,
 }
 
@@ -184,45 +185,45 @@ impl Subject {
     }
 }
 
-/// A command to a broker in a process of its own.
+/// A command to a broker subprocess.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(super) enum ToChild {
-    /// Bind the listeners: the first command.
+    /// Bind the listeners. This is always the first command.
     Bind {
-        /// Its properties.
+        /// The broker's properties.
         properties: Properties,
-        /// Whether its data is kept after it ends.
+        /// Whether the broker's data must outlive it.
         durable: bool,
-        /// The id of its cluster.
+        /// The cluster id.
         cluster_id: Option<String>,
-        /// The faults of its disk.
+        /// The initial disk faults.
         disk: Vec<DiskFault>,
-        /// Whether it counts events for its metrics.
+        /// Whether to collect metrics.
         has_metrics: bool,
-        /// The address of its HTTP server.
+        /// The address of the HTTP server.
         http: Option<String>,
     },
     /// Start the broker.
     Start(Birth),
     /// Stop the broker, without handing over partitions.
     Stop,
-    /// A command that every running broker accepts.
+    /// Execute an [`Order`] on the running broker.
     Do(Order),
-    /// Lock all logs that the broker leads, note their state, and answer. They stay locked until the next
-    /// [`ToChild::Unlock`]. Tasks may wait for the locks meanwhile, so no task is needed for these two commands.
+    /// Lock all logs that the broker leads, record their state, and respond. The logs stay locked until
+    /// [`ToChild::Unlock`]. Runtime tasks may block on these locks, so the stdin reader thread handles both commands.
     Lock,
     /// Release the locks.
     Unlock,
 }
 
-/// The information that a broker needs to start, after all brokers are bound.
+/// The cluster state that a broker needs to start, which is known once all brokers are bound.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub(super) struct Birth {
-    /// The first controllers of its cluster: id, directory id, host and port.
+    /// The initial voters, as `(id, directory id, host, port)`.
     pub(super) voters: Vec<(NodeId, String, String, u16)>,
     /// The ports of all brokers.
     pub(super) ports: Vec<(u16, NodeId)>,
-    /// The faults of the links.
+    /// The current network faults.
     pub(super) links: LinkFaults,
 }
 
@@ -252,9 +253,9 @@ pub(super) struct Bound {
     pub(super) listeners: String,
     /// The ports of these listeners.
     pub(super) ports: Vec<u16>,
-    /// The address for other controllers; `None` if it has no listener for them.
+    /// The address of the controller listener, if the broker has one.
     pub(super) controller: Option<(String, u16)>,
-    /// The address of its HTTP server.
+    /// The address of the HTTP server.
     pub(super) http: Option<String>,
     /// `schema.registry.listener`, with the port that was bound.
     pub(super) registry: Option<String>,
@@ -262,22 +263,22 @@ pub(super) struct Bound {
     pub(super) catalog: Option<String>,
 }
 
-/// The answer of a broker in a process of its own.
+/// A response from a broker subprocess.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(super) enum FromChild {
-    /// To [`ToChild::Bind`].
+    /// The response to [`ToChild::Bind`].
     Bound(Box<Bound>),
-    /// To [`ToChild::Start`]: the address for clients.
+    /// The response to [`ToChild::Start`], with the bootstrap address.
     Started(String),
-    /// To [`ToChild::Stop`].
+    /// The response to [`ToChild::Stop`].
     Stopped,
-    /// To [`ToChild::Do`].
+    /// The response to [`ToChild::Do`].
     Did(Answer),
-    /// The broker failed to bind, start or stop, and ends.
+    /// The broker failed to bind, start or stop, and is exiting.
     Failed {
         /// Kafka's error code.
         code: i16,
-        /// The system's error number, if there is one.
+        /// The OS error number, if any.
         errno: Option<i32>,
         /// The complete message.
         sentence: String,
@@ -285,13 +286,13 @@ pub(super) enum FromChild {
 }
 
 impl StartError {
-    /// Returns the error in the form for the parent process.
+    /// Converts the error into a response for the parent process.
     pub(super) fn report(&self) -> FromChild {
         FromChild::Failed { code: self.code().code(), errno: self.errno(), sentence: self.to_string() }
     }
 }
 
-/// A line to or from a process; an answer has the id of its command.
+/// One JSON line sent to or from a subprocess. A response carries the id of its command.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(super) struct ProcessLine<T> {
     pub(super) id: u64,

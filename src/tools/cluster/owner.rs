@@ -6,8 +6,8 @@
 //!
 //! The file is meant for other processes on this machine, so it bypasses simulated file systems and injected faults.
 //!
-//! Crash: the file is not synced, and outlives its broker. It is valid only while the process that it names holds the
-//! directory's lock. Process ids are reused, so a broker empties a stale file before it takes the lock.
+//! Crash: the file is not synced, and outlives its broker. It is valid only while the process it names holds the
+//! directory lock. Process ids are reused, so a broker empties a stale file before acquiring the lock.
 
 use std::path::{Path, PathBuf};
 
@@ -23,18 +23,18 @@ const MAX_BYTES: usize = 4096;
 /// The running broker that has locked a data directory.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DirectoryOwner {
-    /// Its process id.
+    /// The broker's process id.
     pub process: String,
-    /// The advertised address of its first listener.
+    /// The advertised address of the broker's first listener.
     pub bootstrap_servers: String,
     /// Whether that listener requires neither TLS nor SASL.
     pub is_plaintext: bool,
-    /// The URL of its schema registry.
+    /// The URL of the broker's schema registry.
     pub schema_registry: Option<String>,
     /// The ID of the shared directory, if other processes may take it over when this broker stops.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub shared_dir: Option<(u64, u64)>,
-    /// Its [`network_identity`]. Earlier releases omit it.
+    /// The broker's [`network_identity`]. Earlier releases omit this field.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub network: Option<String>,
 }
@@ -46,7 +46,7 @@ impl DirectoryOwner {
         last_published(dir).filter(|owner| owner.process == holder)
     }
 
-    /// Returns the host and port of its Kafka listener, and of its schema registry.
+    /// Returns the host and port of the Kafka listener, and of the schema registry.
     pub fn addresses(&self) -> [Option<(String, u16)>; 2] {
         let registry = self.schema_registry.as_deref().and_then(|url| Some(url.split_once("://")?.1));
         [Some(self.bootstrap_servers.as_str()), registry].map(|address| {
@@ -55,7 +55,8 @@ impl DirectoryOwner {
         })
     }
 
-    /// Returns whether this broker has released the directory. An I/O error, such as too many open files, is no proof.
+    /// Returns whether this broker has released the directory. An I/O error, such as too many open files, does not
+    /// count as a release.
     fn has_left(&self, dir: &Path) -> bool {
         let holder = RealFs::shared().lock_holder(&dir.join(LOCK));
         holder.is_ok_and(|holder| holder.as_ref() != Some(&self.process))
@@ -65,7 +66,7 @@ impl DirectoryOwner {
     /// Writes the address file, if this process has locked a local data directory.
     pub(crate) fn publish(&self, properties: &ConfigValues) {
         for dir in data_dirs(properties).filter(|dir| lock_holder(dir).as_ref() == Some(&self.process)) {
-            // Strings and booleans are always valid JSON.
+            // Serializing these fields cannot fail.
             write(&dir, &serde_json::to_vec(self).unwrap_or_default());
         }
     }

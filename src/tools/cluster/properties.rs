@@ -1,4 +1,4 @@
-//! The properties of a broker as they were given.
+//! A broker's raw, unvalidated properties.
 
 use std::fmt;
 use std::ops::{Deref, DerefMut};
@@ -6,7 +6,7 @@ use std::ops::{Deref, DerefMut};
 use serde::{Deserialize, Serialize};
 use strandline_config::{ConfigScope, shown};
 
-/// Names and values. Their `Debug` leaves out passwords, because log messages may contain it.
+/// Property names and values. The `Debug` output redacts passwords, because it may be logged.
 #[derive(Clone, Default, Serialize, Deserialize)]
 #[serde(transparent)]
 pub(super) struct Properties(pub(super) Vec<(String, String)>);

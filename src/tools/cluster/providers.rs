@@ -1,13 +1,13 @@
-//! Kafka's config providers: values that come from variables and files, such as passwords.
+//! Kafka's config providers, which read values such as passwords from environment variables and files.
 //!
-//! | in a value | becomes | class |
+//! | reference | resolves to | class |
 //! |---|---|---|
-//! | `${env:NAME}` | the variable | `EnvVarConfigProvider` |
+//! | `${env:NAME}` | the environment variable | `EnvVarConfigProvider` |
 //! | `${file:PATH:KEY}` | the value of the key in a properties file | `FileConfigProvider` |
-//! | `${directory:PATH:NAME}` | the content of a file in a folder | `DirectoryConfigProvider` |
+//! | `${directory:PATH:NAME}` | the contents of a file in a directory | `DirectoryConfigProvider` |
 //!
-//! As in Kafka, only the names in `config.providers` count, and any other text stays as it is. These three names need no
-//! `config.providers.NAME.class`.
+//! As in Kafka, only the providers listed in `config.providers` are resolved, and any other text is left unchanged.
+//! These three names do not need a `config.providers.NAME.class`.
 
 use std::collections::HashMap;
 use std::path::Path;
@@ -16,7 +16,7 @@ use strandline_config::properties;
 
 use super::settings::{BrokerSettings, SettingsError};
 
-/// The key that names the providers, and the prefix of their own keys.
+/// The key that lists the providers. It is also the prefix of their settings.
 pub(super) const PROVIDERS: &str = "config.providers";
 
 #[derive(Debug, Clone, Copy)]
@@ -27,10 +27,10 @@ enum Provider {
 }
 
 impl BrokerSettings {
-    /// Replaces the references to providers in all values. `variable` returns a variable of the environment.
+    /// Resolves the provider references in all values. `variable` looks up an environment variable.
     ///
     /// # Errors
-    /// A provider is unknown, or lacks what a value refers to.
+    /// Fails if a provider is unknown, or a reference cannot be resolved.
     pub fn resolved(mut self, variable: impl Fn(&str) -> Option<String>) -> Result<BrokerSettings, SettingsError> {
         let providers = self.providers()?;
         self.properties.retain(|(key, _)| !key.starts_with(PROVIDERS));
@@ -92,7 +92,7 @@ impl BrokerSettings {
     }
 }
 
-/// Replaces each `${NAME:REFERENCE}` for which `provide` has a result. The results are not searched again.
+/// Replaces each `${NAME:REFERENCE}` that `provide` resolves. Substitution is not recursive.
 fn replace(text: &str, provide: impl Fn(&str, &str) -> Option<Result<String, String>>) -> Result<String, String> {
     let mut parts = text.split("${");
     let mut replaced = parts.next().unwrap_or_default().to_owned();

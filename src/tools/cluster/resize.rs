@@ -1,8 +1,8 @@
-//! Adds brokers to a running cluster, and removes them.
+//! Adds brokers to and removes brokers from a running cluster.
 //!
 //! ```text
-//! add      starts a broker with the next id and free ports. It gets a vote if a cluster of this size has more voters
-//! remove   drains the broker, gives its vote to another one, stops it, unregisters it, and deletes its folder
+//! add      starts a broker with the next id on free ports, and promotes it if the cluster needs more voters
+//! remove   drains the broker, replaces it as a voter, stops it, unregisters it, and deletes its directory
 //! ```
 
 use std::path::PathBuf;
@@ -24,8 +24,8 @@ use super::orders::Order;
 use super::runner::BrokerState;
 
 impl LocalCluster {
-    /// Starts one more broker, and returns its id. It has the cluster's settings and these `configs`, and no replicas yet.
-    /// `admin` is a client of this cluster.
+    /// Starts a new broker without replicas, and returns its id. The broker uses the cluster's settings, overridden by
+    /// `configs`. `admin` must be a client of this cluster.
     ///
     /// # Errors
     /// [`LocalError::Members`] for a cluster that was started with one broker, [`LocalError::Start`],
@@ -76,12 +76,13 @@ impl LocalCluster {
         started.map(drop).map_err(|source| member.failed(source))
     }
 
-    /// Moves all replicas of a broker to others, and removes it with its data. It may be down. A call that was interrupted
-    /// can be repeated.
+    /// Reassigns all of a broker's replicas, and then removes the broker and its data. The broker may be down. An
+    /// interrupted call can safely be retried.
     ///
     /// # Errors
-    /// [`LocalError::Members`] if fewer than two brokers would remain, or no majority of voters; [`LocalError::Client`] with
-    /// the errors of a drain; [`LocalError::Unknown`], [`LocalError::State`], [`LocalError::Stop`], [`LocalError::DataDir`].
+    /// [`LocalError::Members`] if fewer than two brokers, or no majority of voters, would remain;
+    /// [`LocalError::Client`] if the drain fails; [`LocalError::Unknown`], [`LocalError::State`], [`LocalError::Stop`],
+    /// [`LocalError::DataDir`].
     pub async fn remove_broker(
         &self,
         admin: &Admin,
@@ -121,7 +122,7 @@ impl LocalCluster {
         Ok(report)
     }
 
-    /// Gives votes to running brokers, until a cluster without `leaving` has the voters of its size.
+    /// Promotes running observers to voters until the cluster, excluding `leaving`, has enough voters for its size.
     async fn fill_voters(&self, admin: &Admin, leaving: Option<NodeId>) -> Result<(), LocalError> {
         let wanted = voters(self.members.len() - usize::from(leaving.is_some()));
         let quorum = admin.describe_quorum().await?;
@@ -135,7 +136,7 @@ impl LocalCluster {
             let (id, directory_id) = (observer.id, observer.directory_id);
             let voter = NewVoter { id, directory_id, listener: (CONTROLLERS.to_owned(), host.clone(), port) };
             match retrying(admin.network(), admin.timeout(), || admin.add_voter(&voter)).await {
-                // The response to an earlier attempt was lost.
+                // An earlier attempt succeeded, but its response was lost.
                 Err(error) if error.code() == Some(ErrorCode::DUPLICATE_VOTER) => {}
                 added => added?,
             }
@@ -154,7 +155,7 @@ impl LocalCluster {
         in_place(|| roster.write(self.file_system().as_ref(), &self.data_dir(), is_durable))
     }
 
-    /// Returns the folder with the folders of several brokers.
+    /// Returns the parent of the `broker-<id>` directories.
     fn data_dir(&self) -> PathBuf {
         let mut dir = self.log_dir(self.members.first().id).unwrap_or_default();
         dir.pop();

@@ -1,10 +1,10 @@
-//! Runs a broker of a cluster in this process, or in one of its own, with the same interface.
+//! A common interface for running a broker in this process or in a subprocess.
 //!
 //! ```text
 //!            bind            start
 //!  stopped ------> bound --------------> running <---> paused
 //!     ^                                    |   |
-//!     +--- stop, kill ---------------------+   +--- by itself ---> died (starts again as from stopped)
+//!     +--- stop, kill ---------------------+   +--- failure ---> died (restarts like a stopped broker)
 //! ```
 
 use std::fmt;
@@ -28,19 +28,19 @@ use super::orders::{Answer, Birth, Bound, FromChild, Order, Subject, ToChild};
 use super::running::{BoundBroker, RunningBroker, StartError};
 use super::settings::BrokerSettings;
 
-/// How long a process may take to end after the command to stop, before it is killed.
+/// How long a subprocess may take to exit after a stop request, before it is killed.
 const STOP_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The state of a broker.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum BrokerState {
-    /// It runs.
+    /// The broker is running.
     Running,
-    /// It runs, but neither sends nor receives.
+    /// The broker is up, but neither sends nor receives.
     Paused,
-    /// It was stopped or killed, or has not been started.
+    /// The broker was stopped or killed, or has not been started.
     Stopped,
-    /// It ended unexpectedly.
+    /// The broker exited unexpectedly.
     Died {
         /// The reason, as far as it is known.
         reason: String,
@@ -59,7 +59,7 @@ impl fmt::Display for BrokerState {
 }
 
 impl BrokerState {
-    /// Returns whether it can be stopped; a paused broker can.
+    /// Returns whether the broker is running or paused.
     pub fn is_up(&self) -> bool {
         matches!(self, BrokerState::Running | BrokerState::Paused)
     }
@@ -68,17 +68,17 @@ impl BrokerState {
 /// Notified whenever the state of a broker has changed.
 pub(super) type Changes = watch::Sender<()>;
 
-/// Runs a broker.
+/// Manages the lifecycle of one broker.
 #[derive(Debug)]
 pub(super) enum Runner {
-    /// In this process.
+    /// The broker runs in this process.
     Here(Arc<Here>),
-    /// In a process of its own.
+    /// The broker runs in a subprocess.
     Apart(Apart),
 }
 
 impl Runner {
-    /// Creates the runner for these settings; `port` is the broker's id in `network`.
+    /// Creates the runner that `settings` calls for. `port` is the broker's id in `network`.
     pub(super) fn new(settings: &BrokerSettings, port: NodeId, network: &Arc<Network>, changes: &Changes) -> Runner {
         match settings.process {
             None => Runner::Here(Arc::new(Here {
@@ -92,7 +92,7 @@ impl Runner {
         }
     }
 
-    /// Creates the runner of another broker of the same cluster, with the id `port` in the network.
+    /// Creates a runner for another broker of the same cluster. `port` is that broker's id in the network.
     pub(super) fn sibling(&self, settings: &BrokerSettings, port: NodeId) -> Runner {
         match self {
             Runner::Here(here) => Runner::new(settings, port, &here.network, &here.changes),
@@ -100,7 +100,7 @@ impl Runner {
         }
     }
 
-    /// Binds its listeners; `disk` has the faults of its disk from now on.
+    /// Binds the broker's listeners, and replaces its disk faults with `disk`.
     pub(super) async fn bind(&self, settings: &BrokerSettings, disk: Vec<DiskFault>) -> Result<Bound, StartError> {
         match self {
             Runner::Here(here) => here.bind(settings, disk).await,
@@ -108,7 +108,7 @@ impl Runner {
         }
     }
 
-    /// Starts a bound broker; returns its address for clients.
+    /// Starts a bound broker, and returns its bootstrap address.
     pub(super) async fn start(&self, birth: &Birth) -> Result<String, StartError> {
         match self {
             Runner::Here(here) => here.start(birth).await,
@@ -116,7 +116,7 @@ impl Runner {
         }
     }
 
-    /// Stops it; with `hand_over`, other brokers first take over its partitions.
+    /// Stops the broker. If `hand_over` is set, other brokers first take over its partitions.
     pub(super) async fn stop(&self, settings: &BrokerSettings, hand_over: bool) -> Result<(), String> {
         match self {
             Runner::Here(here) => here.stop(hand_over).await,
@@ -124,7 +124,7 @@ impl Runner {
         }
     }
 
-    /// Kills it, whatever its state.
+    /// Kills the broker, regardless of its state.
     pub(super) async fn kill(&self) {
         match self {
             Runner::Here(here) => here.kill().await,
@@ -132,7 +132,7 @@ impl Runner {
         }
     }
 
-    /// Freezes it, so that it neither sends nor receives.
+    /// Pauses the broker, so that it neither sends nor receives.
     pub(super) fn pause(&self) {
         match self {
             Runner::Here(here) => here.network.pause(here.port),
@@ -140,7 +140,7 @@ impl Runner {
         }
     }
 
-    /// Ends a pause.
+    /// Resumes a paused broker.
     pub(super) fn resume(&self) {
         match self {
             Runner::Here(here) => here.network.resume(here.port),
@@ -148,7 +148,7 @@ impl Runner {
         }
     }
 
-    /// Returns its state.
+    /// Returns the broker's state.
     pub(super) fn state(&self) -> BrokerState {
         match self {
             Runner::Here(here) => here.state(),
@@ -156,7 +156,8 @@ impl Runner {
         }
     }
 
-    /// Returns the cause if it has died, or is about to, because its data directory was moved, replaced or deleted.
+    /// Returns the cause if the broker has died, or is about to, because its data directory was moved, replaced or
+    /// deleted.
     pub(super) fn directory_loss(&self) -> Option<String> {
         if let Runner::Here(here) = self
             && let Stage::Running(running) = &*here.stage.lock()
@@ -164,14 +165,14 @@ impl Runner {
             return running.check_data_dir().err().map(|loss| loss.to_string());
         }
         match self.state() {
-            // The log is all that remains of a broker in another process.
+            // For a subprocess, the log text is the only evidence of the cause.
             BrokerState::Died { reason } if reason.contains(DIRECTORY_LOST) => Some(reason),
             _ => None,
         }
     }
 
-    /// Sends a command to a running broker, and waits for the answer; returns `None` if it does not run, or stops
-    /// meanwhile.
+    /// Sends a command and waits for the response. Returns `None` if the broker is not running, or stops before it
+    /// responds.
     pub(super) async fn ask(&self, order: Order) -> Option<Answer> {
         match self {
             Runner::Here(here) => here.ask(order).await,
@@ -179,11 +180,12 @@ impl Runner {
         }
     }
 
-    /// Sends a command to a running broker. A paused broker executes it after the pause, so this does not wait for it.
+    /// Sends a command and discards the response. Does not wait for a paused subprocess, which executes the command
+    /// when it resumes.
     pub(super) async fn send(&self, order: Order) {
         match self {
             Runner::Here(here) => match order {
-                // The network and the disk exist even if the broker does not run.
+                // The network and disk faults exist even while the broker is stopped.
                 Order::Links(links) => here.network.set(&links),
                 Order::BreakDisk(fault) => here.disk.add(fault),
                 Order::HealDisk => here.disk.set(Vec::new()),
@@ -195,7 +197,7 @@ impl Runner {
         }
     }
 
-    /// Locks the logs of a broker in a process of its own, or unlocks them. Returns whether it has answered.
+    /// Locks or unlocks the logs of a broker subprocess. Returns whether the broker acknowledged the command.
     pub(super) async fn lock(&self, is_locked: bool) -> bool {
         let Runner::Apart(apart) = self else { return false };
         let Some(child) = apart.running_child() else { return false };
@@ -211,7 +213,7 @@ impl Runner {
         }
     }
 
-    /// Returns the id of its own process.
+    /// Returns the pid of the running subprocess, if any.
     pub(super) fn pid(&self) -> Option<i32> {
         match self {
             Runner::Here(_) => None,
@@ -219,7 +221,7 @@ impl Runner {
         }
     }
 
-    /// Returns how its process ended; `None` if it has none, or it still runs.
+    /// Returns the subprocess's exit code, or `None` if there is no subprocess or it is still running.
     pub(super) fn exit_code(&self) -> Option<i32> {
         match self {
             Runner::Here(_) => None,
@@ -227,7 +229,7 @@ impl Runner {
         }
     }
 
-    /// Returns the last lines of its log, if it is separate from this process's log.
+    /// Returns the subprocess's last log lines. Empty for an in-process broker.
     pub(super) fn log(&self) -> Vec<String> {
         match self {
             Runner::Here(_) => Vec::new(),
@@ -236,7 +238,7 @@ impl Runner {
     }
 }
 
-/// The stage of a broker in this process.
+/// The lifecycle stage of an in-process broker.
 #[derive(Debug, Default)]
 enum Stage {
     #[default]
@@ -246,11 +248,11 @@ enum Stage {
     Died(String),
 }
 
-/// A broker in this process.
+/// Runs a broker in this process.
 #[derive(Debug)]
 pub(super) struct Here {
     network: Arc<Network>,
-    /// Its id in the network.
+    /// The broker's id in `network`.
     port: NodeId,
     disk: DiskFaults,
     changes: Changes,
@@ -295,7 +297,7 @@ impl Here {
         if let Stage::Running(running) = self.take() {
             running.kill().await;
         }
-        // The next broker with this id is not paused.
+        // Clear any pause, so that the broker does not restart paused.
         self.network.resume(self.port);
     }
 
@@ -303,12 +305,12 @@ impl Here {
         Some(self.subject()?.obey(order).await)
     }
 
-    /// Records that it has died, and drops what is left of it. This closes its connections, from which the other
-    /// brokers notice its end.
+    /// Records that the broker has died, and drops it. Dropping closes its connections, which is how the other brokers
+    /// detect the failure.
     fn mark_died(&self, reason: String) {
         let mut stage = self.stage.lock();
         let dead_broker = match &*stage {
-            // The broker may have been restarted meanwhile.
+            // Do nothing if the broker has already been restarted.
             Stage::Running(running) if running.death().is_some() => std::mem::replace(&mut *stage, Stage::Died(reason)),
             _ => return,
         };
@@ -343,17 +345,17 @@ impl Here {
     }
 }
 
-/// A process, and its state.
+/// A subprocess and its lifecycle flags.
 #[derive(Debug, Clone)]
 struct Process {
     child: Arc<Child>,
-    /// Whether its broker has started.
+    /// Whether the broker finished starting.
     started: bool,
-    /// Whether it was stopped or killed: then only its log is still used.
+    /// Whether the process was deliberately stopped or killed. It is then kept only for its log and exit code.
     ended: bool,
 }
 
-/// A broker in a process of its own.
+/// Runs a broker in a subprocess.
 #[derive(Debug)]
 pub(super) struct Apart {
     changes: Changes,
@@ -393,11 +395,11 @@ impl Apart {
         }
     }
 
-    /// Returns the answer to a command that may fail.
+    /// Sends a bind or start command. If the command fails, kills the subprocess and returns the error.
     async fn command(&self, child: &Arc<Child>, order: ToChild) -> Result<FromChild, StartError> {
         let answer = child.ask(order).await;
         if let Ok(FromChild::Failed { .. }) | Err(Gone) = answer {
-            // After a failure it ends by itself; if not, nothing waits for it, so it is killed.
+            // The child normally exits after a failure. Kill it anyway, so that it cannot linger.
             child.signal(Signal::KILL);
             child.ended().await;
             self.end();
@@ -446,7 +448,7 @@ impl Apart {
         self.end();
     }
 
-    /// Records that its end was intended.
+    /// Marks the exit as deliberate, so that it is not reported as `Died`.
     fn end(&self) {
         if let Some(process) = &mut *self.child.lock() {
             process.ended = true;
@@ -465,12 +467,12 @@ impl Apart {
         }
     }
 
-    /// Returns the last process.
+    /// Returns the most recent subprocess, which may have exited.
     fn last(&self) -> Option<Arc<Child>> {
         self.child.lock().as_ref().map(|process| process.child.clone())
     }
 
-    /// Returns the process, if it still runs.
+    /// Returns the subprocess if it is still running.
     fn running_child(&self) -> Option<Arc<Child>> {
         self.last().filter(|child| child.exit().is_none())
     }
@@ -491,7 +493,7 @@ impl Apart {
         let mut request = std::pin::pin!(self.ask(order));
         loop {
             if child.is_paused() {
-                // The command is at least sent.
+                // Poll once, so that the command is queued for when the child resumes.
                 let _ = request.as_mut().now_or_never();
                 return;
             }

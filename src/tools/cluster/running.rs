@@ -1,9 +1,9 @@
-//! A running node: it has bound its listeners, opened its logs, joined its cluster and registered its address.
+//! Starts a node: binds its listeners, opens its logs, joins its cluster and registers its address.
 //!
-//! A node that is only a controller has no listener for clients, and does not register.
+//! A controller-only node has no client listener, and does not register.
 //!
-//! Its listeners are bound first ([`BoundBroker`]), because all nodes must know its controller listener before any of
-//! them can start.
+//! Binding is a separate step ([`BoundBroker`]), because every node must know the others' controller addresses before
+//! it can start.
 
 use std::net::SocketAddr;
 use std::path::Path;
@@ -35,9 +35,9 @@ use super::orders::Bound;
 use super::owner::{DirectoryOwner, clear_stale_address};
 use super::services::{Service, ServiceServer};
 
-/// The delay between two attempts to bind a port that may still be in use.
+/// The backoff between attempts to bind a port that is still in use.
 const REBIND_BACKOFF: Duration = Duration::from_millis(50);
-/// The number of attempts.
+/// The maximum number of bind retries.
 const MAX_REBIND_RETRIES: usize = 40;
 
 /// Why a broker failed to start.
@@ -57,21 +57,21 @@ pub enum StartError {
         /// The reason.
         source: std::io::Error,
     },
-    /// The cluster refused the broker.
+    /// The cluster rejected the broker.
     #[error("{0}")]
     Join(ApiError),
-    /// It was stopped before it had joined its cluster.
+    /// The broker was stopped before it joined its cluster.
     #[error("stopped before it had joined its cluster")]
     Stopped,
     /// The broker cannot be opened.
     #[error(transparent)]
     Open(#[from] BrokerStartError),
-    /// The error of a broker in a process of its own.
+    /// An error reported by a broker subprocess.
     #[error("{sentence}")]
     Reported {
         /// Kafka's error code.
         code: ErrorCode,
-        /// The system's error number, if there is one.
+        /// The OS error number, if any.
         errno: Option<i32>,
         /// The complete message.
         sentence: String,
@@ -79,7 +79,7 @@ pub enum StartError {
     /// The broker's process cannot be started.
     #[error("could not start its process: {0}")]
     Process(std::io::Error),
-    /// Its process ended before it served.
+    /// The subprocess exited before it started serving.
     #[error("{0}")]
     Ended(String),
 }
@@ -98,7 +98,7 @@ impl StartError {
         }
     }
 
-    /// Returns the system's error number, if there is one.
+    /// Returns the OS error number, if any.
     pub fn errno(&self) -> Option<i32> {
         match self {
             StartError::Bind { source, .. } | StartError::Process(source) => source.raw_os_error(),
@@ -113,8 +113,7 @@ impl StartError {
 pub struct BoundBroker {
     settings: BrokerSettings,
     properties: Arc<ConfigValues>,
-    /// In the order of `listeners`; empty for a node that is only a controller, which has a controller listener
-    /// instead.
+    /// The client listeners, in the order of `listeners`. Empty for a controller-only node.
     clients: Vec<Server>,
     controllers: Option<Server>,
     http: Option<HttpServer>,
@@ -123,7 +122,7 @@ pub struct BoundBroker {
 }
 
 impl BoundBroker {
-    /// Like [`BoundBroker::bind`], for a restarted broker: its own port may not be free yet.
+    /// Like [`BoundBroker::bind`], but retries while the port is in use, as it may be right after a restart.
     pub(super) async fn bind_again(settings: &BrokerSettings) -> Result<BoundBroker, StartError> {
         for _ in 0..MAX_REBIND_RETRIES {
             match BoundBroker::bind(settings.clone()).await {
@@ -136,7 +135,7 @@ impl BoundBroker {
         BoundBroker::bind(settings.clone()).await
     }
 
-    /// Returns its listeners.
+    /// Returns the bound addresses of all listeners.
     pub(super) fn bound(&self) -> Bound {
         let controller = self.controller_address();
         Bound {
@@ -202,13 +201,12 @@ impl BoundBroker {
         rules::node_id(&self.properties)
     }
 
-    /// Returns the client address of its first listener; for a node that is only a controller, its address for other
-    /// nodes.
+    /// Returns the address of the first client listener, or of the controller listener on a controller-only node.
     pub fn address(&self) -> SocketAddr {
         address(&self.clients, &self.controllers)
     }
 
-    /// Returns its address for other controllers; `None` if it has no listener for them.
+    /// Returns the address of the controller listener, if the node has one.
     pub fn controller_address(&self) -> Option<SocketAddr> {
         self.controllers.as_ref().map(Server::address)
     }
@@ -218,14 +216,14 @@ impl BoundBroker {
         let endpoint = |server: &Server| {
             ListenerEndpoint { port: server.address().port(), ..server.spec().endpoint.clone() }.to_string()
         };
-        // A listener for controllers that the properties do not have gets another port at each start.
+        // Omit an implicit controller listener, which gets a new port at each startup.
         let has_controllers = bound(&self.properties, ListenerRole::Controller).is_ok_and(|specs| !specs.is_empty());
         let controllers = self.controllers.iter().filter(|_| has_controllers);
         self.clients.iter().chain(controllers).map(endpoint).collect::<Vec<_>>().join(",")
     }
 
-    /// Starts the broker on the current tokio runtime. It serves requests, and can lead partitions, when this returns.
-    /// `voters` are the first controllers of its cluster; without any, it is its own controller.
+    /// Starts the broker on the current tokio runtime, and returns once it serves requests and can lead partitions.
+    /// `voters` are the cluster's initial voters. If there are none, the broker is its own controller.
     ///
     /// # Errors
     /// [`StartError::Open`], [`StartError::Join`], [`StartError::Listeners`].
@@ -233,7 +231,7 @@ impl BoundBroker {
         self.start_unless(std::future::pending(), voters).await
     }
 
-    /// Like [`BoundBroker::start`], unless `stopped` ends before the broker has joined its cluster.
+    /// Like [`BoundBroker::start`], but aborts if `stopped` completes before the broker has joined its cluster.
     async fn start_unless(
         self,
         stopped: impl Future<Output = ()>,
@@ -299,7 +297,7 @@ impl BoundBroker {
             () = stopped => Err(StartError::Stopped),
         };
         let checked = joined.and_then(|()| {
-            // Its configs are known now.
+            // The broker's dynamic configs are known only after it has joined.
             clients.iter().for_each(|server| server.follow(&broker.node().values()));
             let checked = clients.iter().try_for_each(Server::check).and_then(|()| broker.check_certificates());
             checked.map_err(|error| StartError::Listeners(error.0))
@@ -312,8 +310,8 @@ impl BoundBroker {
         for service in registry.into_iter().chain(catalog) {
             service.start(&broker, &settings);
         }
-        // Its metadata from before it joined may be old: other brokers may lead its partitions by now. Requests that
-        // arrive before that wait.
+        // Serve clients only after joining, because the earlier metadata may be stale and other brokers may have taken
+        // over its partitions. Requests that arrive earlier wait.
         for server in clients {
             server.start(broker.clone(), settings.socket_clock.clone());
         }
@@ -336,8 +334,8 @@ impl BoundBroker {
     }
 }
 
-/// Returns the address of a node. It has at least one of the two kinds of listeners, as the rules of the configuration
-/// require.
+/// Returns the address of the first client listener, or else of the controller listener. Config validation guarantees
+/// that one of them exists.
 fn address(clients: &[Server], controllers: &Option<Server>) -> SocketAddr {
     let server = clients.first().or(controllers.as_ref());
     server.map_or_else(|| SocketAddr::from(([0, 0, 0, 0], 0)), Server::address)
@@ -367,7 +365,8 @@ async fn bind_implicit_controller_listener(
     bind(settings, properties, ListenerSpec { endpoint, role: ListenerRole::Controller, protocol }).await
 }
 
-/// Opens a controller listener on a broker-only node, once an active controller can only push metadata to it.
+/// Opens a controller listener on a broker-only node, if the active controller turns out to support only pushing
+/// metadata.
 async fn open_fallback_listener(broker: Arc<Broker>, settings: BrokerSettings, properties: Arc<ConfigValues>) {
     let opening = async {
         broker.controller().fallback_listener_needed().await;
@@ -386,7 +385,7 @@ async fn open_fallback_listener(broker: Arc<Broker>, settings: BrokerSettings, p
     }
 }
 
-/// A running broker, until [`RunningBroker::stop`].
+/// A running broker. Call [`RunningBroker::stop`] to shut it down.
 #[derive(Debug)]
 pub struct RunningBroker {
     broker: Arc<Broker>,
@@ -399,7 +398,7 @@ pub struct RunningBroker {
 }
 
 impl RunningBroker {
-    /// Creates it for a broker that serves requests.
+    /// Wraps a broker that is already serving, and starts its failure monitor.
     fn of(
         broker: Arc<Broker>,
         data_dir: Arc<PinnedDirFs>,
@@ -419,8 +418,9 @@ impl RunningBroker {
         running
     }
 
-    /// Binds and starts a broker on the current tokio runtime; it serves requests when this returns. Its first
-    /// controllers are those of `controller.quorum.voters`, or those that the bootstrap servers return, or itself.
+    /// Binds and starts a broker on the current tokio runtime, and returns once it serves requests. The initial voters
+    /// come from `controller.quorum.voters` or from the bootstrap servers. With neither, the broker is its own
+    /// controller.
     ///
     /// # Errors
     /// The errors of [`BoundBroker::bind`] and [`BoundBroker::start`].
@@ -428,10 +428,10 @@ impl RunningBroker {
         RunningBroker::start_unless(std::future::pending(), settings).await
     }
 
-    /// Like [`RunningBroker::start`], unless `stopped` ends before the broker has joined its cluster.
+    /// Like [`RunningBroker::start`], but aborts if `stopped` completes before the broker has joined its cluster.
     ///
     /// # Errors
-    /// [`StartError::Stopped`] besides.
+    /// [`StartError::Stopped`], and the errors of [`RunningBroker::start`].
     pub async fn start_unless(
         stopped: impl Future<Output = ()>,
         settings: BrokerSettings,
@@ -443,50 +443,49 @@ impl RunningBroker {
         bound.start_unless(stopped, voters).await
     }
 
-    /// Returns the bound client address of the first listener; for a node that is only a controller, its address for
-    /// other nodes.
+    /// Returns the bound address of the first client listener, or of the controller listener on a controller-only node.
     pub fn address(&self) -> SocketAddr {
         self.address
     }
 
-    /// Returns the address of its HTTP server, if it has one.
+    /// Returns the address of the HTTP server, if enabled.
     pub fn http_address(&self) -> Option<SocketAddr> {
         self.http_address
     }
 
-    /// Returns `host:port`, for a client's `bootstrap.servers`; for a node that is only a controller, for
-    /// `bootstrap.controllers`.
+    /// Returns the `host:port` for a client's `bootstrap.servers`, or for `bootstrap.controllers` on a controller-only
+    /// node.
     pub fn bootstrap_servers(&self) -> String {
         self.advertised.first().cloned().unwrap_or_default()
     }
 
-    /// Returns the advertised `host:port` of each listener for clients; for a node that is only a controller, its address
-    /// for other nodes.
+    /// Returns the advertised `host:port` of each client listener, or of the controller listener on a controller-only
+    /// node.
     pub fn advertised(&self) -> &[String] {
         &self.advertised
     }
 
-    /// Returns the URL of its schema registry, if it has one.
+    /// Returns the URL of the schema registry, if enabled.
     pub fn schema_registry_url(&self) -> Option<&str> {
         self.schema_registry_url.as_deref()
     }
 
-    /// Returns the broker itself.
+    /// Returns the underlying broker.
     pub fn broker(&self) -> &Arc<Broker> {
         &self.broker
     }
 
-    /// Checks that its data directory is still in place.
+    /// Checks that the data directory is still in place.
     pub(super) fn check_data_dir(&self) -> Result<(), DirectoryLost> {
         self.data_dir.check()
     }
 
-    /// Returns why it ended unexpectedly; `None` if it did not.
+    /// Returns the reason for the broker's unexpected exit, or `None` if it has not failed.
     pub fn death(&self) -> Option<String> {
         self.died.borrow().clone()
     }
 
-    /// Waits until it ends unexpectedly, and returns the reason; `None` if it is stopped or killed before.
+    /// Waits for an unexpected exit, and returns the reason. Returns `None` if the broker is stopped or killed first.
     pub fn died(&self) -> impl Future<Output = Option<String>> + Send + use<> {
         let mut died = self.died.clone();
         async move { died.wait_for(Option::is_some).await.ok().and_then(|death| death.clone()) }
@@ -501,7 +500,7 @@ impl RunningBroker {
         self.stopped(true).await
     }
 
-    /// Like [`RunningBroker::stop`], without handing over partitions, because the whole cluster stops.
+    /// Like [`RunningBroker::stop`], but does not hand over partitions. Use this when the whole cluster is stopping.
     ///
     /// # Errors
     /// An error if a log cannot be closed.
@@ -515,7 +514,7 @@ impl RunningBroker {
             self.broker.kill().await;
             return Err(loss.into());
         }
-        // Logs the damage that was found since the last heartbeat.
+        // Log any corruption found since the last heartbeat.
         for replica in self.broker.replicas().damaged() {
             replica.report();
         }
@@ -524,22 +523,21 @@ impl RunningBroker {
         Ok(())
     }
 
-    /// Kills the broker, as `kill -9` would kill its process: it answers no request, closes no log and records no clean
-    /// shutdown.
+    /// Kills the broker as `kill -9` would, without completing requests, closing logs or recording a clean shutdown.
     pub async fn kill(self) {
         self.broker.kill().await;
     }
 }
 
-/// Returns the address of the controller listener for other nodes. A name stays a name, because certificates and Kerberos
-/// principals have it, and its address may change. The host is empty for a listener on all addresses.
+/// Returns the advertised address of the controller listener. Host names are not resolved, because certificates and
+/// Kerberos principals contain the name, and its IP address may change. The host is empty for a wildcard listener.
 fn advertised_controller(properties: &ConfigValues, server: &Server) -> Result<(String, u16), StartError> {
     listener::advertised_controller(properties, &server.spec().endpoint.host, server.address().port())
         .map_err(StartError::Listeners)
 }
 
-/// Returns the addresses of all listeners for other nodes and clients: `advertised.listeners`, or the bound ones, with
-/// the real port and a real host. A listener that is not advertised can be used only by clients that know its address.
+/// Returns the endpoints to advertise: `advertised.listeners`, or else the bound listeners, with port 0 and wildcard
+/// hosts replaced by real values. An unadvertised listener is usable only by clients that already know its address.
 fn advertised_endpoints(properties: &ConfigValues, clients: &[Server]) -> Result<Vec<BrokerEndpoint>, String> {
     let advertised = advertised(properties)?;
     let mut endpoints = Vec::new();

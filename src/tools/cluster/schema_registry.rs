@@ -1,4 +1,4 @@
-//! The requests and responses of the schema registry over HTTP.
+//! HTTP handlers for the schema registry.
 
 use std::net::IpAddr;
 
@@ -12,16 +12,16 @@ use strandline_registry::RegistryApiError;
 
 use super::services::HttpRequest;
 
-/// The types of responses; the first is the default.
+/// The supported response media types. The first is the default.
 const MEDIA_TYPES: [&str; 3] =
     ["application/vnd.schemaregistry.v1+json", "application/vnd.schemaregistry+json", "application/json"];
 
-/// Returns an error for a client.
+/// Builds an error response in the registry's format.
 pub(super) fn refuse(status: u16, sentence: &str, headers: &HeaderMap) -> Response {
     respond(Err(RegistryApiError::new(u32::from(status), sentence)).into(), headers)
 }
 
-/// Answers a request.
+/// Handles a registry request.
 pub(super) async fn answer(broker: &Broker, request: HttpRequest<'_>, client: (&Principal, IpAddr)) -> Response {
     let registry_request = SchemaRegistryHttpRequest {
         method: request.method.as_str().to_owned(),
@@ -34,7 +34,7 @@ pub(super) async fn answer(broker: &Broker, request: HttpRequest<'_>, client: (&
 
 fn respond(response: SchemaRegistryHttpResponse, headers: &HeaderMap) -> Response {
     let accepted = headers.get(ACCEPT).and_then(|accept| accept.to_str().ok()).unwrap_or_default();
-    // The first type that the client names.
+    // Use the supported type that appears first in the `Accept` header.
     let named =
         |kind: &&str| accepted.split(',').position(|part| part.split(';').next().is_some_and(|p| p.trim() == *kind));
     let kind = MEDIA_TYPES.into_iter().filter(|kind| named(kind).is_some()).min_by_key(named).unwrap_or(MEDIA_TYPES[0]);

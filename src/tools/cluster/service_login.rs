@@ -1,7 +1,7 @@
 //! Decides how the clients of an HTTP service authenticate.
 //!
-//! A service at `NAME://` has the security settings of that listener. One at `http://` or `https://` requires a login if every
-//! client listener does.
+//! A service configured with `NAME://` uses the security settings of that listener. A service configured with `http://`
+//! or `https://` requires authentication if every client listener does.
 
 use std::sync::Arc;
 
@@ -13,16 +13,17 @@ use strandline_security::listener::{ListenerSecurity, SaslSettings};
 /// How a service identifies its clients.
 #[derive(Debug)]
 pub(super) enum ServiceLogin {
-    /// By their certificate, or else as the anonymous user.
+    /// By client certificate, falling back to the anonymous user.
     Optional,
-    /// By their password or token.
+    /// By password or token.
     Sasl(Arc<SaslSettings>),
-    /// By their certificate, or else by a password or token of the broker's SASL listener, if it has one.
+    /// By client certificate, falling back to a password or token for the broker's SASL listener, if there is one.
     Inherited(Option<Arc<SaslSettings>>),
 }
 
 impl ServiceLogin {
-    /// Returns the rule for the service that the config `key` sets to `spec`. Warns if the rule is probably a mistake.
+    /// Chooses the authentication mode for the service that config `key` sets to `spec`. Warns about likely
+    /// misconfigurations.
     pub(super) fn of(
         values: &ConfigValues,
         key: &str,

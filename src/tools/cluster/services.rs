@@ -1,6 +1,6 @@
-//! The HTTP servers of a broker's services, protected like its listeners: with their TLS, users and certificates.
+//! HTTP servers for a broker's services. They use the same TLS settings, users and certificates as the Kafka listeners.
 //!
-//! [`Service`] lists the services. Each has a listener key of its own.
+//! [`Service`] lists the services. Each has its own listener config key.
 
 use std::convert::Infallible;
 use std::io;
@@ -37,18 +37,18 @@ use super::running::StartError;
 use super::service_login::ServiceLogin;
 use super::{iceberg_catalog, schema_registry};
 
-/// How long a handshake may take.
+/// The TLS handshake timeout.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
-/// The delay before the next connection is accepted if the system refused one.
+/// The backoff after `accept` fails.
 const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
-/// How long responses may take after the node has begun to stop.
+/// How long in-flight responses may take after shutdown starts.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
-/// How long a connection's login is remembered: its password may change, and its token may expire.
+/// How long a connection caches its login. The limit exists because passwords change and tokens expire.
 const LOGIN_CACHE_TTL: Duration = Duration::from_secs(60);
-/// The largest request.
+/// The maximum size of a request body.
 const MAX_BODY: usize = 16 << 20;
 
-/// What a server is for.
+/// An HTTP service that a broker can host.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Service {
     /// `schema.registry.listener`
@@ -72,7 +72,7 @@ impl Service {
         }
     }
 
-    /// Returns an error for a client.
+    /// Builds an error response in this service's format.
     fn refuse(self, status: u16, sentence: &str, headers: &HeaderMap) -> Response {
         match self {
             Service::SchemaRegistry => schema_registry::refuse(status, sentence, headers),
@@ -97,13 +97,13 @@ pub(super) struct HttpRequest<'a> {
     pub(super) body: Bytes,
 }
 
-/// A bound server that does not answer yet.
+/// A service's server that is bound but not serving yet.
 #[derive(Debug)]
 pub(super) struct ServiceServer {
     service: Service,
     listener: Box<dyn TransportListener>,
     spec: ListenerSpec,
-    /// The configured scheme or listener name, in capitals.
+    /// The configured scheme or listener name, in uppercase.
     scheme: String,
     security: ListenerSecurity,
     login: ServiceLogin,
@@ -111,7 +111,7 @@ pub(super) struct ServiceServer {
 }
 
 impl ServiceServer {
-    /// Binds the listener of a service; returns `None` if it is not set.
+    /// Binds a service's listener. Returns `None` if the listener is not configured, or the node is not a broker.
     ///
     /// # Errors
     /// [`StartError::Listeners`], [`StartError::Bind`].
@@ -142,19 +142,19 @@ impl ServiceServer {
         }
     }
 
-    /// Returns the listener in the settings, with the port that was bound.
+    /// Returns the configured listener with the port that was actually bound.
     pub(super) fn advertised(&self) -> String {
         ListenerEndpoint { name: self.scheme.clone(), port: self.address.port(), ..self.spec.endpoint.clone() }
             .to_string()
     }
 
-    /// Returns its URL, with the port that was bound.
+    /// Returns the service's URL, with the port that was actually bound.
     pub(super) fn url(&self) -> String {
         let endpoint = ListenerEndpoint { port: self.address.port(), ..self.spec.endpoint.clone() };
         ListenerSpec { endpoint, ..self.spec.clone() }.url()
     }
 
-    /// Answers requests until the node's shutdown begins.
+    /// Serves requests until the node starts to shut down.
     pub(super) fn start(self, broker: &Arc<Broker>, settings: &BrokerSettings) {
         let (shutdown, clock) = (broker.node().shutdown.clone(), settings.socket_clock.clone());
         if let Some(issuer) = self.login.sasl().and_then(|logins| logins.issuer.clone()) {
@@ -182,7 +182,7 @@ impl ServiceServer {
     }
 }
 
-/// Accepts connections, and serves them beside each other.
+/// Accepts connections and serves them concurrently.
 async fn accept(listener: Box<dyn TransportListener>, served: Arc<ServiceState>, shutdown: Shutdown) {
     loop {
         let accepted = tokio::select! {
@@ -205,7 +205,7 @@ async fn accept(listener: Box<dyn TransportListener>, served: Arc<ServiceState>,
     }
 }
 
-/// Performs the handshake of a connection, and answers its requests.
+/// Performs a connection's TLS handshake, if any, and serves its requests.
 async fn serve(stream: BoxStream, peer: SocketAddr, served: Arc<ServiceState>, shutdown: Shutdown) {
     let secured = match &served.security.tls {
         None => Ok((stream, None)),
@@ -223,7 +223,7 @@ async fn serve(stream: BoxStream, peer: SocketAddr, served: Arc<ServiceState>, s
     let service =
         service_fn(|request| answer(&served, &client, request.map(Body::new)).map(Ok::<_, Infallible>).boxed());
     let mut connection = pin!(http1::Builder::new().serve_connection(TokioIo::new(stream), service));
-    // A connection that fails concerns only its client.
+    // Connection errors are ignored, because they affect only that client.
     tokio::select! {
         _ = &mut connection => return,
         () = shutdown.begun() => connection.as_mut().graceful_shutdown(),
@@ -234,30 +234,32 @@ async fn serve(stream: BoxStream, peer: SocketAddr, served: Arc<ServiceState>, s
     }
 }
 
-/// A connection's client.
+/// Per-connection client state.
 #[derive(Debug)]
 struct Client {
     peer: SocketAddr,
-    /// The principal of its certificate.
+    /// The principal from the client certificate.
     user: Option<Principal>,
-    /// The last login and its time, because checking a password takes a moment.
+    /// The last `Authorization` header, its principal, and when it was verified. Cached because password verification
+    /// is slow.
     known: Mutex<Option<(String, Principal, Duration)>>,
 }
 
-/// What answers need.
+/// The state shared by a service's request handlers.
 struct ServiceState {
     service: Service,
-    /// A client that reads slowly must not keep the broker's data dir locked.
+    /// Weak, so that a slow client cannot keep a stopped broker's data directory locked.
     broker: Weak<Broker>,
     security: ListenerSecurity,
     login: ServiceLogin,
-    /// Its name if it listens on loopback, which a page on the internet can reach through a browser, under a name of its own.
+    /// The allowed `Host` name when listening on loopback. Guards against DNS rebinding, where a web page reaches
+    /// loopback under its own name.
     names: Option<[String; 1]>,
     clock: SharedClock,
 }
 
 impl ServiceState {
-    /// Returns the principal of a request; `None` if it must log in.
+    /// Authenticates a request. Returns `None` if credentials are required, but missing or invalid.
     async fn principal(&self, broker: &Broker, client: &Client, headers: &HeaderMap) -> Option<Principal> {
         let logins = match &self.login {
             ServiceLogin::Optional => return Some(client.user.clone().unwrap_or_default()),

@@ -14,10 +14,10 @@ use strandline_metadata::plan::CreateTopic;
 
 use super::properties::Properties;
 
-/// The largest size of a properties file.
+/// The maximum size of a properties file.
 const MAX_PROPERTIES: usize = 1 << 20;
 
-/// Why settings are refused.
+/// An error in loading or validating broker settings.
 #[derive(Debug, thiserror::Error)]
 pub enum SettingsError {
     /// The file cannot be read.
@@ -31,12 +31,12 @@ pub enum SettingsError {
     /// An invalid key or value.
     #[error(transparent)]
     Config(#[from] ConfigError),
-    /// A value cannot be taken from its config provider.
+    /// A config provider cannot resolve a value.
     #[error("{key}: {problem}")]
     Provider {
-        /// The key with that value.
+        /// The key whose value contains the reference.
         key: String,
-        /// Why not.
+        /// The reason.
         problem: String,
     },
 }
@@ -52,7 +52,7 @@ pub enum SettingsError {
 #[derive(Debug, Clone)]
 pub struct BrokerSettings {
     pub(super) properties: Properties,
-    /// The keys of a properties file that Kafka does not know. They have no effect.
+    /// Keys from a properties file that Kafka does not define. They are ignored.
     pub(super) foreign: Vec<String>,
     pub(super) clock: SharedClock,
     pub(super) socket_clock: SharedClock,
@@ -61,18 +61,18 @@ pub struct BrokerSettings {
     pub(super) disk_faults: Option<DiskFaults>,
     pub(super) durable: bool,
     pub(super) cluster_id: Option<String>,
-    /// Whether the broker counts events for its metrics.
+    /// Whether the broker collects metrics.
     pub(super) has_metrics: bool,
-    /// The address of its HTTP server.
+    /// The address of the HTTP server.
     pub(super) http: Option<String>,
     pub(super) process: Option<Vec<OsString>>,
-    /// The object store, if it belongs to the data dir of the cluster.
+    /// The object store's directory, if it is inside the cluster's data directory.
     pub(super) warehouse: Option<std::path::PathBuf>,
     /// The JAAS file that `KAFKA_OPTS` names.
     pub(super) jaas_file: Option<std::path::PathBuf>,
-    /// The topics that the broker creates at its start, unless they exist.
+    /// The topics to create at startup if they do not exist.
     pub(super) first_topics: Vec<CreateTopic>,
-    /// The ID of its data directory, if other processes may take it over.
+    /// The ID of the data directory, if other processes may take it over.
     pub(super) shared_dir: Option<(u64, u64)>,
 }
 
@@ -106,9 +106,9 @@ impl BrokerSettings {
         }
     }
 
-    /// Reads Kafka's own server.properties. Keys of plug-ins, of other vendors and of older Kafka versions are left
-    /// out; the log lists them when the broker starts. A key that looks like a misspelt Kafka key is an error, which is
-    /// reported with the invalid values.
+    /// Reads a Kafka `server.properties` file. Keys that belong to plugins, other vendors or older Kafka versions are
+    /// skipped, and logged at startup. A key that looks like a misspelled Kafka key is kept, so that validation reports
+    /// it together with any invalid values.
     pub fn from_properties(path: &Path) -> Result<BrokerSettings, SettingsError> {
         let settings = BrokerSettings::new();
         let pairs = properties::read(&settings.read(path)?)?.into_iter();
@@ -151,12 +151,12 @@ impl BrokerSettings {
         self.properties.iter().find(|(known, _)| known == key).map(|(_, value)| value.as_str())
     }
 
-    /// Returns whether the data dir is in an object store.
+    /// Returns whether the data directory is in an object store.
     pub fn is_in_bucket(&self) -> bool {
         self.get("log.dirs").or(self.get("log.dir")).is_some_and(bucket::is_url)
     }
 
-    /// Returns whether a key exists.
+    /// Returns whether `key` is a known broker config key.
     pub fn knows(key: &str) -> bool {
         find(ConfigScope::Broker, key).is_some()
     }
@@ -169,15 +169,15 @@ impl BrokerSettings {
         ConfigValues::broker(self.properties.iter().map(|(key, value)| (key, value))).map(|(values, _)| values)
     }
 
-    /// Uses another clock for everything, such as a [`ManualClock`](strandline_common::clock::ManualClock).
+    /// Replaces all clocks, for example with a [`ManualClock`](strandline_common::clock::ManualClock).
     pub fn with_clock(mut self, clock: SharedClock) -> BrokerSettings {
         self.clock = clock.clone();
         self.socket_clock = clock;
         self
     }
 
-    /// Uses another clock for records, groups and background jobs, and the machine's clock for sockets, so that the
-    /// duration of clients' calls does not depend on the other clock.
+    /// Uses `clock` for records, groups and background jobs, but keeps the system clock for sockets, so that the
+    /// duration of client calls does not depend on `clock`.
     pub fn with_moved_clock(mut self, clock: SharedClock) -> BrokerSettings {
         self.clock = clock;
         self.socket_clock = SystemClock::shared();
@@ -196,7 +196,7 @@ impl BrokerSettings {
         self
     }
 
-    /// Uses a folder in the data dir of the cluster as its object store. A fork then gets a store in its own data dir.
+    /// Places the object store in a subdirectory of the cluster's data directory. A fork then gets its own store.
     pub fn with_store_in(mut self, data_dir: &Path) -> BrokerSettings {
         let warehouse = data_dir.join(strandline_snapshot::WAREHOUSE);
         self.set("object.store.url", &warehouse.to_string_lossy());
@@ -223,8 +223,8 @@ impl BrokerSettings {
         }
     }
 
-    /// Counts requests, bytes and other events from the start of the broker, for
-    /// [`Broker::metrics`](strandline_broker::Broker::metrics).
+    /// Enables collection of the request, byte and event counters that
+    /// [`Broker::metrics`](strandline_broker::Broker::metrics) reports.
     pub fn with_metrics(mut self) -> BrokerSettings {
         self.has_metrics = true;
         self
@@ -236,18 +236,20 @@ impl BrokerSettings {
         self.with_metrics()
     }
 
-    /// Sets the id of the broker's cluster: a data dir of another cluster is refused, and a new one gets this id.
+    /// Sets the cluster id. A new data directory is formatted with this id, and another cluster's directory is
+    /// rejected.
     pub fn in_cluster(mut self, cluster_id: &str) -> BrokerSettings {
         self.cluster_id = Some(cluster_id.to_owned());
         self
     }
 
-    /// Returns the settings for the same broker in a copy of its cluster: on free ports, with the data in `log_dir`.
+    /// Returns this broker's settings for a copy of the cluster, with free ports and `log_dir` as the data directory.
     pub(super) fn of_copy(&self, cluster_id: &str, log_dir: &Path) -> BrokerSettings {
         let mut copy = self.on_free_ports(log_dir).in_cluster(cluster_id);
-        // The tables of the original are in this catalog.
+        // The external catalog holds the original's tables, so the copy must not use it.
         copy.properties.retain(|(key, _)| key != "iceberg.rest.catalog.url");
-        // A data dir in an object store has a default for this, and the copy shares its remote segments.
+        // Set the URL explicitly: its default depends on a data directory in an object store, and the copy shares the
+        // original's remote segments.
         if let Some(url) = self.values().ok().and_then(|values| values.get(broker::OBJECT_STORE_URL)) {
             copy.set(broker::OBJECT_STORE_URL.name(), &url);
         }
@@ -273,8 +275,9 @@ impl BrokerSettings {
         copy
     }
 
-    /// For a cluster whose brokers have processes of their own: each runs `command`, which must call
-    /// [`serve_for_parent`](super::serve_for_parent). They use the machine's clock, transport and file system.
+    /// Runs each broker in a subprocess started with `command`, which must call
+    /// [`serve_for_parent`](super::serve_for_parent). Subprocesses always use the real clock, transport and file
+    /// system.
     pub fn in_processes(mut self, command: Vec<OsString>) -> BrokerSettings {
         self.process = Some(command);
         self

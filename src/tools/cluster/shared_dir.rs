@@ -35,7 +35,7 @@ const OPEN_LOCK: &str = ".open.lock";
 const UNCONFIGURED: &str = ".unconfigured";
 const HOST: &str = "127.0.0.1";
 
-/// Identifies a shared directory on this machine, wherever it is moved. A copy has another ID.
+/// Identifies a shared directory on this machine, even after it is moved. A copy of the directory has a different ID.
 pub type SharedDirId = (u64, u64);
 
 /// The running brokers of a directory, each with its log directory.
@@ -44,13 +44,13 @@ pub type DirectoryOwners = Vec<(PathBuf, DirectoryOwner)>;
 /// The result of looking for a directory's brokers.
 #[derive(Debug)]
 pub enum BrokerLookup {
-    /// They are running.
+    /// The brokers are already running.
     Running(DirectoryOwners),
-    /// The lookup has started them in this process.
+    /// This lookup started the brokers in this process.
     Started(Arc<LocalCluster>, DirectoryOwners),
-    /// Another process is starting them, or looking for them.
+    /// Another process is starting the brokers, or looking for them.
     Busy,
-    /// None is running, and the caller did not ask to start them.
+    /// No broker is running, and the caller did not ask to start one.
     Stopped,
 }
 
@@ -60,7 +60,7 @@ pub struct SharedDir {
     path: PathBuf,
     id: SharedDirId,
     fs: Arc<PinnedDirFs>,
-    /// Keeps a replacement from reusing the ID.
+    /// Held open, so that a replacement directory cannot reuse the ID.
     _lock_file: Arc<dyn File>,
 }
 
@@ -85,12 +85,12 @@ impl SharedDir {
         Ok(SharedDir { path: path.to_owned(), id: fs.pin()?, fs, _lock_file: lock_file })
     }
 
-    /// Returns the path at which it was opened.
+    /// Returns the path at which the directory was opened.
     pub fn path(&self) -> &Path {
         &self.path
     }
 
-    /// Returns its ID.
+    /// Returns the directory's ID.
     pub fn id(&self) -> SharedDirId {
         self.id
     }
@@ -98,7 +98,7 @@ impl SharedDir {
     /// Checks that the directory is still at its path.
     ///
     /// # Errors
-    /// It was moved, replaced or deleted.
+    /// Fails if the directory was moved, replaced or deleted.
     pub fn check(&self) -> Result<(), DirectoryLost> {
         self.fs.check()
     }
@@ -127,7 +127,7 @@ impl SharedDir {
 
             match self.start(log_dirs.len()).await {
                 Ok(cluster) => Ok(BrokerLookup::Started(Arc::new(cluster), owners_of(&log_dirs))),
-                // `Cluster` and `strandline serve` do not wait for their turn.
+                // `Cluster` and `strandline serve` lock the data directory without taking `.open.lock`.
                 Err(LocalError::Start {
                     source: StartError::Open(BrokerStartError::Log(StorageError::Locked { .. })),
                     ..
@@ -182,7 +182,7 @@ impl SharedDir {
 
         let mut ports = [0, 0];
         for (port, address) in ports.iter_mut().zip(addresses) {
-            // A broker would wait for a port that is in use.
+            // Probe the port first, because a broker would keep retrying a port that is in use.
             if let Some((_, previous_port)) = address
                 && on_free_ports.transport.bind(HOST, previous_port).await.is_ok()
             {

@@ -1,4 +1,4 @@
-//! Snapshots of a running cluster, and new clusters from snapshots.
+//! Takes snapshots of a running cluster, and restores new clusters from them.
 
 use std::ops::Range;
 use std::path::{Path, PathBuf};
@@ -18,18 +18,18 @@ use super::local::{LocalCluster, LocalError};
 use super::orders::{Answer, Order};
 use super::settings::BrokerSettings;
 
-/// Returns the node id of a single broker whose settings have none.
+/// Returns the default `node.id`.
 fn default_node() -> NodeId {
     ConfigValues::broker(std::iter::empty::<(&str, &str)>()).map_or(1, |(values, _)| rules::node_id(&values))
 }
 
 impl LocalCluster {
-    /// Writes a snapshot of this cluster as of a moment during this call: a folder, or one file if the name ends in
-    /// `.tar.zst`. It replaces an older snapshot at `path`, and shares its files where it cannot share those of the
-    /// cluster. Records that are only in the object store are downloaded.
+    /// Writes a point-in-time snapshot of this cluster to a directory, or to an archive if `path` ends in `.tar.zst`.
+    /// An older snapshot at `path` is replaced, and its files are reused where the cluster's files cannot be shared.
+    /// Records that exist only in the object store are downloaded.
     ///
     /// # Errors
-    /// [`LocalError::Copy`]. An older snapshot at `path` then stays.
+    /// [`LocalError::Copy`]. An older snapshot at `path` is then left intact.
     pub async fn snapshot(&self, path: &Path, topics: Option<&[String]>) -> Result<Manifest, LocalError> {
         let (fs, now, values) = (self.file_system(), self.now(), self.broker_values()?);
         let origin = self.cluster_id().await?;
@@ -46,7 +46,8 @@ impl LocalCluster {
         Ok(in_place(|| copy.publish((&fs, workspace), (&origin, false), node, &values, now))?)
     }
 
-    /// Returns the id of this cluster, from the data dir of one of its brokers. One in an object store has it only while it runs.
+    /// Returns the cluster id from the first broker's data directory. If that directory is in an object store, the id
+    /// is available only while the broker is running.
     pub(super) async fn cluster_id(&self) -> Result<String, CopyError> {
         if self.is_in_bucket()
             && let Some(Answer::ClusterId(id)) = self.members.first().runner.ask(Order::ClusterId).await
@@ -60,8 +61,8 @@ impl LocalCluster {
 }
 
 impl LocalCluster {
-    /// Returns the offsets of a partition whose records this cluster and another one have in the same files. `leaders` are
-    /// the partition's leaders in both.
+    /// Returns the offset ranges of a partition that this cluster and `other` store in the same files. `leaders` are
+    /// the partition's leader in this cluster and in `other`.
     pub fn shared_offsets(
         &self,
         other: &LocalCluster,
@@ -86,11 +87,11 @@ impl LocalCluster {
 }
 
 impl BrokerSettings {
-    /// Makes the data dir `to` of a snapshot, for a new cluster with these settings. It has `brokers` nodes, unless the options
-    /// name them.
+    /// Restores the snapshot at `from` into the data directory `to`, for a new cluster with these settings. The cluster
+    /// has `brokers` nodes, unless `options` lists the nodes.
     ///
     /// # Errors
-    /// As [`snapshot::restore`].
+    /// Same as [`snapshot::restore`].
     pub fn restore(
         &self,
         from: &Path,
@@ -119,12 +120,13 @@ impl BrokerSettings {
         let to = Path::new(url);
         let opening = BucketOptions::of(url, values, self.file_system.clone(), self.socket_clock.clone());
         let opening = opening.map_err(|error| failed(to, error))?;
-        // A claim would end a broker that runs there. The changes of a reader stay on this machine.
+        // Check the destination read-only first, because opening it for writing would stop a broker that is using it. A
+        // reader's changes stay local.
         if let Some((existing, _)) = ObjectStoreFs::read(opening.clone()).map_err(|error| failed(to, error))? {
             Destination::claim(&(existing as SharedFs), to, FsyncMode::Lazy)?;
         }
         let bucket = ObjectStoreFs::open(opening).map_err(|error| failed(to, error))?;
-        // An archive is unpacked on the local disk, so that its bytes are uploaded once.
+        // Unpack an archive on the local disk, so that its data is uploaded only once.
         let snapshot_dir = if is_archive(from) { bucket.scratch() } else { from.to_owned() };
         if is_archive(from) {
             unpack(self.file_system.as_ref(), from, &snapshot_dir)?;

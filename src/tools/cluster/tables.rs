@@ -1,4 +1,4 @@
-//! Reads topics of the brokers in this process as tables, from their logs and without a socket.
+//! Reads the topics of in-process brokers as tables, directly from their logs.
 
 use strandline_common::ids::Uuid;
 use strandline_config::broker as key;
@@ -8,7 +8,7 @@ use strandline_scan::source::LocalPartition;
 
 use crate::LocalCluster;
 
-/// Returns the logs of `topic`: that of each partition's leader, up to the current high watermark.
+/// Returns a scan source over the leader's log of each partition of `topic`, up to the current high watermark.
 ///
 /// # Errors
 /// UNKNOWN_TOPIC_OR_PARTITION; LEADER_NOT_AVAILABLE if the leader of a partition does not run; KAFKA_STORAGE_ERROR if a
@@ -35,15 +35,15 @@ pub async fn log_source(cluster: &LocalCluster, topic: &str) -> Result<LocalLogS
 }
 
 impl LocalCluster {
-    /// Returns the URL and the options of the object store with the remote segments of topics; `None` if no topic may have
-    /// any. The options are the current ones if a broker runs in this process, and otherwise those in the properties.
+    /// Returns the URL and options of the object store for remote segments, or `None` if tiered storage is disabled.
+    /// The options come from an in-process broker's current config, or else from the static properties.
     pub fn store_of_remote_segments(&self) -> Option<(String, String)> {
         let values = match self.running().first() {
             Some(broker) => broker.node().values(),
             None => self.members.first().settings.values().ok()?.into(),
         };
         let url = values.get(key::OBJECT_STORE_URL).filter(|_| values.get(key::REMOTE_LOG_STORAGE_SYSTEM_ENABLE))?;
-        // A store in the memory of a broker is only there.
+        // An in-memory store is accessible only to its own broker.
         (!url.starts_with("memory:")).then_some(())?;
         Some((url, values.get(key::OBJECT_STORE_OPTIONS).unwrap_or_default()))
     }

@@ -1,5 +1,5 @@
-//! Temporary folders for logs. They are deleted by the file system that opened the logs: on Windows it must first close the
-//! files, also those that a fork or a snapshot shares and has open by another name.
+//! Temporary log directories. They are deleted through the file system that opened the logs, because on Windows it must
+//! first close the files, including hard links that a fork or snapshot has open under another name.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -16,12 +16,12 @@ pub struct TemporaryDir {
 }
 
 impl TemporaryDir {
-    /// Creates one in the system's temporary folder.
+    /// Creates a directory inside the system's temporary directory.
     pub fn new() -> io::Result<TemporaryDir> {
         TemporaryDir::inside(&std::env::temp_dir())
     }
 
-    /// Creates a temporary folder in `parent`.
+    /// Creates a temporary directory inside `parent`.
     pub fn inside(parent: &Path) -> io::Result<TemporaryDir> {
         let mut builder = tempfile::Builder::new();
         builder.prefix(PREFIX);
@@ -30,12 +30,12 @@ impl TemporaryDir {
         Ok(TemporaryDir { path: builder.tempdir_in(parent)?.keep(), is_closed: false })
     }
 
-    /// Returns the path of the folder.
+    /// Returns the directory's path.
     pub fn path(&self) -> &Path {
         &self.path
     }
 
-    /// Deletes the folder. An error names it.
+    /// Deletes the directory. The error message includes the path.
     pub fn close(mut self) -> io::Result<()> {
         self.is_closed = true;
         let removed = RealFs::shared().remove_dir_all(&self.path);
@@ -46,7 +46,7 @@ impl TemporaryDir {
 impl Drop for TemporaryDir {
     fn drop(&mut self) {
         if !self.is_closed {
-            // There is no caller to report it to.
+            // `drop` cannot report an error.
             let _ = RealFs::shared().remove_dir_all(&self.path);
         }
     }

@@ -18,7 +18,7 @@ const ABSENT_PEER_WARNINGS: &[&str] = &[
 
 static TRANSITIONS: AtomicUsize = AtomicUsize::new(0);
 
-/// Exists while a whole cluster starts or stops.
+/// A guard that is held while a whole cluster starts or stops.
 pub(super) struct ClusterTransition(());
 
 impl ClusterTransition {

@@ -1,7 +1,7 @@
-//! Waits for conditions, so that tests need no sleep; and calls that return only after all brokers know of a change.
+//! Waits for cluster conditions, so that tests need not sleep, and for changes to propagate to all brokers.
 //!
-//! Brokers answer when a condition is met in their own metadata ([`health`](super::health)). Whenever a broker starts,
-//! stops or dies, or a link changes, the running brokers are asked again.
+//! Each broker responds once the condition holds in its own metadata ([`health`](super::health)). The query is reissued
+//! whenever a broker starts, stops or dies, or a link changes.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -17,7 +17,7 @@ use super::local::{LocalCluster, LocalError, Member};
 use super::orders::{Answer, Order};
 use super::runner::BrokerState;
 
-/// How long a broker may take to answer after the time limit of a wait, or to learn of a change from the controller.
+/// How long a broker may take to report its state after a wait times out, or to receive a change from the controller.
 const GRACE_PERIOD: Duration = Duration::from_secs(1);
 
 impl LocalCluster {
@@ -45,18 +45,18 @@ impl LocalCluster {
             let up = self.up();
             let healthy = async {
                 if up.is_empty() || up.iter().any(|member| member.state() == BrokerState::Paused) {
-                    // Only a change can make it healthy.
+                    // The cluster cannot become healthy until a broker changes state.
                     std::future::pending::<()>().await;
                 }
                 let order = Order::UntilHealthy(self.conditions(&up).await);
                 let asking = up.iter().map(|member| member.runner.ask(order.clone()));
                 futures_util::future::join_all(asking).await;
-                // Each broker has answered at a different time, so all are asked again at once.
+                // The brokers responded at different times, so confirm that all of them are healthy now.
                 self.problem().await.is_none()
             };
             tokio::select! {
                 healthy = healthy => if healthy { return },
-                // This struct has the sender, so it is not closed.
+                // Cannot fail, because `self` owns the sender.
                 _ = changes.changed() => {}
             }
         }
@@ -90,7 +90,7 @@ impl LocalCluster {
         let mut changes = self.changes.subscribe();
         let down = async {
             while member.state().is_up() {
-                // This struct has the sender, so it is not closed.
+                // Cannot fail, because `self` owns the sender.
                 let _ = changes.changed().await;
             }
         };
@@ -100,8 +100,8 @@ impl LocalCluster {
         }
     }
 
-    /// Waits until the leader of a partition is a running broker that is not in `not_in`, and returns it. It also waits
-    /// until that broker knows that it leads, but at most a second, because it may be cut off.
+    /// Waits until a partition is led by a running broker that is not in `not_in`, and returns that broker. Then waits
+    /// for the leader to see its own leadership, but for at most a second, because it may be partitioned off.
     ///
     /// # Errors
     /// [`LocalError::Late`] after `within`.
@@ -138,7 +138,7 @@ impl LocalCluster {
                         true => return leader,
                         false => drop(changes.changed().await),
                     },
-                    // This struct has the sender, so it is not closed.
+                    // Cannot fail, because `self` owns the sender.
                     _ = changes.changed() => {}
                 }
             }
@@ -156,7 +156,8 @@ impl LocalCluster {
         Ok(leader)
     }
 
-    /// Waits until every replica of a topic runs, reaches its leader, and is in sync according to all running brokers.
+    /// Waits until every replica of a topic is running, can reach its leader, and is in sync according to all running
+    /// brokers.
     ///
     /// # Errors
     /// [`LocalError::Late`] after `within`.
@@ -175,7 +176,7 @@ impl LocalCluster {
                 };
                 tokio::select! {
                     true = all => return,
-                    // This struct has the sender, so it is not closed.
+                    // Cannot fail, because `self` owns the sender.
                     _ = changes.changed() => {}
                 }
             }
@@ -188,12 +189,11 @@ impl LocalCluster {
         }
     }
 
-    /// Creates topics with `admin`, a client of this cluster. Returns when every reachable broker knows them, so that a
-    /// request to any of these brokers finds them. A broker that is cut off from the controller delays this by at most
-    /// a second.
+    /// Creates topics with `admin`, a client of this cluster, and waits until they appear in every reachable broker's
+    /// metadata. A broker that is cut off from the controller delays the call by at most a second.
     ///
     /// # Errors
-    /// The errors of the request; the result has the error of each topic.
+    /// Fails if the request as a whole fails. Per-topic errors are returned in the result.
     pub async fn create_topics(
         &self,
         admin: &Admin,
@@ -209,7 +209,7 @@ impl LocalCluster {
         Ok(results)
     }
 
-    /// Waits in the same way until every reachable broker knows that a broker is fenced.
+    /// Waits up to a second for every reachable broker to see broker `id` as fenced.
     pub(super) async fn until_known_down(&self, id: NodeId) {
         self.send_to_all(&Order::UntilFenced(id)).await;
     }
@@ -226,8 +226,8 @@ impl LocalCluster {
         }
     }
 
-    /// Lets a client of this cluster try unreachable brokers last, because a paused broker accepts requests but does
-    /// not answer.
+    /// Makes a client try stopped and paused brokers last, because a paused broker accepts connections but never
+    /// responds.
     pub fn doubt_unheard(&self, network: &NetworkClient) {
         for member in self.members.iter() {
             if member.state() != BrokerState::Running {

@@ -1,4 +1,4 @@
-//! Answers of the API: errors as JSON, parameters, and pages of long lists.
+//! Shared API plumbing: JSON errors, query parameters and pagination.
 
 use axum::Json;
 use axum::extract::{FromRequestParts, Query};
@@ -15,12 +15,12 @@ use strandline_scan::ScanError;
 
 use super::Options;
 
-/// The number of rows in a page, unless the request has another.
+/// The default page size.
 const DEFAULT_ROWS: usize = 50;
-/// The largest number of rows in a page.
+/// The maximum page size.
 const MAX_ROWS: usize = 500;
 
-/// An error, with a sentence for the user.
+/// An API error: an HTTP status and a message for the user.
 #[derive(Debug)]
 pub(super) struct Problem {
     status: StatusCode,
@@ -79,7 +79,7 @@ impl From<ScanError> for Problem {
     }
 }
 
-/// The parameters of a request, from its query. A handler can take several groups of them.
+/// An extractor for query parameters. A handler can use several, each with its own group of parameters.
 #[derive(Debug)]
 pub(super) struct Params<T>(pub(super) T);
 
@@ -94,17 +94,17 @@ impl<T: DeserializeOwned, S: Sync> FromRequestParts<S> for Params<T> {
     }
 }
 
-/// The page of a list that a request wants.
+/// The pagination parameters of a request.
 #[derive(Debug, Default, Deserialize)]
 pub(super) struct Page {
-    /// The number of the page, from 0.
+    /// The zero-based page number.
     page: Option<u64>,
-    /// The number of rows in a page.
+    /// The page size.
     rows: Option<u64>,
 }
 
 impl Page {
-    /// Returns the rows of this page.
+    /// Returns the items of `all` that belong to this page.
     pub(super) fn of<T>(&self, all: Vec<T>) -> Vec<T> {
         let rows = self.rows.map_or(DEFAULT_ROWS, |rows| usize::try_from(rows).unwrap_or(MAX_ROWS).clamp(1, MAX_ROWS));
         let page = usize::try_from(self.page.unwrap_or(0)).unwrap_or(usize::MAX);
@@ -115,23 +115,23 @@ impl Page {
 /// A page of a list.
 #[derive(Debug, Serialize)]
 pub(super) struct Rows<T> {
-    /// The number of rows in all pages.
+    /// The total number of rows across all pages.
     pub(super) total: usize,
     /// The rows of this page.
     pub(super) rows: Vec<T>,
 }
 
-/// Returns the `Content-Disposition` of a file. Characters that names of topics cannot have become `_`.
+/// Returns the `Content-Disposition` header for a download. Characters that are not valid in a topic name become `_`.
 pub(super) fn saved_as(name: &str) -> String {
     let is_plain = |character: char| character.is_ascii_alphanumeric() || "._-".contains(character);
     let name: String = name.chars().map(|character| if is_plain(character) { character } else { '_' }).collect();
     format!("attachment; filename=\"{name}\"")
 }
 
-/// Checks that a request may change something.
+/// Checks that a request is allowed to make changes.
 ///
 /// # Errors
-/// Changes are switched off, or the request has no `Origin`: then it does not come from the console's page.
+/// Fails if changes are disabled, or the request has no `Origin` header and so did not come from the console page.
 pub(super) fn check_change(options: &Options, headers: &HeaderMap) -> Result<(), Problem> {
     let refused = |sentence: &str| Err(Problem { status: StatusCode::FORBIDDEN, sentence: sentence.to_owned() });
     if !options.can_change {

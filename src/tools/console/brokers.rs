@@ -1,4 +1,4 @@
-//! `/api/brokers`: each broker with its address, its partitions and its disks.
+//! `/api/brokers`: lists each broker's address, partition counts and disks.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -18,13 +18,13 @@ pub(super) struct BrokerRow {
     address: String,
     rack: Option<String>,
     is_controller: bool,
-    /// Whether it may neither lead partitions nor serve clients, because it is down or starting.
+    /// Whether the broker is fenced because it is down or starting, and so cannot lead partitions or serve clients.
     is_fenced: bool,
-    /// The number of partitions that it leads.
+    /// The number of partitions that the broker leads.
     leads: usize,
-    /// The number of its replicas.
+    /// The number of replicas on the broker.
     replicas: usize,
-    /// The size of its replicas in bytes; missing if it does not answer.
+    /// The total size of the broker's replicas in bytes, or `None` if it does not respond.
     size: Option<i64>,
     disks: Vec<Disk>,
 }
@@ -36,14 +36,14 @@ struct Disk {
     free: Option<i64>,
 }
 
-/// Answers `GET /api/brokers`.
+/// Handles `GET /api/brokers`.
 pub(super) async fn get(State(console): State<Arc<Console>>) -> Result<Json<Vec<BrokerRow>>, Problem> {
     let admin = console.admin();
     let topics = console.ask(admin.list_topics(true)).await?;
     let view = admin.network().view();
     let clock = &admin.network().connector().clock;
     let described = async {
-        // Older clusters do not return fenced brokers, and some users may not describe the cluster.
+        // Older clusters do not return fenced brokers, and some users lack permission to describe the cluster.
         tokio::select! {
             brokers = admin.describe_brokers() => brokers.unwrap_or_default(),
             () = clock.sleep(SOON) => Vec::new(),

@@ -1,6 +1,7 @@
-//! `/api/clients`: the clients that push their metrics to the brokers, and the values of one of them.
+//! `/api/clients`: lists the clients that push metrics to the brokers, and returns a single client's metrics.
 //!
-//! No request of Kafka's protocol returns them, so the code that runs brokers implements [`PushedMetrics`].
+//! The Kafka protocol has no request that returns these metrics, so the code that hosts the brokers implements
+//! [`PushedMetrics`].
 
 use std::collections::BTreeMap;
 use std::fmt::Debug;
@@ -19,18 +20,18 @@ use super::control::ControlFuture;
 
 /// The metrics that clients have pushed to the brokers of this process.
 pub trait PushedMetrics: Debug + Send + Sync {
-    /// Returns the metrics of each broker. There may be others among them.
+    /// Returns each broker's samples, which may include metrics other than client metrics.
     fn samples(&self) -> ControlFuture<'_, Vec<(NodeId, Vec<MetricSample>)>>;
 }
 
 #[derive(Debug, Default, Deserialize)]
 pub(super) struct Selection {
-    /// A part of the client's id, its library or its attributes; or of a metric's name or attributes.
+    /// A case-insensitive substring of a client's id, library or attributes, or of a metric's name or attributes.
     search: Option<String>,
 }
 
 impl Selection {
-    /// Returns whether one of `texts` has the part that is searched for.
+    /// Returns whether any of `texts` contains the search string.
     fn matches(&self, texts: &[&str]) -> bool {
         let search = self.search.as_deref().unwrap_or_default().to_lowercase();
         texts.iter().any(|text| text.to_lowercase().contains(&search))
@@ -39,16 +40,16 @@ impl Selection {
 
 #[derive(Debug, Default, PartialEq, Serialize)]
 pub(super) struct ClientRow {
-    /// The id under which it pushes.
+    /// The client instance id.
     instance: String,
     client_id: String,
-    /// Its library with the version.
+    /// The client library's name and version.
     software: String,
-    /// What it says of itself, such as its group.
+    /// Attributes that the client reports, such as its group id.
     attributes: String,
-    /// The broker that it pushes to.
+    /// The broker that receives the client's metrics.
     broker: NodeId,
-    /// The number of its values.
+    /// The number of metric values.
     values: usize,
 }
 
@@ -57,7 +58,7 @@ pub(super) struct ValueRow {
     metric: String,
     attributes: String,
     value: f64,
-    /// Whether it only increases.
+    /// Whether the metric is a monotonic counter.
     is_counter: bool,
 }
 
@@ -67,7 +68,7 @@ pub(super) struct OneClient {
     values: Rows<ValueRow>,
 }
 
-/// Answers `GET /api/clients`; with null if the brokers do not run in this process.
+/// Handles `GET /api/clients`. Returns null if the brokers do not run in this process.
 pub(super) async fn list(
     State(console): State<Arc<Console>>,
     Params(wanted): Params<Selection>,
@@ -80,7 +81,7 @@ pub(super) async fn list(
     Json(Some(Rows { total: clients.len(), rows: page.of(clients) }))
 }
 
-/// Answers `GET /api/clients/{instance}`.
+/// Handles `GET /api/clients/{instance}`.
 pub(super) async fn get(
     State(console): State<Arc<Console>>,
     Path(instance): Path<String>,
@@ -97,7 +98,7 @@ pub(super) async fn get(
     Ok(Json(OneClient { client, values: Rows { total: values.len(), rows: page.of(values) } }))
 }
 
-/// Returns each client with its values, by its instance id.
+/// Groups the client metric samples by client instance id.
 fn grouped(samples: Vec<(NodeId, Vec<MetricSample>)>) -> BTreeMap<String, (ClientRow, Vec<ValueRow>)> {
     let mut clients: BTreeMap<String, (ClientRow, Vec<ValueRow>)> = BTreeMap::new();
     let prefix = Metric::ClientInfo.row().name.trim_end_matches("info");

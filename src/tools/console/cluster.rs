@@ -1,4 +1,4 @@
-//! `/api/cluster`: what every view of the page shows, and the health of the cluster in a few numbers.
+//! `/api/cluster`: the cluster summary and health counts shown in the header of every view.
 
 use std::sync::Arc;
 
@@ -12,31 +12,31 @@ use strandline_network::metadata::CachedTopicMetadata;
 use super::Console;
 use super::answer::Problem;
 
-/// The largest number of partitions with problems that are named.
+/// The maximum number of unhealthy partitions to list as examples.
 const MAX_EXAMPLES: usize = 5;
 
 #[derive(Debug, Serialize)]
 pub(super) struct Summary {
     id: Option<String>,
-    /// The first address at which the console looks for the cluster.
+    /// The console's first bootstrap address.
     address: String,
     controller: Option<NodeId>,
     /// The ids of the brokers that serve clients.
     brokers: Vec<NodeId>,
-    /// The numbers of the users' topics and of their partitions. The problems below include those of internal topics.
+    /// The topic and partition counts exclude internal topics. The problem counts below include them.
     topics: usize,
     partitions: usize,
     /// The number of partitions without a leader.
     leaderless: usize,
-    /// The number of other partitions with a replica that is not in sync.
+    /// The number of partitions that have a leader but are under-replicated.
     out_of_sync: usize,
-    /// Some of both.
+    /// A few leaderless or under-replicated partitions.
     examples: Vec<String>,
-    /// How old the numbers above are in seconds, if no broker has current metadata.
+    /// The age of these counts in seconds, set only if no broker has current metadata.
     outdated_seconds: Option<u64>,
-    /// What the nodes have found in their own health, the severe problems first.
+    /// The problems reported by the nodes' health checks, severe problems first.
     problems: Vec<NodeProblem>,
-    /// The names of the jobs that are failed or lost.
+    /// The names of failed or lost jobs.
     jobs_down: Vec<String>,
     can_change: bool,
 }
@@ -49,7 +49,7 @@ struct NodeProblem {
     text: String,
 }
 
-/// Answers `GET /api/cluster`.
+/// Handles `GET /api/cluster`.
 pub(super) async fn get(State(console): State<Arc<Console>>) -> Result<Json<Summary>, Problem> {
     let admin = console.admin();
     let health = console.ask(admin.health()).await?;

@@ -1,4 +1,4 @@
-//! `/api/topics/{name}/configs`: the configs of a topic. POST changes one.
+//! `/api/topics/{name}/configs`: GET lists a topic's configs, and POST changes one config.
 
 use std::sync::Arc;
 
@@ -12,21 +12,21 @@ use strandline_admin::configs::{ConfigChange, ConfigResource};
 use super::Console;
 use super::answer::{Problem, check_change};
 
-/// Kafka's code for a config that is set for the topic itself.
+/// Kafka's config source code for a topic-level override.
 const SET_FOR_TOPIC: i8 = 1;
 
 #[derive(Debug, Serialize)]
 pub(super) struct ConfigRow {
     name: String,
-    /// Missing if it is null or sensitive.
+    /// `None` if the value is null or sensitive.
     value: Option<String>,
-    /// Whether it is set for this topic; otherwise the value is a default.
+    /// Whether the topic overrides this config. Otherwise the value is a default.
     is_own: bool,
     is_read_only: bool,
     documentation: Option<String>,
 }
 
-/// Answers `GET /api/topics/{name}/configs`.
+/// Handles `GET /api/topics/{name}/configs`.
 pub(super) async fn get(
     State(console): State<Arc<Console>>,
     Path(name): Path<String>,
@@ -46,7 +46,7 @@ pub(super) async fn get(
     Ok(Json(rows))
 }
 
-/// A change of one config.
+/// A request to change one config.
 #[derive(Debug, Deserialize)]
 pub(super) struct Change {
     name: String,
@@ -54,7 +54,7 @@ pub(super) struct Change {
     value: Option<String>,
 }
 
-/// Answers `POST /api/topics/{name}/configs`.
+/// Handles `POST /api/topics/{name}/configs`.
 pub(super) async fn post(
     State(console): State<Arc<Console>>,
     Path(name): Path<String>,

@@ -1,6 +1,6 @@
-//! `/api/control`: the brokers, the network and the clock of an embedded cluster. POST changes them.
+//! `/api/control`: GET returns the state of an embedded cluster's brokers, network and clock, and POST changes it.
 //!
-//! The console does not depend on brokers: the code that runs them implements [`ClusterControl`].
+//! The console does not depend on the broker crates, so the code that hosts the brokers implements [`ClusterControl`].
 
 use std::fmt::Debug;
 use std::future::Future;
@@ -17,16 +17,16 @@ use strandline_network::NetworkClient;
 use super::Console;
 use super::answer::{Problem, check_change};
 
-/// A pending result.
+/// The boxed future that the console's traits return.
 pub type ControlFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 
-/// The brokers of an embedded cluster.
+/// Inspects and controls an embedded cluster.
 pub trait ClusterControl: Debug + Send + Sync {
     /// Returns the state of the brokers, the network and the clock.
     fn state(&self) -> ControlFuture<'_, ClusterState>;
-    /// Changes the cluster. An error is a sentence for the user.
+    /// Applies a change. The error is a message for the user.
     fn change(&self, change: ClusterChange) -> ControlFuture<'_, Result<(), String>>;
-    /// Marks brokers that are paused or do not run as doubtful, so that requests go to the others first.
+    /// Makes `network` try paused and stopped brokers last.
     fn doubt_unreachable(&self, network: &NetworkClient);
 }
 
@@ -35,7 +35,7 @@ pub trait ClusterControl: Debug + Send + Sync {
 pub struct ClusterState {
     /// All brokers, running or not.
     pub brokers: Vec<BrokerState>,
-    /// The time of its manual clock, in milliseconds since 1970; `None` if it uses the machine's clock.
+    /// The manual clock's time in milliseconds since the Unix epoch, or `None` if the cluster uses the system clock.
     pub clock: Option<Timestamp>,
 }
 
@@ -46,29 +46,29 @@ pub struct BrokerState {
     pub id: NodeId,
     /// `running`, `paused`, `stopped` or `died`.
     pub state: String,
-    /// Why it died.
+    /// The reason that the broker died.
     pub reason: Option<String>,
     /// Whether a link to another broker is cut.
     pub is_cut_off: bool,
 }
 
-/// A change of an embedded cluster.
+/// An action on an embedded cluster.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum ClusterChange {
-    /// Ends a broker at once.
+    /// Kills a broker.
     Kill(NodeId),
     /// Stops a broker cleanly.
     Stop(NodeId),
-    /// Starts a broker again.
+    /// Restarts a broker that is down.
     Start(NodeId),
-    /// Freezes a broker.
+    /// Pauses a broker.
     Pause(NodeId),
-    /// Ends a pause.
+    /// Resumes a paused broker.
     Resume(NodeId),
     /// Cuts the links between a broker and all others.
     CutOff(NodeId),
-    /// Opens all links.
+    /// Restores all links.
     Heal,
     /// Advances the manual clock by a duration such as `90s`, `15m`, `12h` or `7d`.
     Advance(String),
@@ -81,13 +81,13 @@ pub(super) struct Controlled {
     state: ClusterState,
 }
 
-/// Answers `GET /api/control`; with null if the brokers do not run in this process.
+/// Handles `GET /api/control`. Returns null if the brokers do not run in this process.
 pub(super) async fn get(State(console): State<Arc<Console>>) -> Json<Option<Controlled>> {
     let Some(control) = &console.options.control else { return Json(None) };
     Json(Some(Controlled { can_change: console.options.can_change, state: control.state().await }))
 }
 
-/// Answers `POST /api/control` with the state after the change.
+/// Handles `POST /api/control`, and returns the state after the change.
 pub(super) async fn post(
     State(console): State<Arc<Console>>,
     headers: HeaderMap,

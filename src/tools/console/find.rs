@@ -1,7 +1,8 @@
-//! `/api/find`: the records of all topics that contain a text, with their transactions and groups.
+//! `/api/find`: searches all topics for records that contain a string, and reports each hit's transaction state and
+//! consumer groups.
 //!
-//! The topics are searched in the order of their names. An answer has the oldest hits of about a second of the search, and
-//! says where the next one continues: `topic:partition:offset`.
+//! Topics are searched in name order. Each request searches for about a second, and returns the oldest hits along with
+//! a `topic:partition:offset` cursor for the next request.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,28 +19,28 @@ use strandline_scan::{KafkaFetchSource, ScanError};
 use crate::answer::{Params, Problem};
 use crate::{Console, PATIENCE};
 
-/// How long a search may take before it answers with what it has found.
+/// The time budget of one request, after which it returns the hits found so far.
 const SEARCH_BUDGET: Duration = Duration::from_secs(1);
-/// The number of topics that are read together.
+/// The number of topics to read concurrently.
 const CONCURRENT_TOPICS: usize = 100;
-/// The largest number of hits in an answer.
+/// The maximum number of hits in a response.
 const MAX_HITS: usize = 200;
-/// The largest number of characters of a key, a value or a header.
+/// The number of characters to which keys, values and headers are truncated.
 const PREVIEW_CHARS: usize = 300;
 
 #[derive(Debug, Deserialize)]
 pub(super) struct Search {
     text: String,
-    /// Leave out records before this time, in milliseconds since 1970.
+    /// Skip records older than this time, in milliseconds since the Unix epoch.
     since: Option<Timestamp>,
-    /// The position after an earlier answer.
+    /// The cursor from the previous response.
     next: Option<String>,
 }
 
-/// A partition, and an offset in it.
+/// The partition and offset at which a search resumes.
 type Resume = (i32, Offset);
 
-/// Answers `GET /api/find`.
+/// Handles `GET /api/find`.
 pub(super) async fn get(
     State(console): State<Arc<Console>>,
     Params(search): Params<Search>,
@@ -86,10 +87,10 @@ pub(super) async fn get(
     })))
 }
 
-/// The hits of one answer, and where the search continues.
+/// The hits of one response, and the position at which the search resumes.
 type Page = (SearchResult, Option<(Arc<str>, Resume)>);
 
-/// Searches these topics until the time is up; the first one from `resume` on. Each call makes progress.
+/// Searches `topics` until the time budget runs out, starting the first topic at `resume`. Every call makes progress.
 fn read(
     console: &Console,
     mut finder: TopicSearcher,

@@ -1,4 +1,4 @@
-//! `/api/groups`: the groups with their lag; and one group with its members and partitions.
+//! `/api/groups` lists groups and their lag. `/api/group` returns one group's members and partitions.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
@@ -16,16 +16,16 @@ use super::answer::{Page, Params, Problem, Rows};
 use super::jobs::group_state;
 use super::lag::{self, Lags};
 
-/// The number of groups that are requested at the same time.
+/// The number of groups to describe concurrently.
 const CONCURRENCY: usize = 8;
 
 #[derive(Debug, Default, Deserialize)]
 pub(super) struct Selection {
-    /// A part of the id.
+    /// A substring of the group id.
     search: Option<String>,
 }
 
-/// The parameters of one group. Its id is no part of the path, because a group may be called `..`.
+/// The query parameters of `/api/group`. The id is not a path segment, because a group may be named `..`.
 #[derive(Debug, Deserialize)]
 pub(super) struct GroupQuery {
     #[serde(default)]
@@ -39,25 +39,25 @@ pub(super) struct GroupRow {
     id: String,
     /// `Stable`, `Empty`, ...
     state: String,
-    /// `Running` or `Stopped`, if it is the group of a pipeline.
+    /// `Running` or `Stopped` if the group belongs to a pipeline.
     #[serde(skip_serializing_if = "Option::is_none")]
     pipeline: Option<&'static str>,
     /// `Classic`, `Consumer`, ...; empty if the broker does not return it.
     kind: String,
-    /// Missing if the coordinator does not answer.
+    /// The member count, or `None` if the coordinator does not respond.
     members: Option<usize>,
     topics: Vec<String>,
-    /// The number of records after its committed offsets.
+    /// The number of records after the group's committed offsets.
     lag: Option<i64>,
 }
 
-/// Answers `GET /api/groups`.
+/// Handles `GET /api/groups`.
 pub(super) async fn list(
     State(console): State<Arc<Console>>,
     Params(wanted): Params<Selection>,
     Params(page): Params<Page>,
 ) -> Result<Json<Rows<GroupRow>>, Problem> {
-    // The leaders of all topics must be known for the end offsets.
+    // Refresh the metadata first, because looking up end offsets requires each partition's leader.
     console.ask(console.admin().list_topics(true)).await?;
     let mut groups = console.ask(console.admin().list_groups()).await?;
     if let Some(search) = wanted.search.map(|search| search.to_lowercase()) {
@@ -103,24 +103,24 @@ pub(super) async fn list(
 pub(super) struct Group {
     id: String,
     state: String,
-    /// `Running` or `Stopped`, if it is the group of a pipeline.
+    /// `Running` or `Stopped` if the group belongs to a pipeline.
     #[serde(skip_serializing_if = "Option::is_none")]
     pipeline: Option<&'static str>,
     /// The assignor.
     protocol: String,
     members: Vec<Member>,
-    /// The number of records after its committed offsets.
+    /// The number of records after the group's committed offsets.
     lag: i64,
-    /// How much older the next record is than the newest one, in milliseconds, for the partition of this page where
-    /// that is the most.
+    /// The largest time lag among this page's partitions: how much older the next record is than the newest record, in
+    /// milliseconds.
     behind: Option<i64>,
-    /// The jobs of a share group, in all partitions.
+    /// For a share group, the job counts summed over all partitions.
     #[serde(skip_serializing_if = "Option::is_none")]
     jobs: Option<JobCounts>,
     partitions: Rows<LagRow>,
 }
 
-/// The jobs of a share group. A number is missing if a broker does not report it.
+/// A share group's job counts. A count is `None` if a broker does not report it.
 #[derive(Debug, Serialize)]
 struct JobCounts {
     waiting: Option<i64>,
@@ -144,29 +144,29 @@ struct Member {
     instance_id: Option<String>,
     client_id: String,
     host: String,
-    /// The indexes of its partitions by topic.
+    /// The assigned partition indexes, by topic.
     partitions: BTreeMap<String, Vec<i32>>,
 }
 
-/// A partition of a group.
+/// A group's offsets and lag in one partition.
 #[derive(Debug, Serialize)]
 struct LagRow {
     topic: String,
     partition: i32,
-    /// Missing if the group never committed an offset.
+    /// `None` if the group has never committed an offset.
     committed: Option<Offset>,
-    /// Missing if the leader does not answer.
+    /// `None` if the leader does not respond.
     end: Option<Offset>,
     lag: Option<i64>,
     behind: Option<i64>,
-    /// The client id of its member.
+    /// The client id of the member that is assigned this partition.
     client_id: Option<String>,
-    /// The jobs of a share group.
+    /// For a share group, this partition's job counts.
     #[serde(skip_serializing_if = "Option::is_none")]
     jobs: Option<JobCounts>,
 }
 
-/// Answers `GET /api/group`.
+/// Handles `GET /api/group`.
 pub(super) async fn get(
     State(console): State<Arc<Console>>,
     Params(GroupQuery { id, by_lag }): Params<GroupQuery>,

@@ -14,14 +14,13 @@ use axum::response::{IntoResponse, Response};
 use strandline_common::clock::SharedClock;
 use strandline_common::transport::{BoxStream, TransportListener};
 
-/// The delay before the next connection is accepted if the system refused one, for example because the process has too
-/// many open files.
+/// The backoff after `accept` fails, for example because the process has too many open files.
 const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
 
 /// Serves `router` on `listener` until `ending` completes.
 ///
 /// # Errors
-/// The listener has no address.
+/// Fails if the listener's local address cannot be read.
 pub async fn serve(
     listener: Box<dyn TransportListener>,
     clock: SharedClock,
@@ -32,7 +31,7 @@ pub async fn serve(
     axum::serve(AxumListener { listener, clock, address }, router).with_graceful_shutdown(ending).await
 }
 
-/// A listener for `axum`.
+/// Adapts a [`TransportListener`] for `axum`.
 struct AxumListener {
     listener: Box<dyn TransportListener>,
     clock: SharedClock,
@@ -68,9 +67,8 @@ pub fn is_from_another_site(headers: &HeaderMap) -> bool {
     origin.is_some_and(|origin| !is_same(origin))
 }
 
-/// Refuses requests that another website sends through a user's browser: those whose `Host` is a name other than
-/// `localhost` and `names`, because it may have been made to point to this machine, and those whose `Origin` is not the
-/// server itself. IP addresses are always accepted as `Host`.
+/// Rejects requests that another website sends through a user's browser. To prevent DNS rebinding, `Host` must be an IP
+/// address, `localhost`, or one of `names`. If an `Origin` is present, it must be this server.
 pub fn only_from_here(router: Router, names: Vec<String>) -> Router {
     router.layer(middleware::from_fn_with_state(Arc::new(names), check))
 }
@@ -82,7 +80,7 @@ async fn check(State(names): State<Arc<Vec<String>>>, request: Request, next: Ne
     }
 }
 
-/// Returns why [`only_from_here`] refuses a request with these headers.
+/// Returns the reason that [`only_from_here`] rejects a request with these headers, if it does.
 pub fn refusal(headers: &HeaderMap, names: &[String]) -> Option<String> {
     let host = headers.get(HOST).and_then(|host| host.to_str().ok()).unwrap_or_default();
     let name = match host.rsplit_once(':') {

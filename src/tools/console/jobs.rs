@@ -1,4 +1,4 @@
-//! `/api/jobs`: the jobs with their status and lag; and one job.
+//! `/api/jobs` lists jobs with their status and lag. `/api/job` returns one job.
 
 use std::sync::Arc;
 
@@ -30,7 +30,7 @@ pub(super) struct Jobs {
     unreadable: Vec<String>,
 }
 
-/// Answers `GET /api/jobs`. Failed, lost and stalled jobs come first.
+/// Handles `GET /api/jobs`. Failed, lost and stalled jobs come first.
 pub(super) async fn list(
     State(console): State<Arc<Console>>,
     Params(wanted): Params<Selection>,
@@ -49,7 +49,7 @@ pub(super) async fn list(
     Ok(Json(Jobs { total, rows, unreadable }))
 }
 
-/// Answers `GET /api/job`.
+/// Handles `GET /api/job`.
 pub(super) async fn get(
     State(console): State<Arc<Console>>,
     Params(JobQuery { name }): Params<JobQuery>,
@@ -62,12 +62,13 @@ pub(super) async fn get(
     listing.jobs.pop().map(Json).ok_or_else(|| Problem::missing(format!("job {name:?} not found")))
 }
 
-/// Returns the jobs that can be read quickly, for pages that work without them.
+/// Lists jobs on a best-effort basis with a short timeout, for pages where they are optional.
 pub(super) async fn available(console: &Console) -> Vec<StreamingJobDescription> {
     console.admin().list_jobs(None, SOON).await.unwrap_or_default().jobs
 }
 
-/// Returns `Running` or `Stopped` if a group has the name of a job. All topics' metadata must be loaded.
+/// Returns `Running` or `Stopped` if the group belongs to the job of the same name. The metadata of all topics must
+/// already be loaded.
 pub(super) async fn group_state(console: &Console, group: &str) -> Option<&'static str> {
     let admin = console.admin();
     if !admin.network().view().topics.contains_key(job_names::state_topic(group).as_str()) {

@@ -1,4 +1,4 @@
-//! The lag of groups, in records and in time.
+//! Computes consumer group lag, both in records and in time.
 
 use std::collections::HashMap;
 
@@ -11,12 +11,12 @@ use strandline_record::batches;
 
 use super::{Console, PATIENCE, SOON};
 
-/// The largest number of partitions whose end offsets one answer looks up.
+/// The maximum number of partitions whose end offsets are looked up per request.
 const MAX_PARTITIONS: usize = 20_000;
-/// The largest size to which a batch may decompress, in bytes.
+/// The maximum decompressed size of a batch, in bytes.
 const MAX_DECOMPRESSED_BYTES: usize = 64 << 20;
 
-/// Returns the end offset of each partition whose leader answers soon.
+/// Returns each partition's end offset, omitting partitions whose leader does not respond in time.
 pub(super) async fn ends(console: &Console, mut wanted: Vec<&TopicPartition>) -> HashMap<TopicPartition, Offset> {
     wanted.sort_unstable();
     wanted.dedup();
@@ -25,7 +25,7 @@ pub(super) async fn ends(console: &Console, mut wanted: Vec<&TopicPartition>) ->
     found.into_iter().map(|(name, listed)| (name, listed.offset)).collect()
 }
 
-/// The number of records after a committed offset, by partition and offset.
+/// The number of records after each committed offset, keyed by partition and committed offset.
 pub(super) struct Lags(HashMap<(TopicPartition, Offset), i64>);
 
 impl Lags {
@@ -45,12 +45,12 @@ impl Lags {
         Lags(ranges.into_iter().map(|(name, start, _)| (name, start)).zip(counts).collect())
     }
 
-    /// Returns the lag of a group in a partition; `None` if its offset or the end is not known.
+    /// Returns a group's lag in a partition, or `None` if the committed offset or the end offset is unknown.
     pub(super) fn get(&self, group: &GroupOffsets, name: &TopicPartition) -> Option<i64> {
         group.share_lag(name).or_else(|| self.0.get(&(name.clone(), group.committed.get(name)?.offset)).copied())
     }
 
-    /// Returns the lag of a group in all partitions whose ends are known.
+    /// Returns a group's total lag over the partitions whose end offsets are known.
     pub(super) fn total(&self, group: &GroupOffsets) -> i64 {
         group.committed.keys().filter_map(|name| self.get(group, name)).sum()
     }
@@ -64,7 +64,7 @@ pub(super) async fn behind(
     let wanted: Vec<_> = positions.iter().map(|(name, _)| (name.clone(), MAX_TIMESTAMP)).collect();
     let newest = console.admin().offsets_soon(&wanted, false, SOON).await;
     let known = positions.into_iter().filter(|(name, _)| newest.contains_key(name));
-    // Compaction may have removed the offset itself, so the byte limit ends each range.
+    // Compaction may have removed the record at this offset, so bound each range by bytes rather than by offset.
     let first_batch = |(name, offset)| FetchRange { byte_limit: 1, ..FetchRange::new(name, offset, Offset::MAX) };
     let ranges: Vec<_> = known.map(first_batch).collect();
 

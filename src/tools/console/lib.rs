@@ -1,7 +1,7 @@
-//! The console: a web page that shows any Kafka cluster, and the JSON API behind it.
+//! The console: a web UI for any Kafka cluster, and the JSON API behind it.
 //!
-//! [`router`] serves both, and [`serve`] runs it as a server of its own. The page is part of the binary and loads
-//! nothing from elsewhere.
+//! [`router`] serves both, and [`serve`] runs them as a standalone server. The page is embedded in the binary, and
+//! loads no external resources.
 //!
 //! | path | what it returns | file |
 //! |---|---|---|
@@ -10,19 +10,20 @@
 //! | `/api/brokers` | each broker with its partitions and disks | `brokers` |
 //! | `/api/topics`, `/api/topics/{name}`, `.../partitions`, `.../configs` | topics | `topics`, `partitions`, `configs` |
 //! | `/api/topics/{name}/records`, `.../record`, `.../export` | records | [`records`] |
-//! | `/api/find` | the records of all topics that contain a text | `find` |
-//! | `/api/clients`, `/api/clients/{instance}` | what clients push to the brokers, if these run in this process | [`clients`] |
+//! | `/api/find` | records in any topic that contain a string | `find` |
+//! | `/api/clients`, `/api/clients/{instance}` | metrics that clients push to in-process brokers | [`clients`] |
 //! | `/api/groups`, `/api/group` | groups with their members and lag | `groups`, `lag` |
 //! | `/api/jobs`, `/api/job` | jobs with their status and lag | `jobs` |
-//! | `/api/subjects`, `/api/subject` | the subjects of the schema registry, and how their versions differ | `subjects` |
-//! | `/metrics` | offsets and lag for Prometheus, if the console has a server of its own | `metrics` |
+//! | `/api/subjects`, `/api/subject` | schema registry subjects, and diffs between their versions | `subjects` |
+//! | `/metrics` | offsets and lag for Prometheus (standalone server only) | `metrics` |
 //! | `/api/control` | the state of an embedded cluster; POST changes it | [`control`] |
 //!
-//! **Every answer is bounded**: lists are sent in pages, records are cut, a search ends after a time limit and says
-//! where to continue. A broker that does not answer delays an answer by a few seconds at most.
+//! **Every response is bounded**: lists are paginated, records are truncated, and a search stops at a time limit and
+//! returns a cursor. An unresponsive broker delays a response by a few seconds at most.
 //!
-//! **Reading is the default**: a request that changes something is refused unless [`Options::can_change`] is set, and
-//! needs an `Origin`, which [`only_from_here`](crate::http::only_from_here) compares with the server's address.
+//! **The console is read-only by default**: a mutating request is rejected unless [`Options::can_change`] is set. It
+//! must also carry an `Origin`, which [`only_from_here`](crate::http::only_from_here) compares with the server's
+//! address.
 
 mod answer;
 mod brokers;
@@ -64,25 +65,25 @@ use clients::PushedMetrics;
 use control::ClusterControl;
 pub use server::{ConsoleServer, serve};
 
-/// How long a request to the cluster may take.
+/// The timeout for requests to the cluster.
 const PATIENCE: Duration = Duration::from_secs(5);
-/// How long an answer waits for values that it can do without, such as sizes.
+/// The shorter timeout for optional values, such as sizes.
 const SOON: Duration = Duration::from_secs(2);
 
-/// What a console may do.
+/// A console's permissions and optional features.
 #[derive(Debug, Clone, Default)]
 pub struct Options {
-    /// Whether it may change the cluster.
+    /// Whether the console may modify the cluster.
     pub can_change: bool,
-    /// The brokers, if they run in this process.
+    /// Controls for the brokers, if they run in this process.
     pub control: Option<Arc<dyn ClusterControl>>,
     /// The metrics that clients push to these brokers.
     pub pushed: Option<Arc<dyn PushedMetrics>>,
-    /// The registry with the schemas of values, which are then shown as JSON.
+    /// The schema registry, used to decode values and show them as JSON.
     pub registry: Option<Arc<RegistryClient>>,
 }
 
-/// The state of a console: its connections to the cluster, and what it may do.
+/// The state shared by all request handlers.
 #[derive(Debug)]
 struct Console {
     admin: Admin,
@@ -98,13 +99,13 @@ impl Console {
         &self.admin
     }
 
-    /// Returns the schemas in its registry.
+    /// Returns a schema lookup backed by the console's registry, if it has one.
     fn catalog(&self) -> SchemaLookup {
         let (registry, runtime) = (self.options.registry.clone(), self.admin.network().connector().runtime.clone());
         Arc::new(move |form| Ok(registry.clone().map(|client| ValueSchemas::new(client, runtime.clone(), form))))
     }
 
-    /// Waits for a request to the cluster, but not longer than [`PATIENCE`].
+    /// Awaits a request to the cluster, with a timeout of [`PATIENCE`].
     async fn ask<T>(&self, request: impl Future<Output = client::Result<T>>) -> Result<T, Problem> {
         tokio::select! {
             answer = request => Ok(answer?),
@@ -149,7 +150,7 @@ fn pages(console: Arc<Console>) -> Router {
     Router::new().nest("/api", api).merge(page::router())
 }
 
-/// Keeps records out of the browser's cache, and its guesses away from them.
+/// Disables browser caching and MIME sniffing, because API responses contain user records.
 async fn add_privacy_headers(mut response: Response) -> Response {
     response.headers_mut().insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));
     response.headers_mut().insert(X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));

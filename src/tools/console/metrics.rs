@@ -1,6 +1,6 @@
-//! `/metrics` of a console with a server of its own: topics and groups of any Kafka cluster, for Prometheus.
+//! The standalone console's `/metrics` endpoint, which exports any Kafka cluster's topics and groups to Prometheus.
 //!
-//! The metrics are those of kafka_exporter. The HTTP server of a Strandline broker has them too, among many others.
+//! The metrics match kafka_exporter's. A Strandline broker's HTTP server exports them too, among many others.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -24,7 +24,7 @@ use strandline_network::offsets::{EARLIEST, LATEST};
 use super::answer::Problem;
 use super::{Console, PATIENCE, SOON};
 
-/// The number of groups whose offsets are requested at the same time.
+/// The number of groups whose offsets are fetched concurrently.
 const CONCURRENCY: usize = 32;
 
 pub(super) fn router(console: Arc<Console>) -> Router {
@@ -42,7 +42,7 @@ async fn metrics(State(console): State<Arc<Console>>, headers: HeaderMap) -> Res
     Ok(([(CONTENT_TYPE, format.content_type())], encode(&samples, format)).into_response())
 }
 
-/// Adds the topics, and returns the end offsets of the partitions whose leaders answer soon.
+/// Adds the topic metrics, and returns the end offsets of the partitions whose leaders respond in time.
 async fn add_topics(
     console: &Console,
     topics: &[Arc<CachedTopicMetadata>],
@@ -83,7 +83,7 @@ async fn add_topics(
     ends.into_iter().map(|(name, listed)| (name, listed.offset)).collect()
 }
 
-/// Adds the groups whose coordinators answer in time.
+/// Adds the metrics of the groups whose coordinators respond in time.
 async fn add_groups(
     console: &Console,
     ends: &HashMap<TopicPartition, Offset>,

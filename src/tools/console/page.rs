@@ -1,4 +1,4 @@
-//! The page: its HTML, its style and its scripts, which are part of the binary.
+//! Serves the console's HTML, CSS and scripts, which are embedded in the binary.
 
 use axum::Router;
 use axum::http::header::{
@@ -10,7 +10,7 @@ const HTML: &str = "text/html; charset=utf-8";
 const CSS: &str = "text/css; charset=utf-8";
 const SCRIPT: &str = "text/javascript; charset=utf-8";
 
-/// Each file with its path and its type.
+/// The static files, as `(path, content type, contents)`.
 const FILES: &[(&str, &str, &str)] = &[
     ("/", HTML, include_str!("page/page.html")),
     ("/page.css", CSS, include_str!("page/page.css")),
@@ -29,7 +29,8 @@ const FILES: &[(&str, &str, &str)] = &[
     ("/brokers.js", SCRIPT, include_str!("page/brokers.js")),
 ];
 
-/// The page runs only its own scripts and connects only to its server. Notebooks on this machine may show it in a frame.
+/// The content security policy. The page runs only its own scripts and connects only to its own server. Local notebooks
+/// may embed it in an iframe.
 const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; connect-src 'self'; img-src 'self' data:; \
                       base-uri 'none'; form-action 'none'; \
                       frame-ancestors 'self' http://localhost:* http://127.0.0.1:* https://localhost:*";
@@ -42,7 +43,7 @@ pub(super) fn router() -> Router {
             (CONTENT_SECURITY_POLICY, POLICY),
             (REFERRER_POLICY, "no-referrer"),
             (X_CONTENT_TYPE_OPTIONS, "nosniff"),
-            // Another version of the console may have had the same address.
+            // Always revalidate, because another console version may have served the same address.
             (CACHE_CONTROL, "no-cache"),
         ];
         router.route(path, get(async move || (headers, *text)))

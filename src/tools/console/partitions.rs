@@ -1,4 +1,4 @@
-//! `/api/topics/{name}/partitions`: the partitions of a topic, in pages.
+//! `/api/topics/{name}/partitions`: a paginated list of a topic's partitions.
 
 use std::sync::Arc;
 
@@ -20,15 +20,15 @@ pub(super) struct PartitionRow {
     replicas: Vec<NodeId>,
     /// The replicas that are in sync.
     isr: Vec<NodeId>,
-    /// The offset of the first record; missing if the leader does not answer.
+    /// The offset of the first record, or `None` if the leader does not respond.
     start: Option<Offset>,
     /// The offset after the last record.
     end: Option<Offset>,
-    /// In bytes.
+    /// The size of the largest replica, in bytes.
     size: Option<i64>,
 }
 
-/// Answers `GET /api/topics/{name}/partitions`.
+/// Handles `GET /api/topics/{name}/partitions`.
 pub(super) async fn get(
     State(console): State<Arc<Console>>,
     Path(name): Path<String>,

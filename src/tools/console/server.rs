@@ -1,4 +1,4 @@
-//! A console with a server of its own.
+//! The standalone console server.
 
 use std::io;
 use std::net::{IpAddr, SocketAddr};
@@ -13,10 +13,10 @@ use tokio::task::JoinHandle;
 use super::{Console, Options, metrics, pages};
 use crate::http;
 
-/// How long open requests may take when the server ends.
+/// How long in-flight requests may take when the server shuts down.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// A console that is served. It ends when it is closed or dropped.
+/// A running console server. It stops when closed or dropped.
 #[derive(Debug)]
 pub struct ConsoleServer {
     url: String,
@@ -25,8 +25,8 @@ pub struct ConsoleServer {
     task: JoinHandle<io::Result<()>>,
 }
 
-/// Serves the console of the cluster of `admin` at `host:port`; port 0 chooses a free one. Requests through a browser
-/// are accepted only from the page itself.
+/// Serves a console for `admin`'s cluster at `host:port`. Port 0 selects a free port. Browser requests are accepted
+/// only from the console's own page.
 ///
 /// # Errors
 /// The address cannot be bound.
@@ -35,11 +35,11 @@ pub async fn serve(admin: Admin, options: Options, (host, port): (&str, u16)) ->
     let listener = connector.transport.bind(host, port).await?;
     let url = format!("http://{}/", shown(host, listener.local_addr()?));
     let console = Arc::new(Console { admin, options });
-    // Prometheus may know this machine by another name.
+    // `/metrics` skips the `Host` check, because Prometheus may use another name for this machine.
     let router = metrics::router(console.clone()).merge(http::only_from_here(pages(console), vec![host.to_owned()]));
     let (end, ending) = oneshot::channel();
     let serving = http::serve(listener, connector.clock.clone(), router, async move {
-        // Dropping the sender ends the server too.
+        // Dropping the sender also stops the server.
         let _ = ending.await;
     });
     let task = connector.runtime.spawn(serving);
@@ -52,7 +52,7 @@ impl ConsoleServer {
         &self.url
     }
 
-    /// Ends the server. Requests that take long are dropped.
+    /// Stops the server, aborting requests that do not finish within the shutdown timeout.
     pub async fn close(mut self) {
         self.end.take();
         tokio::select! {
@@ -62,7 +62,7 @@ impl ConsoleServer {
     }
 }
 
-/// Returns the host and port for a browser on this machine.
+/// Returns the `host:port` that a browser on this machine should open.
 fn shown(host: &str, address: SocketAddr) -> String {
     match host.parse::<IpAddr>() {
         Ok(ip) if !ip.is_unspecified() => address.to_string(),

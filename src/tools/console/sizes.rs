@@ -1,4 +1,4 @@
-//! The sizes of replicas, from the log dirs of all brokers.
+//! Computes replica, partition and topic sizes from the brokers' log directories.
 
 use std::collections::HashMap;
 
@@ -8,12 +8,12 @@ use strandline_common::ids::{NodeId, TopicPartition};
 
 use super::{Console, SOON};
 
-/// The log dirs of each broker that has answered soon.
+/// The log directories of each broker that responded in time.
 #[derive(Debug, Default)]
 pub(super) struct Sizes(pub(super) HashMap<NodeId, Vec<LogDir>>);
 
 impl Sizes {
-    /// Requests the log dirs of all brokers at once.
+    /// Requests the log directories of all brokers concurrently.
     pub(super) async fn of(console: &Console) -> Sizes {
         let admin = console.admin();
         let clock = &admin.network().connector().clock;
@@ -41,12 +41,12 @@ impl Sizes {
         sizes
     }
 
-    /// Returns how far the Iceberg table of each topic that has one is behind, in milliseconds.
+    /// Returns the lag of each topic's Iceberg table, in milliseconds. Topics without a table are omitted.
     pub(super) fn table_lags(&self) -> HashMap<&str, i64> {
         self.replicas().filter_map(|replica| Some((replica.partition.topic.as_str(), replica.table_lag_ms?))).collect()
     }
 
-    /// Returns the size of each partition on a disk in bytes: that of its largest replica.
+    /// Returns each partition's on-disk size in bytes, measured by its largest replica.
     pub(super) fn partitions(&self) -> HashMap<&TopicPartition, i64> {
         let mut sizes = HashMap::new();
         for replica in self.replicas() {
@@ -56,7 +56,7 @@ impl Sizes {
         sizes
     }
 
-    /// Returns the size of each topic in bytes, with one replica of each partition and its remote records.
+    /// Returns each topic's size in bytes, counting one replica per partition plus the remote records.
     pub(super) fn topics(&self) -> HashMap<&str, i64> {
         let mut sizes = self.remote();
         for (partition, size) in self.partitions() {

@@ -1,4 +1,4 @@
-//! `/api/subjects` and `/api/subject`: the subjects of the schema registry, their versions, and what each has changed.
+//! `/api/subjects` and `/api/subject`: schema registry subjects, their versions, and the diffs between versions.
 
 use std::sync::Arc;
 
@@ -12,17 +12,18 @@ use strandline_registry::{Definition, SchemaType};
 use super::answer::{Page, Params, Problem, Rows};
 use super::{Console, PATIENCE};
 
-/// How many lines of a schema are shown.
+/// The maximum number of schema lines to show.
 const MAX_LINES: usize = 5_000;
-/// How many pairs of lines are compared. If there are more, all lines between the equal ends count as changed.
+/// The maximum number of line pairs to compare. Above this, all lines between the common prefix and suffix count as
+/// changed.
 const MAX_PAIRS: usize = 4_000_000;
 
 #[derive(Debug, Deserialize)]
 pub(super) struct Selection {
-    /// A part of the names, in any case.
+    /// A case-insensitive substring of the subject name.
     search: Option<String>,
     name: Option<String>,
-    /// The latest one if it is not given.
+    /// Defaults to the latest version.
     version: Option<i64>,
 }
 
@@ -32,18 +33,18 @@ pub(super) struct Version {
     /// The numbers of all versions.
     versions: Vec<i64>,
     version: i64,
-    /// The version that it is compared with.
+    /// The previous version, which the diff is against.
     before: Option<i64>,
     id: i32,
     format: String,
     references: Vec<Value>,
-    /// The lines of both versions, each with `+` if it is new, `-` if it is gone, and otherwise a blank.
+    /// The diff. Each line is marked `+` if added, `-` if removed, or with a space if unchanged.
     lines: Vec<(char, String)>,
     is_cut: bool,
 }
 
 impl Console {
-    /// Waits for a request to the registry, but not longer than [`PATIENCE`].
+    /// Awaits a request to the registry, with a timeout of [`PATIENCE`].
     async fn ask_registry<T>(&self, request: impl Future<Output = Result<T, RegistryError>>) -> Result<T, Problem> {
         tokio::select! {
             answer = request => answer.map_err(|error| match error.is_missing() {
@@ -57,7 +58,7 @@ impl Console {
     }
 }
 
-/// Answers `GET /api/subjects`; with null if the console has no registry.
+/// Handles `GET /api/subjects`. Returns null if the console has no registry.
 pub(super) async fn list(
     State(console): State<Arc<Console>>,
     Params(wanted): Params<Selection>,
@@ -71,7 +72,7 @@ pub(super) async fn list(
     Ok(Json(Some(Rows { total: names.len(), rows: page.of(names) })))
 }
 
-/// Answers `GET /api/subject`.
+/// Handles `GET /api/subject`.
 pub(super) async fn get(
     State(console): State<Arc<Console>>,
     Params(wanted): Params<Selection>,
@@ -96,18 +97,19 @@ pub(super) async fn get(
     Ok(Json(Version { versions, version, before, id, format: schema.kind.to_string(), references, lines, is_cut }))
 }
 
-/// Returns a schema with one attribute a line.
+/// Pretty-prints a JSON-based schema. Other schemas are returned unchanged.
 fn pretty_print(schema: &Definition) -> String {
     let json = serde_json::from_str::<Value>(&schema.text).ok().filter(|_| schema.kind != SchemaType::Protobuf);
     json.map_or_else(|| schema.text.clone(), |json| format!("{json:#}"))
 }
 
-/// Returns the lines of two texts with as few of them added and removed as possible.
+/// Returns a minimal line diff between two texts.
 fn differences(old: &[&str], new: &[&str]) -> Vec<(char, String)> {
     let start = old.iter().zip(new).take_while(|(one, other)| one == other).count();
     let end = old[start..].iter().rev().zip(new[start..].iter().rev()).take_while(|(one, other)| one == other).count();
     let (removed, added) = (&old[start..old.len() - end], &new[start..new.len() - end]);
-    // The number of lines that both have from each pair of positions on.
+    // `shared[row * width + column]` is the length of the longest common subsequence of the lines from `row` and
+    // `column` onward.
     let width = added.len() + 1;
     let mut shared = vec![0u16; if removed.len() * width <= MAX_PAIRS { (removed.len() + 1) * width } else { 0 }];
     for (row, one) in removed.iter().enumerate().rev().filter(|_| removed.len() * width <= MAX_PAIRS) {

@@ -1,6 +1,7 @@
-//! `/api/topics`: the topics, by name or by size; and one topic.
+//! `/api/topics` lists topics by name or by size. `/api/topics/{name}` returns one topic.
 //!
-//! The page computes rates from the end offsets of two answers, because timestamps of records can be of any time.
+//! The page computes write rates from the end offsets in consecutive responses, because record timestamps can be
+//! arbitrary.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
@@ -19,16 +20,16 @@ use super::answer::{Page, Params, Problem, Rows};
 use super::sizes::Sizes;
 use super::{Console, SOON};
 
-/// The largest number of partitions whose offsets one answer looks up.
+/// The maximum number of partitions whose offsets are looked up per request.
 const MAX_PARTITIONS: usize = 20_000;
 
 #[derive(Debug, Default, Deserialize)]
 pub(super) struct TopicsQuery {
-    /// A part of the name.
+    /// A substring of the topic name.
     search: Option<String>,
     /// Whether to list the largest topics first.
     by_size: Option<bool>,
-    /// Whether to list the internal topics of Kafka and of jobs too.
+    /// Whether to include Kafka's internal topics and the internal topics of jobs.
     internal: Option<bool>,
 }
 
@@ -40,34 +41,34 @@ pub(super) struct TopicRow {
     /// The number of replicas of each partition.
     replicas: usize,
     leaderless: usize,
-    /// The number of partitions with a leader and a replica that is not in sync.
+    /// The number of partitions that have a leader but are under-replicated.
     out_of_sync: usize,
-    /// The number of records in the partitions whose leaders answer.
+    /// The number of records in the partitions whose leaders responded.
     records: Option<i64>,
     /// The sum of the end offsets.
     written: Option<Offset>,
-    /// The size of one replica of each partition in bytes, with the remote records.
+    /// The size in bytes, counting one replica per partition plus the remote records.
     size: Option<i64>,
-    /// The part of it that is only in the object store.
+    /// The portion of `size` that exists only in the object store.
     #[serde(skip_serializing_if = "Option::is_none")]
     remote_size: Option<i64>,
-    /// Its Iceberg table.
+    /// The topic's Iceberg table.
     #[serde(skip_serializing_if = "Option::is_none")]
     table: Option<TableRow>,
-    /// The cluster id of its source and its state, if it is a mirror topic. A list of topics lacks it.
+    /// For a mirror topic, the source cluster id and the mirror state. Set only when a single topic is requested.
     #[serde(skip_serializing_if = "Option::is_none")]
     mirror: Option<(String, String)>,
 }
 
 #[derive(Debug, Serialize)]
 struct TableRow {
-    /// Its name in the catalog.
+    /// The table's name in the catalog.
     name: String,
-    /// How long ago it had all records.
+    /// The time since the table last contained all of the topic's records.
     lag_ms: i64,
 }
 
-/// Answers `GET /api/topics`.
+/// Handles `GET /api/topics`.
 pub(super) async fn list(
     State(console): State<Arc<Console>>,
     Params(query): Params<TopicsQuery>,
@@ -94,7 +95,7 @@ pub(super) async fn list(
     Ok(Json(Rows { total, rows }))
 }
 
-/// Answers `GET /api/topics/{name}`.
+/// Handles `GET /api/topics/{name}`.
 pub(super) async fn get(
     State(console): State<Arc<Console>>,
     Path(name): Path<String>,
@@ -103,7 +104,7 @@ pub(super) async fn get(
     let sizes = Sizes::of(&console).await;
     let row = rows(&console, &[topic], &sizes).await.pop();
     let row = row.ok_or_else(|| Problem::missing(format!("there is no topic {name:?}")))?;
-    // The user may lack the permission to read configs.
+    // Ignore errors, because the user may not have permission to read configs.
     let configs = console.ask(console.admin().describe_configs(&[ConfigResource::Topic(name)], false)).await;
     let mirror = configs.ok().and_then(|mut described| mirror_state(&described.pop()?.1.ok()?));
     Ok(Json(TopicRow { mirror, ..row }))

@@ -1,7 +1,7 @@
 //! Copies ACLs and quotas.
 //!
-//! The target may have entries of its own, such as those of the mirror's user. So an entry is deleted there only if it has
-//! disappeared from the source between two rounds.
+//! The target may have its own entries, such as those of the mirror's user. An entry is therefore deleted from the
+//! target only if it disappeared from the source between two rounds.
 
 use std::collections::BTreeSet;
 
@@ -14,7 +14,7 @@ use strandline_protocol::acl::{Acl, AclFilter, AclPatternFilter};
 
 use super::{Mirror, MirrorError};
 
-/// One limit of a user, a client id or an address.
+/// A single quota for a user, a client id or an IP address.
 #[derive(Debug, Clone, PartialEq)]
 pub(super) struct Quota {
     entity: QuotaEntity,
@@ -29,7 +29,7 @@ pub(super) struct Access {
     quotas: Vec<Quota>,
 }
 
-/// Returns the ACLs of a cluster. One without an authorizer has none.
+/// Returns a cluster's ACLs, or an empty set if the cluster has no authorizer.
 pub(super) async fn acls_of(cluster: &Admin) -> ClientResult<BTreeSet<Acl>> {
     match cluster.describe_acls(&AclFilter::default()).await {
         Err(error) if error.code() == Some(ErrorCode::SECURITY_DISABLED) => Ok(BTreeSet::new()),
@@ -49,14 +49,14 @@ pub(super) async fn quotas_of(cluster: &Admin) -> ClientResult<Vec<Quota>> {
 impl Access {
     async fn read(cluster: &Admin) -> ClientResult<Access> {
         let quotas = match quotas_of(cluster).await {
-            // Kafka before 2.6 cannot list its quotas, and the summary says so.
+            // Kafka before 2.6 cannot list quotas. The summary reports this.
             Err(ClientError::UnsupportedVersion { .. }) => Vec::new(),
             found => found?,
         };
         Ok(Access { acls: acls_of(cluster).await?, quotas })
     }
 
-    /// Gives the target these entries, and deletes those that only `before` has.
+    /// Writes these entries to the target, and deletes the entries that exist only in `before`.
     async fn write(&self, target: &Admin, before: &Access) -> ClientResult<()> {
         let existing = Access::read(target).await?;
         for quota in self.quotas.iter().filter(|quota| !existing.quotas.contains(quota)) {
@@ -79,7 +79,7 @@ impl Access {
     }
 }
 
-/// Returns the filter that selects one entry.
+/// Returns a filter that matches exactly this ACL.
 fn only(acl: &Acl) -> AclFilter {
     AclFilter {
         kind: Some(acl.kind),
@@ -93,7 +93,8 @@ fn only(acl: &Acl) -> AclFilter {
 }
 
 impl Mirror {
-    /// Copies ACLs and quotas if the options ask for it. `before` has the source's of the last time, and gets the current ones.
+    /// Copies ACLs and quotas if enabled. `before` holds the source's entries from the previous round, and is updated
+    /// to the current entries.
     pub(super) async fn copy_access(&self, before: &mut Access) -> Result<(), MirrorError> {
         if !self.options.has_acls {
             return Ok(());

@@ -1,10 +1,10 @@
-//! The configs of a copy.
+//! Keeps a mirror topic's configs in sync with its source topic.
 //!
-//! | config of the source's topic | the copy |
+//! | config of the source topic | effect on the mirror topic |
 //! |---|---|
-//! | one of [`FOLLOWED`], set or not | gets its effective value |
-//! | any other that is set | gets it, and names it in `mirror.configs`; it loses the config when the source does |
-//! | one that belongs to the target, or that Strandline lacks | does not get it, and the summary says so |
+//! | listed in [`FOLLOWED`], whether set or not | its effective value is copied |
+//! | any other topic-level override | copied and listed in `mirror.configs`; deleted when the source deletes it |
+//! | specific to the target, or unsupported by Strandline | not copied, and reported in the summary |
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -21,22 +21,22 @@ use strandline_protocol::messages::incremental_alter_configs::{
 
 use super::{CALL, MirrorError};
 
-/// Kafka's number for a topic among the resources with configs.
+/// Kafka's config resource type for a topic.
 const TOPIC: i8 = 2;
-/// Kafka's number for a config that is set on the topic itself.
+/// Kafka's config source code for a topic-level override.
 const TOPIC_CONFIG_SOURCE: i8 = 1;
-/// The beginnings of the configs that depend on the target's brokers and its object store.
+/// Prefixes of configs that depend on the target's brokers or object store, and are therefore not copied.
 const TARGET_SPECIFIC_PREFIXES: [&str; 6] =
     ["min.insync.replicas", "leader.replication.", "follower.replication.", "remote.", "local.retention.", "iceberg."];
 
-/// New values of configs; `None` deletes one.
+/// New config values by name. `None` deletes the config.
 pub(super) type Edits = BTreeMap<String, Option<String>>;
 
 /// The configs of a topic.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Configs {
     effective: BTreeMap<String, String>,
-    /// The names of those that are set on the topic.
+    /// The names of the configs that the topic overrides.
     set: BTreeSet<String>,
 }
 
@@ -62,13 +62,13 @@ impl Configs {
         self.get(key::MIRROR_FAILOVERS.name())
     }
 
-    /// Returns the value of a config if it is set on the topic.
+    /// Returns the value of a config if the topic overrides it.
     fn own(&self, name: &str) -> Option<&str> {
         self.get(name).filter(|_| self.set.contains(name))
     }
 }
 
-/// A config of the source's topic that its copy does not get.
+/// A source topic config that is not copied to the target.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct LeftOut {
     /// The config, as `name=value`.
@@ -76,7 +76,7 @@ pub(super) struct LeftOut {
     pub(super) reason: String,
 }
 
-/// How the configs of a copy must change.
+/// The config changes that a mirror topic needs.
 #[derive(Debug, Default)]
 pub(super) struct Plan {
     pub(super) edits: Edits,
@@ -84,8 +84,9 @@ pub(super) struct Plan {
 }
 
 impl Plan {
-    /// Compares the configs of a source's topic with those of its copy, which has none if it does not exist yet. `overrides`
-    /// are the user's. With `keeps_overrides`, a value stays that a run with other options may have set.
+    /// Compares a source topic's configs with its mirror topic's, which are empty if that topic does not exist yet.
+    /// `overrides` are user-specified values. If `keeps_overrides` is set, target values that an earlier run with other
+    /// options may have set are preserved.
     pub(super) fn new(
         topic: &str,
         (original, copy): (&Configs, &Configs),
@@ -137,12 +138,13 @@ impl Plan {
         plan
     }
 
-    /// Adds the history of the source's topic, whose id is `topic_id`.
+    /// Copies the source topic's history (origin and failovers). `topic_id` is the source topic's id.
     pub(super) fn inherit(&mut self, (original, copy): (&Configs, &Configs), topic_id: &str) {
         let name = key::MIRROR_ORIGIN.name();
         if copy.get(name).is_none() {
             let earlier = mirror::earlier_ids(original.get(name), original.source());
-            // A source before Kafka 2.8 may have got its topic ids after the copy was created.
+            // Prefer the recorded id: a source older than Kafka 2.8 may have been assigned topic ids after the mirror
+            // topic was created.
             let topic_id = copy.source().map_or(topic_id, mirror::topic_of);
             self.set(copy, name, &mirror::extended(earlier, topic_id));
         }
@@ -158,7 +160,7 @@ impl Plan {
     }
 }
 
-/// Returns the value of a config as the target spells it, or why a copy does not get the config.
+/// Returns a config value normalized for the target, or the reason that the config cannot be copied.
 fn for_copy(topic: &str, name: &str, value: &str) -> Result<String, String> {
     if TARGET_SPECIFIC_PREFIXES.iter().any(|prefix| name.starts_with(prefix)) {
         return Err("it belongs to the target".to_owned());
@@ -170,12 +172,12 @@ fn for_copy(topic: &str, name: &str, value: &str) -> Result<String, String> {
     }
 }
 
-/// Returns whether a config is one of those that the first release with mirror topics lacks.
+/// Returns whether `name` is a history config. The first release with mirror topics does not support these configs.
 pub(super) fn is_history(name: &str) -> bool {
     [key::MIRROR_ORIGIN, key::MIRROR_FAILOVERS, key::MIRROR_CONFIGS].iter().any(|key| key.name() == name)
 }
 
-/// Returns the configs of topics, by one request.
+/// Describes the configs of several topics in one request.
 pub(super) async fn describe(
     cluster: &Admin,
     topics: Vec<String>,
@@ -208,7 +210,7 @@ pub(super) fn setting<const COUNT: usize>(configs: [(&str, &str); COUNT]) -> Edi
     configs.into_iter().map(|(name, value)| (name.to_owned(), Some(value.to_owned()))).collect()
 }
 
-/// Changes configs of topics by one request, and returns the errors by topic.
+/// Alters the configs of several topics in one request, and returns the errors by topic.
 pub(super) async fn alter(
     target: &Admin,
     edits: &BTreeMap<String, Edits>,
@@ -218,7 +220,7 @@ pub(super) async fn alter(
     }
     let operation = |(name, value): (&String, &Option<String>)| AlterableConfig {
         name: name.into(),
-        // Kafka's numbers for setting and for deleting.
+        // Kafka's operation codes: 0 is SET, and 1 is DELETE.
         config_operation: if value.is_some() { 0 } else { 1 },
         value: value.as_ref().map(Into::into),
     };

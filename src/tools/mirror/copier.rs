@@ -1,7 +1,8 @@
-//! Sends the requests of all lanes, and gives them the responses.
+//! Sends the requests for all partition copies, and dispatches the responses to them.
 //!
-//! Each leader has one request of each kind at a time, with all its partitions. So a thousand idle partitions cost one
-//! waiting fetch for each broker of the source. A lane whose request fails backs off, and the metadata is refreshed.
+//! At most one request of each kind is in flight per leader, and it covers all of that leader's partitions. A thousand
+//! idle partitions therefore cost one long-polling fetch per source broker. When a request fails, its partitions back
+//! off and the metadata is refreshed.
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::convert::Infallible;
@@ -22,14 +23,16 @@ use super::requests::{self, Answers, PARTITION_BYTES, Ticket};
 use super::run::{Progress, Run};
 use super::{CALL, SCHEMAS};
 
-/// How long a fetch waits for records; and while other partitions of its leader will soon be ready for a fetch.
+/// How long a fetch waits for records. `SHORT_WAIT` applies instead when other partitions of the same leader will soon
+/// be ready to fetch.
 const MAX_WAIT: Duration = Duration::from_millis(500);
 const SHORT_WAIT: Duration = Duration::from_millis(5);
-/// The number of fetched bytes of all partitions above which none is fetched.
+/// The limit on buffered bytes across all partitions. Fetching pauses while it is reached.
 const MAX_BUFFERED_BYTES: usize = 16 << 20;
-/// How often the copier looks for new lanes and for ended backoffs.
+/// How often the copier checks for new partitions and expired backoffs.
 const TICK: Duration = Duration::from_millis(50);
-/// How often a request in flight is checked for progress. A fetch that finds no records ends sooner, so it never counts.
+/// How often an in-flight request is checked for progress. An empty fetch completes sooner, so it never counts as a
+/// transfer.
 const TRANSFER_CHECK: Duration = Duration::from_secs(1);
 
 /// One of the two clusters.
@@ -39,7 +42,7 @@ enum Side {
     Target,
 }
 
-/// A kind of request, of which only one is in flight.
+/// Identifies a request by kind and destination. At most one request per slot is in flight.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 enum Slot {
     Append(NodeId),
@@ -48,20 +51,21 @@ enum Slot {
     Metadata(Side),
 }
 
-/// The lanes that are ready for a request, by leader.
+/// The partitions that are ready for a request, grouped by leader.
 #[derive(Default)]
 struct Due {
     appends: BTreeMap<NodeId, (Vec<Ticket>, Vec<Append>)>,
     epochs: BTreeMap<NodeId, (Vec<Ticket>, Vec<LeaderEpoch>)>,
     fetches: BTreeMap<NodeId, Vec<Ticket>>,
-    /// The leaders with a partition that is left out of their fetch only for a moment.
+    /// Leaders whose fetch uses the short wait, because one of their partitions is only briefly excluded from it.
     hurried: HashSet<NodeId>,
     /// The clusters whose metadata may be outdated.
     doubted: HashSet<Side>,
 }
 
 impl Run {
-    /// Copies records for as long as it is awaited. With `is_dry` it appends nothing, and fetches each partition once.
+    /// Copies records until the future is dropped. If `is_dry` is set, it appends nothing and fetches each partition
+    /// once.
     pub(super) fn copy(&self, is_dry: bool) -> BoxFuture<'_, Infallible> {
         Box::pin(async move {
             let mut in_flight: FuturesUnordered<BoxFuture<'_, Slot>> = FuturesUnordered::new();
@@ -81,7 +85,7 @@ impl Run {
                     send(Slot::Verify(leader), Box::pin(self.verify(leader, tickets, epochs)));
                 }
                 for (leader, mut tickets) in due.fetches {
-                    // A response is filled in the order of the request, so the partitions take turns at its front.
+                    // A broker fills its response in request order, so rotate the partitions to avoid starving any.
                     turn = turn.wrapping_add(1);
                     let first = turn % tickets.len();
                     tickets.rotate_left(first);
@@ -110,7 +114,7 @@ impl Run {
         due.doubted.extend(std::mem::take(&mut progress.doubts_source).then_some(Side::Source));
         due.doubted.extend(std::mem::take(&mut progress.doubts_target).then_some(Side::Target));
         let is_full = progress.lanes.values().map(PartitionCopy::buffered).sum::<usize>() >= MAX_BUFFERED_BYTES;
-        // No record is copied before the schemas that existed when the run began.
+        // Copy the schemas that existed at the start of the run before any other record.
         let schemas = progress.lanes.get(&TopicPartition::new(SCHEMAS, 0)).filter(|lane| lane.failure.is_none());
         progress.has_schemas |=
             is_dry || schemas.is_none_or(|state| state.source.is_some_and(|ends| state.has_reached(ends.stable)));
@@ -141,7 +145,7 @@ impl Run {
                 due.doubted.insert(Side::Source);
                 continue;
             };
-            // The survey of the topics reports one that was created again.
+            // Skip a topic that was recreated on the source. The topic survey reports it.
             if source.topic_id(&id.topic) != lane.spec.source_id || is_dry && lane.source.is_some() {
                 continue;
             }
@@ -167,16 +171,16 @@ impl Run {
         let admin = if side == Side::Source { &self.mirror.source } else { &self.mirror.target };
         let topics = Vec::from_iter(topics);
         tokio::select! {
-            // The network logs an outage, and the lanes ask again.
+            // Errors are ignored: the network client logs an outage, and the partitions request another refresh.
             _ = admin.network().refresh(MetadataRequestScope::Topics(&topics), false) => {}
-            // Other requests for metadata wait for this one.
+            // Time out, because other metadata requests queue behind this one.
             () = self.mirror.clock().sleep(CALL) => {}
         }
         self.mirror.clock().sleep(2 * TICK).await;
     }
 
-    /// Calls `take` for each answer whose lane has not moved on. If it returns an error or there is no answer, the lane backs
-    /// off, or fails if its user lacks a permission.
+    /// Calls `take` with each partition's response, skipping stale responses. If `take` fails or the response is
+    /// missing, the partition backs off. An authorization error fails the partition instead.
     fn answer<T>(
         &self,
         (side, tickets): (Side, &[Ticket]),
@@ -196,7 +200,7 @@ impl Run {
             else {
                 continue;
             };
-            // A response lacks its partitions while the client is over its quota.
+            // A broker omits partitions from its response while the client is over its quota.
             let code = failed.unwrap_or(ErrorCode::REQUEST_TIMED_OUT);
             let Err(code) = answer.map_or(Err(code), |answer| take(lane, ticket, answer)) else { continue };
             if code == ErrorCode::TOPIC_AUTHORIZATION_FAILED {
@@ -250,7 +254,7 @@ impl Run {
                     copied += counts.get(&ticket.id).copied().unwrap_or(0);
                 }
                 ErrorCode::OFFSET_OUT_OF_RANGE => lane.continue_at(range, answer.mirror_epoch, now),
-                // The survey of the topics finds that this one was stopped.
+                // A policy violation means that the mirror topic was stopped, which the topic survey detects.
                 code @ (ErrorCode::POLICY_VIOLATION | ErrorCode::TOPIC_AUTHORIZATION_FAILED) => return Err(code),
                 code @ (ErrorCode::NOT_ENOUGH_REPLICAS | ErrorCode::KAFKA_STORAGE_ERROR) => {
                     refusal = Some(problem());
@@ -283,7 +287,7 @@ impl Run {
         let sent = clock.now();
         let answers = self.watched(source, requests::fetch(source, leader, &tickets, max_wait)).await;
         let is_empty = |data: &PartitionData| data.records.as_ref().is_none_or(|records| records.is_empty());
-        // Only then can a partition without batches not have lost its room to others.
+        // If the whole response is empty, an empty partition cannot have been crowded out by the others.
         let is_response_empty = answers.iter().flatten().flatten().all(is_empty);
         let (mut out_of_range, mut at_gap) = (Vec::new(), Vec::new());
         let mut storage_errors = Vec::new();
@@ -297,7 +301,7 @@ impl Run {
                     lane.fetched(&ticket.id, data, sent);
                 }
                 ErrorCode::OFFSET_OUT_OF_RANGE => out_of_range.push(ticket.clone()),
-                // Copy the intact batches before the damage first.
+                // Copy the buffered intact batches before reporting the corruption.
                 code @ ErrorCode::CORRUPT_MESSAGE if lane.buffered() > 0 => return Err(code),
                 code @ ErrorCode::CORRUPT_MESSAGE => {
                     let error = ClientError::fetch_failed(code, &ticket.id, data.error_message.as_deref());
@@ -332,7 +336,7 @@ impl Run {
 }
 
 impl Progress {
-    /// Returns the lane of a request, unless it has begun again.
+    /// Returns the partition copy that a request was sent for, unless it has restarted since.
     fn lane(&mut self, ticket: &Ticket) -> Option<&mut PartitionCopy> {
         self.lanes.get_mut(&ticket.id).filter(|lane| lane.generation == ticket.generation)
     }

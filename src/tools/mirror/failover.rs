@@ -1,11 +1,11 @@
-//! Makes mirror topics writable without the source, and records where that happened.
+//! Makes mirror topics writable without contacting the source, and records the offsets at which the failover happened.
 //!
 //! ```text
-//! set stopping -> ask each leader for its final end -> set stopped and mirror.failovers, in one change
+//! set stopping -> get each leader's final end offset -> set stopped and mirror.failovers atomically
 //! ```
-//! A topic that is stopping takes no append at all, so its ends are exact although a mirror may still be running.
+//! A `stopping` topic rejects all appends, so its end offsets are exact even if a mirror is still running.
 //!
-//! Crash: a topic may stay `stopping`, and so read-only. The next failover continues with it.
+//! Crash: a topic may be left `stopping`, and therefore read-only. The next failover completes it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -26,19 +26,19 @@ use super::topics::Copies;
 use super::writable::{self, fail_with};
 use super::{CALL, MirrorError, SCHEMAS};
 
-/// How long a failover waits for the ends of a topic.
+/// How long a failover waits for a topic's final end offsets.
 const END_OFFSETS_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// What the leaders of a stopping topic report.
+/// The combined response of a stopping topic's partition leaders.
 #[derive(Debug, PartialEq, Eq)]
 enum Report {
-    /// The final end of each partition.
+    /// The final end offset of each partition.
     Ends(Vec<Offset>),
-    /// Another call has stopped the topic.
+    /// Another failover or promotion has already stopped the topic.
     Stopped,
-    /// This partition has no final end yet.
+    /// The partition with this index has no final end offset yet.
     Waiting(usize),
-    /// The user may not ask.
+    /// The user is not authorized to write to the topic.
     Forbidden,
 }
 
@@ -62,11 +62,11 @@ impl Report {
     }
 }
 
-/// Makes the mirror topics of a cluster writable as they are: these, or all. Returns their names.
+/// Makes the given mirror topics (or all of them) writable in their current state, and returns their names.
 ///
 /// # Errors
-/// A named topic is no mirror topic, in which case nothing is changed; a topic has a partition without a leader, in which case
-/// the others are writable; or a request to the cluster fails.
+/// Fails without changing anything if a named topic is not a mirror topic. Fails if a topic has a leaderless partition,
+/// in which case the other topics still become writable. Also fails if a request to the cluster fails.
 pub fn failover(
     target: Arc<NetworkClient>,
     topics: Option<&[String]>,
@@ -84,7 +84,7 @@ pub fn failover(
     })
 }
 
-/// Returns the topics of a failover of the `named` ones, or of all.
+/// Returns the topics to fail over: the `named` topics, or else all read-only mirror topics.
 fn choose(copies: &Copies, named: Option<&[String]>) -> Result<Vec<String>, MirrorError> {
     let unknown = named.into_iter().flatten().filter(|name| copies.state(name).is_none()).map(|name| {
         let sentence = match copies.configs.get(name) {
@@ -102,7 +102,8 @@ fn choose(copies: &Copies, named: Option<&[String]>) -> Result<Vec<String>, Mirr
     Ok(writable::with_schemas(copies, chosen, names_schemas, &BTreeSet::new()))
 }
 
-/// Ends the appends of mirrors. Returns the topics that are stopping, and the sentences of those that have failed.
+/// Sets topics to `stopping`, which blocks further mirror appends. Returns the stopping topics, and an error message
+/// for each topic that failed.
 async fn freeze(
     target: &Admin,
     copies: &Copies,
@@ -121,7 +122,7 @@ async fn freeze(
         }
     }
     if !refused.is_empty() {
-        // Either another call has stopped them meanwhile, or the target has brokers of an earlier release.
+        // Either another call stopped these topics concurrently, or the target has brokers from an earlier release.
         let now = Copies::read(target, |name| refused.contains_key(name)).await?;
         refused.retain(|name, _| now.state(name) == Some(MIRRORING));
         for (name, error) in &refused {
@@ -132,7 +133,8 @@ async fn freeze(
     Ok((stopping, failures))
 }
 
-/// Stops each of these stopping topics as soon as its ends are final. Returns the sentences of those that stay read-only.
+/// Stops each `stopping` topic as soon as its end offsets are final. Returns an error message for each topic that stays
+/// read-only.
 async fn record_ends(target: &Admin, mut remaining: Vec<String>) -> Result<BTreeMap<String, String>, MirrorError> {
     let network = target.network();
     let clock = &network.connector().clock;
@@ -168,7 +170,7 @@ async fn record_ends(target: &Admin, mut remaining: Vec<String>) -> Result<BTree
     Ok(failures)
 }
 
-/// Stops topics whose partitions have these final ends. Returns the problems of those that need another attempt.
+/// Stops the topics and records their final end offsets. Returns a reason for each topic that must be retried.
 async fn stop_at(
     target: &Admin,
     ends: &BTreeMap<String, Vec<Offset>>,
@@ -177,7 +179,7 @@ async fn stop_at(
     if ends.is_empty() {
         return Ok(problems);
     }
-    // A mirror may have added partitions, or the failovers of its source, before the topics were stopping.
+    // Reread the topics: a mirror may have added partitions or inherited failovers before they entered `stopping`.
     let copies = Copies::read(target, |name| ends.contains_key(name)).await?;
     let mut edits = BTreeMap::new();
     for (name, ends) in ends {

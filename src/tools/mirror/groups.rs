@@ -1,10 +1,11 @@
-//! Copies the offsets of groups, in rounds.
+//! Copies consumer group offsets in periodic rounds.
 //!
 //! ```text
 //! read the offsets -> read the source's high watermarks -> wait until the copy has reached them -> commit
 //! ```
-//! A consumer writes its results before it commits. So after a failover no group is ahead of its results. A group is set back
-//! only if it has gone back on the source between two rounds, so consumers can move to the target before producers.
+//! A consumer produces its output before it commits, so this order guarantees that no group is ahead of its output
+//! after a failover. A group's offset is rewound on the target only if it was rewound on the source between two rounds,
+//! so consumers can migrate to the target before producers.
 
 use std::collections::{BTreeMap, HashMap};
 use std::time::Duration;
@@ -21,18 +22,18 @@ use super::configs::{self, Edits};
 use super::run::{POLL, Run};
 use super::{CALL, Mirror, MirrorError, State};
 
-/// How long a round waits before it names the partition that holds it up.
+/// How long a round waits before it warns about the open transaction that blocks it.
 const BLOCKED_WARNING_DELAY: Duration = Duration::from_secs(10);
-/// The number of groups whose requests are in flight together.
+/// The maximum number of groups with requests in flight.
 const CONCURRENT_GROUPS: usize = 256;
 
 type Offsets = HashMap<TopicPartition, CommittedOffset>;
 
-/// The offsets of a group in the source.
+/// A group's offsets on the source.
 #[derive(Debug, Clone)]
 pub(super) struct Group {
     is_share_group: bool,
-    /// Whether the source reports that it has members.
+    /// Whether the group has members on the source.
     pub(super) is_active: bool,
     offsets: Offsets,
 }
@@ -63,7 +64,8 @@ async fn concurrently<T>(requests: Vec<impl Future<Output = ClientResult<T>>>) -
     results
 }
 
-/// Returns the offsets to commit in the target, which has `current`. `before` are the source's in the last round.
+/// Returns the offsets to commit on the target. `now` and `before` are the source's offsets in this round and the
+/// previous one, and `current` are the target's.
 fn changes(now: &Offsets, before: Option<&Offsets>, current: &Offsets) -> Offsets {
     let is_due = |(id, offset): &(&TopicPartition, &CommittedOffset)| {
         let has_gone_back =
@@ -73,7 +75,8 @@ fn changes(now: &Offsets, before: Option<&Offsets>, current: &Offsets) -> Offset
             |target: &CommittedOffset| target.offset == offset.offset && target.metadata != offset.metadata;
         has_gone_back || current.get(id).is_none_or(|target| is_behind(target) || has_other_metadata(target))
     };
-    // With the source's leader epoch, which may be higher than the copy's, Java's consumer would read nothing.
+    // Drop the leader epoch: the source's may be higher than the target's, and the Java consumer would then read
+    // nothing.
     let commit = |source: &CommittedOffset| CommittedOffset {
         metadata: source.metadata.clone(),
         ..CommittedOffset::new(source.offset)
@@ -82,9 +85,9 @@ fn changes(now: &Offsets, before: Option<&Offsets>, current: &Offsets) -> Offset
 }
 
 impl Mirror {
-    /// Returns a sentence if the source may have groups that it hides. A broker lists only those that the user may describe.
+    /// Returns a warning if the source may be hiding groups. A broker lists only the groups that the user may describe.
     pub(super) async fn hidden_groups(&self) -> Option<String> {
-        // Only a permission for all groups covers this name. Any broker checks that before it looks for the group.
+        // Only a wildcard ACL matches the group name `*`. Any broker checks authorization before it looks up the group.
         let request = DescribeGroupsRequest { groups: vec!["*".into()], ..Default::default() };
         let source = self.source.network();
         let sentence = match offsets::retrying(source, CALL, || source.call_any(&request)).await {
@@ -99,7 +102,7 @@ impl Mirror {
         Some(sentence)
     }
 
-    /// Returns the partitions in which a group is further in the target than in the source.
+    /// Returns the partitions in which a group's offset is higher on the target than on the source.
     pub(super) async fn further_here(&self, id: &str, group: &Group) -> Vec<TopicPartition> {
         let target_offsets = offsets_of(&self.target, id, group.is_share_group).await.unwrap_or_default();
         let is_further = |(id, target): &(TopicPartition, CommittedOffset)| {
@@ -112,17 +115,17 @@ impl Mirror {
 }
 
 impl Run {
-    /// Runs one round. `before` has the groups of the last round, and gets those of this one.
+    /// Runs one round. `before` holds the previous round's groups, and is updated to this round's.
     pub(super) async fn round(&self, before: &mut Groups) -> Result<(), MirrorError> {
         let began = self.mirror.clock().now();
         self.mirror.copy_access(&mut *self.access.lock().await).await?;
         self.progress.lock().refused_groups.clear();
         let mut groups = if self.mirror.options.has_groups { self.read_groups().await? } else { Groups::new() };
-        // A topic or a partition that was created before the groups were read may have their results.
+        // Survey after reading the groups, because a newly created topic or partition may contain their output.
         self.survey().await?;
         let marks = self.mirror.source_offsets(&self.partitions(), LATEST, false).await?;
         self.wait_until_copied(&marks).await;
-        // After a failover, the round may have ended only because the topics that it waited for were stopped.
+        // The wait may have ended only because a failover stopped the topics, so check their state again.
         self.survey().await?;
         let states = self.status().topics;
         let has_state = |id: &TopicPartition, state| states.get(&id.topic).is_some_and(|(actual, _)| *actual == state);
@@ -140,7 +143,7 @@ impl Run {
         for (id, committed) in groups.keys().zip(concurrently(commits).await) {
             match committed {
                 Err(error) if error.retriable() => return Err(MirrorError::Target(error)),
-                // It has members in the target, which commit by themselves.
+                // The group has members on the target, which commit their own offsets.
                 Err(error)
                     if matches!(error.code(), Some(ErrorCode::UNKNOWN_MEMBER_ID | ErrorCode::NON_EMPTY_GROUP)) => {}
                 Err(error) => self.left_out(id, ("target", "Read"), &error),
@@ -192,7 +195,7 @@ impl Run {
         }
     }
 
-    /// Waits until each partition whose topic is mirroring has reached its mark.
+    /// Waits until every mirrored partition has been copied up to its offset in `marks`.
     async fn wait_until_copied(&self, marks: &HashMap<TopicPartition, Offset>) {
         let clock = self.mirror.clock();
         let warn_at = clock.monotonic() + BLOCKED_WARNING_DELAY;
@@ -206,7 +209,8 @@ impl Run {
         }
     }
 
-    /// Returns a partition that has not reached its mark, with the offset of the open transaction that holds it up.
+    /// Returns a partition that has not reached its mark, and the offset of the open transaction that blocks it, if
+    /// any.
     fn first_behind<'a>(
         &self,
         marks: &'a HashMap<TopicPartition, Offset>,
@@ -224,7 +228,8 @@ impl Run {
         behind.max_by_key(|(id, stable)| (stable.is_some(), *id))
     }
 
-    /// Saves when compacted topics were in sync, if the saved time is older than a tenth of `delete.retention.ms`.
+    /// Updates `mirror.synced.ms` on compacted topics whose stored value is older than a tenth of
+    /// `delete.retention.ms`.
     async fn save_synced(&self, marks: &HashMap<TopicPartition, Offset>, time: Timestamp) -> Result<(), MirrorError> {
         let due: BTreeMap<String, Edits> = {
             let (states, progress) = (self.status().topics, self.progress.lock());

@@ -1,26 +1,27 @@
-//! A live copy of topics of any Kafka cluster in a Strandline cluster, with the same offsets.
+//! Continuously mirrors topics from any Kafka cluster into a Strandline cluster, preserving their offsets.
 //!
 //! ```text
 //! source --Fetch, read_committed--> plain batches --Produce, with the expected end--> mirror topic in the target
 //! ```
-//! Only committed records are copied, without their producer ids. So the copy is a plain log, like a compacted one, and a
-//! failover changes one config. The position of a partition is the end of its copy: a mirror has no state, name or lock.
-//! Each append names the end that it expects, so retries and a second process change nothing.
+//! Only committed records are copied, without their producer ids. The copy is therefore a plain log with offset gaps,
+//! like a compacted log, and a failover is a single config change. Each partition resumes from the end of its copy, so
+//! a mirror needs no state, name or lock. Every append carries the end offset it expects, which makes retries and
+//! concurrent mirror processes harmless.
 //!
-//! | file | what is in it |
+//! | file | contents |
 //! |---|---|
-//! | `plain` | converts fetched batches to the batches of the copy |
-//! | `partition_copy` | the state of one partition, without I/O |
-//! | `copier` | sends the requests of all partitions, one for each leader at a time |
-//! | `requests` | those requests |
-//! | `topics` | finds and creates the topics, and makes their partitions follow |
-//! | `configs` | which configs of a topic its copy gets |
-//! | `access` | copies ACLs and quotas |
-//! | `groups` | copies the offsets of groups, in rounds |
-//! | `run` | a run, and its status |
-//! | `summary` | what the target has besides records, and what it lacks |
-//! | `promote`, `failover` | make the topics writable, with and without the source |
-//! | `writable` | what those two share |
+//! | `plain` | converting fetched batches into batches for the target |
+//! | `partition_copy` | the state machine of one partition, without I/O |
+//! | `copier` | scheduling the requests of all partitions, batched by leader |
+//! | `requests` | building and sending those requests |
+//! | `topics` | discovering and creating topics, and adding partitions |
+//! | `configs` | choosing the topic configs to copy |
+//! | `access` | copying ACLs and quotas |
+//! | `groups` | copying consumer group offsets |
+//! | `run` | the main loop, and its status |
+//! | `summary` | reporting what was and was not copied, other than records |
+//! | `promote`, `failover` | making the topics writable, with and without the source |
+//! | `writable` | code shared by `promote` and `failover` |
 
 #![cfg_attr(not(test), deny(clippy::disallowed_methods))]
 
@@ -55,10 +56,10 @@ pub use summary::MirrorSummary;
 
 /// The topic of the schema registry.
 const SCHEMAS: &str = "_schemas";
-/// How long one call to a cluster may take. A run repeats the calls that fail.
+/// The timeout of a single call to a cluster. A run retries failed calls.
 const CALL: Duration = Duration::from_secs(10);
 
-/// Where the copy of a topic begins.
+/// The source position at which mirroring of a topic starts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Start {
     /// At the source's log start.
@@ -70,12 +71,12 @@ pub enum Start {
     Time(Timestamp),
 }
 
-/// What a mirror copies.
+/// Selects what a mirror copies.
 #[derive(Debug, Clone)]
 pub struct Options {
-    /// The topics; `None` for all but internal ones, also those that are created later.
+    /// The topics to copy. `None` selects all non-internal topics, including those created later.
     pub topics: Option<Vec<String>>,
-    /// The start of the topics that a run creates at its beginning.
+    /// The start position for the topics that a run creates at startup.
     pub start: Start,
     /// Topic configs that override the source's.
     pub config: BTreeMap<String, String>,
@@ -97,23 +98,23 @@ impl Options {
     }
 }
 
-/// The state of a topic.
+/// The mirroring state of a topic.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum State {
-    /// The target lacks it yet.
+    /// The topic does not exist on the target yet.
     Pending,
-    /// It is a read-only copy.
+    /// The topic is a read-only copy.
     Mirroring,
-    /// A failover has begun, and has not ended.
+    /// A failover has started but not finished.
     Stopping,
-    /// It was promoted or failed over.
+    /// The topic was promoted or failed over.
     Stopped,
-    /// It cannot be copied, for this reason.
+    /// The topic cannot be copied, for the given reason.
     Failed(String),
 }
 
 impl State {
-    /// Returns the word for it.
+    /// Returns the state's lowercase name.
     pub fn name(&self) -> &'static str {
         match self {
             State::Pending => "pending",
@@ -124,29 +125,31 @@ impl State {
         }
     }
 
-    /// Returns whether the topic is copied, or is about to be.
+    /// Returns whether the topic is being copied, or is about to be.
     pub fn is_copied(&self) -> bool {
         matches!(self, State::Pending | State::Mirroring)
     }
 
-    /// Returns why the topic has failed.
+    /// Returns the reason if the topic has failed.
     pub fn failure(&self) -> Option<&str> {
         if let State::Failed(sentence) = self { Some(sentence) } else { None }
     }
 }
 
-/// How far a mirror is.
+/// The progress of a mirror.
 #[derive(Debug, Clone, Default)]
 pub struct Status {
-    /// The state of each topic, and the number of offsets that its copy lacks up to the source's high watermarks.
+    /// Each topic's state, and its lag in offsets behind the source's high watermarks.
     pub topics: BTreeMap<String, (State, Offset)>,
     /// The number of records that this run has copied.
     pub copied: u64,
-    /// When this run last completed a round; 0 if it has not. It stays behind while a cluster cannot be reached.
+    /// When this run last completed a round, or 0 if it has not. It does not advance while either cluster is
+    /// unreachable.
     pub last_round: Timestamp,
-    /// The end of each partition at the failover, for the topics that had one. Only [`Mirror::status`] has them.
+    /// For each topic that was failed over, the end offset of each partition at that time. Set only by
+    /// [`Mirror::status`].
     pub failovers: BTreeMap<String, Vec<Offset>>,
-    /// What the target has besides records. Only [`Mirror::status`] has it.
+    /// What was copied other than records. Set only by [`Mirror::status`].
     pub summary: MirrorSummary,
 }
 
@@ -162,24 +165,24 @@ impl Status {
     }
 }
 
-/// Why a call fails.
+/// An error from a mirror operation.
 #[derive(Debug, Clone, thiserror::Error)]
 pub enum MirrorError {
-    /// A request to the source has failed.
+    /// A request to the source failed.
     #[error("the source: {0}")]
     Source(ClientError),
-    /// A request to the target has failed.
+    /// A request to the target failed.
     #[error("the target: {0}")]
     Target(ClientError),
-    /// The sentence of each topic that has failed.
+    /// The error message of each failed topic.
     #[error("{}", .0.values().cloned().collect::<Vec<_>>().join("; "))]
     Topics(BTreeMap<String, String>),
-    /// The two clusters cannot have a mirror.
+    /// A problem with the pair of clusters as a whole, rather than with one topic.
     #[error("{0}")]
     Clusters(String),
 }
 
-/// Two clusters, and what is copied from one to the other.
+/// A source cluster, a target cluster, and the options that select what to copy.
 #[derive(Debug)]
 pub struct Mirror {
     source: Admin,
@@ -188,7 +191,8 @@ pub struct Mirror {
 }
 
 impl Mirror {
-    /// Creates a mirror on connections that nothing else uses. It sends no request yet.
+    /// Creates a mirror without sending any request. The mirror needs exclusive use of both network clients, and closes
+    /// them on drop.
     pub fn new(source: Arc<NetworkClient>, target: Arc<NetworkClient>, options: Options) -> Arc<Mirror> {
         let [source, target] = [source, target].map(|network| Admin::with_network(network, CALL));
         Arc::new(Mirror { source, target, options })

@@ -1,10 +1,11 @@
-//! The state of one partition's copy. It takes the responses of both clusters and the time, and does no I/O.
+//! The state machine that copies one partition. Its inputs are both clusters' responses and the time, and it does no
+//! I/O.
 //!
 //! ```text
 //! ask the target for its end -> verify that the source still has the copy's last batch -> fetch -> append
 //! ```
-//! Fetches run ahead of appends, up to a limit. After any doubt about the target, the lane begins again at the first step,
-//! and after each new leader epoch of the source at the second.
+//! Fetches run ahead of appends, up to a limit. Whenever the target's state is uncertain, the copy restarts at the
+//! first step. After each leader epoch change on the source, it repeats the second step.
 
 use std::time::Duration;
 
@@ -16,87 +17,87 @@ use strandline_record::BatchError;
 
 use super::plain::{self, Plain};
 
-/// The advice after a failure that only a new copy mends.
+/// The advice for failures that only a fresh copy can fix.
 pub(super) const COPY_AGAIN: &str = "delete the topic on the target to copy it again";
-/// How long a lane waits after an error.
+/// How long a partition backs off after an error.
 const BACKOFF: Duration = Duration::from_millis(100);
 
 /// A partition's leader and its epoch.
 pub(super) type Leader = (NodeId, LeaderEpoch);
 
-/// The topic of a lane.
+/// The topic-level properties that a partition copy needs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct LaneSpec {
     pub(super) source_id: Uuid,
     pub(super) target_id: Uuid,
-    /// The source's `delete.retention.ms`, if it is compacted.
+    /// The source topic's `delete.retention.ms`, if the topic is compacted.
     pub(super) tombstones_ms: Option<i64>,
-    /// `mirror.synced.ms` of the copy.
+    /// The mirror topic's `mirror.synced.ms`.
     pub(super) synced: Timestamp,
 }
 
-/// The ends of a partition in the source.
+/// A source partition's high watermark and last stable offset.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct SourceEnds {
     pub(super) high_watermark: Offset,
     pub(super) stable: Offset,
 }
 
-/// One request to append.
+/// An append request for one partition.
 #[derive(Debug, Clone)]
 pub(super) struct Append {
-    /// The end that the copy must have; -1 only asks for it.
+    /// The end offset that the target partition must have. -1 only queries the end offset.
     pub(super) expected_end: Offset,
     pub(super) log_start: Offset,
     pub(super) batches: Bytes,
     pub(super) records: u64,
 }
 
-/// What is known once the target has reported its end.
+/// The copy's position, which is known once the target has reported its end offset.
 #[derive(Debug)]
 struct Position {
-    /// The end of the copy after the appends that were answered.
+    /// The target's end offset after all acknowledged appends.
     end: Offset,
     /// The offset of the next fetch.
     next: Offset,
-    /// The source's leader epoch of the batch before `next`; -1 if it is not known.
+    /// The source leader epoch of the batch before `next`, or -1 if unknown.
     last_epoch: LeaderEpoch,
-    /// The source's leader epoch in which that batch was found there.
+    /// The source leader epoch during which that batch was last verified to still exist.
     verified_in: Option<LeaderEpoch>,
-    /// The batches from `end` to `next` that were not sent yet, and the number of their records.
+    /// The fetched batches that have not been sent to the target yet. `records` is their record count.
     batches: Vec<u8>,
     records: u64,
-    /// The offset at which the copy must continue, because the source begins there.
+    /// An offset that the target must skip ahead to, because the copy starts there on the source.
     jump: Option<Offset>,
-    /// The copy's log start.
+    /// The target's log start offset.
     start: Offset,
-    /// Whether all in-sync replicas of the copy are known to have `end`.
+    /// Whether all of the target's in-sync replicas are known to have reached `end`.
     is_replicated: bool,
 }
 
-/// The copy of one partition.
+/// The state of copying one partition.
 #[derive(Debug)]
 pub(super) struct PartitionCopy {
     pub(super) spec: LaneSpec,
     /// The source's log start, or a later start that the user chose.
     wanted_start: Offset,
     position: Option<Position>,
-    /// The leader of the copy that has the current append, or has answered the last one.
+    /// The target leader that is handling the current append, or that acknowledged the last one.
     target: Option<Leader>,
     is_appending: bool,
-    /// The number of times that the lane has begun again. A response with an earlier one is ignored.
+    /// Incremented on every restart. Responses from an earlier generation are ignored.
     pub(super) generation: u64,
     not_before: Duration,
-    /// When the copy last had all committed records of the source, or none to keep in sync.
+    /// When the copy last contained all of the source's committed records, or was empty.
     synced: Timestamp,
-    /// The end that all in-sync replicas of the copy had at the last append.
+    /// The end offset that all of the target's in-sync replicas had reached at the last append.
     pub(super) copied_to: Option<Offset>,
     pub(super) source: Option<SourceEnds>,
     pub(super) failure: Option<String>,
 }
 
 impl PartitionCopy {
-    /// Creates a lane. `start` is the offset at which the user wants an empty copy to begin.
+    /// Creates the state for one partition. `start` is the user-requested start offset for an empty copy.
     pub(super) fn new(spec: LaneSpec, start: Offset, generation: u64) -> PartitionCopy {
         PartitionCopy {
             spec,
@@ -113,52 +114,54 @@ impl PartitionCopy {
         }
     }
 
-    /// Returns whether the lane may send a request.
+    /// Returns whether a request may be sent: the copy has not failed and is not backing off.
     pub(super) fn is_ready(&self, now: Duration) -> bool {
         self.failure.is_none() && now >= self.not_before
     }
 
-    /// Waits a moment before the next request.
+    /// Delays the next request by [`BACKOFF`].
     pub(super) fn back_off(&mut self, now: Duration) {
         self.not_before = now + BACKOFF;
     }
 
-    /// Forgets the end of the copy, and all that was fetched.
+    /// Discards the target's known end offset and all fetched batches.
     pub(super) fn begin_again(&mut self) {
         (self.position, self.target, self.is_appending) = (None, None, false);
         self.generation += 1;
     }
 
-    /// Returns the number of bytes that wait for an append.
+    /// Returns the number of fetched bytes waiting to be appended.
     pub(super) fn buffered(&self) -> usize {
         self.position.as_ref().map_or(0, |position| position.batches.len())
     }
 
-    /// Returns the number of offsets that the copy lacks.
+    /// Returns how many offsets the copy is behind the source's high watermark.
     pub(super) fn lag(&self) -> Offset {
         let end = self.position.as_ref().map(|position| position.end).or(self.copied_to).unwrap_or(0);
         self.source.map_or(0, |source| (source.high_watermark - end.max(self.wanted_start)).max(0))
     }
 
-    /// Returns whether the copy has all offsets before `end` on all its in-sync replicas, and the source's log start.
+    /// Returns whether all in-sync replicas of the target have every offset before `end`, and the target's log start
+    /// has caught up with the source's.
     pub(super) fn has_reached(&self, end: Offset) -> bool {
         let is_settled = |position: &Position| position.verified_in.is_some() && position.start >= self.wanted_start;
         self.source.is_some() && self.copied_to >= Some(end) && self.position.as_ref().is_some_and(is_settled)
     }
 
-    /// Begins again if the copy has another leader epoch, because the new leader may have another start or end.
+    /// Restarts if the target's leader or epoch has changed, because the new leader may have different start and end
+    /// offsets.
     pub(super) fn note_target(&mut self, leader: Leader) {
         if self.target.is_some_and(|known| known != leader) {
             self.begin_again();
         }
     }
 
-    /// Returns the next append for this leader, if one is due. With `is_dry` it only ever asks for the end.
+    /// Returns the next append for this leader, if one is due. If `is_dry` is set, it only ever queries the end offset.
     pub(super) fn take_append(&mut self, leader: Leader, is_dry: bool) -> Option<Append> {
         let append = match &mut self.position {
             _ if self.is_appending => return None,
             None => Append { expected_end: -1, log_start: 0, batches: Bytes::new(), records: 0 },
-            // A copy that would be wrong gets no append.
+            // Do not append until the source is verified, because the logs may have diverged.
             Some(position) if is_dry || position.verified_in.is_none() => return None,
             Some(position) => {
                 let log_start = position.jump.take().unwrap_or(self.wanted_start.min(position.end));
@@ -173,7 +176,7 @@ impl PartitionCopy {
         Some(append)
     }
 
-    /// Notes that an append has succeeded, after which the copy has these offsets.
+    /// Records a successful append, after which the target holds the offsets `start..end`.
     pub(super) fn appended(&mut self, start: Offset, end: Offset) {
         if let Some(position) = &mut self.position {
             (position.start, position.end, position.is_replicated) = (start, end, true);
@@ -181,7 +184,7 @@ impl PartitionCopy {
         (self.is_appending, self.copied_to) = (false, Some(end));
     }
 
-    /// Continues at the end that the copy has. `last_epoch` is the source's leader epoch of its last batch.
+    /// Resumes from the target's reported offsets. `last_epoch` is the source leader epoch of the target's last batch.
     pub(super) fn continue_at(&mut self, (start, end): (Offset, Offset), last_epoch: LeaderEpoch, now: Timestamp) {
         (self.is_appending, self.generation) = (false, self.generation + 1);
         self.copied_to = self.copied_to.min(Some(end));
@@ -210,20 +213,21 @@ impl PartitionCopy {
         self.position.as_ref().map(|position| position.next)
     }
 
-    /// Returns the epoch whose end this leader of the source must be asked for before a fetch, if there is one.
+    /// Returns the epoch whose end offset must be checked with this source leader before fetching, if any.
     pub(super) fn epoch_to_verify(&mut self, (_, epoch): Leader) -> Option<LeaderEpoch> {
         let position = self.position.as_mut().filter(|position| position.verified_in != Some(epoch))?;
         position.verified_in = (position.last_epoch < 0).then_some(epoch);
         (position.last_epoch >= 0).then_some(position.last_epoch)
     }
 
-    /// Takes the answer of the source's leader in epoch `current`: its largest epoch up to the lane's, and where that ends.
+    /// Handles the OffsetForLeaderEpoch response from the source leader in epoch `current`. `epoch` is the leader's
+    /// largest epoch not above the requested one, and `end` is its end offset.
     pub(super) fn verified(&mut self, id: &TopicPartition, current: LeaderEpoch, (epoch, end): (LeaderEpoch, Offset)) {
         let Some(position) = &mut self.position else { return };
         if epoch >= position.last_epoch && end >= position.next {
             position.verified_in = Some(current);
         } else if position.next > position.end {
-            // The lost records may be those that were only fetched.
+            // The source may have lost only records that were fetched but not appended.
             self.begin_again();
         } else {
             let from = end.clamp(position.start, (position.next - 1).max(position.start));
@@ -237,12 +241,12 @@ impl PartitionCopy {
         self.failure = Some(format!("{problem}: {COPY_AGAIN}"));
     }
 
-    /// Takes the start and the end of the source's log, after it has refused the offset of a fetch.
+    /// Handles OFFSET_OUT_OF_RANGE from a fetch, given the source's log start and end offsets.
     pub(super) fn out_of_range(&mut self, id: &TopicPartition, (start, end): (Offset, Offset), now: Timestamp) {
         let Some(position) = &self.position else { return };
         let (next, has_records) = (position.next, position.start < position.next && position.jump.is_none());
         if end < next && next > position.end {
-            // An offset that the user chose as the start does not exist, or fetched records are lost.
+            // Either the user-requested start offset does not exist, or the source lost records that were only fetched.
             self.wanted_start = self.wanted_start.min(end);
             self.begin_again();
         } else if end < next {
@@ -256,7 +260,7 @@ impl PartitionCopy {
         }
     }
 
-    /// Takes the response to a fetch that was sent at `sent`.
+    /// Handles the response to a fetch that was sent at time `sent`.
     pub(super) fn fetched(&mut self, id: &TopicPartition, data: PartitionData, sent: Timestamp) {
         let Some(from) = self.next() else { return };
         let stable = data.last_stable_offset;
@@ -273,7 +277,7 @@ impl PartitionCopy {
         }
     }
 
-    /// Continues at `end`, because compaction has removed all records before it.
+    /// Skips ahead to `end`, because compaction has removed all records up to there.
     pub(super) fn skip_to(&mut self, id: &TopicPartition, end: Offset, sent: Timestamp) {
         let mut gap = Plain { next: end, epoch: Some(-1), has_holes: true, ..Plain::default() };
         if self.next() < Some(end) && plain::write_gap(end, -1, &mut gap.batches).is_ok() {
@@ -299,7 +303,7 @@ impl PartitionCopy {
         }
         position.records += plain.records;
         (position.next, position.last_epoch) = (plain.next, plain.epoch.unwrap_or(position.last_epoch));
-        // Records that are only fetched do not count, because they may never be appended.
+        // Use `end`, not `next`: fetched records may never be appended.
         let has_all = self.source.is_some_and(|source| position.end >= source.stable);
         if has_all || position.start == position.end {
             self.synced = sent;

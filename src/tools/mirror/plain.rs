@@ -1,17 +1,18 @@
-//! Converts the batches of a `read_committed` fetch to those of the copy.
+//! Converts the batches of a `read_committed` fetch into non-transactional batches for the target.
 //!
-//! Markers and aborted batches become gaps. If the fetched batches end with a gap, a batch without records takes its last
-//! offset, so that both logs have the same end. Only headers change, except in a batch that begins before the position.
+//! Transaction markers and aborted batches become offset gaps. If the fetch ends in a gap, an empty batch occupies the
+//! gap's last offset, so that both logs have the same end offset. Only batch headers are rewritten, except in a batch
+//! that starts before the fetch offset and must be trimmed.
 
 use std::collections::HashSet;
 
 use strandline_common::ids::{LeaderEpoch, Offset, ProducerId};
 use strandline_record::{Batch, BatchBuilder, BatchError, BatchOptions, EndTxnMarker, batches};
 
-/// The largest size to which a batch may decompress, as in a broker.
+/// The maximum decompressed size of a batch, the same as in a broker.
 const MAX_DECOMPRESSED_BYTES: usize = 256 << 20;
 
-/// The batches for the copy, and what they show of the source.
+/// The converted batches, and what the fetch revealed about the source log.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Plain {
     pub(super) batches: Vec<u8>,
@@ -20,14 +21,14 @@ pub(super) struct Plain {
     pub(super) next: Offset,
     /// The source's leader epoch of the last batch, if there is one.
     pub(super) epoch: Option<LeaderEpoch>,
-    /// Whether the source lacks offsets that compaction may have removed.
+    /// Whether the source log has offset gaps, which compaction may have caused.
     pub(super) has_holes: bool,
 }
 
-/// Converts the whole batches in `fetched` that have offsets from `from` up to the last stable offset `stable`.
+/// Converts the complete batches in `fetched`, from offset `from` up to the last stable offset `stable`.
 ///
 /// # Errors
-/// A batch is damaged, or has a format before Kafka 0.11.
+/// Fails if a batch is corrupt, or uses a format older than Kafka 0.11.
 pub(super) fn convert(
     fetched: &[u8],
     mut aborted: Vec<(ProducerId, Offset)>,
@@ -45,7 +46,7 @@ pub(super) fn convert(
         if batch.next_offset() > stable {
             break;
         }
-        // The copy gets a new checksum, which must not hide damage.
+        // Verify first, because recomputing the checksum for the target would hide corruption.
         batch.verify_crc()?;
         while let Some((producer, _)) = aborted.next_if(|(_, first)| *first <= batch.last_offset()) {
             aborting.insert(producer);
@@ -74,7 +75,7 @@ pub(super) fn convert(
     Ok(plain)
 }
 
-/// Appends a batch without records that moves the end of the copy to `end`.
+/// Writes an empty batch that advances the target's end offset to `end`.
 pub(super) fn write_gap(end: Offset, leader_epoch: LeaderEpoch, out: &mut Vec<u8>) -> Result<(), BatchError> {
     let mut builder = BatchBuilder::new(BatchOptions { base_offset: end - 1, leader_epoch, ..BatchOptions::default() });
     builder.append(-1, None, None, std::iter::empty());

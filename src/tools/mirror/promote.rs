@@ -1,4 +1,4 @@
-//! Makes mirror topics writable after everything is copied.
+//! Promotion: makes mirror topics writable once everything has been copied.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
@@ -15,9 +15,9 @@ use super::topics::{Cause, Changes, Copies};
 use super::writable::{self, fail_with};
 use super::{Mirror, MirrorError, MirrorSummary, SCHEMAS, State};
 
-/// How long the source's ends must not have moved before a promotion.
+/// How long the source's end offsets must be stable before a promotion.
 const QUIET_PERIOD: Duration = Duration::from_secs(2);
-/// How often they are read.
+/// How often the source's end offsets are polled.
 const END_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 type Ends = HashMap<TopicPartition, Offset>;
@@ -25,19 +25,20 @@ type Ends = HashMap<TopicPartition, Offset>;
 /// The result of a promotion.
 #[derive(Debug, Clone)]
 pub struct PromotionResult {
-    /// The topics that it has made writable.
+    /// The topics that became writable.
     pub topics: Vec<String>,
-    /// What the target has besides records.
+    /// What was copied other than records.
     pub summary: MirrorSummary,
 }
 
 impl Mirror {
-    /// Copies all records and the offsets of groups, and then makes the topics writable. A topic that the source has
-    /// deleted stays read-only, and the summary names it.
+    /// Copies all remaining records and group offsets, and then makes the topics writable. A topic that was deleted on
+    /// the source stays read-only, and is listed in the summary.
     ///
     /// # Errors
-    /// A topic has failed, or the source's ends have not been the copy's for two seconds within `timeout`: then no topic is
-    /// stopped. Or the source got records during the promotion: then all are stopped.
+    /// Fails without promoting anything if a topic has failed, or if the target does not match the source's end offsets
+    /// for two seconds within `timeout`. Fails after promoting all topics if the source received records during the
+    /// promotion.
     pub fn promote(self: &Arc<Self>, timeout: Duration) -> BoxFuture<'_, Result<PromotionResult, MirrorError>> {
         Box::pin(async move {
             let deadline = self.clock().monotonic() + timeout;
@@ -80,7 +81,8 @@ impl Mirror {
                 late.entry(id.topic.clone()).or_insert_with(first).push_str(&offsets);
             }
             fail_with(late)?;
-            // This takes a few requests, for which the clients need not wait. No survey has run since the topics were stopped.
+            // Build the summary last, so that clients need not wait for its requests. No survey has run since the
+            // topics were stopped.
             let mut summary = run.summary().await;
             for name in run.failed_by(Cause::Deleted) {
                 summary.left_out.push(format!(
@@ -92,7 +94,7 @@ impl Mirror {
         })
     }
 
-    /// Warns of groups that a move may disturb.
+    /// Warns about groups that the migration may disrupt.
     async fn warn_of_clients(&self, groups: &Groups) {
         for (id, group) in groups {
             if group.is_active {
@@ -109,15 +111,15 @@ impl Mirror {
 }
 
 impl Run {
-    /// Returns the source's ends once they have been the copy's for [`QUIET_PERIOD`], and a round has followed. Until then
-    /// `problems` has what is in the way.
+    /// Waits until the target has matched the source's end offsets for [`QUIET_PERIOD`] and a round has completed after
+    /// that, and returns those offsets. In the meantime, `problems` holds the current blockers.
     async fn settle(
         &self,
         groups: &mut Groups,
         problems: &Mutex<Result<(), MirrorError>>,
     ) -> Result<Ends, MirrorError> {
         let clock = self.mirror.clock();
-        // When the ends of each topic were last seen to move.
+        // `moved` records when each topic's end offsets were last seen to change.
         let (mut known, mut moved, began) = (Ends::new(), BTreeMap::new(), clock.monotonic());
         let mut has_round = false;
         loop {
@@ -147,7 +149,8 @@ impl Run {
         }
     }
 
-    /// Fails if a topic has failed. One that the source has deleted counts only if it was named, or if there is no other topic.
+    /// Fails if any topic has failed. A topic deleted on the source counts only if it was named explicitly, or if no
+    /// other topic remains.
     fn check_failures(&self) -> Result<(), MirrorError> {
         let mut status = self.status();
         let has_others = status.topics.iter().any(|(name, (state, _))| name != SCHEMAS && state.is_copied());
@@ -158,7 +161,8 @@ impl Run {
         status.check()
     }
 
-    /// Returns why topics cannot be promoted yet. `moved` has those whose ends have moved lately.
+    /// Returns the reason that each blocked topic cannot be promoted yet. `moved` lists the topics whose end offsets
+    /// changed recently.
     fn promotion_blockers(&self, ends: &Ends, moved: &BTreeMap<String, Duration>) -> BTreeMap<String, String> {
         let (states, progress) = (self.status().topics, self.progress.lock());
         let mut problems = BTreeMap::new();

@@ -1,4 +1,4 @@
-//! The requests of the copier. Each goes to one leader, has many partitions, and is attempted once.
+//! The copier's requests. Each goes to one leader, covers many partitions, and is not retried here.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -23,27 +23,27 @@ use super::partition_copy::Append;
 
 /// The first version of Fetch that identifies topics by id.
 const TOPIC_IDS: i16 = 13;
-/// The size of a fetch, and of one partition in it, in bytes.
+/// The maximum size of a fetch response, in bytes. `PARTITION_BYTES` is the limit per partition.
 const FETCH_BYTES: i32 = 8 << 20;
 pub(super) const PARTITION_BYTES: i32 = 2 << 20;
 
-/// A partition in a request, with the state of its lane at that time.
+/// Identifies a partition in a request, with a snapshot of its copy's state when the request was sent.
 #[derive(Debug, Clone)]
 pub(super) struct Ticket {
     pub(super) id: Arc<TopicPartition>,
-    /// The id of the topic in the cluster that gets the request.
+    /// The topic id in the cluster that receives the request.
     pub(super) topic_id: Uuid,
     pub(super) generation: u64,
     /// The leader's epoch.
     pub(super) leader_epoch: LeaderEpoch,
-    /// The lane's next offset.
+    /// The copy's next fetch offset.
     pub(super) offset: Offset,
 }
 
-/// The answer for each partition, in the order of the request; `None` if the response lacks it.
+/// Each partition's response, in request order. An entry is `None` if the broker omitted that partition.
 pub(super) type Answers<T> = Result<Vec<Option<T>>>;
 
-/// Returns the items of a request by topic.
+/// Groups consecutive request items by topic.
 fn by_topic<T>(items: impl IntoIterator<Item = (Ticket, T)>) -> Vec<(Ticket, Vec<T>)> {
     let mut topics: Vec<(Ticket, Vec<T>)> = Vec::new();
     for (ticket, item) in items {
@@ -76,7 +76,7 @@ pub(super) async fn append(
     };
     let topic_data = by_topic(tickets.iter().zip(appends).map(data)).into_iter().map(topic).collect();
     let request = ProduceRequest { transactional_id: None, acks: -1, timeout_ms: CALL.as_millis() as i32, topic_data };
-    // Requests that wait have a connection of their own.
+    // Use the connection for long-running requests, because this one waits for replication.
     let response = target.connection_for(leader, BrokerConnectionPurpose::Fetch).await?.call(&request).await?;
     let mut found = HashMap::new();
     for topic in response.responses {
@@ -85,7 +85,7 @@ pub(super) async fn append(
     Ok(tickets.iter().map(|ticket| found.remove(&(ticket.topic_id, ticket.id.partition))).collect())
 }
 
-/// Asks where a leader epoch ends in each partition.
+/// Queries the end offset of a leader epoch in each partition.
 pub(super) async fn epoch_ends(
     source: &NetworkClient,
     leader: NodeId,
@@ -147,7 +147,7 @@ pub(super) async fn fetch(
     if response.error_code != ErrorCode::NONE {
         return Err(ClientError::kafka(response.error_code, "Fetch"));
     }
-    // A response names a topic either by its id or by its name.
+    // Depending on the version, a response identifies topics by id or by name.
     let names: HashMap<Uuid, &str> = tickets.iter().map(|ticket| (ticket.topic_id, ticket.id.topic.as_str())).collect();
     let (keys, partitions): (Vec<_>, Vec<_>) =
         response.responses.into_iter().map(|topic| ((topic.topic, topic.topic_id), topic.partitions)).unzip();
@@ -169,7 +169,7 @@ pub(super) async fn ranges(source: &NetworkClient, tickets: &[Ticket]) -> Answer
     Ok(tickets.iter().map(|ticket| Some((starts.get(&*ticket.id)?.offset, ends.get(&*ticket.id)?.offset))).collect())
 }
 
-/// Returns the last stable offset of a partition if it has no batch from the ticket's offset up to there.
+/// Returns the partition's last stable offset if there are no batches between the ticket's offset and that offset.
 pub(super) async fn end_of_hole(source: &Arc<NetworkClient>, ticket: &Ticket) -> Result<Option<Offset>> {
     let (partition, offset) = (TopicPartition::clone(&ticket.id), ticket.offset);
     let fetch = FetchBatchesRequest { partition, offset, max_bytes: 1, read_committed: true, check_crcs: false };

@@ -1,7 +1,7 @@
-//! A run of a mirror: the copier, the survey of the topics and the rounds of the groups, side by side.
+//! A mirror run, which concurrently copies records, surveys the topics, and copies group offsets in rounds.
 //!
-//! After its first survey, a run waits out any outage of either cluster, and a topic that fails stops no other. It fails if it
-//! has nothing to copy because the target has the topics from elsewhere.
+//! After its first survey, a run waits out any outage of either cluster, and a failed topic does not stop the others.
+//! The run fails if it has nothing to copy because the target's topics exist but do not mirror this source.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::convert::Infallible;
@@ -20,43 +20,44 @@ use super::partition_copy::PartitionCopy;
 use super::topics::{Cause, Changes, Surveyed, partitions_of};
 use super::{Mirror, MirrorError, SCHEMAS, State, Status};
 
-/// The pauses between two surveys, and between two rounds.
+/// The interval between topic surveys. `ROUND_INTERVAL` is the interval between group offset rounds.
 const SURVEY_INTERVAL: Duration = Duration::from_secs(2);
 const ROUND_INTERVAL: Duration = Duration::from_secs(5);
-/// How often a wait looks at the lanes.
+/// How often waits poll the state of the partition copies.
 pub(super) const POLL: Duration = Duration::from_millis(20);
 /// How long `status` waits for the leaders of all partitions.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// What the parts of a run share.
+/// The state shared by a run's concurrent tasks.
 #[derive(Debug, Default)]
 pub(super) struct Progress {
     pub(super) topics: BTreeMap<String, Surveyed>,
     pub(super) lanes: BTreeMap<Arc<TopicPartition>, PartitionCopy>,
-    /// The starts that the user chose for partitions without a lane yet.
+    /// The user-requested start offsets of partitions whose copy has not been created yet.
     starts: HashMap<TopicPartition, Offset>,
     /// The number of surveys so far.
     surveys: u64,
     pub(super) copied: u64,
     last_round: Timestamp,
     pub(super) last_transfer: Duration,
-    /// Whether the schemas were copied up to the end that they had at the beginning.
+    /// Whether `_schemas` has been copied up to its end offset at the start of the run.
     pub(super) has_schemas: bool,
-    /// Whether a request has failed since the copier last refreshed the metadata of that cluster.
+    /// Whether a request has failed since the copier last refreshed that cluster's metadata.
     pub(super) doubts_source: bool,
     pub(super) doubts_target: bool,
-    /// The groups that the last round could not copy, each with the reason.
+    /// The groups that the last round could not copy, and the reason for each.
     pub(super) refused_groups: BTreeMap<String, String>,
     warnings: HashSet<String>,
 }
 
 impl Progress {
-    /// Returns the topics with a failed lane, each with the reason.
+    /// Returns the topic and the error message of each failed partition.
     pub(super) fn failures(&self) -> impl Iterator<Item = (&str, &str)> {
         self.lanes.iter().filter_map(|(id, lane)| Some((id.topic.as_str(), lane.failure.as_deref()?)))
     }
 
-    /// Gives each partition of a mirroring topic a lane, and removes the lanes of other topics.
+    /// Applies a survey: creates a copy for each partition of a mirroring topic, and removes the copies of other
+    /// topics.
     fn apply_survey(&mut self, topics: BTreeMap<String, Surveyed>) {
         self.surveys += 1;
         self.lanes.retain(|id, lane| match topics.get(&id.topic) {
@@ -71,7 +72,7 @@ impl Progress {
             let Some(spec) = topic.spec else { continue };
             for id in partitions_of(name, topic.partitions) {
                 let start = self.starts.remove(&id).unwrap_or(0);
-                // A response for an earlier lane of this partition must not have the generation of this one.
+                // Start from a unique generation, so that a response to an earlier copy of this partition is ignored.
                 self.lanes.entry(Arc::new(id)).or_insert_with(|| PartitionCopy::new(spec, start, self.surveys << 32));
             }
         }
@@ -85,18 +86,18 @@ pub struct Run {
     pub(super) mirror: Arc<Mirror>,
     changes: Changes,
     pub(super) progress: Mutex<Progress>,
-    /// Held during a survey, so that an older one cannot replace the result of a newer one.
+    /// Serializes surveys, so that an older result cannot overwrite a newer one.
     surveying: tokio::sync::Mutex<()>,
     /// The source's ACLs and quotas when they were last copied.
     pub(super) access: tokio::sync::Mutex<Access>,
 }
 
 impl Mirror {
-    /// Connects to both clusters, and creates the topics that the target lacks. No record is copied yet.
+    /// Connects to both clusters, and creates the topics that are missing on the target. Does not copy any records yet.
     ///
     /// # Errors
-    /// A cluster cannot be reached, or the target has no mirror topics; the ACLs cannot be copied; or the target has all
-    /// topics from elsewhere.
+    /// Fails if a cluster is unreachable, the target does not support mirror topics, the ACLs cannot be copied, or
+    /// there is nothing to copy because the target's topics do not mirror this source.
     pub fn begin(self: &Arc<Self>) -> BoxFuture<'_, Result<Run, MirrorError>> {
         Box::pin(async move {
             let run = self.begin_with(Changes::All).await?;
@@ -121,7 +122,7 @@ impl Mirror {
         self.source.network().any().await.map_err(MirrorError::Source)?;
         let mut access = Access::default();
         if changes > Changes::None {
-            // No record is here before the ACLs that protect it.
+            // Copy the ACLs first, so that no record reaches the target unprotected.
             self.copy_access(&mut access).await?;
         }
         let access = tokio::sync::Mutex::new(access);
@@ -137,7 +138,7 @@ impl Mirror {
         Ok(run)
     }
 
-    /// Returns the state and the lag of each topic, with the failures that a run would find. It changes nothing.
+    /// Returns each topic's state and lag, including the failures that a run would encounter. Changes nothing.
     ///
     /// # Errors
     /// A cluster, or the leader of a partition, cannot be reached.
@@ -189,7 +190,7 @@ impl Mirror {
 }
 
 impl Run {
-    /// Returns how far the run is, as of its last responses.
+    /// Returns the run's progress as of the latest responses.
     pub fn status(&self) -> Status {
         let progress = self.progress.lock();
         let states = progress.topics.iter().map(|(name, topic)| (name.clone(), (topic.state.clone(), 0)));
@@ -217,20 +218,21 @@ impl Run {
         failed.map(|(name, _)| name.clone()).collect()
     }
 
-    /// Fails if nothing is copied but schemas, and the target has a topic of the source from elsewhere.
+    /// Fails if nothing but `_schemas` can be copied, and a selected topic exists on the target without mirroring this
+    /// source.
     fn check_name_conflicts(&self) -> Result<(), MirrorError> {
         let status = self.status();
         let is_idle = status.topics.iter().all(|(name, (state, _))| name == SCHEMAS || !state.is_copied());
         if is_idle && !self.failed_by(Cause::Taken).is_empty() { status.check() } else { Ok(()) }
     }
 
-    /// Returns whether the target has refused the history of a topic in the last survey.
+    /// Returns whether the target rejected a topic's history configs in the last survey.
     fn lacks_history(&self) -> bool {
         let topics = &self.progress.lock().topics;
         topics.values().flat_map(|topic| &topic.left_out).any(|left_out| is_history(&left_out.config))
     }
 
-    /// Returns whether all topics are writable, but for those that the source has deleted.
+    /// Returns whether all topics are writable, ignoring those deleted on the source.
     fn has_ended(&self) -> bool {
         let topics = &self.progress.lock().topics;
         let is_stopped = |topic: &Surveyed| topic.state == State::Stopped;
@@ -238,10 +240,10 @@ impl Run {
             && topics.values().all(|topic| is_stopped(topic) || topic.cause == Some(Cause::Deleted))
     }
 
-    /// Copies until all topics are stopped. With `is_once` it ends after one complete round.
+    /// Copies until all topics are stopped. If `is_once` is set, returns after one complete round.
     ///
     /// # Errors
-    /// The topics that have failed: with `is_once`, or if the target has all topics from elsewhere.
+    /// Reports the failed topics if `is_once` is set, or if none of the target's topics mirror this source.
     pub fn run(&self, is_once: bool) -> BoxFuture<'_, Result<(), MirrorError>> {
         Box::pin(async move {
             let rounds = async {
@@ -253,7 +255,7 @@ impl Run {
                             self.progress.lock().last_round = self.mirror.clock().now();
                             self.mirror.clock().sleep(ROUND_INTERVAL).await;
                         }
-                        // A cluster refuses the ACLs, and a further attempt would not change that.
+                        // A cluster rejected the ACLs, and retrying would not help.
                         Err(error @ MirrorError::Clusters(_)) if is_once => return Err(error),
                         Err(error) => self.wait_after(&error).await,
                     }
@@ -291,20 +293,20 @@ impl Run {
         }
     }
 
-    /// Surveys the topics for as long as it is awaited.
+    /// Surveys the topics periodically until the future is dropped.
     pub(super) async fn keep_surveying(&self) -> Infallible {
-        // Its caller finds the failures in the status.
+        // The caller reads any failures from the status.
         let _ = self.survey_until_stopped().await;
         std::future::pending().await
     }
 
-    /// Surveys the topics, and again if that has created some.
+    /// Surveys the topics, repeating until a survey creates no new topic.
     pub(super) async fn survey(&self) -> Result<(), MirrorError> {
         let _turn = self.surveying.lock().await;
         loop {
             let copies = self.mirror.copies().await?;
             {
-                // This needs no answer from the source, which may be lost.
+                // Apply failovers first, because that does not require the source, which may be gone.
                 let mut progress = self.progress.lock();
                 let mut topics = progress.topics.clone();
                 for (name, topic) in topics.iter_mut().filter(|(_, topic)| topic.cause != Some(Cause::Taken)) {
@@ -322,7 +324,7 @@ impl Run {
         }
     }
 
-    /// Returns the source's partitions of the topics that are copied, or are about to be.
+    /// Returns the source partitions of all topics that are being copied, or are about to be.
     pub(super) fn partitions(&self) -> Vec<TopicPartition> {
         let (states, progress) = (self.status().topics, self.progress.lock());
         let topics = progress

@@ -1,5 +1,5 @@
-//! What the target has besides records, and what it lacks of the source. Nothing here fails: a question that a cluster does not
-//! answer becomes a sentence.
+//! Summarizes what was copied other than records, and what the target is missing. The summary never fails: a failed
+//! request is reported as one of its messages.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,19 +12,19 @@ use super::configs::LeftOut;
 use super::run::Run;
 use super::{Mirror, MirrorError};
 
-/// How many names a sentence has.
+/// The maximum number of names listed in a message.
 const MAX_NAMES: usize = 5;
 
-/// What the target has of the source, besides records.
+/// What was and was not copied from the source, other than records.
 #[derive(Debug, Clone, Default)]
 pub struct MirrorSummary {
-    /// The groups that the source lists, each with whether the target has it.
+    /// The source's groups, and whether each exists on the target.
     pub groups: BTreeMap<String, bool>,
-    /// Each thing that is not copied, with the reason.
+    /// A message for each item that is not copied, including the reason.
     pub left_out: Vec<String>,
 }
 
-/// Returns the first names for a sentence, after the singular or the plural of `noun`.
+/// Formats the first few `names`, preceded by the singular or plural of `noun`.
 fn listed(noun: &str, names: &[&str]) -> String {
     let quoted: Vec<String> = names.iter().take(MAX_NAMES).map(|name| format!("{name:?}")).collect();
     let quoted = quoted.join(", ");
@@ -35,7 +35,7 @@ fn listed(noun: &str, names: &[&str]) -> String {
     }
 }
 
-/// Returns the sentence for things that the source does not list.
+/// Returns the message for a failure to list `things` on the source.
 fn unlisted(things: &str, error: &ClientError) -> String {
     match error.code() {
         Some(ErrorCode::CLUSTER_AUTHORIZATION_FAILED) => {
@@ -45,8 +45,8 @@ fn unlisted(things: &str, error: &ClientError) -> String {
     }
 }
 
-/// Returns the items of the source that the target lacks, or the sentence for a source that does not list its `things`. A target
-/// that does not list them counts as having none.
+/// Returns the source's items that are missing on the target, or a message if the source cannot list them. A target
+/// that cannot list them is treated as having none.
 fn lacking<T: PartialEq>(
     things: &str,
     source: ClientResult<Vec<T>>,
@@ -63,7 +63,7 @@ async fn users_of(cluster: &Admin) -> ClientResult<Vec<String>> {
 }
 
 impl Mirror {
-    /// Returns a sentence each for the users, the ACLs and the quotas that the target lacks.
+    /// Returns messages about the users, ACLs and quotas that are missing on the target.
     async fn missing_access(&self) -> Vec<String> {
         let (source, target) = (&self.source, &self.target);
         let users = lacking("users", users_of(source).await, users_of(target).await);
@@ -93,7 +93,7 @@ impl Mirror {
         sentences
     }
 
-    /// Returns the groups of the source, each with whether the target has it.
+    /// Returns the source's groups, and whether each exists on the target.
     async fn group_presence(&self) -> Result<BTreeMap<String, bool>, MirrorError> {
         let source_groups = self.source.list_groups().await.map_err(MirrorError::Source)?;
         let target_groups = self.target.list_groups().await.map_err(MirrorError::Target)?;
@@ -103,7 +103,7 @@ impl Mirror {
 }
 
 impl Run {
-    /// Asks both clusters what the target lacks, and adds what this run has left out.
+    /// Queries both clusters for what the target is missing, and adds what this run has skipped.
     pub(super) async fn summary(&self) -> MirrorSummary {
         let mut summary = MirrorSummary::default();
         if self.mirror.options.has_groups {
@@ -120,7 +120,7 @@ impl Run {
         summary
     }
 
-    /// Returns a sentence for each refused group, and one for each config with all the topics that lack it.
+    /// Returns one message per rejected group, and one per skipped config that lists the affected topics.
     fn skipped_groups_and_configs(&self) -> Vec<String> {
         let progress = self.progress.lock();
         let mut sentences = Vec::new();

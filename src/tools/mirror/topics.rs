@@ -1,6 +1,7 @@
-//! The survey of the topics: which are copied, which cannot be, and what the target must create or change.
+//! The topic survey: decides which topics can be copied, and what must be created or changed on the target.
 //!
-//! A copy belongs to the topic whose cluster id and topic id it has in `mirror.source`. The mirror never deletes a topic.
+//! A mirror topic identifies its source by the cluster id and topic id in `mirror.source`. The mirror never deletes a
+//! topic.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
@@ -20,27 +21,27 @@ use super::configs::{self, Configs, Edits, LeftOut, Plan};
 use super::partition_copy::{COPY_AGAIN, LaneSpec};
 use super::{CALL, Mirror, MirrorError, SCHEMAS, Start, State};
 
-/// A kind of failure that changes what a run or a promotion does with the other topics.
+/// A kind of topic failure that affects how a run or promotion treats the other topics.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Cause {
-    /// The target has a topic of this name from elsewhere.
+    /// The target has a topic of this name that does not mirror the source topic.
     Taken,
     /// The source has deleted the topic, so there is nothing to wait for.
     Deleted,
 }
 
-/// A topic that a survey has found.
+/// The result of surveying one topic.
 #[derive(Debug, Clone)]
 pub(super) struct Surveyed {
     pub(super) state: State,
-    /// The number of its partitions in the source.
+    /// The topic's partition count on the source.
     pub(super) partitions: i32,
-    /// What its lanes need, while it is mirroring.
+    /// The properties that its partition copies need. Set only while the topic is mirroring.
     pub(super) spec: Option<LaneSpec>,
     pub(super) cause: Option<Cause>,
-    /// The configs of the source's topic that the copy lacks.
+    /// The source topic's configs that are not copied.
     pub(super) left_out: Vec<LeftOut>,
-    /// The end of each partition at the copy's failover.
+    /// Each partition's end offset at failover, if the topic was failed over.
     pub(super) failover: Option<Vec<Offset>>,
 }
 
@@ -50,16 +51,16 @@ impl From<State> for Surveyed {
     }
 }
 
-/// What a survey may change in the target.
+/// The changes that a survey may make on the target.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Changes {
     None,
-    /// All but the configs that a run with other options may have overridden.
+    /// All changes, except to configs that a run with other options may have overridden.
     KeepingOverrides,
     All,
 }
 
-/// The topics of the target that a selection has, with their configs.
+/// The selected topics that exist on the target, with their configs.
 pub(super) struct Copies {
     pub(super) view: Arc<MetadataSnapshot>,
     pub(super) configs: BTreeMap<String, ClientResult<Configs>>,
@@ -85,12 +86,12 @@ impl Copies {
         self.of(topic)?.state()
     }
 
-    /// Returns the topics that refuse producers.
+    /// Returns the mirror topics that still reject producers.
     pub(super) fn read_only(&self) -> impl Iterator<Item = &String> {
         self.configs.keys().filter(|name| matches!(self.state(name), Some(MIRRORING | STOPPING)))
     }
 
-    /// Returns the state of a topic that takes no more records from a mirror.
+    /// Returns a topic's state if it no longer accepts records from a mirror.
     pub(super) fn ended(&self, topic: &str) -> Option<State> {
         match self.state(topic)? {
             STOPPING => Some(State::Stopping),
@@ -104,20 +105,20 @@ async fn view_of(cluster: &Admin) -> ClientResult<Arc<MetadataSnapshot>> {
     offsets::retrying(cluster.network(), CALL, || cluster.network().refresh(MetadataRequestScope::All, false)).await
 }
 
-/// Returns the state of a topic after a request for it has failed. `operation` is the permission that the request needs.
+/// Maps a failed request for a topic to the topic's state. `operation` is the permission that the request requires.
 fn refused(side: &str, operation: &str, topic: &str, error: &ClientError) -> State {
     match error.code() {
         Some(ErrorCode::TOPIC_AUTHORIZATION_FAILED) => {
             State::Failed(format!("the {side}'s user needs {operation} on topic {topic:?}"))
         }
-        // Another process was faster, or the next survey succeeds.
+        // Another process made the change first, or the error is transient. The next survey resolves either.
         Some(ErrorCode::TOPIC_ALREADY_EXISTS | ErrorCode::INVALID_PARTITIONS) => State::Pending,
         _ if error.retriable() => State::Pending,
         _ => State::Failed(format!("the {side} rejected topic {topic:?}: {error}")),
     }
 }
 
-/// Returns the failure of a topic of the target that is not the copy of the source's topic with this id.
+/// Returns a failure if the target's topic does not mirror the source topic with this cluster id and topic id.
 fn mismatch(name: &str, copy: &Configs, cluster_id: &str, topic_id: Option<Uuid>) -> Option<Surveyed> {
     let failed = |sentence, cause| Some(Surveyed { cause, ..State::Failed(sentence).into() });
     let (problem, cause) = match copy.source().and_then(|source| source.rsplit_once('/')) {
@@ -134,7 +135,7 @@ fn mismatch(name: &str, copy: &Configs, cluster_id: &str, topic_id: Option<Uuid>
             Some(Cause::Taken),
         ),
         Some(_) if topic_id.is_none() => ("was deleted on the source".to_owned(), Some(Cause::Deleted)),
-        // A source before Kafka 2.8 has no topic ids, and may get them by an upgrade.
+        // A source older than Kafka 2.8 has no topic ids, but may acquire them in an upgrade.
         Some((_, id)) if id == Uuid::ZERO.to_string() || topic_id.is_some_and(|actual| actual.to_string() == id) => {
             return None;
         }
@@ -146,8 +147,8 @@ fn mismatch(name: &str, copy: &Configs, cluster_id: &str, topic_id: Option<Uuid>
     failed(format!("topic {name:?} {problem}: {COPY_AGAIN}"), cause)
 }
 
-/// Returns the survey of a copy that is stopping or stopped. It fails if the source has another topic of its name, whose
-/// records would be left out.
+/// Returns the survey result for a stopping or stopped mirror topic. The result is a failure if the source has a
+/// different topic of the same name, because its records would not be copied.
 fn ended(name: &str, state: State, copy: &Configs, source: &MetadataSnapshot) -> Surveyed {
     let cluster_id = source.cluster_id.as_deref().unwrap_or_default();
     let failure = source.topics.get(name).and_then(|topic| mismatch(name, copy, cluster_id, Some(topic.id)));
@@ -156,7 +157,7 @@ fn ended(name: &str, state: State, copy: &Configs, source: &MetadataSnapshot) ->
     Surveyed { failover, ..failure.unwrap_or_else(|| state.into()) }
 }
 
-/// What a survey has found that the target lacks.
+/// The topics, partitions and config changes that a survey found missing on the target.
 #[derive(Default)]
 struct MissingOnTarget {
     topics: Vec<NewTopic>,
@@ -169,8 +170,9 @@ impl Mirror {
         Copies::read(&self.target, |name| self.options.selects(name)).await
     }
 
-    /// Compares the topics of the source with their copies, and makes the allowed changes. A topic that it creates or
-    /// extends is [`State::Pending`] until the next survey. Also returns the topics that it has created.
+    /// Compares the source's topics with the target's, and makes the changes that `changes` allows. A topic that is
+    /// created or gains partitions is [`State::Pending`] until the next survey. Also returns the names of the created
+    /// topics.
     pub(super) async fn survey(
         &self,
         copies: &Copies,
@@ -187,7 +189,7 @@ impl Mirror {
         let mirror_topics = copies.configs.iter().filter(|(_, configs)| configs.as_ref().is_ok_and(is_ours));
         let mut names: BTreeSet<String> = source_topics.map(|topic| topic.name.to_string()).collect();
         names.extend(mirror_topics.map(|(name, _)| name).chain(self.options.topics.iter().flatten()).cloned());
-        // Asked by name, the source also says whether its user may not see a topic.
+        // Describing topics by name also reveals those that the source's user is not authorized to see.
         let asked = names.iter().filter(|name| copies.ended(name).is_none()).cloned().collect();
         let mut originals = configs::describe(&self.source, asked).await.map_err(MirrorError::Source)?;
         let (mut found, mut missing) = (BTreeMap::new(), MissingOnTarget::default());
@@ -215,7 +217,7 @@ impl Mirror {
             };
             found.insert(name, surveyed);
         }
-        // Once both registries give out ids, an id of the source may mean another schema here.
+        // Once both registries assign ids, a schema id from the source may refer to a different schema on the target.
         if self.options.has_schemas && copies.ended(SCHEMAS).is_some() {
             for topic in std::mem::take(&mut missing.topics) {
                 let sentence = format!(
@@ -280,7 +282,8 @@ impl Mirror {
         Surveyed { state: State::Mirroring, spec: Some(spec), ..pending }
     }
 
-    /// Creates and changes what the target lacks, notes its refusals, and returns the topics that were created.
+    /// Creates the missing topics and partitions, and applies the config changes. Records rejections in `found`, and
+    /// returns the created topics.
     async fn create_missing(
         &self,
         missing: MissingOnTarget,
@@ -293,7 +296,8 @@ impl Mirror {
                 let is_refused = result.as_ref().is_err_and(|error| error.code() == Some(ErrorCode::INVALID_CONFIG));
                 if let Some(topic) = topics.iter().find(|topic| is_refused && topic.name == name) {
                     self.check_support(&name).await?;
-                    // An earlier release has mirror topics without a history. The next survey names what they lack.
+                    // An earlier release supports mirror topics but not the history configs, so retry without them. The
+                    // next survey reports the omission.
                     let mut plain = topic.clone();
                     plain.configs.retain(|name, _| !configs::is_history(name));
                     result = self.create(&[plain]).await?.pop().map_or(result, |(_, result)| result);
@@ -324,8 +328,9 @@ impl Mirror {
         Ok(results.into_iter().map(|(name, result)| (name, result.map(drop))).collect())
     }
 
-    /// Changes the configs of copies, and returns the errors by topic. If the target refuses the history of a topic, as an
-    /// earlier release does, the topic gets its other configs, and the history is noted as left out.
+    /// Alters the configs of mirror topics, and returns the errors by topic. If the target rejects a topic's history
+    /// configs, as an earlier release does, the other configs are still applied and the history is reported as not
+    /// copied.
     async fn configure(
         &self,
         mut edits: BTreeMap<String, Edits>,
@@ -349,7 +354,7 @@ impl Mirror {
         Ok(errors)
     }
 
-    /// Fails if the target refuses a topic that has no configs but those of a mirror topic.
+    /// Checks that the target supports mirror topics, by validating a topic that has only the mirror configs.
     async fn check_support(&self, name: &str) -> Result<(), MirrorError> {
         let own =
             [(key::MIRROR_SOURCE.name(), format!("-/{}", Uuid::ZERO)), (key::MIRROR_STATE.name(), MIRRORING.into())];
@@ -366,10 +371,10 @@ impl Mirror {
         }
     }
 
-    /// Returns the offsets at which the user wants the partitions of these topics to begin.
+    /// Returns the user-requested start offset of each partition of these topics.
     pub(super) async fn starts(&self, topics: &[String]) -> Result<HashMap<TopicPartition, Offset>, MirrorError> {
         let view = self.source.network().view();
-        // A consumer needs the schemas of all times.
+        // Always copy `_schemas` from the start, because a record may reference a schema of any age.
         let topics = topics.iter().filter(|name| *name != SCHEMAS).filter_map(|name| view.topics.get(name.as_str()));
         let ids: Vec<TopicPartition> =
             topics.flat_map(|topic| partitions_of(&topic.name, topic.partitions.len() as i32)).collect();
@@ -383,7 +388,7 @@ impl Mirror {
         Ok(starts)
     }
 
-    /// Looks up an offset of each of these partitions in the source.
+    /// Lists the source's offset at `time` for each of these partitions.
     pub(super) async fn source_offsets(
         &self,
         ids: &[TopicPartition],

@@ -1,4 +1,5 @@
-//! What a promotion and a failover share: when `_schemas` follows, and the question to the leaders whether a topic has stopped.
+//! Code shared by promotion and failover: deciding when `_schemas` becomes writable, and probing leaders for a topic's
+//! state.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
@@ -20,16 +21,16 @@ use super::requests::{self, Ticket};
 use super::topics::{Copies, partitions_of};
 use super::{CALL, MirrorError, SCHEMAS};
 
-/// The response of each partition's leader, by topic and in the order of the partitions; `None` if there is none.
+/// Each partition leader's response, by topic and in partition order. An entry is `None` if the leader did not respond.
 pub(super) type Responses = BTreeMap<String, Vec<Option<PartitionProduceResponse>>>;
 
-/// Fails with the sentences of these topics, if there are any.
+/// Fails with these per-topic error messages, unless there are none.
 pub(super) fn fail_with(topics: BTreeMap<String, String>) -> Result<(), MirrorError> {
     if topics.is_empty() { Ok(()) } else { Err(MirrorError::Topics(topics)) }
 }
 
-/// Returns the topics that stop together with `chosen`. `_schemas` stops if it was named, or with the last topic that is not
-/// among the `deleted` ones of the source.
+/// Returns `chosen`, with `_schemas` included if it should stop too. `_schemas` stops if it was named explicitly, or
+/// together with the last other mirror topic, ignoring topics `deleted` on the source.
 pub(super) fn with_schemas(
     copies: &Copies,
     mut chosen: BTreeSet<String>,
@@ -55,7 +56,7 @@ pub(super) async fn set_state(
     configs::alter(target, &edits.collect()).await
 }
 
-/// Stops mirror topics without recording their ends.
+/// Stops mirror topics without recording their end offsets.
 pub(super) async fn stop(target: &Admin, topics: &[String]) -> Result<(), MirrorError> {
     let errors = set_state(target, topics, STOPPED).await?;
     fail_with(errors.into_iter().map(|(name, error)| (name, format!("the target: {error}"))).collect())
@@ -67,7 +68,7 @@ pub(super) async fn until_writable(target: &Admin, topics: &[String]) -> Result<
     writable.map_err(MirrorError::Target)
 }
 
-/// Fails with a retriable error unless each leader of these topics refuses the appends of a mirror.
+/// Fails with a retriable error unless every leader of these topics rejects mirror appends.
 async fn check_writable(target: &NetworkClient, topics: &[String]) -> Result<(), ClientError> {
     for (topic, responses) in ask_leaders(target, topics).await? {
         for (index, response) in (0..).zip(responses) {
@@ -91,8 +92,8 @@ async fn check_writable(target: &NetworkClient, topics: &[String]) -> Result<(),
     Ok(())
 }
 
-/// Sends the leaders of these topics an append that can never succeed. The error code of each response shows the state of its
-/// partition. A topic that does not exist is left out.
+/// Probes the leaders of these topics with an append that can never succeed. Each response's error code reveals the
+/// state of its partition. Topics that do not exist are omitted.
 pub(super) async fn ask_leaders(target: &NetworkClient, topics: &[String]) -> Result<Responses, ClientError> {
     let names: Vec<Arc<str>> = topics.iter().map(|name| name.as_str().into()).collect();
     let view = target.refresh(MetadataRequestScope::Topics(&names), false).await?;
@@ -119,7 +120,7 @@ pub(super) async fn ask_leaders(target: &NetworkClient, topics: &[String]) -> Re
     Ok(responses)
 }
 
-/// Returns the responses of one leader. There are none if it fails or hangs, which must not hold up the others.
+/// Probes one leader. Returns no responses if the leader fails or hangs, so that it cannot block the others.
 async fn probe_leader(
     target: &NetworkClient,
     leader: NodeId,

@@ -1,6 +1,8 @@
-//! The settings of a cluster: ACLs, quotas, users and the defaults of topics. Each kind is copied, or named in a note.
+//! Reads a cluster's ACLs, quotas, users and topic defaults for a snapshot. Anything that cannot be copied is reported
+//! in a note.
 //!
-//! No cluster returns passwords. So a user of a snapshot has a random one, and cannot log in until a new one is set.
+//! Clusters never expose passwords. Each user in a snapshot therefore gets a random password, and cannot log in until a
+//! new one is set.
 
 use std::collections::BTreeSet;
 
@@ -17,43 +19,44 @@ use strandline_protocol::acl::{Acl, AclFilter, ResourceKind};
 use strandline_protocol::{ErrorCode, Str};
 use strandline_security::sasl::SaslMechanism;
 
-/// Kafka's numbers for a dynamic config of one broker, and of all.
+/// Kafka's config source codes for a dynamic per-broker config, and for a dynamic cluster-wide default.
 const DYNAMIC_BROKER_CONFIG: i8 = 2;
 const DYNAMIC_DEFAULT_BROKER_CONFIG: i8 = 3;
 
-/// The settings of a cluster.
+/// A cluster's ACLs, quotas, users and topic defaults.
 #[derive(Debug, Default)]
 pub(super) struct Access {
-    /// The records that create them.
+    /// The metadata records that recreate these settings.
     pub(super) records: Vec<MetadataRecord>,
-    /// A sentence for each thing that is left out.
+    /// A message for each item that is omitted.
     pub(super) notes: Vec<String>,
 }
 
-/// Returns names for a sentence.
+/// Joins names with commas, for use in a message.
 pub(super) fn listed<S: AsRef<str>>(names: impl IntoIterator<Item = S>) -> String {
     names.into_iter().map(|name| name.as_ref().to_owned()).collect::<Vec<_>>().join(", ")
 }
 
 impl Access {
-    /// Reads the settings for the metadata `image`. `is_whole` is set if the snapshot is meant to have all topics.
+    /// Reads the settings that belong with the metadata `image`. `is_whole` is set if the snapshot should contain all
+    /// topics.
     ///
     /// # Errors
-    /// The cluster does not answer.
+    /// Fails if the cluster does not respond.
     pub(super) async fn read(admin: &Admin, image: &MetadataImage, is_whole: bool) -> Result<Access, ClientError> {
         let mut access = Access::default();
         access.add_acls(admin, image, is_whole).await?;
         access.add_quotas(admin).await?;
         access.add_users(admin, image).await?;
         access.add_broker_configs(admin).await?;
-        // Only a client that has logged in may have tokens, and may ask for them.
+        // Ignore errors: only an authenticated client can own or describe tokens.
         if admin.describe_delegation_tokens(None).await.is_ok_and(|tokens| !tokens.is_empty()) {
             access.notes.push("the snapshot does not include delegation tokens: create new ones".to_owned());
         }
         Ok(access)
     }
 
-    /// Returns a response, or notes that the cluster has refused the request for `what`.
+    /// Unwraps a response. If the cluster rejected the request, adds a note about `what` and returns `None`.
     fn unless_refused<T>(&mut self, what: &str, response: Result<T, ClientError>) -> Result<Option<T>, ClientError> {
         match response {
             Err(error @ (ClientError::Kafka { .. } | ClientError::UnsupportedVersion { .. })) => {
@@ -69,7 +72,7 @@ impl Access {
         if response.as_ref().is_err_and(|error| error.code() == Some(ErrorCode::SECURITY_DISABLED)) {
             return Ok(());
         }
-        // Brokers leave out of their lists what a client may not describe, without an error.
+        // Brokers silently omit resources that the client may not describe, and only the ACLs reveal that.
         let Some(acls) = self.unless_refused("ACLs", response)? else {
             let hidden = if is_whole { "topics and groups" } else { "groups" };
             self.notes.push(format!(
@@ -128,14 +131,14 @@ impl Access {
                     new: Some(NewScramCredential { salt, salted, iterations }),
                 })
             });
-            // A request may change only one credential of a user.
+            // A request may change only one credential per user.
             self.records.extend(changes.flat_map(|change| plan::alter_scram(image, vec![change]).1));
         }
         Ok(())
     }
 
-    /// Copies the defaults of topics: one without a retention of its own would get a week, and lose its older records. Other
-    /// configs may belong to the machines of the origin.
+    /// Copies the broker configs that are topic defaults. Otherwise a topic without its own retention would fall back
+    /// to one week, and lose its older records. Other broker configs may be specific to the original machines.
     async fn add_broker_configs(&mut self, admin: &Admin) -> Result<(), ClientError> {
         let brokers = admin.describe_cluster().await?.brokers.into_iter().map(|broker| Some(broker.id));
         let resources: Vec<ConfigResource> = [None].into_iter().chain(brokers).map(ConfigResource::Broker).collect();
@@ -165,13 +168,13 @@ impl Access {
     }
 }
 
-/// Returns whether a config of brokers is a dynamic default of topics.
+/// Returns whether a broker config is a dynamic cluster-wide topic default, which the snapshot copies.
 fn is_copied(config: &ConfigEntry) -> bool {
     config.source == DYNAMIC_DEFAULT_BROKER_CONFIG
         && (config.name.starts_with("log.") || config.name == "min.insync.replicas")
 }
 
-/// Returns whether a broker with the same properties has another value for a config after a restore.
+/// Returns whether a config would have a different value after a restore onto a broker with the same static properties.
 fn is_lost(config: &ConfigEntry) -> bool {
     let is_dynamic = |source: i8| [DYNAMIC_BROKER_CONFIG, DYNAMIC_DEFAULT_BROKER_CONFIG].contains(&source);
     let static_value = config.synonyms.iter().find(|(.., source)| !is_dynamic(*source));
@@ -179,7 +182,8 @@ fn is_lost(config: &ConfigEntry) -> bool {
     is_dynamic(config.source) && !is_copied(config) && !is_same
 }
 
-/// Returns the topics that this client may not describe, for a sentence. It asks for each name in an ACL, and for one in none.
+/// Returns the topics that this client may not describe, formatted for a message. Probes each topic name that appears
+/// in an ACL, plus one random name that appears in none.
 async fn hidden_topics(admin: &Admin, acls: &[Acl]) -> Result<Option<String>, ClientError> {
     let other = format!("strandline-{}", Uuid::random());
     let named = acls.iter().filter(|acl| acl.kind == ResourceKind::Topic && acl.name != "*");

@@ -1,7 +1,7 @@
-//! A snapshot in one file: a tar archive, compressed with zstd.
+//! Single-file snapshots: zstd-compressed tar archives.
 //!
-//! The list of files is the last one in the archive. The compressed stream has a checksum. So an archive that was cut off
-//! or damaged anywhere is refused.
+//! The manifest is the archive's last entry, and the compressed stream has a checksum. A truncated or corrupt archive
+//! is therefore always rejected.
 
 use std::io::{self, IoSlice, Read, Write};
 use std::path::{Component, Path, PathBuf};
@@ -13,11 +13,11 @@ use strandline_log::fs::{File, FileSystem, OpenMode};
 use super::CopyError;
 use super::folder::{MANIFEST, MAX_LEN, Manifest, damaged, files};
 
-/// The level of zstd: fast, because most records are compressed already.
+/// The zstd compression level. It is low because most records are already compressed.
 const LEVEL: i32 = 1;
 const BUFFER: usize = 1 << 20;
 
-/// Reads or writes a file from its start.
+/// Adapts a [`File`] for sequential reads or writes.
 struct Stream {
     file: Arc<dyn File>,
     at: u64,
@@ -43,12 +43,12 @@ impl Read for Stream {
     }
 }
 
-/// Returns whether a snapshot at this path is one file.
+/// Returns whether `path` names a snapshot archive rather than a directory.
 pub fn is_archive(path: &Path) -> bool {
     path.as_os_str().to_string_lossy().ends_with(".tar.zst")
 }
 
-/// Writes the snapshot in the folder `root` to the new file `to`, and syncs it.
+/// Packs the snapshot directory `root` into the new file `to`, and fsyncs it.
 ///
 /// # Errors
 /// File system errors.
@@ -73,13 +73,14 @@ pub(super) fn pack(fs: &dyn FileSystem, root: &Path, to: &Path) -> Result<(), Co
     packing().map_err(CopyError::file(to))
 }
 
-/// Returns the name of a file in a snapshot; `None` if it would be outside. `tar -C DIR .` begins each name with a dot.
+/// Normalizes an archive entry's path, or returns `None` if it would escape the directory. Strips the `./` prefix that
+/// `tar -C DIR .` adds.
 fn name_inside(path: &Path) -> Option<PathBuf> {
     let parts = path.components().filter(|part| *part != Component::CurDir);
     parts.map(|part| matches!(part, Component::Normal(_)).then_some(part)).collect()
 }
 
-/// Checks that a snapshot may get the name `path`: there is no such file, or it is empty or an older snapshot.
+/// Checks that `path` may be overwritten: it does not exist, is empty, or is an older snapshot.
 pub(super) fn check_free(fs: &dyn FileSystem, path: &Path) -> Result<(), CopyError> {
     if fs.stat(path).map_err(CopyError::file(path))?.is_none_or(|stat| stat.len == 0) {
         return Ok(());
@@ -105,10 +106,10 @@ pub(super) fn check_free(fs: &dyn FileSystem, path: &Path) -> Result<(), CopyErr
     }
 }
 
-/// Writes the files of an archive into the new folder `to`.
+/// Extracts an archive into the new directory `to`.
 ///
 /// # Errors
-/// The archive is damaged, or was cut off.
+/// Fails if the archive is corrupt or truncated.
 pub fn unpack(fs: &dyn FileSystem, from: &Path, to: &Path) -> Result<(), CopyError> {
     let (file, mut last) = (fs.open(from, OpenMode::Read).map_err(CopyError::file(from))?, String::new());
     let mut unpacking = || -> io::Result<()> {
@@ -122,7 +123,7 @@ pub fn unpack(fs: &dyn FileSystem, from: &Path, to: &Path) -> Result<(), CopyErr
             if kind.is_dir() || kind.is_pax_global_extensions() {
                 continue;
             }
-            // An archive may come from anywhere, and its files must stay in the folder.
+            // The archive is untrusted, so reject links and any path that escapes the directory.
             let Some(name) = name_inside(&given).filter(|_| kind.is_file() || kind.is_gnu_sparse()) else {
                 let text = format!("{} is not a snapshot file", given.display());
                 return Err(io::Error::new(io::ErrorKind::InvalidData, text));
@@ -138,7 +139,7 @@ pub fn unpack(fs: &dyn FileSystem, from: &Path, to: &Path) -> Result<(), CopyErr
             io::copy(&mut entry, &mut out)?;
             out.flush()?;
         }
-        // The checksum is at the end of the stream.
+        // Read to the end of the stream, where zstd verifies the checksum.
         io::copy(&mut tar.into_inner(), &mut io::sink()).map(drop)
     };
     unpacking().map_err(|error| {

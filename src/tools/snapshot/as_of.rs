@@ -1,4 +1,5 @@
-//! Cuts the logs of a copy at a moment, and reports what the moment cannot have any more.
+//! Point-in-time restore: truncates a copy's logs at a timestamp, and reports the data from that time that can no
+//! longer be recovered.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,12 +15,12 @@ use strandline_record::{Batch, EndTxnMarker, RecordView};
 use super::assemble::{AssembledLogDir, CopyError, open_log};
 use super::later_schemas;
 
-/// How long before the moment the markers of a transaction may have been written that reaches over it.
+/// How far before the restore point to look for commit markers of transactions that straddle it, in milliseconds.
 const LONGEST_TRANSACTION: i64 = 15 * 60 * 1000;
 /// The maximum size of a decompressed batch.
 const MAX_DECOMPRESSED_BYTES: usize = 256 << 20;
 
-/// Calls `visit` for each batch from `offset` on.
+/// Calls `visit` for each batch, starting at `offset`.
 fn walk(reader: &LogReader, offset: Offset, mut visit: impl FnMut(&Batch<'_>)) -> Result<(), TruncateToTimeError> {
     let mut batches = reader.batches(offset..Offset::MAX);
     while let Some(batch) = batches.next_batch()? {
@@ -28,7 +29,7 @@ fn walk(reader: &LogReader, offset: Offset, mut visit: impl FnMut(&Batch<'_>)) -
     Ok(())
 }
 
-/// Calls `visit` for each record from `offset` on, except markers.
+/// Calls `visit` for each record, starting at `offset`. Control records are skipped.
 pub(super) fn walk_records(
     reader: &LogReader,
     offset: Offset,
@@ -49,12 +50,12 @@ pub(super) fn walk_records(
     result
 }
 
-/// Returns whether a batch is the marker of a commit; `None` if it is no marker.
+/// Returns `Some(true)` for a commit marker, `Some(false)` for an abort marker, and `None` for any other batch.
 fn outcome(batch: &Batch<'_>) -> Option<bool> {
     batch.is_control().then(|| EndTxnMarker::read(batch).ok().flatten()).flatten().map(|marker| marker.committed)
 }
 
-/// Returns whether a log lacks one of the offsets from `start` up to `end`.
+/// Returns whether any offset in `start..end` is missing from the log.
 fn has_gaps(reader: &LogReader, start: Offset, end: Offset) -> Result<bool, TruncateToTimeError> {
     let (mut next, mut has_gaps) = (start, false);
     walk(reader, reader.log_start_offset().max(start), |batch| {
@@ -67,7 +68,7 @@ fn has_gaps(reader: &LogReader, start: Offset, end: Offset) -> Result<bool, Trun
 
 /// Returns the offset after the last record before `end`, or 0 if the log has none.
 fn after_last_record(reader: &LogReader, end: Offset) -> Result<Offset, TruncateToTimeError> {
-    // Most logs have the record before the end, so the search begins there.
+    // The record is usually just before `end`, so search backward in growing steps.
     let (mut from, mut step) = (end, 1);
     while from > reader.log_start_offset() {
         from = end.saturating_sub(step).max(reader.log_start_offset());
@@ -88,7 +89,8 @@ fn after_last_record(reader: &LogReader, end: Offset) -> Result<Offset, Truncate
 }
 
 impl AssembledLogDir {
-    /// Cuts all logs at a moment. Returns what the groups and transactions of the copy need to know of it.
+    /// Truncates all logs at the timestamp `moment`. Returns the information needed to recover the copy's groups and
+    /// transactions to that time.
     pub(super) fn cut_at(
         &mut self,
         fs: &SharedFs,
@@ -98,7 +100,7 @@ impl AssembledLogDir {
         let (mut as_of, remote) =
             (PointInTimeRestore { moment, ..PointInTimeRestore::default() }, self.remote_ranges(fs.as_ref())?);
         let mut lost: BTreeMap<&str, BTreeSet<String>> = BTreeMap::new();
-        // The offsets of groups are needed for the other logs.
+        // Process the internal topics first, because truncating the other logs requires the groups' offsets.
         let (internal, others): (Vec<_>, Vec<_>) =
             self.unchecked.iter().cloned().partition(|id| id.topic.starts_with("__"));
         for id in internal.into_iter().chain(others) {
@@ -144,12 +146,13 @@ impl AssembledLogDir {
                     }
                 };
                 walk(&reader, cut, note_outcome).map_err(fail)?;
-                // Deleted records stay deleted, and their offsets are not assigned again.
+                // Deleted records stay deleted, and their offsets are never reused.
                 match cut <= start {
                     true => log.truncate_fully_and_start_at(start, now)?,
                     false => log.cut_to(cut, now).map_err(fail)?,
                 }
-                // The same holds for compacted records, which a table may have, and for those that a pipeline has read.
+                // Nor are the offsets of compacted records, which a table may still contain, or of records that a
+                // pipeline has read.
                 if !is_internal {
                     log.skip_to(cut.max(read_to), moment.saturating_sub(1), now).map_err(fail)?;
                     later_schemas::append(&mut log, &schemas, moment.saturating_sub(1), now).map_err(fail)?;
@@ -178,15 +181,16 @@ impl AssembledLogDir {
         Ok(as_of)
     }
 
-    /// Returns the offset up to which pipelines have read a partition. A pipeline has its positions in the topic `NAME-state`,
-    /// where they cannot be limited to the end of the log, and commits them for the group `NAME` too.
+    /// Returns the highest offset that any pipeline has read in a partition. A pipeline stores its positions in the
+    /// topic `NAME-state`, where they cannot be clamped to the log end, and also commits them as the group `NAME`.
     fn read_by_pipelines(&self, as_of: &PointInTimeRestore, id: &TopicPartition) -> Offset {
         let is_pipeline = |group: &str| self.image.topic(&job_names::state_topic(group)).is_some();
         let read = as_of.highest.iter().filter(|((group, read), _)| read == id && is_pipeline(group));
         read.map(|(_, offset)| *offset).max().unwrap_or(0)
     }
 
-    /// Returns why a partition that is cut at `cut` may lack records that it had at the moment.
+    /// Returns the reason that a partition truncated at `cut` may be missing records that it contained at the restore
+    /// point.
     fn loss(
         &self,
         id: &TopicPartition,
@@ -194,8 +198,8 @@ impl AssembledLogDir {
         start: Offset,
         cut: Offset,
     ) -> Result<Option<&'static str>, TruncateToTimeError> {
-        // A snapshot that was read through the protocol does not know how far compaction had come. The policy
-        // may have changed since, so only the gaps show it.
+        // A snapshot taken over the Kafka protocol does not know how far compaction had progressed. The cleanup policy
+        // may have changed since, so offset gaps are the only evidence.
         let has_passed = self.cleaned.get(id).map_or(cut < reader.log_end_offset(), |to| *to > cut && *to > start);
         if has_passed && has_gaps(reader, start, cut)? {
             return Ok(Some("compaction has removed the values of keys that were overwritten later"));

@@ -1,7 +1,7 @@
-//! Makes a log dir of the partitions that the brokers of a cluster have written.
+//! Assembles one log directory from the partitions that a cluster's brokers have written.
 //!
-//! The result is like the log dir of a broker that was stopped cleanly, except that the metadata and `meta.properties` are
-//! written last ([`AssembledLogDir::finish`]), because the addresses of the controllers are not known before.
+//! The result looks like the log directory of a cleanly stopped broker. The metadata and `meta.properties` are written
+//! in a final step ([`AssembledLogDir::finish`]), because the controller addresses are not known until then.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -19,10 +19,10 @@ use strandline_log::{FileCache, Log, LogConfig, LogOptions, StorageError, copy_l
 use strandline_metadata::MetadataImage;
 use strandline_tiered::topics::RemoteTopicLookupError;
 
-/// How many files of a log stay open.
+/// The maximum number of open files per log.
 const MAX_OPEN_FILES: usize = 64;
 
-/// Why a copy cannot be made.
+/// An error in forking, snapshotting or restoring a cluster.
 #[derive(Debug, thiserror::Error)]
 pub enum CopyError {
     /// A file cannot be read or written.
@@ -36,29 +36,29 @@ pub enum CopyError {
     /// A log cannot be copied.
     #[error(transparent)]
     Storage(#[from] StorageError),
-    /// Transactions and groups cannot be ended.
+    /// The copy's transactions and groups cannot be recovered.
     #[error(transparent)]
     Settle(#[from] SnapshotRecoveryError),
     /// The metadata cannot be written.
     #[error(transparent)]
     Metadata(#[from] ControllerError),
-    /// A partition has no leader that runs.
+    /// A partition has no running leader.
     #[error("partition {partition} has no running leader: start one of the brokers {replicas:?}")]
     Leaderless {
         /// The partition.
         partition: TopicPartition,
-        /// Its replicas.
+        /// The partition's replicas.
         replicas: Vec<NodeId>,
     },
-    /// The metadata contradicts itself.
+    /// The metadata is inconsistent.
     #[error("the metadata cannot be copied: {0}")]
     Image(#[from] strandline_metadata::image::MetadataImageError),
-    /// The folder for the copy has other files.
+    /// The destination directory already contains other files.
     #[error("directory {dir} is not empty: specify a new directory (it contains {example})")]
     NotEmpty {
         /// The destination.
         dir: PathBuf,
-        /// One of its files.
+        /// One of the existing files.
         example: PathBuf,
     },
     /// The topic does not exist.
@@ -67,7 +67,8 @@ pub enum CopyError {
     /// Records are in an object store that only the brokers can read.
     #[error("{0} has records in an object store that only its brokers can read: take the snapshot through a client")]
     NoStore(TopicPartition),
-    /// A snapshot has only the later records of a partition, and so cannot be cut at a moment before them.
+    /// A snapshot contains only a partition's most recent records, so it cannot be restored to an earlier point in
+    /// time.
     #[error(
         "this snapshot has the records of {partition} before offset {offset} only in the object store, and none that is \
          older than that time: choose a later time, or restore all of it and take a new snapshot"
@@ -75,7 +76,7 @@ pub enum CopyError {
     RemoteMoment {
         /// The partition.
         partition: TopicPartition,
-        /// Its first offset in the snapshot.
+        /// The partition's first offset in the snapshot.
         offset: Offset,
     },
     /// The copy cannot read the remote segments in the object store.
@@ -90,20 +91,20 @@ impl CopyError {
     }
 }
 
-/// What a broker has written for a copy.
+/// One broker's contribution to a copy.
 #[derive(Debug, Clone)]
 pub struct BrokerCopyParts {
     /// The broker.
     pub broker: NodeId,
-    /// The folder with its partitions.
+    /// The directory to which the broker wrote its partitions.
     pub dir: PathBuf,
-    /// The partitions that it led.
+    /// The partitions that the broker led.
     pub led: Vec<BrokerSnapshotPartition>,
-    /// The partitions with records that it did not lead.
+    /// The non-empty partitions that the broker hosted but did not lead.
     pub followed: Vec<TopicPartition>,
 }
 
-/// A log dir that lacks only its metadata.
+/// A log directory that is complete except for its metadata.
 #[derive(Debug)]
 pub struct AssembledLogDir {
     /// The metadata of the copy.
@@ -113,13 +114,14 @@ pub struct AssembledLogDir {
     pub(super) root: PathBuf,
     pub(super) ends: CheckpointOffsets,
     pub(super) starts: CheckpointOffsets,
-    /// The ends of the compacted parts.
+    /// The offset up to which each log has been compacted.
     pub(super) cleaned: CheckpointOffsets,
-    /// The partitions that may have an open transaction, or producer ids and leader epochs that the metadata lacks.
+    /// The partitions that may contain an open transaction, or producer ids and leader epochs that are missing from the
+    /// metadata.
     pub(super) unchecked: Vec<TopicPartition>,
-    /// A sentence for each way in which the copy differs from its origin.
+    /// A message for each way in which the copy differs from the original.
     pub(super) notes: Vec<String>,
-    /// The properties of the origin's brokers that keep records longer.
+    /// The original brokers' static properties that affect record retention.
     pub(super) defaults: BTreeMap<String, String>,
 }
 
@@ -145,13 +147,14 @@ pub(super) fn open_log(
     Ok(Log::open(options)?.0)
 }
 
-/// For each partition, the broker that led it, and what that broker has written.
+/// For each partition, its leader's contribution and that leader's copy of the partition.
 type Chosen<'a> = BTreeMap<TopicPartition, (&'a BrokerCopyParts, &'a BrokerSnapshotPartition)>;
 
-/// Chooses the leader's copy of each partition. `image` was read after the cut.
+/// Chooses the leader's copy of each partition. `image` must have been read after the cut.
 ///
 /// # Errors
-/// [`CopyError::Leaderless`] if the leader of a partition did not run, or had just been elected: a later cut may succeed.
+/// [`CopyError::Leaderless`] if a partition's leader was not running, or had only just been elected. A later cut may
+/// succeed.
 fn choose<'a>(
     image: &MetadataImage,
     parts: &'a [BrokerCopyParts],
@@ -166,7 +169,7 @@ fn choose<'a>(
             }
         }
     }
-    // Partitions of topics that were deleted meanwhile are left out.
+    // Skip the partitions of topics that were deleted after the cut.
     chosen.retain(|id, _| image.partition(&id.topic, id.partition).is_some());
     let followed: BTreeSet<&TopicPartition> = parts.iter().flat_map(|part| &part.followed).collect();
     for topic in image.topics().filter(|topic| is_copied(&topic.name, topics)) {
@@ -185,19 +188,20 @@ fn choose<'a>(
     Ok(chosen)
 }
 
-/// What to copy.
+/// Selects what a copy contains.
 #[derive(Debug, Clone, Default)]
 pub struct CopySpec<'a> {
-    /// The topics; `None` for all.
+    /// The topics to copy, or `None` for all.
     pub topics: Option<&'a [String]>,
-    /// The only broker of the copy; `None` if it has the same brokers as the original.
+    /// If set, the copy has this single broker. Otherwise it has the same brokers as the original.
     pub only: Option<NodeId>,
 }
 
-/// Makes the log dir `root` of the partitions that the brokers have written. `image` was read after the cut.
+/// Assembles the log directory `root` from the partitions that the brokers have written. `image` must have been read
+/// after the cut.
 ///
 /// # Errors
-/// [`CopyError`]. The folder is then incomplete.
+/// [`CopyError`]. The directory is then left incomplete.
 pub fn assemble(
     fs: &SharedFs,
     root: &Path,
@@ -220,7 +224,7 @@ pub fn assemble(
             fs.rename(&from, &to).map_err(CopyError::file(&from))?;
         }
     }
-    // What is left of them is the metadata, and partitions that got another leader.
+    // The per-broker directories now contain only metadata and partitions whose leader has changed.
     for part in parts.iter().filter(|part| part.dir != root) {
         if fs.stat(&part.dir).map_err(CopyError::file(&part.dir))?.is_some() {
             fs.remove_dir_all(&part.dir).map_err(CopyError::file(&part.dir))?;
@@ -246,7 +250,7 @@ pub fn assemble(
 }
 
 impl AssembledLogDir {
-    /// Returns the copy in the folder `root`, which has no logs yet.
+    /// Creates a copy in the directory `root`, without any logs.
     pub(super) fn new(image: MetadataImage, root: &Path) -> AssembledLogDir {
         let (ends, starts, cleaned) = Default::default();
         let (replicas, unchecked, notes, defaults) = Default::default();
@@ -258,8 +262,8 @@ impl AssembledLogDir {
         self.image.partition(&id.topic, id.partition).is_some_and(|partition| partition.replicas.contains(&node))
     }
 
-    /// Writes the files that make a log dir of a folder with the partitions of a broker: checkpoints, metadata,
-    /// `meta.properties` and the mark of a clean shutdown.
+    /// Turns a directory of partitions into a broker's log directory by writing the checkpoints, the metadata,
+    /// `meta.properties` and the clean shutdown marker.
     ///
     /// # Errors
     /// File system errors.
@@ -294,23 +298,23 @@ impl AssembledLogDir {
     }
 }
 
-/// The log dir of a broker in a copy.
+/// One broker's log directory in a copy.
 #[derive(Debug, Clone)]
 pub struct TargetLogDir {
-    /// The log dir.
+    /// The directory's path.
     pub root: PathBuf,
-    /// What identifies it.
+    /// The directory's `meta.properties`.
     pub meta: MetaProperties,
 }
 
 impl TargetLogDir {
-    /// Returns its broker as the only voter of its quorum.
+    /// Returns a quorum with this broker as its only voter.
     pub fn voters(&self) -> Vec<QuorumNode> {
         TargetLogDir::first_voters(std::slice::from_ref(self))
     }
 
-    /// Returns the voters of a cluster with these brokers. When they start, they get their addresses from
-    /// `controller.quorum.voters`, or from each other through `controller.quorum.bootstrap.servers`.
+    /// Returns the initial voters of a cluster with these brokers, without addresses. At startup, the brokers get the
+    /// addresses from `controller.quorum.voters`, or from each other through `controller.quorum.bootstrap.servers`.
     pub fn first_voters(targets: &[TargetLogDir]) -> Vec<QuorumNode> {
         let count = match targets.len() {
             0..=2 => 1,
@@ -326,7 +330,7 @@ impl TargetLogDir {
     }
 }
 
-/// Gives each broker the partitions of which it has a replica, and the metadata.
+/// Distributes the partitions to the log directories of their replicas, and writes each broker's metadata.
 ///
 /// # Errors
 /// File system errors.
@@ -358,7 +362,7 @@ pub fn distribute(
         for target in owners {
             copy_log(fs, &from, &target.root.join(&name))?;
         }
-        // The last one gets the folder itself.
+        // Move the directory to the last replica instead of copying it.
         if let Some(target) = last {
             fs.rename(&from, &target.root.join(&name)).map_err(CopyError::file(&from))?;
         }
@@ -366,7 +370,7 @@ pub fn distribute(
     targets.iter().try_for_each(|target| copy.finish(fs, target, voters, durability, now))
 }
 
-/// Returns a new identity for a log dir of a copy.
+/// Returns `meta.properties` with a new directory id, for a log directory of a copy.
 pub fn identity(cluster_id: &str, node_id: NodeId) -> MetaProperties {
     MetaProperties { cluster_id: cluster_id.to_owned(), node_id, directory_id: Uuid::random() }
 }

@@ -1,7 +1,8 @@
-//! The properties of the origin's brokers that keep records longer than Kafka's defaults do.
+//! Preserves the original brokers' static properties that retain records longer than Kafka's defaults.
 //!
-//! Properties are not in the metadata. A cluster that is restored without these would delete records at its first check. So the
-//! list of a snapshot has them, and a restore makes them dynamic defaults of all brokers.
+//! Static properties are not part of the metadata, and without them a restored cluster would delete records at its
+//! first retention check. The snapshot manifest therefore stores them, and a restore applies them as dynamic
+//! cluster-wide defaults.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -11,7 +12,7 @@ use strandline_metadata::ResourceType;
 
 use super::assemble::{AssembledLogDir, CopyError};
 
-/// The keys of topics, each with the key of its default.
+/// Each retention-related topic config, paired with the broker config that sets its default.
 const KEYS: [(&str, &str); 4] = [
     ("retention.ms", "log.retention.ms"),
     ("cleanup.policy", "log.cleanup.policy"),
@@ -19,15 +20,16 @@ const KEYS: [(&str, &str); 4] = [
     ("min.compaction.lag.ms", "log.cleaner.min.compaction.lag.ms"),
 ];
 
-/// The entry of the list with a default retention that is shorter than Kafka's. A restore does not set it.
+/// The manifest entry for a default retention that is shorter than Kafka's. A restore does not apply it.
 const SHORTER_RETENTION: &str = "retention.ms";
 
-/// Returns the properties of the origin's brokers as far as they delete records earlier; `None` if they do not.
+/// Returns the original brokers' retention as broker config values if it was shorter than Kafka's default, and
+/// otherwise `None`.
 pub(super) fn shorter_retention(defaults: &BTreeMap<String, String>) -> Option<ConfigValues> {
     Some(ConfigValues::broker([("log.retention.ms", defaults.get(SHORTER_RETENTION)?.as_str())]).ok()?.0)
 }
 
-/// Returns a key of a topic without configs on a broker with these properties.
+/// Returns the default value of the topic config `key` on a broker with these properties.
 fn topic_default(broker: &ConfigValues, key: &str) -> Option<String> {
     ConfigValues::topic("topic", Arc::new(broker.clone()), std::iter::empty::<(&str, &str)>())
         .ok()?
@@ -35,13 +37,13 @@ fn topic_default(broker: &ConfigValues, key: &str) -> Option<String> {
         .value
 }
 
-/// Returns whether the properties of a broker set the default of a topic's key, in any unit.
+/// Returns whether a broker's static properties set the default of the topic config `key`, through any of its synonyms.
 fn is_property(broker: &ConfigValues, key: &str) -> bool {
     let synonyms = find(ConfigScope::Topic, key).map_or(&[][..], |def| def.synonyms);
     broker.given(ConfigSource::StaticBroker).any(|(name, _)| synonyms.iter().any(|synonym| synonym.name == name))
 }
 
-/// Returns whether a value keeps records that the default deletes. A negative time is no limit.
+/// Returns whether `value` retains records that `default` would delete. A negative duration means no limit.
 fn keeps_more(value: &str, default: &str) -> bool {
     match (value.parse::<i64>(), default.parse::<i64>()) {
         (Ok(value), Ok(default)) => value < 0 || value > default,
@@ -50,7 +52,7 @@ fn keeps_more(value: &str, default: &str) -> bool {
 }
 
 impl AssembledLogDir {
-    /// Notes the value that a topic of the origin has from its brokers.
+    /// Records a topic config value that an original topic inherits from its brokers.
     pub(super) fn note_default(&mut self, key: &str, value: &str) {
         let Some((_, name)) = KEYS.iter().find(|(known, _)| *known == key) else { return };
         let plain = ConfigValues::broker(std::iter::empty::<(&str, &str)>()).ok();
@@ -64,7 +66,7 @@ impl AssembledLogDir {
         }
     }
 
-    /// Notes the properties of the origin's brokers.
+    /// Records the retention-related topic defaults from the original brokers' properties.
     pub fn note_defaults(&mut self, broker: &ConfigValues) {
         for (key, _) in KEYS {
             if let Some(value) = topic_default(broker, key) {
@@ -73,7 +75,7 @@ impl AssembledLogDir {
         }
     }
 
-    /// Sets the defaults of a snapshot that neither its metadata nor the properties of the new brokers set.
+    /// Applies a snapshot's defaults, except those already set in its metadata or in the new brokers' properties.
     pub(super) fn set_defaults(
         &mut self,
         defaults: &BTreeMap<String, String>,

@@ -1,4 +1,5 @@
-//! Notices that a topic is deleted while a snapshot reads it. A reader alone would wait for the topic until its timeout.
+//! Detects that a topic was deleted while a snapshot is reading it. Otherwise the reader would wait for the topic until
+//! it timed out.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -8,10 +9,10 @@ use strandline_common::ids::Uuid;
 use strandline_common::shutdown::{Shutdown, ShutdownOnDrop};
 use strandline_network::{MetadataRequestScope, NetworkClient};
 
-/// The pause between two looks at the client's metadata. A reader that fails refreshes it.
+/// How often the client's cached metadata is checked. A failing reader refreshes that cache.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
-/// Watches some topics until it is dropped.
+/// Watches a set of topics for deletion, until dropped.
 pub(super) struct Watch {
     network: Arc<NetworkClient>,
     /// The id of each topic, which is zero before Kafka 2.8.
@@ -21,7 +22,7 @@ pub(super) struct Watch {
 }
 
 impl Watch {
-    /// Begins to watch these topics, which the metadata of `network` has.
+    /// Starts watching these topics, which must be in `network`'s cached metadata.
     pub(super) fn begin(network: &Arc<NetworkClient>, topics: impl Iterator<Item = (String, Uuid)>) -> Watch {
         let (ended, _ends) = Shutdown::scoped();
         let watch =
@@ -37,12 +38,12 @@ impl Watch {
         watch
     }
 
-    /// Returns the signal that one of the topics was deleted.
+    /// Returns a signal that fires when a watched topic is deleted.
     pub(super) fn deleted(&self) -> &Shutdown {
         &self.deleted
     }
 
-    /// Returns whether one of the topics was deleted, as far as the cluster answers.
+    /// Refreshes the metadata, and returns whether a watched topic was deleted. A failed refresh counts as no deletion.
     pub(super) async fn has_deletions(&self) -> bool {
         self.deleted.has_begun()
             || self.network.refresh(MetadataRequestScope::All, false).await.is_ok()

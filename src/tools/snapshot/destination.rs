@@ -1,9 +1,10 @@
-//! The data dir into which a restore or a fork writes.
+//! Guards the data directory that a restore or a fork writes into.
 //!
-//! It must be new or empty, apart from system files such as `lost+found`. It has the locked file `.strandline-incomplete`
-//! from before the first write until after the last sync.
+//! The directory must be new or empty, apart from system files such as `lost+found`. It contains the locked marker file
+//! `.strandline-incomplete` from before the first write until after the last fsync.
 //!
-//! Crash: brokers refuse a data dir with that file. The next restore or fork finds its lock free, and deletes what was written.
+//! Crash: brokers reject a data directory that contains the marker. The next restore or fork finds the marker unlocked,
+//! and deletes the partial output.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -18,7 +19,7 @@ use super::CopyError;
 use super::folder::sync_all;
 use super::workspace::is_workspace_name;
 
-/// The data dir; see the module. It is emptied if this value is dropped before it is complete.
+/// A claimed data directory. Its contents are deleted if this guard is dropped before [`Destination::complete`].
 #[derive(Debug)]
 pub struct Destination {
     fs: SharedFs,
@@ -28,7 +29,7 @@ pub struct Destination {
     _lock: Box<dyn FileLock>,
 }
 
-/// Returns whether a restore or a fork into `root` writes this entry of the directory `parent`.
+/// Returns whether this entry of the directory `parent` is something that a restore or fork into `root` writes.
 fn is_written(root: &Path, parent: &Path, entry: &DirEntry) -> bool {
     let path = parent.join(&entry.name);
     let relative = path.strip_prefix(root).unwrap_or(&path);
@@ -64,10 +65,10 @@ pub fn clear(fs: &dyn FileSystem, dir: &Path) -> Result<(), CopyError> {
 }
 
 impl Destination {
-    /// Marks `dir` as incomplete, and deletes what an interrupted restore or fork has left in it.
+    /// Marks `dir` as incomplete, and deletes any leftovers from an interrupted restore or fork.
     ///
     /// # Errors
-    /// [`CopyError::NotEmpty`] if it has other files, or another command writes into it; file system errors.
+    /// [`CopyError::NotEmpty`] if `dir` contains other files or another command is writing to it; file system errors.
     pub fn claim(fs: &SharedFs, dir: &Path, durability: FsyncMode) -> Result<Destination, CopyError> {
         let (mark, failed) = (dir.join(INCOMPLETE), || CopyError::file(dir));
         fs.create_dir_all(dir).map_err(failed())?;
@@ -92,7 +93,7 @@ impl Destination {
         Ok(destination)
     }
 
-    /// Syncs the data dir if it must be durable, and lets brokers open it.
+    /// Fsyncs the data directory if it must be durable, and removes the marker so that brokers can open it.
     ///
     /// # Errors
     /// File system errors.

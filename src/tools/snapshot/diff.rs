@@ -1,4 +1,4 @@
-//! The differences between two clusters, as a table.
+//! Compares two clusters, and returns their differences as a table.
 //!
 //! | column | type | content |
 //! |---|---|---|
@@ -6,12 +6,12 @@
 //! | `topic` | text | the topic |
 //! | `partition` | int | the partition, for records and offsets |
 //! | `offset` | int | the offset of the record |
-//! | `name` | text | the name of the config, the id of the group, or the parts in which two records differ |
-//! | `here`, `there` | text | the value in each cluster, or the first of these parts; null if it has none |
+//! | `name` | text | the config name, the group id, or the parts in which two records differ |
+//! | `here`, `there` | text | the value in each cluster (for records, of the first differing part); null if absent |
 //!
-//! Records are compared by offset, timestamp, key, value and headers, without markers of transactions and aborted records.
-//! Of a mirror topic, only the effective values of the configs that follow its source count.
-//! If records are deleted while they are read, the comparison is of those that both clusters still have.
+//! Records are compared by offset, timestamp, key, value and headers. Transaction markers and aborted records are
+//! ignored. For a mirror topic, only the configs that follow its source are compared, by their effective values. If
+//! records are deleted during the comparison, only the records that both clusters still contain are compared.
 
 mod record;
 mod records;
@@ -31,17 +31,17 @@ use strandline_config::{mirror, topic as key};
 use strandline_protocol::ErrorCode;
 use strandline_scan::ScanError;
 
-/// Kafka's number for a config of the topic itself.
+/// Kafka's config source code for a topic-level override.
 const TOPIC_CONFIG_SOURCE: i8 = 1;
 
-/// Returns the offsets of a partition whose records both clusters have in the same files, in ascending order. It gets the
-/// partition's leader in each cluster.
+/// A callback that returns, in ascending order, the offset ranges of a partition that both clusters store in the same
+/// files. Its second argument is the partition's leader in each cluster.
 pub type SharedOffsets<'a> = &'a dyn Fn(&TopicPartition, [NodeId; 2]) -> Vec<Range<Offset>>;
 
-/// Why two clusters cannot be compared.
+/// An error in comparing two clusters.
 #[derive(Debug, thiserror::Error)]
 pub enum DiffError {
-    /// A cluster refused a request.
+    /// A request to a cluster failed.
     #[error(transparent)]
     Client(#[from] ClientError),
     /// The records of a topic cannot be read.
@@ -55,14 +55,15 @@ pub enum DiffError {
 /// What [`diff`] compares.
 #[derive(Debug, Clone, Default)]
 pub struct DiffOptions {
-    /// The topics; `None` for all but internal ones.
+    /// The topics to compare, or `None` for all non-internal topics.
     pub topics: Option<Vec<String>>,
-    /// The largest number of differences.
+    /// The maximum number of differences to return.
     pub limit: usize,
-    /// What does not count: `timestamp`, `offset`, `key`, `value`, `header:NAME`, or a field of JSON values with dots for fields
-    /// of fields, which may begin with `value.`. Without offsets, the records of a partition are matched in their order.
+    /// The parts to ignore: `timestamp`, `offset`, `key`, `value`, `header:NAME`, or a dotted path to a field of JSON
+    /// values, optionally prefixed with `value.`. If offsets are ignored, a partition's records are matched by
+    /// position.
     pub ignore: Vec<String>,
-    /// Whether the records of each key are matched in their order, whatever their partitions and offsets.
+    /// Whether to match the records of each key in order, regardless of their partitions and offsets.
     pub by_key: bool,
 }
 
@@ -85,7 +86,7 @@ pub struct Difference {
     pub there: Option<String>,
 }
 
-/// What a cluster has besides records.
+/// A cluster's topics, configs and committed offsets.
 struct ClusterContents {
     topics: BTreeMap<String, Topic>,
     /// The committed offsets, by group.
@@ -95,16 +96,16 @@ struct ClusterContents {
 struct Topic {
     /// The leader of each partition.
     leaders: Vec<Option<NodeId>>,
-    /// Whether it is a mirror topic, also one that is writable.
+    /// Whether this is a mirror topic, even if it has become writable.
     is_mirror: bool,
-    /// Its own configs.
+    /// The topic-level config overrides.
     configs: BTreeMap<String, String>,
-    /// The effective values of the configs that a mirror topic takes from its source.
+    /// The effective values of the configs that a mirror topic copies from its source.
     followed: BTreeMap<String, String>,
 }
 
-/// Returns the first differences between two clusters. Blocks on requests, so call it on a thread that
-/// does not belong to the clients' runtime.
+/// Returns up to `options.limit` differences between two clusters. This blocks on requests, so call it from a thread
+/// outside the clients' runtime.
 ///
 /// # Errors
 /// [`DiffError`].
@@ -161,7 +162,7 @@ pub fn diff(
     Ok(found)
 }
 
-/// Returns the differences between two topics besides their records.
+/// Returns the differences in partition count and configs between two topics.
 fn settings(ours: &Topic, theirs: &Topic) -> Vec<Difference> {
     let mut found = Vec::new();
     let counts = [ours, theirs].map(|topic| topic.leaders.len());
@@ -182,7 +183,7 @@ fn settings(ours: &Topic, theirs: &Topic) -> Vec<Difference> {
     found
 }
 
-/// Returns each key that either map has, with its value in both.
+/// Returns each key of either map, with its value in each map.
 fn pairs<'a, K: Ord, V>(
     ours: &'a BTreeMap<K, V>,
     theirs: &'a BTreeMap<K, V>,
@@ -207,7 +208,7 @@ fn contents(admin: &Admin, wanted: Option<&[String]>) -> Result<ClusterContents,
                 followed.map(|entry| (entry.name.clone(), entry.value.clone().unwrap_or_default())).collect();
             let is_mirror = mirror_state(&configs).is_some();
             let own = configs.into_iter().filter(|config| config.source == TOPIC_CONFIG_SOURCE);
-            // Each fork has another origin.
+            // This config always differs between forks.
             let own = own.filter(|config| config.name != key::REMOTE_LOG_RESTORE_FROM.name());
             let own = own.filter(|config| !mirror::is_own_key(&config.name));
             let configs = own.map(|config| (config.name, config.value.unwrap_or_default())).collect();
@@ -237,7 +238,7 @@ fn contents(admin: &Admin, wanted: Option<&[String]>) -> Result<ClusterContents,
 /// Returns differences as a table.
 ///
 /// # Errors
-/// The table would be too large for Arrow.
+/// Fails if the table is too large for Arrow.
 pub fn diff_table(differences: &[Difference]) -> Result<RecordBatch, ArrowError> {
     let mut texts: [StringBuilder; 5] = std::array::from_fn(|_| StringBuilder::new());
     let (mut partitions, mut offsets) = (Int32Builder::new(), Int64Builder::new());

@@ -1,4 +1,5 @@
-//! Names what a restored cluster deletes at its first checks, because it has expired since it was written.
+//! Warns about records and group offsets that have expired since the snapshot, and that a restored cluster will soon
+//! delete.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -12,7 +13,7 @@ use strandline_metadata::plan;
 use super::access::listed;
 use super::assemble::{AssembledLogDir, CopyError, open_log};
 
-/// Returns the sentence about a topic whose oldest segment is older than its retention.
+/// Returns the warning for a topic whose oldest segment has exceeded its retention.
 pub fn expired_records(topic: &str, retention_ms: i64) -> String {
     format!(
         "topic {topic} has records older than its retention.ms of {retention_ms}: the brokers will delete them at \
@@ -21,8 +22,8 @@ pub fn expired_records(topic: &str, retention_ms: i64) -> String {
 }
 
 impl AssembledLogDir {
-    /// Adds a note for each topic whose retention deletes records now, and for groups whose offsets have expired. `broker` has
-    /// the properties of the new brokers.
+    /// Adds a note for each topic with records past its retention, and for groups with expired offsets. `broker` holds
+    /// the new brokers' properties.
     pub(super) fn note_expired(
         &mut self,
         fs: &SharedFs,

@@ -1,20 +1,22 @@
-//! A snapshot of any Kafka cluster, through its protocol.
+//! Takes a snapshot of any Kafka cluster over the Kafka protocol.
 //!
-//! Record batches are written as the brokers return them, so records keep their offsets, timestamps and headers. Configs
-//! of topics, groups, ACLs, quotas and users come with them, as far as the client may read them.
+//! Record batches are written exactly as the brokers return them, so records keep their offsets, timestamps and
+//! headers. Topic configs, groups, ACLs, quotas and users are included if the client may read them.
 //!
 //! ```text
-//! 1. wait for the markers of transactions whose commit has begun
-//! 2. read the positions of the groups, so that none has passed records whose results the snapshot lacks
-//! 3. read the high watermarks of all partitions
-//! 4. read the records before them. Transactions that are open there are aborted in the copy
-//! 5. if the cluster has overtaken this, repeat these steps for the new records
+//! 1. Wait for the markers of transactions that have started to commit.
+//! 2. Read the group offsets. Reading them first ensures that no group is ahead of its output in the snapshot.
+//! 3. Read the high watermarks of all partitions.
+//! 4. Read the records below them. Transactions that are still open there are aborted in the copy.
+//! 5. If concurrent changes may have made the copy inconsistent, repeat these steps for the new records.
 //! ```
-//! The cluster goes on meanwhile. Compaction may replace a record by one after the high watermark of step 3, and a transaction
-//! that ends during that step may have its marker in some partitions only. Each further round is shorter, and mends what
-//! happened in those before it. What may have happened in the last one is named in a note.
+//! The cluster keeps running during the snapshot. Compaction may replace a record with one above the high watermark
+//! from step 3, and a transaction that ends during that step may have its marker in only some partitions. Each further
+//! round is shorter, and repairs the inconsistencies of the earlier rounds. Any that may remain after the last round
+//! are reported in a note.
 //!
-//! A topic that is deleted meanwhile is left out, and the round begins again. A topic with its name and a new id is another one.
+//! If a topic is deleted during the snapshot, it is omitted and the round restarts. A topic recreated with the same
+//! name counts as a different topic.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::ops::Range;
@@ -51,17 +53,17 @@ use super::groups::Groups;
 use super::mask::Mask;
 use super::remote::deleted_meanwhile;
 
-/// The pause between two requests for the transactions whose commit has begun.
+/// The interval between polls for transactions that have started to commit.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
-/// How often new records are read, at most.
+/// The maximum number of rounds.
 const MAX_ROUNDS: usize = 5;
-/// Kafka's number for a config of the topic itself.
+/// Kafka's config source code for a topic-level override.
 const TOPIC_CONFIG_SOURCE: i8 = 1;
 
-/// Why a cluster cannot be copied.
+/// An error in taking a snapshot over the Kafka protocol.
 #[derive(Debug, thiserror::Error)]
 pub enum FetchedError {
-    /// The cluster refused a request.
+    /// A request to the cluster failed.
     #[error(transparent)]
     Client(#[from] ClientError),
     /// The records of a topic cannot be read.
@@ -70,17 +72,17 @@ pub enum FetchedError {
     /// The snapshot cannot be written.
     #[error(transparent)]
     Copy(#[from] CopyError),
-    /// The mask names something that no record has.
+    /// A mask rule matches no record.
     #[error("{0}")]
     Mask(String),
-    /// A record cannot be written, or masked.
+    /// A record cannot be written or masked.
     #[error("{partition} at offset {offset}: {problem}")]
     Record {
         /// The partition.
         partition: TopicPartition,
         /// The offset of the record, or of its batch.
         offset: Offset,
-        /// What is wrong.
+        /// A description of the problem.
         problem: String,
     },
 }
@@ -97,8 +99,8 @@ impl From<strandline_metadata::image::MetadataImageError> for FetchedError {
     }
 }
 
-/// Writes a snapshot of these topics, or of all, to `path`. Its only broker has the configs `values`. Blocks on requests,
-/// so call it on a thread that does not belong to the client's runtime.
+/// Writes a snapshot of `topics` (or of all topics) to `path`. The snapshot has a single broker, configured by
+/// `values`. This blocks on requests, so call it from a thread outside the client's runtime.
 ///
 /// # Errors
 /// [`FetchedError`]. Nothing is left at `path`.
@@ -123,11 +125,11 @@ pub fn fetch_snapshot(
     Ok(fetched.copy.publish((fs, workspace), (&origin, mask.is_some()), node, values, now)?)
 }
 
-/// The copy of a cluster, as far as it is written.
+/// A snapshot in progress.
 struct Fetched<'a> {
     fs: &'a SharedFs,
     admin: &'a Admin,
-    /// Its only broker.
+    /// The id of the snapshot's single broker.
     node: NodeId,
     now: Timestamp,
     copy: AssembledLogDir,
@@ -136,39 +138,39 @@ struct Fetched<'a> {
 
 /// A topic of the copy.
 struct FetchedTopic {
-    /// Its id in the cluster, which is zero before Kafka 2.8, and in the copy.
+    /// The topic's id in the cluster (zero before Kafka 2.8), and its id in the copy.
     ids: (Uuid, Uuid),
     /// `delete.retention.ms`
     tombstone_ms: u128,
-    /// Whether compaction has removed any of its records.
+    /// Whether compaction has removed any of the topic's records.
     has_gaps: bool,
 }
 
-/// A partition that is read in a round.
+/// A partition to read in a round.
 struct PartitionSource {
     source: KafkaFetchSource,
     id: TopicPartition,
-    /// The id of its topic in the copy.
+    /// The topic's id in the copy.
     topic_id: Uuid,
-    /// Its high watermark before the round.
+    /// The partition's high watermark before the round.
     recent: Offset,
 }
 
-/// What one round has found in a partition.
+/// What one round observed in a partition.
 #[derive(Debug, Default)]
 struct PartitionObservations {
     /// The offset after the last batch.
     next: Offset,
     /// Whether compaction has removed any record.
     has_gaps: bool,
-    /// The producers with a marker that was written while the high watermarks were read.
+    /// The producers whose transaction marker was written after the round started.
     ended: BTreeSet<ProducerId>,
     /// The producers whose transaction is open at the end.
     open: BTreeSet<ProducerId>,
 }
 
 impl PartitionObservations {
-    /// Notes the next batch. Those from offset `recent` on were written while the high watermarks were read.
+    /// Records the next batch. Batches at or after offset `recent` were written after the round started.
     fn add(&mut self, batch: &Batch<'_>, recent: Offset) {
         self.has_gaps |= batch.base_offset() > self.next || batch.record_count() <= batch.last_offset_delta();
         self.next = batch.next_offset();
@@ -229,7 +231,8 @@ impl Fetched<'_> {
         Ok(())
     }
 
-    /// Copies what is new. Returns the groups, a note about unfinished commits, and how the cluster has overtaken the round.
+    /// Copies the new records. Returns the groups, a note about unfinished commits, and a message for each possible
+    /// inconsistency.
     fn round(
         &mut self,
         views: &[Arc<CachedTopicMetadata>],
@@ -246,7 +249,7 @@ impl Fetched<'_> {
         Ok((groups, note, self.inconsistencies(&found)?))
     }
 
-    /// Removes the topics from the copy that the cluster lacks, or has with another id.
+    /// Removes topics from the copy that were deleted or recreated in the cluster.
     fn remove_deleted_topics(&mut self, current: &[Arc<CachedTopicMetadata>]) -> Result<(), FetchedError> {
         let current: HashMap<&str, Uuid> = current.iter().map(|topic| (&*topic.name, topic.id)).collect();
         let is_gone = |name: &String, topic: &mut FetchedTopic| current.get(name.as_str()) != Some(&topic.ids.0);
@@ -272,7 +275,8 @@ impl Fetched<'_> {
         Ok(())
     }
 
-    /// Returns these topics, or all, in the order of their names. Only in the first round must all of them exist.
+    /// Returns the metadata of `topics` (or of all topics), sorted by name. A missing topic is an error only in the
+    /// first round.
     fn views(&self, topics: Option<&[String]>, is_first: bool) -> Result<Vec<Arc<CachedTopicMetadata>>, ClientError> {
         let mut topics = match topics {
             None => self.wait(self.admin.list_topics(false))?,
@@ -288,7 +292,7 @@ impl Fetched<'_> {
         Ok(topics)
     }
 
-    /// Adds a topic with its configs and its partitions to the metadata, as far as that lacks them.
+    /// Adds a topic, its configs and its partitions to the copy's metadata, unless they are already there.
     fn add_topic(&mut self, topic: &CachedTopicMetadata) -> Result<(), FetchedError> {
         let id = match self.topics.get(&*topic.name) {
             Some(known) => known.ids.1,
@@ -342,7 +346,7 @@ impl Fetched<'_> {
                 if config.source == TOPIC_CONFIG_SOURCE {
                     self.copy.image.set_config((ResourceType::Topic, &topic.name), name, value)?;
                 } else if name == key::MIN_INSYNC_REPLICAS.name() && value.is_some() {
-                    // The metadata always has this default, and it overrides the properties of the new brokers.
+                    // The metadata always contains this default, which overrides the new brokers' properties.
                     self.copy.image.set_config((ResourceType::Broker, ""), name, value)?;
                 } else if let Some(value) = value {
                     self.copy.note_default(name, value);
@@ -352,8 +356,8 @@ impl Fetched<'_> {
         Ok(id)
     }
 
-    /// Copies the records up to the current high watermarks that the copy lacks. `before` has earlier high watermarks.
-    /// Fails at once after `stop`.
+    /// Copies the missing records, up to the current high watermarks. `before` holds the high watermarks from the start
+    /// of the round. Fails immediately once `stop` fires.
     fn add_new_records(
         &mut self,
         topics: &[Arc<CachedTopicMetadata>],
@@ -377,7 +381,7 @@ impl Fetched<'_> {
         Ok(all)
     }
 
-    /// Returns a sentence for each way in which the cluster may have overtaken a round.
+    /// Returns a message for each kind of inconsistency that concurrent changes may have caused in a round.
     fn inconsistencies(
         &self,
         found: &BTreeMap<TopicPartition, PartitionObservations>,
@@ -400,8 +404,8 @@ impl Fetched<'_> {
         Ok(causes.into_iter().filter(|(ids, _)| !ids.is_empty()).map(note).collect())
     }
 
-    /// Copies the schemas that were registered meanwhile, so that the copy has that of each record. If only other topics are
-    /// copied, notes that.
+    /// Copies the schemas registered during the snapshot, so that the copy contains every record's schema. Adds a note
+    /// instead if `_schemas` is not among the selected topics.
     fn add_schemas(&mut self, is_whole: bool, mask: &mut Option<Mask>) -> Result<(), FetchedError> {
         let described = self.wait(self.admin.describe_topics(&[SCHEMAS_TOPIC.to_owned()]))?;
         let Some((_, Ok(topic))) = described.into_iter().next() else { return Ok(()) };
@@ -416,8 +420,8 @@ impl Fetched<'_> {
         self.add_new_records(&[topic], &CheckpointOffsets::new(), &Shutdown::new(), mask).map(drop)
     }
 
-    /// Copies those of these offsets that the copy lacks. If retention deletes records before they are read, the copy begins
-    /// at the new log start offset.
+    /// Copies the part of `offsets` that is not copied yet. If retention deletes records before they are read, the copy
+    /// restarts at the new log start offset.
     fn add_partition(
         &mut self,
         part: &PartitionSource,
@@ -446,7 +450,7 @@ impl Fetched<'_> {
         Ok(found)
     }
 
-    /// Copies these records of a partition.
+    /// Copies the records in `range` of a partition.
     fn add_records(
         &mut self,
         PartitionSource { source, id: partition, topic_id, recent }: &PartitionSource,
@@ -470,7 +474,8 @@ impl Fetched<'_> {
                 if offset >= range.end {
                     break;
                 }
-                // Compaction does not move the start of a log, and a batch may begin before it.
+                // The first batch may start before or after the log start offset, because compaction does not move that
+                // offset.
                 if log.log_end_offset() == 0 && offset.min(range.start) > 0 {
                     log.truncate_fully_and_start_at(offset.min(range.start), self.now)?;
                 }
@@ -487,12 +492,12 @@ impl Fetched<'_> {
             }
         }
         if log.log_end_offset() == 0 && range.end > 0 {
-            // Its records were deleted, and the next one must not get their offsets.
+            // All records were deleted. Start the log at the source's offset, so that their offsets are not reused.
             log.truncate_fully_and_start_at(range.start, self.now)?;
         }
         log.close_unsynced(self.now)?;
         if log.log_end_offset() < range.end {
-            // Compaction has removed its last records. The name of an empty segment keeps the log end offset.
+            // Compaction removed the last records, so create an empty segment whose name preserves the log end offset.
             let path = log.dir().join(format!("{:020}.log", range.end));
             self.fs.open(&path, OpenMode::Create).map_err(CopyError::file(&path))?;
         }
@@ -507,8 +512,8 @@ impl Fetched<'_> {
     }
 }
 
-/// Waits until the transactions whose commit has begun have their markers, because their producers count them as committed.
-/// Returns a sentence if some do not get them in time.
+/// Waits for the markers of transactions that have started to commit, because their producers already consider them
+/// committed. Returns a warning if the wait times out.
 async fn wait_for_commits(admin: &Admin) -> Result<Option<String>, ClientError> {
     let (clock, states) = (&admin.network().connector().clock, ["PrepareCommit".to_owned()]);
     let committing = async || match admin.list_transactions(&states, &[]).await {

@@ -1,14 +1,15 @@
-//! A snapshot: the folder of a stopped broker with a list of its files.
+//! The snapshot format: a stopped broker's data directory, plus a manifest of its files.
 //!
 //! ```text
-//! orders/                        opens as a data dir, and by `open_log`
-//!   snapshot.json                the list: written last, so a folder without it is not a snapshot
+//! orders/                        can be opened as a data directory, or with `open_log`
+//!   snapshot.json                the manifest; written last, so a directory without it is not a snapshot
 //!   meta.properties  *-checkpoint  .kafka_cleanshutdown  __cluster_metadata-0/
-//!   flights-0/  flights-1/       each partition once, whatever the number of its replicas
+//!   flights-0/  flights-1/       one copy of each partition, regardless of its replication factor
 //! ```
-//! The list has the size and a checksum of each file. That of a segment covers what the CRCs of its batches leave out.
+//! The manifest stores each file's size and checksum. A segment's checksum covers the header fields that the batch CRCs
+//! do not.
 //!
-//! Crash: a snapshot is written in a workspace beside its path, and renamed when all of it is synced.
+//! Crash: a snapshot is written to a workspace next to its path, and renamed into place only after it is fully synced.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -29,29 +30,29 @@ use super::lineage::Lineage;
 use super::verify::Headers;
 use super::workspace::Workspace;
 
-/// The list's name.
+/// The manifest's file name.
 pub const MANIFEST: &str = "snapshot.json";
 const FORMAT: u32 = 1;
-/// The size limit of the list, and of a file with a checksum in it.
+/// The maximum size of the manifest, and of any file whose whole contents are checksummed.
 pub(super) const MAX_LEN: usize = 1 << 30;
 
-/// What a snapshot contains.
+/// Describes a snapshot and lists its files.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Manifest {
     format: u32,
-    /// The id of the cluster that it was taken of.
+    /// The id of the original cluster.
     pub cluster_id: String,
-    /// When it was taken.
+    /// When the snapshot was taken.
     pub taken: Timestamp,
-    /// The replicas of each partition in that cluster, by topic.
+    /// The replicas of each partition in the original cluster, by topic.
     pub replicas: BTreeMap<String, Vec<Vec<NodeId>>>,
-    /// Whether a mask has changed its records.
+    /// Whether the records were masked.
     #[serde(default)]
     pub is_masked: bool,
-    /// A sentence for each thing that it lacks.
+    /// A message for each item that the snapshot omits.
     #[serde(default)]
     pub notes: Vec<String>,
-    /// The properties of that cluster's brokers that keep records longer than the defaults.
+    /// The original brokers' static properties that affect record retention.
     #[serde(skip_serializing_if = "BTreeMap::is_empty", default)]
     pub(super) defaults: BTreeMap<String, String>,
     pub(super) files: BTreeMap<String, FileInfo>,
@@ -60,26 +61,26 @@ pub struct Manifest {
     crc: Option<u32>,
 }
 
-/// A file of a snapshot.
+/// A file's entry in the manifest.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct FileInfo {
     size: u64,
-    /// The CRC-32C of its content, unless it is a segment.
+    /// The CRC-32C of the file's contents. Not set for segments.
     #[serde(skip_serializing_if = "Option::is_none", default)]
     crc: Option<u32>,
-    /// For a segment, the checksum of the headers of its batches.
+    /// For a segment, the checksum of its batch headers.
     #[serde(skip_serializing_if = "Option::is_none", default)]
     pub(super) headers: Option<u32>,
 }
 
-/// Records that a snapshot has only in an object store.
+/// A range of records that a snapshot references in an object store instead of containing.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Reference {
-    /// Their partition.
+    /// The partition.
     pub partition: TopicPartition,
-    /// Their offsets.
+    /// The offsets of the referenced records.
     pub offsets: Range<Offset>,
-    /// The folder of their topic in the store.
+    /// The topic's key prefix in the object store.
     pub folder: String,
 }
 
@@ -94,7 +95,7 @@ pub(super) fn damaged(path: &Path, text: String) -> CopyError {
     CopyError::File { path: path.to_owned(), source: io::Error::new(io::ErrorKind::InvalidData, text) }
 }
 
-/// Returns the partition whose log is in a folder; `None` for the metadata and for other folders.
+/// Parses a log directory's name into its partition. Returns `None` for the metadata log and for other directories.
 pub(super) fn partition_of(dir_name: &str) -> Option<TopicPartition> {
     let (topic, index) = dir_name.rsplit_once('-').filter(|(topic, _)| *topic != METADATA_TOPIC)?;
     Some(TopicPartition::new(topic, index.parse().ok()?))
@@ -118,7 +119,7 @@ fn list(fs: &dyn FileSystem, dir: &Path) -> Result<Vec<DirEntry>, CopyError> {
     Ok(entries)
 }
 
-/// Returns the names of all files in a folder and the folders in it.
+/// Returns the sorted relative paths of the files in `root` and its immediate subdirectories, excluding the manifest.
 pub(super) fn files(fs: &dyn FileSystem, root: &Path) -> Result<Vec<String>, CopyError> {
     let mut names = Vec::new();
     for entry in list(fs, root)? {
@@ -141,7 +142,7 @@ fn checksum(fs: &dyn FileSystem, path: &Path) -> Result<u32, CopyError> {
     Ok(crc32c::crc32c(&bytes.unwrap_or_default()))
 }
 
-/// Syncs all files of a complete log dir, and writes their list with the other fields of `manifest`.
+/// Fsyncs all files of a complete log directory, and writes `manifest` with their sizes and checksums.
 fn seal(fs: &dyn FileSystem, root: &Path, manifest: Manifest) -> Result<Manifest, CopyError> {
     let mut listed = BTreeMap::new();
     for name in files(fs, root)? {
@@ -168,20 +169,20 @@ fn seal(fs: &dyn FileSystem, root: &Path, manifest: Manifest) -> Result<Manifest
 
 impl Manifest {
     fn checksum(&self) -> u32 {
-        // Numbers, texts and lists are always valid JSON.
+        // Serializing these fields cannot fail.
         crc32c::crc32c(&serde_json::to_vec(&Manifest { crc: None, ..self.clone() }).unwrap_or_default())
     }
 
-    /// Returns the folders that have its files.
+    /// Returns the subdirectories that contain the snapshot's files.
     pub(super) fn folders(&self) -> BTreeSet<&str> {
         self.files.keys().filter_map(|name| Some(name.split_once('/')?.0)).collect()
     }
 
-    /// Reads the list of the snapshot in `root`, and checks that its files are there with the right sizes, and the
-    /// checksums of small ones.
+    /// Reads the manifest of the snapshot in `root`. Checks that all files exist with the right sizes, and verifies the
+    /// checksums of all files except segments.
     ///
     /// # Errors
-    /// The first file that is missing or damaged.
+    /// Reports the first file that is missing or corrupt.
     pub fn open(fs: &dyn FileSystem, root: &Path) -> Result<Manifest, CopyError> {
         let path = root.join(MANIFEST);
         let Some(text) = read_file(fs, &path, MAX_LEN).map_err(CopyError::file(&path))? else {
@@ -221,13 +222,13 @@ impl Manifest {
         (self.files.len(), self.files.values().map(|file| file.size).sum())
     }
 
-    /// Returns how many partitions it has.
+    /// Returns the number of partitions in the snapshot.
     pub fn partitions(&self) -> usize {
         self.replicas.values().map(Vec::len).sum()
     }
 }
 
-/// Syncs all files in a folder and in the folders in it.
+/// Recursively fsyncs a directory and its files.
 ///
 /// # Errors
 /// File system errors.
@@ -243,10 +244,10 @@ pub(super) fn sync_all(fs: &dyn FileSystem, root: &Path) -> Result<(), CopyError
     fs.sync_dir(root).map_err(CopyError::file(root))
 }
 
-/// Returns the workspace in which a snapshot for `path` is written.
+/// Creates the workspace in which a snapshot for `path` is written.
 ///
 /// # Errors
-/// There is something else than an older snapshot at `path`; file system errors.
+/// Fails if `path` contains anything other than an older snapshot, or on file system errors.
 pub fn begin(fs: &SharedFs, path: &Path) -> Result<Workspace, CopyError> {
     let workspace = Workspace::for_replacing(fs, path)?;
     match workspace.is_for_archive() {
@@ -257,11 +258,11 @@ pub fn begin(fs: &SharedFs, path: &Path) -> Result<Workspace, CopyError> {
 }
 
 impl AssembledLogDir {
-    /// Makes a snapshot with the only broker `node` of the copy in a workspace, and gives it its name. `origin` is the id of
-    /// the cluster that it was taken of.
+    /// Turns the copy in a workspace into a snapshot with the single broker `node`, and moves it to its final path.
+    /// `origin` is the original cluster's id.
     ///
     /// # Errors
-    /// [`CopyError`]. An older snapshot then stays.
+    /// [`CopyError`]. An older snapshot is then left intact.
     pub fn publish(
         mut self,
         (fs, workspace): (&SharedFs, Workspace),
@@ -270,7 +271,7 @@ impl AssembledLogDir {
         values: &ConfigValues,
         now: Timestamp,
     ) -> Result<Manifest, CopyError> {
-        // A broker can open the folder itself.
+        // Start a new incarnation, because a broker may open the snapshot directory directly.
         let lineage = Lineage { origin: Some(origin).filter(|_| !is_masked), ..Lineage::default() };
         let cluster_id = self.begin_life(fs, &lineage, values, now)?;
         let target = TargetLogDir { root: self.root.clone(), meta: identity(&cluster_id, node) };
@@ -295,14 +296,14 @@ impl AssembledLogDir {
 pub(super) fn contains_secrets(image: &MetadataImage) -> bool {
     let brokers = image.configured(ResourceType::Broker);
     let mut configs = brokers.filter_map(|broker| image.configs(ResourceType::Broker, broker)).flatten();
-    // As in Kafka, a key without a definition counts as sensitive. That includes the overrides of a listener.
+    // As in Kafka, an unknown key counts as sensitive. That includes per-listener overrides.
     let has_sensitive_config =
         configs.any(|(key, _)| find(ConfigScope::Broker, key).is_none_or(|def| def.is_sensitive()));
 
     has_sensitive_config || image.scram_users().next().is_some() || image.delegation_tokens().iter().next().is_some()
 }
 
-/// Gives the complete snapshot in a workspace its name. It replaces an older snapshot, and nothing else.
+/// Moves a complete snapshot from its workspace to its final path. Only an older snapshot may be replaced.
 fn publish(workspace: &Workspace, is_private: bool) -> Result<(), CopyError> {
     let (fs, path) = (workspace.fs(), workspace.path());
     if workspace.is_for_archive() {
@@ -323,7 +324,8 @@ fn publish(workspace: &Workspace, is_private: bool) -> Result<(), CopyError> {
     workspace.move_out(&workspace.folder())
 }
 
-/// Returns whether the folder `path` exists. It may be empty, or have an older snapshot and no other file.
+/// Checks that the directory `path` is missing, is empty, or contains only an older snapshot. Returns whether it
+/// exists.
 fn check_free(fs: &dyn FileSystem, path: &Path) -> Result<bool, CopyError> {
     if fs.stat(path).map_err(CopyError::file(path))?.is_none() {
         return Ok(false);

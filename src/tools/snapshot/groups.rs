@@ -1,7 +1,7 @@
-//! The groups of any Kafka cluster, through its protocol: their positions and their configs.
+//! Reads the offsets and configs of a cluster's groups over the Kafka protocol.
 //!
-//! Consumer groups and streams groups have committed offsets. A share group has a start offset for each partition. No cluster
-//! returns which later records it has finished, so the copy delivers those again.
+//! Consumer groups and streams groups have committed offsets. A share group has a start offset per partition. The
+//! protocol does not reveal which later records a share group has already completed, so the copy redelivers them.
 
 use std::collections::BTreeSet;
 
@@ -15,25 +15,25 @@ use strandline_metadata::{MetadataImage, ResourceType};
 use strandline_protocol::ErrorCode;
 use strandline_protocol::messages::list_config_resources::ListConfigResourcesRequest;
 
-/// Kafka's number for a config of the group itself.
+/// Kafka's config source code for a group-level override.
 const GROUP_CONFIG_SOURCE: i8 = 8;
 
 /// The groups of a cluster.
 #[derive(Debug, Default)]
 pub(super) struct Groups {
     pub(super) positions: ClusterGroupOffsets,
-    /// The group, the name and the value of each config.
+    /// `(group, name, value)` for each config.
     configs: Vec<(String, String, String)>,
-    /// A sentence for each group that is left out.
+    /// A message for each group or config that is omitted.
     pub(super) notes: Vec<String>,
 }
 
 impl Groups {
-    /// Reads the groups, with their positions in the partitions that `is_copied` accepts. With `is_whole`, those without
-    /// such positions keep their configs too.
+    /// Reads the groups and their offsets in the partitions that `is_copied` accepts. If `is_whole` is set, the configs
+    /// of groups without such offsets are copied too.
     ///
     /// # Errors
-    /// Any error but that of a group that was deleted meanwhile, or that the client may not read.
+    /// Any request error, except that a deleted or unauthorized group is skipped.
     pub(super) async fn read(
         admin: &Admin,
         is_copied: impl Fn(&TopicPartition) -> bool,
@@ -60,7 +60,8 @@ impl Groups {
         Ok(groups)
     }
 
-    /// Returns the groups with configs, which may have had no member yet. Clusters before Kafka 4.1 cannot list them.
+    /// Returns the groups that have configs, including groups that never had a member. Clusters before Kafka 4.1 cannot
+    /// list them.
     async fn configured(&mut self, admin: &Admin) -> BTreeSet<String> {
         let (groups, metrics) = (ResourceType::Group as i8, ResourceType::ClientMetrics as i8);
         let request = ListConfigResourcesRequest { resource_types: vec![groups, metrics] };
@@ -78,7 +79,7 @@ impl Groups {
         found.map(|resource| resource.resource_name.to_string()).collect()
     }
 
-    /// Adds the positions of a group, and returns whether it has any.
+    /// Adds a group's offsets, and returns whether it has any.
     async fn add_positions(
         &mut self,
         admin: &Admin,
@@ -99,7 +100,7 @@ impl Groups {
     }
 
     async fn add_configs(&mut self, admin: &Admin, id: &str) -> Result<(), ClientError> {
-        // Clusters before Kafka 4.0 have no configs of groups, and refuse the request.
+        // Clusters before Kafka 4.0 do not support group configs, and reject the request.
         for (_, configs) in admin.describe_configs(&[ConfigResource::Group(id.to_owned())], false).await? {
             if configs.as_ref().is_err_and(|error| error.code() == Some(ErrorCode::GROUP_AUTHORIZATION_FAILED)) {
                 self.notes.push(format!(

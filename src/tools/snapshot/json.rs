@@ -1,16 +1,17 @@
-//! Replaces or leaves out fields in the text of a JSON value. All other bytes stay as they are: numbers keep their digits.
+//! Replaces or omits fields in JSON text. All other bytes are preserved, so numbers keep their exact digits.
 
 use std::collections::BTreeSet;
 
 use strandline_json::{MAX_DEPTH, Reader, raw};
 
-/// A field to replace: its place in the list of names, and the rest of its name, with dots for fields of fields.
+/// A field to match: its index in the list of names, and the remainder of its dotted path.
 pub(super) type Field<'a> = (usize, &'a str);
 
-/// Returns `text` with these fields replaced, also in each element of a list. Adds the fields that it has to `found`.
+/// Returns `text` with these fields replaced, including inside array elements. Adds the indexes of the matched fields
+/// to `found`.
 ///
 /// # Errors
-/// It is not JSON, or is nested too deep.
+/// Fails if `text` is not JSON, or is nested too deeply.
 pub(super) fn replace(
     text: &[u8],
     fields: &[Field<'_>],
@@ -23,20 +24,21 @@ pub(super) fn replace(
     Ok(walk.masked)
 }
 
-/// Returns the brackets, names and values of `text` without these fields; `None` if it is not JSON.
+/// Returns the tokens (brackets, names and values) of `text`, omitting these fields. Returns `None` if `text` is not
+/// JSON.
 pub(super) fn tokens_without<'a>(text: &'a [u8], fields: &[Field<'_>]) -> Option<Vec<&'a [u8]>> {
     Walk::through(text, fields, &|_| String::new(), true).ok()?.tokens
 }
 
-/// A walk through JSON.
+/// The state of a single pass over a JSON text.
 struct Walk<'a, 'p> {
     json: Reader<'a>,
     masked: Vec<u8>,
-    /// The text before this position is in `masked`.
+    /// The input before this position has been written to `masked`.
     copied: usize,
     pseudonym: &'p dyn Fn(&[u8]) -> String,
     found: BTreeSet<usize>,
-    /// Everything but the named fields, if it is requested.
+    /// All tokens outside the named fields, if requested.
     tokens: Option<Vec<&'a [u8]>>,
     is_deep: bool,
 }
@@ -57,12 +59,12 @@ impl<'a, 'p> Walk<'a, 'p> {
         }
     }
 
-    /// Notes a token, unless it belongs to a named field.
+    /// Records a token, unless it belongs to a named field.
     fn token(&mut self, token: &'a [u8], is_named: bool) {
         self.tokens.iter_mut().filter(|_| !is_named).for_each(|tokens| tokens.push(token));
     }
 
-    /// Reads a value. With `is_named`, everything in it is replaced.
+    /// Reads a value. If `is_named` is set, every non-null scalar in it is replaced.
     fn value(&mut self, fields: &[Field<'_>], is_named: bool, depth: usize) -> Option<()> {
         self.is_deep = depth > MAX_DEPTH;
         let brackets = match self.json.peek().filter(|_| !self.is_deep)? {
@@ -83,7 +85,7 @@ impl<'a, 'p> Walk<'a, 'p> {
         Some(())
     }
 
-    /// Reads a value that is neither a list nor an object.
+    /// Reads a scalar value.
     fn scalar(&mut self, is_named: bool) -> Option<()> {
         let value = self.json.skip()?;
         self.token(value, is_named);

@@ -1,7 +1,8 @@
-//! The schemas that were registered after the moment of a restore.
+//! Preserves the schemas that were registered after the restore point.
 //!
-//! A record with an old timestamp stays although it was sent later, and has the id of such a schema. So they stay too, as
-//! deleted versions: their ids mean what they meant and are not assigned again, and each subject is as it was at the moment.
+//! A record sent after the restore point survives if its timestamp is older, and it may reference such a schema. These
+//! schemas are therefore kept as soft-deleted versions. Their ids keep their meaning and are never reassigned, while
+//! each subject appears as it was at the restore point.
 
 use std::collections::BTreeMap;
 
@@ -12,19 +13,19 @@ use strandline_registry::Record;
 
 use super::as_of::walk_records;
 
-/// Returns the records that keep the schemas from offset `cut` on in a log of `_schemas`.
+/// Returns soft-deleted registry records for the schemas at or after offset `cut` in the `_schemas` log.
 pub(super) fn read(reader: &LogReader, cut: Offset) -> Result<Vec<Record>, TruncateToTimeError> {
-    // The id of each version.
+    // `ids` maps each subject and version to its schema id.
     let (mut ids, mut later) = (BTreeMap::new(), Vec::new());
     walk_records(reader, reader.log_start_offset(), |record| {
-        // A registry skips what it cannot read too.
+        // Skip undecodable records, as the registry does.
         let decoded = Record::decode(record.key.unwrap_or_default(), record.value);
         let Ok(Some(Record::Schema { subject, mut version, schema })) = decoded else { return };
         match (schema, record.offset < cut) {
             (Some(schema), true) => _ = ids.insert((subject, version), schema.id),
             (None, true) => _ = ids.remove(&(subject, version)),
             (Some(mut schema), false) => {
-                // The number of a version that was deleted for good is used again.
+                // A permanently deleted version's number can be reused, so find one that is free.
                 while version < i32::MAX && ids.get(&(subject.clone(), version)).is_some_and(|id| *id != schema.id) {
                     version += 1;
                 }
@@ -39,7 +40,7 @@ pub(super) fn read(reader: &LogReader, cut: Offset) -> Result<Vec<Record>, Trunc
     Ok(later)
 }
 
-/// Appends records to a log of `_schemas`.
+/// Appends records to the `_schemas` log.
 pub(super) fn append(
     log: &mut Log,
     records: &[Record],

@@ -1,26 +1,26 @@
-//! Copies of a cluster: forks, snapshots and restored clusters as log dirs, and what two clusters differ in.
+//! Copies of a cluster: creates the log directories of forks, snapshots and restored clusters, and diffs two clusters.
 //!
 //! ```text
-//! brokers of a running cluster --cut--> a folder for each --assemble--> one log dir: each partition once, settled
-//! any Kafka cluster ----------------------------------------fetched---> the same
-//!                                                                       | with a list of its files: a snapshot
-//!                                                                       v
-//! data dirs of new brokers <------------------------------------------- restore, distribute
+//! brokers of a running cluster --cut--> one directory each --assemble--> one log directory, one copy of each partition
+//! any Kafka cluster -----------------------------------------fetched---> the same
+//!                                                                        | plus a manifest: a snapshot
+//!                                                                        v
+//! data directories of new brokers <------------------------------------- restore, distribute
 //! ```
-//! | file | what is in it |
+//! | file | contents |
 //! |---|---|
-//! | `lineage` | the rules for every copy: a new life of its origin |
-//! | `assemble` | makes a log dir of the partitions that the brokers have written, and gives brokers their replicas |
+//! | `lineage` | the rules that make every copy a new incarnation of its origin |
+//! | `assemble` | merging the brokers' partitions into one log directory, and distributing replicas |
 //! | `remote` | the remote segments of a copy |
-//! | `folder`, `archive`, `workspace` | a snapshot as a folder, and in one file; where it is written |
-//! | `verify` | checks the records of a snapshot |
-//! | `restore`, `as_of`, `later_schemas` | data dirs of a snapshot, also as of a moment |
-//! | `expiry` | names what a restored cluster deletes at once |
-//! | `destination` | the data dir of a restore or a fork, until it is complete |
-//! | `defaults` | the properties of the origin's brokers that keep records longer |
-//! | `fetched`, `groups`, `access`, `mask` | a snapshot of any cluster through its protocol, without personal details |
+//! | `folder`, `archive`, `workspace` | the directory and single-file snapshot formats; the staging directory |
+//! | `verify` | verifying a snapshot's records |
+//! | `restore`, `as_of`, `later_schemas` | restoring a snapshot, optionally to a point in time |
+//! | `expiry` | warnings about data that a restored cluster will delete immediately |
+//! | `destination` | guarding the data directory of a restore or fork until it is complete |
+//! | `defaults` | preserving the original brokers' retention defaults |
+//! | `fetched`, `groups`, `access`, `mask` | snapshots over the Kafka protocol, with optional masking of personal data |
 //! | `diff` | the differences between two clusters |
-//! | `json` | replaces or leaves out fields of JSON values, for masks and differences |
+//! | `json` | replacing or omitting JSON fields, for masks and diffs |
 
 mod access;
 mod archive;

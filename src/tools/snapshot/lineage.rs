@@ -1,17 +1,19 @@
-//! A new life of a cluster: what a fork, both kinds of snapshot and a restore have in common.
+//! Turns a copy into a new incarnation of a cluster. Forks, both kinds of snapshot, and restores all follow these
+//! rules.
 //!
 //! | rule | how |
 //! |---|---|
-//! | it owns nothing of its origin | a cluster id of its own, and so folders of its own for remote segments and tables |
-//! | it records its origin | `remote.log.restore.from` of each tiered topic and table: the origin's folder and the offsets |
-//! | it records what it has undone | in the same config, because the origin's table may have those records |
-//! | it mirrors nothing | a mirror topic becomes an ordinary one, and keeps `mirror.origin` and `mirror.failovers` |
-//! | counters never go back | leader epochs and producer ids are above those in the logs |
-//! | no transaction stays open | each one gets its markers |
-//! | positions are inside the logs | those of consumer, streams and share groups are limited to the ends |
+//! | owns nothing of its origin | it gets a new cluster id, and therefore its own prefixes for remote segments and tables |
+//! | records its origin | `remote.log.restore.from` of each tiered topic and table stores the origin's prefix and offsets |
+//! | records what it rolled back | in the same config, because the origin's table may contain those records |
+//! | mirrors nothing | a mirror topic becomes an ordinary topic, and keeps `mirror.origin` and `mirror.failovers` |
+//! | counters never decrease | leader epochs and producer ids are above those in the logs |
+//! | no transaction stays open | markers are written for every open transaction |
+//! | group offsets are within the logs | the offsets of consumer, streams and share groups are clamped to the log ends |
 //!
-//! `topics restore` begins a new life of one topic in a running cluster, with the same record ([`origin_in_store`]). Brokers
-//! read the record: [`strandline_tiered::incarnations`] shares the remote segments, and a table begins with its origin's rows.
+//! `topics restore` starts a new incarnation of one topic in a running cluster, using the same config
+//! ([`origin_in_store`]). Brokers read that config: [`strandline_tiered::incarnations`] shares the remote segments, and
+//! a table starts with its origin's rows.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -28,26 +30,26 @@ use strandline_tiered::{RemoteLogState, RemotePartitionDir};
 
 use super::assemble::{AssembledLogDir, CopyError};
 
-/// How a new life relates to its origin.
+/// How a new incarnation relates to its origin.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Lineage<'a> {
-    /// The cluster id of the origin; `None` if the records differ from the origin's, because they were masked.
+    /// The origin's cluster id, or `None` if the records were masked and no longer match the origin's.
     pub origin: Option<&'a str>,
-    /// Whether the new life is beside its origin, and does not take its place.
+    /// Whether the new incarnation runs alongside its origin, rather than replacing it.
     pub is_fork: bool,
-    /// Whether it uses all remote segments of its origin, and not only those that its logs lack.
+    /// Whether it uses all of the origin's remote segments, rather than only those missing from its local logs.
     pub shares_segments: bool,
-    /// Set if the logs were cut at a moment.
+    /// Set if the logs were truncated to a point in time.
     pub as_of: Option<&'a PointInTimeRestore>,
 }
 
-/// Returns the folder of a topic in the object store.
+/// Returns a topic's key prefix in the object store.
 pub(super) fn folder_in_store(cluster_id: &str, topic: &str, topic_id: Uuid) -> String {
     RemotePartitionDir { cluster_id: cluster_id.to_owned(), topic: topic.to_owned(), topic_id, partition: 0 }
         .topic_folder()
 }
 
-/// Returns the offsets of each partition of a log dir that are only in the object store.
+/// Returns, for each partition in a log directory, the offsets that exist only in the object store.
 pub(super) fn remote_ranges(
     fs: &dyn FileSystem,
     root: &std::path::Path,
@@ -73,7 +75,7 @@ pub(super) fn remote_ranges(
     Ok(ranges)
 }
 
-/// Returns the origin of a topic that continues what a store has of it.
+/// Returns the origin for a topic that continues from its data in an object store.
 pub fn origin_in_store(name: &str, topic: &RemoteStorageTopic) -> TopicOrigin {
     let latest_epoch = |state: &RemoteLogState| {
         let epochs = state.segments.iter().flat_map(|segment| segment.epochs.iter().map(|(epoch, _)| *epoch));
@@ -93,7 +95,7 @@ pub fn origin_in_store(name: &str, topic: &RemoteStorageTopic) -> TopicOrigin {
 }
 
 impl AssembledLogDir {
-    /// Returns the offsets of each partition that are only in the object store.
+    /// Returns, for each partition, the offsets that exist only in the object store.
     ///
     /// # Errors
     /// File system errors.
@@ -101,10 +103,11 @@ impl AssembledLogDir {
         remote_ranges(fs, &self.root, &self.image, &self.starts)
     }
 
-    /// Makes the copy a new life of its origin, by the rules of this module. Returns its cluster id.
+    /// Makes the copy a new incarnation of its origin, following the rules in the module docs. Returns the new cluster
+    /// id.
     ///
     /// # Errors
-    /// [`CopyError`]. The folder is then incomplete.
+    /// [`CopyError`]. The directory is then left incomplete.
     pub fn begin_life(
         &mut self,
         fs: &SharedFs,
@@ -112,7 +115,7 @@ impl AssembledLogDir {
         values: &ConfigValues,
         now: Timestamp,
     ) -> Result<String, CopyError> {
-        // Markers follow, which the origin does not have.
+        // Save the end offsets before recovery appends markers that the origin does not have.
         let mut continued = self.ends.clone();
         continued.extend(lineage.as_of.into_iter().flat_map(|as_of| as_of.cuts.clone()));
         let copy = SnapshotRecoveryInput {
@@ -137,7 +140,7 @@ impl AssembledLogDir {
         Ok(Uuid::random().to_string())
     }
 
-    /// Makes each mirror topic an ordinary topic that has the same history.
+    /// Converts each mirror topic into an ordinary topic, preserving its history.
     fn end_mirrors(&mut self) -> Result<(), CopyError> {
         let mut origins = Vec::new();
         for topic in self.image.topics() {
@@ -156,7 +159,7 @@ impl AssembledLogDir {
         Ok(())
     }
 
-    /// Sets `remote.log.restore.from` of the topics that use the object store, and deletes that of an earlier life.
+    /// Sets `remote.log.restore.from` on topics that use the object store, and removes a stale value from other topics.
     fn record_origins(
         &mut self,
         fs: &dyn FileSystem,
@@ -168,7 +171,7 @@ impl AssembledLogDir {
         let mut changes = Vec::new();
         for topic in image.topics() {
             let (name, earlier) = (topic.name.as_str(), image.origin_of(&topic.name));
-            // A table that is disabled may be enabled again.
+            // Include disabled tables, because they may be enabled again.
             let is_table = image.topic_config(name, key::ICEBERG_MODE.name()).is_some();
             let Some(cluster_id) = lineage.origin.filter(|_| is_table || is_tiered(image, name)) else {
                 changes.extend(earlier.map(|_| (name.to_owned(), None)));
@@ -184,7 +187,7 @@ impl AssembledLogDir {
                 .filter(|incarnation| is_table && incarnation.folder != folder);
             let before: Vec<TopicOrigin> =
                 before.map(|incarnation| TopicOrigin { earlier: None, ..incarnation.clone() }).collect();
-            // A snapshot has the record already, with the ends before its own markers.
+            // A snapshot already has this config, with the end offsets from before its own markers.
             let earlier = earlier.filter(|earlier| earlier.folder == folder);
             let end = |id: TopicPartition| match lacks_records && !shares {
                 true => remote.get(&id).map_or(0, |range| range.end),

@@ -1,14 +1,14 @@
-//! Replaces personal details while records are copied.
+//! Masks personal data while records are copied.
 //!
 //! ```text
-//! by name        fields of a JSON object, `key`, or `header:name`: each text is replaced by a pseudonym, the same one
-//!                wherever it comes again, so that records still belong together; a number by 0
-//! by a function  it gets the topic and what a record contains, and returns what the copy contains
+//! by name        JSON fields, `key`, or `header:name`. Each string becomes a pseudonym, and each number becomes 0.
+//!                Equal strings get the same pseudonym, so related records can still be joined.
+//! by function    a callback receives the topic and a record's contents, and returns the contents to store.
 //! ```
-//! All other bytes stay as they are, and so do the schemas in `_schemas`.
+//! All other bytes are preserved. Masking by name also leaves `_schemas` unchanged.
 //!
-//! The key of the pseudonyms is random and never stored, so they cannot be computed from a list of names. A name that no
-//! record has is an error, because a misspelt one would mask nothing.
+//! The HMAC key for pseudonyms is random and never stored, so a dictionary attack cannot reverse them. A name that
+//! matches no record is an error, because a misspelled name would silently mask nothing.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -24,19 +24,19 @@ use super::json;
 
 /// The maximum size of a decompressed batch.
 const MAX_DECOMPRESSED_BYTES: usize = 256 << 20;
-/// How many bytes of a pseudonym are shown.
+/// The number of HMAC bytes in a pseudonym.
 const PSEUDONYM_BYTES: usize = 6;
-/// The name of the record's key.
+/// The name that selects the record key.
 const KEY: &str = "key";
-/// What the name of a header begins with.
+/// The prefix of names that select a header.
 const HEADER: &str = "header:";
-/// The number of records in each topic whose names an error lists.
+/// The number of records per topic from which field names are collected for error messages.
 const SAMPLE_RECORDS: usize = 1_000;
 
-/// Returns what the copy of a record contains, or why there is none.
+/// A callback that returns a record's masked contents, or an error message.
 pub type MaskFunction = Box<dyn FnMut(&str, RecordKeyValueHeaders) -> Result<RecordKeyValueHeaders, String> + Send>;
 
-/// What replaces personal details.
+/// A rule for masking personal data in records.
 pub struct Mask(Kind);
 
 enum Kind {
@@ -56,8 +56,8 @@ impl Mask {
         Mask(Kind::Function(function))
     }
 
-    /// Returns a mask for these fields of JSON values, with dots for fields of fields. `key` is the record's key, and
-    /// `header:name` a header.
+    /// Returns a mask for these fields of JSON values, given as dotted paths. `key` selects the record key, and
+    /// `header:name` selects a header.
     pub fn fields(names: Vec<String>) -> Mask {
         Mask(Kind::Names(Box::new(Names {
             secret: hmac::Key::new(hmac::HMAC_SHA256, &rand::random::<[u8; 32]>()),
@@ -66,7 +66,7 @@ impl Mask {
         })))
     }
 
-    /// Returns the batch with masked records, or the offset of the record that cannot be masked, and why.
+    /// Returns the batch with its records masked. On failure, returns the offending record's offset and the reason.
     pub(super) fn apply(&mut self, topic: &str, batch: &Batch<'_>) -> Result<Bytes, (Offset, String)> {
         if topic == SCHEMAS_TOPIC && matches!(self.0, Kind::Names(_)) {
             return Ok(Bytes::copy_from_slice(batch.as_bytes()));
@@ -80,17 +80,17 @@ impl Mask {
             replaced.inspect(|_| masked += 1).map_err(Problem)
         });
         replaced.map_err(|Problem(problem)| {
-            // Compaction leaves gaps between the offsets.
+            // Read the record's actual offset, because compaction leaves gaps.
             let offset =
                 batch.body(MAX_DECOMPRESSED_BYTES).ok().and_then(|body| Some(body.iter().nth(masked)?.ok()?.offset));
             (offset.unwrap_or(batch.base_offset()), problem)
         })
     }
 
-    /// Checks, after the last record, that each name was in one of them.
+    /// Checks that every name matched at least one record. Call this after the last record.
     ///
     /// # Errors
-    /// The name, and those that exist.
+    /// Returns a message with the unmatched name, and the names that do exist.
     pub(super) fn check(&self) -> Result<(), String> {
         match &self.0 {
             Kind::Function(_) => Ok(()),
@@ -106,15 +106,15 @@ struct Names {
     topics: BTreeMap<String, Seen>,
 }
 
-/// What was found in the records of a topic.
+/// Statistics about the records of one topic.
 #[derive(Default)]
 struct Seen {
     records: usize,
-    /// How many of them have a value.
+    /// The number of records with a non-null value.
     values: usize,
-    /// The places in the list of names that were found.
+    /// The indexes of the names that matched.
     found: BTreeSet<usize>,
-    /// The names that the first records have.
+    /// The field and header names seen in the first records.
     present: BTreeSet<String>,
 }
 
@@ -170,7 +170,7 @@ impl Names {
 
     fn check(&self) -> Result<(), String> {
         for (index, name) in self.names.iter().enumerate() {
-            // A record without a value was deleted, and has no fields.
+            // Tombstones have no fields, so ignore topics that contain only tombstones.
             let could_have = self.topics.iter().filter(|(_, seen)| name.starts_with(HEADER) || seen.values > 0);
             let (having, lacking): (Vec<_>, Vec<_>) = could_have.partition(|(_, seen)| seen.found.contains(&index));
             if lacking.is_empty() {
@@ -192,7 +192,7 @@ impl Names {
     }
 }
 
-/// Adds the names of all fields, with dots for fields of fields.
+/// Adds the dotted paths of all fields in `value` to `names`.
 fn add_names(value: &Value, prefix: &str, names: &mut BTreeSet<String>) {
     match value {
         Value::Array(items) => items.iter().for_each(|item| add_names(item, prefix, names)),

@@ -1,4 +1,4 @@
-//! The remote segments of a copy: a fork shares them, and a snapshot gets them as files.
+//! Handles a copy's remote segments: a fork shares them, and a snapshot downloads them.
 
 use std::io::IoSlice;
 use std::ops::Range;
@@ -17,9 +17,9 @@ use strandline_tiered::{
 use super::assemble::{AssembledLogDir, CopyError};
 use super::folder::Reference;
 
-/// How many partitions of a fork get their first state at a time.
+/// The number of partitions to check or adopt concurrently.
 const CONCURRENCY: usize = 16;
-/// How many bytes are downloaded with one request.
+/// The number of bytes to download per request.
 const DOWNLOAD_CHUNK_BYTES: usize = 16 << 20;
 
 fn failed(files: &RemoteSegmentStore) -> impl Fn(RemoteStorageError) -> CopyError {
@@ -35,7 +35,7 @@ fn segment_path(dir: &Path, base: Offset, suffix: &str) -> PathBuf {
     dir.join(format!("{base:020}.{suffix}"))
 }
 
-/// Returns the note about records that were gone before the snapshot had read them.
+/// Returns the note about records that were deleted before the snapshot could read them.
 pub(super) fn deleted_meanwhile(partition: &TopicPartition, offsets: Range<Offset>) -> String {
     format!(
         "the snapshot lacks the offsets {} to {} of {partition}: retention or DeleteRecords deleted them while it was taken",
@@ -45,10 +45,10 @@ pub(super) fn deleted_meanwhile(partition: &TopicPartition, offsets: Range<Offse
 }
 
 impl AssembledLogDir {
-    /// Checks that the store has the records that the logs of the cluster `origin` lack.
+    /// Checks that the store contains the records that are missing from the local logs of the cluster `origin`.
     ///
     /// # Errors
-    /// The first offsets that the store lacks, or its error.
+    /// Reports the first missing offset range, or the store's error.
     pub async fn check_remote_segments(
         &self,
         fs: &dyn FileSystem,
@@ -77,8 +77,8 @@ impl AssembledLogDir {
         futures_util::stream::iter(checks.collect::<Vec<_>>()).buffer_unordered(CONCURRENCY).try_collect().await
     }
 
-    /// Lets the life with this cluster id use the remote segments of the origin that the metadata names, which then does not
-    /// delete them. A partition that has a state is left as it is.
+    /// Registers the incarnation `cluster_id` as a user of its origin's remote segments, so that the origin does not
+    /// delete them. Unless `is_new` is set, a partition that already has a remote state is left unchanged.
     ///
     /// # Errors
     /// [`CopyError::RemoteSegments`].
@@ -97,7 +97,7 @@ impl AssembledLogDir {
                 let name = RemotePartitionDir { cluster_id, topic: topic.name.clone(), topic_id: topic.id, partition };
                 adoptions.push(async move {
                     if is_new || files.newest_state(&name).await?.is_none() {
-                        // A segment that ends after the cut is on the disk of a new fork too.
+                        // A new fork also has a local copy of any segment that extends past the cut.
                         files.adopt(&name, &origin, is_new).await?;
                     }
                     Ok(())
@@ -107,11 +107,11 @@ impl AssembledLogDir {
         futures_util::stream::iter(adoptions).buffer_unordered(CONCURRENCY).try_collect().await.map_err(failed(files))
     }
 
-    /// Adds the records that the cluster `origin` has only in the store to the logs. Files that the earlier snapshot in
-    /// `earlier` has are shared with it.
+    /// Downloads into the logs the records that the cluster `origin` keeps only in the store. Segments that already
+    /// exist in the snapshot at `earlier` are shared instead of downloaded.
     ///
     /// # Errors
-    /// The store cannot be read, or lacks records; file system errors.
+    /// Fails if the store is unreadable or is missing records, or on file system errors.
     pub async fn download_remote_segments(
         &mut self,
         fs: &dyn FileSystem,
@@ -154,7 +154,8 @@ impl Download<'_> {
         Ok(found.map(|(_, state)| state).unwrap_or_default())
     }
 
-    /// Writes the segments with these offsets, the newest first, because retention goes on. Returns the log start offset.
+    /// Downloads the segments that cover `offsets`, and returns the resulting log start offset. Goes newest first,
+    /// because retention may concurrently delete the oldest segments.
     async fn all(&self, offsets: Range<Offset>) -> Result<Offset, CopyError> {
         let state = self.state().await?;
         let stored = state.end().unwrap_or(state.log_start);
@@ -168,7 +169,7 @@ impl Download<'_> {
             match self.segment(&segment).await {
                 Ok(()) => first = segment.start,
                 Err(error) if self.state().await?.log_start < segment.end => return Err(error),
-                // Retention has deleted it.
+                // Retention deleted the segment during the download.
                 Err(_) => {
                     let path = segment_path(&self.dir, segment.start, "log");
                     remove_if_exists(self.fs, &path).map_err(CopyError::file(&path))?;
@@ -179,7 +180,7 @@ impl Download<'_> {
         Ok(first.max(offsets.start))
     }
 
-    /// Writes a segment with its aborted transactions. Its indexes are built when they are needed.
+    /// Writes a segment and its aborted transaction index. The other indexes are built on demand.
     async fn segment(&self, segment: &RemoteSegment) -> Result<(), CopyError> {
         let tail = self.files.tail(segment).await.map_err(failed(self.files))?;
         let path = segment_path(&self.dir, segment.start, "log");
@@ -187,7 +188,8 @@ impl Download<'_> {
             Some(same) => share_or_copy(self.fs, &same, &path, None).map(drop).map_err(CopyError::file(&path))?,
             None => self.batches(segment, &path).await?,
         }
-        // A segment starts inside its first batch if the records before were deleted. A file is named by that batch.
+        // If earlier records were deleted, the segment starts partway through its first batch. The file must be named
+        // after that batch's base offset.
         let written = super::verify::mapped(self.fs, &path).ok();
         let first = written.and_then(|bytes| Some(strandline_record::batches(&bytes).next()?.ok()?.base_offset()));
         let base = first.map_or(segment.start, |first| first.min(segment.start));
@@ -205,7 +207,7 @@ impl Download<'_> {
         written.map_err(CopyError::file(&path))
     }
 
-    /// Returns the file of the earlier snapshot that has exactly the batches of a segment.
+    /// Returns the earlier snapshot's file if it contains exactly this segment's batches.
     fn earlier_file(&self, segment: &RemoteSegment, crc: u32) -> Option<PathBuf> {
         let path = segment_path(self.earlier.as_ref()?, segment.start, "log");
         let is_whole = strandline_tiered::names::end_of(&segment.object) == Some(segment.end);
@@ -223,7 +225,7 @@ impl Download<'_> {
             file.write_at(position, &mut [IoSlice::new(&bytes)]).map_err(CopyError::file(path))?;
             position += bytes.len() as u64;
         }
-        // Only a segment that ends with a gap has all its bytes before its last offset.
+        // A segment that ends in an offset gap can be complete before its end offset is reached.
         match offset < segment.end && position < segment.bytes {
             true => Err(missing(self.files, &self.name, offset..segment.end)),
             false => Ok(()),
@@ -231,10 +233,10 @@ impl Download<'_> {
     }
 }
 
-/// Checks that a store has the records to which a snapshot refers.
+/// Checks that a store contains the records that a snapshot references.
 ///
 /// # Errors
-/// The first offsets that the store lacks, or its error.
+/// Reports the first missing offset range, or the store's error.
 pub async fn check_references(files: &RemoteSegmentStore, references: &[Reference]) -> Result<(), CopyError> {
     for Reference { partition: TopicPartition { partition, .. }, offsets, folder } in references {
         let Some(name) = RemotePartitionDir::in_folder(folder, *partition) else { continue };

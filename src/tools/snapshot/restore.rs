@@ -1,12 +1,12 @@
-//! Makes data dirs of a snapshot, which a cluster then opens like its own. That cluster is a new life: see `lineage`.
+//! Restores a snapshot into data directories that a cluster can open. That cluster is a new incarnation: see `lineage`.
 //!
 //! ```text
-//! one broker        the log dir itself
-//! several brokers   broker-0/ broker-1/ ... in it, with the replicas as they were, or spread over fewer brokers
-//! as of a moment    each partition is cut at its first record that is not older, also those of groups and transactions. A
-//!                   transaction that was committed by then is complete, with its offsets, and others are aborted
+//! one broker        the destination is the log directory
+//! several brokers   broker-0/, broker-1/, ..., with the original replica assignment, or spread over the new brokers
+//! point in time     each partition, including internal ones, is truncated at its first record at or after that time.
+//!                   Transactions committed by then are kept whole, with their offsets. All others are aborted.
 //! ```
-//! The snapshot itself is never changed: closed segments are shared, everything else is copied.
+//! The snapshot is never modified: closed segments are shared, and everything else is copied.
 
 use std::path::{Path, PathBuf};
 
@@ -33,13 +33,13 @@ use super::workspace::Workspace;
 pub struct RestoreOptions {
     /// The node ids of the new cluster.
     pub nodes: Vec<NodeId>,
-    /// The moment that is restored; `None` for that of the snapshot.
+    /// The point in time to restore to, or `None` for the time of the snapshot.
     pub as_of: Option<Timestamp>,
-    /// Whether the properties of the new brokers are known. Otherwise they are taken to be those of the origin.
+    /// Whether the new brokers' properties are known. Otherwise they are assumed to match the origin's.
     pub has_properties: bool,
-    /// The records that set passwords.
+    /// Metadata records that set user passwords.
     pub users: Vec<MetadataRecord>,
-    /// Whether all records are checked first, and the result is synced. Otherwise the new cluster counts as a fork.
+    /// Whether to verify all records first and fsync the result. Otherwise the new cluster counts as a fork.
     pub durable: bool,
 }
 
@@ -52,22 +52,23 @@ impl RestoreOptions {
 /// The result of [`restore`].
 #[derive(Debug, Clone)]
 pub struct RestoreResult {
-    /// What the snapshot has.
+    /// The snapshot's manifest.
     pub manifest: Manifest,
     /// The id of the new cluster.
     pub cluster_id: String,
-    /// A sentence for each way in which the new cluster differs from what was requested.
+    /// A message for each way in which the new cluster differs from what was requested.
     pub notes: Vec<String>,
     /// The node ids of the new cluster.
     pub nodes: Vec<NodeId>,
-    /// The topics that are tables.
+    /// The topics that have Iceberg tables enabled.
     pub tables: Vec<String>,
 }
 
-/// Makes the data dir `to` of the snapshot at `from`.
+/// Restores the snapshot at `from` into the data directory `to`.
 ///
 /// # Errors
-/// The snapshot is damaged, with the file and the place; `to` is not empty; file system errors. `to` is then empty.
+/// Fails if the snapshot is corrupt (naming the file and position), if `to` is not empty, or on file system errors. Any
+/// partial output is deleted.
 pub fn restore(
     fs: &SharedFs,
     from: &Path,
@@ -77,7 +78,7 @@ pub fn restore(
     now: Timestamp,
 ) -> Result<RestoreResult, CopyError> {
     let destination = Destination::claim(fs, to, options.durability())?;
-    // An archive is unpacked in the data dir, which may be a volume of its own. Its folders are then links.
+    // Unpack an archive inside the destination, which may be a separate volume, so that its files can be hard-linked.
     let unpacked = archive::is_archive(from).then(|| Workspace::beside(fs, &to.join("unpacked"))).transpose()?;
     let root = unpacked.as_ref().map_or_else(|| from.to_owned(), Workspace::folder);
     if unpacked.is_some() {
@@ -169,7 +170,8 @@ impl Restoring<'_> {
         for dir_name in manifest.folders() {
             let Some(partition) = partition_of(dir_name) else { continue };
             copy_log(fs, &self.root.join(dir_name), &staged.join(dir_name))?;
-            // Snapshots of earlier releases may have open transactions, and counters that the metadata lacks.
+            // Snapshots from earlier releases may contain open transactions, and counters that are missing from the
+            // metadata.
             copy.unchecked.push(partition);
         }
         let read = |name| checkpoint::read(fs, self.root, name);
@@ -179,7 +181,7 @@ impl Restoring<'_> {
         Ok(copy)
     }
 
-    /// Returns the replicas of a partition: as they were if these nodes exist, or spread over the nodes.
+    /// Returns a partition's original replicas if all of those nodes exist, and otherwise assigns them round-robin.
     fn replicas(&self, manifest: &Manifest, topic: &str, index: i32) -> Vec<NodeId> {
         let nodes = &self.options.nodes;
         let index = usize::try_from(index).unwrap_or(0);
@@ -194,7 +196,7 @@ impl Restoring<'_> {
     }
 }
 
-/// Deletes `remote.storage.enable` of the topics whose records are all in the copy.
+/// Disables tiered storage for the topics whose records are all in the copy.
 fn disable_tiering(fs: &dyn FileSystem, copy: &mut AssembledLogDir) -> Result<(), CopyError> {
     let remote = copy.remote_ranges(fs)?;
     let tiered = copy.image.topics().map(|topic| topic.name.clone()).filter(|topic| is_tiered(&copy.image, topic));

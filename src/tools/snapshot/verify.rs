@@ -1,8 +1,8 @@
-//! Checks the records of a snapshot.
+//! Verifies the records of a snapshot.
 //!
-//! The CRC of a batch leaves out its offset and its leader epoch. So the list of files has a checksum of these for each
-//! segment. A snapshot of an earlier release has none: there the offsets must only rise, up to the next segment or the
-//! end of the log.
+//! A batch's CRC does not cover its offset or its leader epoch, so the manifest stores a checksum of those fields for
+//! each segment. Snapshots from earlier releases lack that checksum. Their offsets are only checked to increase, and to
+//! stay below the next segment or the log end.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -19,7 +19,7 @@ use super::CopyError;
 use super::folder::{Manifest, Reference, damaged, partition_of};
 use super::lineage::{folder_in_store, remote_ranges};
 
-/// Returns the content of a file, without a copy.
+/// Memory-maps a file.
 #[allow(unsafe_code)]
 pub(super) fn mapped(fs: &dyn FileSystem, path: &Path) -> io::Result<Bytes> {
     let file = fs.open(path, OpenMode::Read)?;
@@ -30,10 +30,10 @@ pub(super) fn mapped(fs: &dyn FileSystem, path: &Path) -> io::Result<Bytes> {
     }
 }
 
-/// What the headers of a segment's batches contain.
+/// A summary of a segment's batch headers.
 #[derive(Debug, Default)]
 pub(super) struct Headers {
-    /// The CRC-32C of their offsets, leader epochs and CRCs.
+    /// The CRC-32C of the batches' offsets, leader epochs and CRCs.
     pub(super) crc: u32,
     /// The offset after the last batch.
     end: Option<Offset>,
@@ -53,14 +53,14 @@ impl Headers {
 }
 
 impl Manifest {
-    /// As [`Manifest::open`], and reads all records.
+    /// Like [`Manifest::open`], but also verifies all records.
     ///
     /// # Errors
-    /// The first file that is missing or damaged, and where.
+    /// Reports the first file that is missing or corrupt, and the position of the corruption.
     pub fn verify(fs: &dyn FileSystem, root: &Path) -> Result<Manifest, CopyError> {
         let manifest = Manifest::open(fs, root)?;
         let ends = checkpoint::read(fs, root, checkpoint::HIGH_WATERMARK)?;
-        // The first offset of the segment that was read last, by folder.
+        // Segments are visited newest first, so this holds the base offset of the following segment in each directory.
         let mut next: BTreeMap<&str, Offset> = BTreeMap::new();
         for (name, info) in manifest.files.iter().rev().filter(|(name, _)| name.ends_with(".log")) {
             let path = root.join(name);
@@ -85,7 +85,8 @@ impl Manifest {
         Ok(manifest)
     }
 
-    /// Returns the records that the snapshot in `root` has only in an object store. Only those of earlier releases have any.
+    /// Returns the record ranges that the snapshot in `root` keeps only in an object store. Only snapshots from earlier
+    /// releases have any.
     ///
     /// # Errors
     /// File system errors.

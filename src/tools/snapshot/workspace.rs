@@ -1,13 +1,14 @@
-//! A temporary folder beside a path. A command creates and deletes files only in it, and so never one of the user's.
+//! A temporary directory next to a target path. Commands create and delete files only inside it, so they never touch
+//! the user's files.
 //!
 //! ```text
 //! .strandline-<checksum of the path's name>-<random id>/
 //!   .lock       held while the command runs
-//!   new         what it writes or unpacks
+//!   new         the files that the command writes or unpacks
 //!   old         an older snapshot, while it is being replaced
 //! ```
-//! Crash: the next command for the same path finds the directory by its name and its free lock. It moves `old` back unless
-//! `new` has replaced it, and deletes the rest.
+//! Crash: the next command for the same path finds the directory by its name and sees that its lock is free. It moves
+//! `old` back unless `new` has replaced it, and deletes the rest.
 
 use std::path::{Path, PathBuf};
 
@@ -21,10 +22,10 @@ use super::archive::is_archive;
 const LOCK: &str = ".lock";
 const NEW: &str = "new";
 const OLD: &str = "old";
-/// How many symbolic links are followed, as in Linux.
+/// The maximum number of symbolic links to follow, the same as in Linux.
 const MAX_LINKS: usize = 40;
 
-/// The folder; see the module. It is deleted when this value is dropped.
+/// A staging directory next to a target path. It is deleted on drop.
 pub struct Workspace {
     fs: SharedFs,
     dir: PathBuf,
@@ -39,12 +40,12 @@ impl std::fmt::Debug for Workspace {
     }
 }
 
-/// Returns the folder that contains `path`.
+/// Returns the directory that contains `path`.
 fn parent(path: &Path) -> &Path {
     path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."))
 }
 
-/// Returns whether `name` is exactly that of a workspace.
+/// Returns whether `name` has exactly the form of a workspace name.
 pub(super) fn is_workspace_name(name: &str) -> bool {
     let fields = name.strip_prefix(".strandline-").and_then(|rest| rest.split_once('-'));
     fields.is_some_and(|(checksum, id)| checksum.len() == 8 && id.parse::<Uuid>().is_ok())
@@ -60,7 +61,7 @@ fn clean_up(fs: &dyn FileSystem, dir: &Path, path: &Path) -> std::io::Result<()>
     fs.remove_dir_all(dir)
 }
 
-/// Moves what a desktop or Jupyter has left in the replaced snapshot `old` to the same place in `new`.
+/// Moves the files that a desktop or Jupyter left in the replaced snapshot `old` to the same location in `new`.
 fn keep_system_entries(fs: &dyn FileSystem, old: &Path, new: &Path) -> std::io::Result<()> {
     for entry in fs.list(old)? {
         let source = old.join(&entry.name);
@@ -75,14 +76,14 @@ fn keep_system_entries(fs: &dyn FileSystem, old: &Path, new: &Path) -> std::io::
     Ok(())
 }
 
-/// Returns the path that a symbolic link finally points to, or `path` if it is no link.
+/// Resolves a chain of symbolic links. Returns `path` itself if it is not a link.
 fn resolve_symlinks(fs: &dyn FileSystem, path: &Path) -> std::io::Result<PathBuf> {
-    // Without a slash at its end, the path names the link itself.
+    // Strip any trailing slash, so that the path names the link itself.
     let mut path: PathBuf = path.components().collect();
     for _ in 0..MAX_LINKS {
         let Some(target) = fs.read_link(&path)? else { return Ok(path) };
         path = parent(&path).join(target).components().collect();
-        // Its volume may not be mounted.
+        // The link target's volume may not be mounted.
         if fs.stat(parent(&path))?.is_none() {
             let text = format!("it is a link to {}, whose directory does not exist", path.display());
             return Err(std::io::Error::new(std::io::ErrorKind::NotFound, text));
@@ -100,12 +101,12 @@ impl Workspace {
         Ok(workspace)
     }
 
-    /// Returns whether the snapshot is one file. The name of a link decides that, not the name of its target.
+    /// Returns whether the snapshot is an archive. For a symbolic link, the link's name decides, not its target's.
     pub(super) fn is_for_archive(&self) -> bool {
         self.is_for_archive
     }
 
-    /// Gives a file or folder of the workspace the permissions of the one at the path, if there is one.
+    /// Copies the permissions of the target path, if it exists, to a file or directory in the workspace.
     pub(super) fn keep_access(&self, new: &Path) -> Result<(), CopyError> {
         match self.fs.stat(&self.path).map_err(CopyError::file(&self.path))? {
             Some(_) => self.fs.set_access(new, Some(&self.path)).map_err(CopyError::file(&self.path)),
@@ -120,7 +121,7 @@ impl Workspace {
         }
     }
 
-    /// Creates the workspace for `path`, and removes those of interrupted commands.
+    /// Creates a workspace for `path`, and cleans up workspaces left by interrupted commands.
     ///
     /// # Errors
     /// File system errors.
@@ -137,24 +138,24 @@ impl Workspace {
         }
         let dir = parent.join(format!("{prefix}{}", Uuid::random()));
         let lock = fs.create_dir_all(&dir).and_then(|()| fs.lock(&dir.join(LOCK))).map_err(CopyError::file(parent))?;
-        // A snapshot may have passwords. Some volumes have no permissions.
+        // Restrict access, because a snapshot may contain passwords. Some volumes do not support permissions.
         if let Err(error) = fs.set_access(&dir, None) {
             tracing::debug!(path = %dir.display(), %error, "a temporary directory may be readable by other users");
         }
         Ok(Workspace { fs: fs.clone(), dir, path: path.to_owned(), is_for_archive: false, _lock: lock })
     }
 
-    /// Returns the folder for the command's files. It does not exist at first.
+    /// Returns the path of the directory for the command's output. The caller must create it.
     pub fn folder(&self) -> PathBuf {
         self.dir.join(NEW)
     }
 
-    /// Returns a path for one more file.
+    /// Returns a path for an additional file in the workspace.
     pub(super) fn file(&self) -> PathBuf {
         self.dir.join("file")
     }
 
-    /// Returns the path that it is beside.
+    /// Returns the target path.
     pub(super) fn path(&self) -> &Path {
         &self.path
     }
@@ -163,12 +164,13 @@ impl Workspace {
         self.fs.as_ref()
     }
 
-    /// Moves the folder at the path into the workspace, with which it is deleted if another one gets its name.
+    /// Moves the directory at the target path into the workspace. It is deleted with the workspace once a new snapshot
+    /// has replaced it.
     pub(super) fn set_aside(&self) -> Result<(), CopyError> {
         move_tree(self.fs(), &self.path, &self.dir.join(OLD)).map_err(CopyError::file(&self.path))
     }
 
-    /// Gives a file or folder of the workspace the name of the path.
+    /// Renames a file or directory in the workspace to the target path, and fsyncs the parent directory.
     pub(super) fn move_out(&self, from: &Path) -> Result<(), CopyError> {
         let renamed = self.fs.rename(from, &self.path);
         renamed.and_then(|()| self.fs.sync_dir(parent(&self.path))).map_err(CopyError::file(&self.path))

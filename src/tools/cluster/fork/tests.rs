@@ -1,4 +1,4 @@
-//! A fork has everything that its original had, and neither changes the other.
+//! Tests that a fork contains all data of the original cluster, and that the two are independent.
 
 use std::ops::Range;
 use std::path::Path;
@@ -35,7 +35,7 @@ fn run(test: impl Future<Output = ()>) {
 
 async fn cluster(fs: SharedFs, brokers: i32) -> LocalCluster {
     let mut settings = BrokerSettings::new().with_file_system(fs).without_sync();
-    // Each copy has these partitions, and 50 of them take seconds without optimization.
+    // Every fork copies these partitions, and the default of 50 takes seconds in a debug build.
     settings.set("transaction.state.log.num.partitions", "3");
     if brokers == 1 {
         settings.set("log.dirs", "/data");
@@ -80,7 +80,7 @@ async fn send(producer: &Producer, topic: &str, numbers: Range<u32>) {
     }
 }
 
-/// Returns the numbers in a topic that a reader with read_committed gets.
+/// Returns the sorted numbers that a `read_committed` consumer would read from `topic`.
 async fn numbers(cluster: &LocalCluster, topic: &str) -> Vec<u32> {
     let mut numbers = Vec::new();
     for index in 0..2 {
@@ -136,7 +136,7 @@ async fn assert_fork_is_complete_and_independent(fs: SharedFs, brokers: i32) {
     transactional.commit_transaction().await.unwrap();
     assert_eq!(numbers(&original, "t").await, (0..32).chain(100..110).collect::<Vec<_>>());
     assert_eq!(numbers(&fork, "t").await, (0..30).chain(50..60).collect::<Vec<_>>());
-    // The transactional id can be used at once.
+    // The transactional id is immediately usable in the fork.
     let same = producer(&fork, &[("transactional.id", "tx")]);
     same.begin_transaction().await.unwrap();
     send(&same, "t", 60..62).await;

@@ -1,10 +1,11 @@
-//! The store of a fork whose origin has its store in its data dir. The fork gets one in its own data dir, because that of the
-//! origin may be deleted with it. Objects never change, so both stores have the same files.
+//! Populates a fork's object store when the original cluster keeps its store inside its data directory. The fork needs
+//! its own store, because the original's may be deleted along with that directory. Objects are immutable, so the two
+//! stores can share files.
 //!
 //! ```text
-//! 1. the fork lists its remote segments in the origin's store, which then keeps them
-//! 2. these segments, the fork's states and the tables of earlier lives get a second name in the new store
-//! 3. the fork is deleted from the origin's store
+//! 1. The fork registers its remote segments in the original's store, which prevents their deletion.
+//! 2. Those segments, the fork's states, and the tables of earlier incarnations are hard-linked into the new store.
+//! 3. The fork is removed from the original's store.
 //! ```
 
 use std::collections::{BTreeSet, HashSet};
@@ -21,7 +22,7 @@ use strandline_tiered::{RemotePartitionDir, RemoteSegmentStore, RemoteStorageErr
 
 use super::in_place;
 
-/// The stores and the ids of a cluster and its fork.
+/// The store directories and cluster ids of an original cluster and its fork.
 pub(super) struct Warehouses<'a> {
     pub(super) fs: &'a dyn FileSystem,
     pub(super) from: &'a Path,
@@ -31,7 +32,8 @@ pub(super) struct Warehouses<'a> {
 }
 
 impl Warehouses<'_> {
-    /// Fills the store of the fork, which has the topics in `image`. `files` is the origin's store, if it has remote segments.
+    /// Populates the fork's store for the topics in `image`. `files` is the original's remote segment store, if it has
+    /// one.
     pub(super) async fn fill(
         &self,
         files: Option<&RemoteSegmentStore>,
@@ -50,7 +52,7 @@ impl Warehouses<'_> {
         shared.map_err(|source| CopyError::File { path: self.to.to_owned(), source })
     }
 
-    /// Returns the file names of the fork's remote segments. Each has a random id.
+    /// Returns the file names of the fork's remote segments. The names are unique, because each contains a random id.
     async fn segments(&self, files: &RemoteSegmentStore) -> Result<HashSet<String>, RemoteStorageError> {
         let mut names = HashSet::new();
         for (topic, topic_id) in files.topics(self.fork).await? {
@@ -77,11 +79,12 @@ impl Warehouses<'_> {
         clusters.iter().try_for_each(|cluster| self.share_tables(cluster, &ids))
     }
 
-    /// Shares the tables that a cluster has of the topics with these ids.
+    /// Shares the tables that `cluster` keeps for the topics with these ids.
     fn share_tables(&self, cluster: &str, ids: &BTreeSet<String>) -> io::Result<()> {
         let tables = Path::new(TABLES).join(tables_folder(cluster));
         for table in self.list(&tables)?.iter().filter(|table| ids.iter().any(|id| table.name.contains(id))) {
-            // The origin goes on committing. The files that a version names are older than it, so they are shared later.
+            // The original keeps committing, so share the metadata files first. Every file that they reference already
+            // exists, and is picked up by the second pass.
             let (table, is_version) = (tables.join(&table.name), |name: &str| name.ends_with(".metadata.json"));
             self.share(&table, &is_version)?;
             self.share(&table, &|name| name.ends_with(".avro") || name.ends_with(".parquet"))?;
@@ -89,7 +92,7 @@ impl Warehouses<'_> {
         Ok(())
     }
 
-    /// Lists a folder of the origin's store, which may have been deleted.
+    /// Lists a directory of the original's store. A missing directory counts as empty.
     fn list(&self, dir: &Path) -> io::Result<Vec<strandline_log::fs::DirEntry>> {
         match self.fs.list(&self.from.join(dir)) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),
@@ -97,7 +100,7 @@ impl Warehouses<'_> {
         }
     }
 
-    /// Shares the files with the selected names in a folder and in all folders in it.
+    /// Recursively shares the files under `dir` whose names match `is_selected`.
     fn share(&self, dir: &Path, is_selected: &dyn Fn(&str) -> bool) -> io::Result<()> {
         for entry in self.list(dir)? {
             let path = dir.join(&entry.name);
@@ -106,7 +109,7 @@ impl Warehouses<'_> {
             } else if is_selected(&entry.name) {
                 self.fs.create_dir_all(&self.to.join(dir))?;
                 match share_or_copy(self.fs, &self.from.join(&path), &self.to.join(&path), None) {
-                    // A table has expired an old version.
+                    // The table expired an old version after the listing.
                     Err(error) if error.kind() == io::ErrorKind::NotFound => {}
                     shared => _ = shared?,
                 }

@@ -1,4 +1,4 @@
-// The brokers; and for an embedded cluster the controls that stop and start them, cut the network and advance the clock.
+// The brokers view. For an embedded cluster, it also controls the brokers, the network and the clock.
 
 import { api, change, every, fill, h, number, report, size, time } from "./dom.js";
 import { table } from "./table.js";
@@ -98,7 +98,7 @@ export function showBrokers(place, { signal }) {
 
   async function load() {
     try {
-      // The controls work even if no broker answers.
+      // Load the controls first, so that they work even if no broker responds.
       controlled = await api("control", {}, { signal }).catch(() => null);
       show();
       brokers = await api("brokers", {}, { signal });

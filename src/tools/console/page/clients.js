@@ -1,4 +1,4 @@
-// The clients that push their metrics to the brokers, and the values of one of them.
+// The clients view: the clients that push metrics to the brokers, and a single client's metrics.
 
 import { address, api, counted, every, fill, h, named, number, report } from "./dom.js";
 import { ROWS, pager, table } from "./table.js";

@@ -48,7 +48,7 @@ function nodesOf(jobs) {
 function layOut(nodes) {
   const depth = (node) => {
     if (node.depth === undefined) {
-      // The provisional value ends the recursion in a cycle.
+      // The provisional depth stops the recursion if the graph has a cycle.
       node.depth = -1;
       node.depth = Math.max(-1, ...node.sources.map(depth)) + 1;
     }

@@ -1,6 +1,6 @@
-// Elements, numbers, times, and requests to the API.
+// Helpers for creating elements, formatting numbers and times, and calling the API.
 //
-// All text reaches the page as text nodes: names, keys and values of users are never parsed as HTML.
+// All strings are inserted as text nodes, so user-supplied names, keys and values are never parsed as HTML.
 
 /** Creates an element. Strings and numbers among `children` become text; null and false are left out. */
 export function h(tag, properties, ...children) {

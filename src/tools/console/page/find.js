@@ -1,4 +1,4 @@
-// The records of all topics that contain a text, with the groups that have read them.
+// The Find view: searches all topics for a string, and shows which groups have consumed each hit.
 
 import { address, api, counted, h, named, number, report, time } from "./dom.js";
 import { table } from "./table.js";
@@ -25,7 +25,7 @@ function form({ text, period = "" }) {
   const submit = (event) => {
     event.preventDefault();
     const next = address("#/find", Object.fromEntries(new FormData(event.target)));
-    // The same search again has the same address.
+    // Repeating a search leaves the URL unchanged, so trigger the route by hand.
     if (next === location.hash) dispatchEvent(new Event("hashchange"));
     else location.assign(next);
   };

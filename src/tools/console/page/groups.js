@@ -1,4 +1,4 @@
-// Groups: their members, and their lag with a chart.
+// The groups view: members, lag, and a chart of lag over time.
 
 import { address, api, counted, duration, every, fill, h, named, number, report, svg } from "./dom.js";
 import { ROWS, pager, table } from "./table.js";
@@ -75,7 +75,7 @@ function chart(points, width) {
   const [height, left, bottom, top] = [140, 60, 20, 8];
   const most = Math.max(1, ...points.map((point) => point.lag));
   const [first, last] = [points[0].at, points.at(-1).at];
-  // The time axis has at least a minute, so that the first points are not stretched.
+  // The time axis spans at least a minute, so that the first few points are not stretched.
   const span = Math.max(last - first, 60_000);
   const x = (at) => left + ((at - first) / span) * (width - left - 4);
   const y = (lag) => height - bottom - (lag / most) * (height - bottom - top);

@@ -1,6 +1,6 @@
-// The frame of the console: routes, the health of the cluster, and the colours.
+// The console's shell: routing, the cluster health line, and the theme.
 //
-// Each view has an address (`#/topics/flights?key=UA`), so that it can be linked to and Back works.
+// Each view has its own URL (`#/topics/flights?key=UA`), so that links and the Back button work.
 
 import { api, counted, every, fill, h, report } from "./dom.js";
 import { moveByArrows } from "./table.js";
@@ -105,7 +105,7 @@ function watchHealth() {
 function offerThemes() {
   const button = document.getElementById("theme");
   const themes = { system: "Colours: system", light: "Colours: light", dark: "Colours: dark" };
-  // A notebook's frame may have no storage.
+  // `localStorage` may be unavailable in a notebook's iframe.
   const stored = { get: () => null, set: () => {} };
   try {
     const storage = window.localStorage;

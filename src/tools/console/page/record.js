@@ -1,4 +1,4 @@
-// One record: its key, its headers, and its value as a tree, as text or as bytes.
+// The record detail pane: key, headers and value, shown as a JSON tree, text or a hex dump.
 
 import { address, api, counted, h, named, number, report, size, time } from "./dom.js";
 
@@ -142,7 +142,7 @@ export async function showRecord(pane, { topic, place, close, signal }) {
   pane.dataset.place = place;
   try {
     const record = await api(path, { partition, offset }, { signal });
-    // Another record may have been chosen meanwhile.
+    // The user may have selected another record while this one was loading.
     if (pane.dataset.place !== place || pane.hidden) return;
     const key = record.key !== null && content("Key", record.key, file("key"), record.key_schema);
     const problem = record.problem && h("p", { class: "status" }, `Shown without its schema. ${record.problem}`);

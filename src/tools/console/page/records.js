@@ -1,4 +1,4 @@
-// The records of a topic: the newest, or from an offset or a time on, with a filter, and live.
+// A topic's records view: browse from the newest record, an offset or a time, with filters and live tailing.
 
 import { address, api, counted, every, h, named, number, report, time } from "./dom.js";
 import { isBinary, showRecord } from "./record.js";
@@ -103,7 +103,7 @@ export function showRecords(place, { name, parameters, signal }) {
   });
   list.element.dataset.follow = "true";
   list.element.addEventListener("click", (event) => {
-    // A click selects the row, unless it ends a selection of text.
+    // A click selects the row, unless the user is selecting text.
     if (!event.target.closest("a") && getSelection().isCollapsed) event.target.closest("tbody tr")?.querySelector("a").click();
   });
   const exported = (format) => address(`api/${named("topics", name, "/export")}`, { ...search, next: "", format, decoded: "true" });
@@ -166,7 +166,8 @@ export function showRecords(place, { name, parameters, signal }) {
         records = records.concat(found.records);
         searched += found.searched;
         next = found.next;
-        // A search with rising offsets could wait for new records: that is what Live is for.
+        // An oldest-first search always returns a cursor, so stop at the current end. Live mode is what waits for new
+        // records.
         const isAtEnd = !next || (isRising && !found.left && !next.includes(";"));
         const isDone = isAtEnd || records.length >= ROWS || stopping.signal.aborted;
         show(found, searched, isDone, stop);
@@ -196,7 +197,7 @@ export function showRecords(place, { name, parameters, signal }) {
         }
         const known = new Set(records.map(place_of));
         const fresh = found.records.filter((record) => !known.has(place_of(record)));
-        // Records arrive faster than a person reads: continue with the newest ones.
+        // If the tail has fallen behind, skip ahead to the newest records.
         if (found.left && !search.key && !search.text) next = null;
         records = [...fresh.reverse(), ...records].slice(0, MOST_LIVE);
         show(found, 0, true);
@@ -218,7 +219,7 @@ export function showRecords(place, { name, parameters, signal }) {
   (live ? tail : find)();
   choose(chosen);
   return (next) => {
-    // Only another record was chosen: the list stays as it is.
+    // If only the selected record changed, keep the list.
     const rest = ({ record, ...others }) => JSON.stringify(others);
     if (rest(next) !== rest(current)) return false;
     current = next;

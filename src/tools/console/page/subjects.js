@@ -1,4 +1,4 @@
-// The subjects of the schema registry, and what each version of one has changed.
+// The schema registry view: subjects, and the diff that each version introduced.
 
 import { address, api, every, fill, h, named, report } from "./dom.js";
 import { ROWS, pager, table } from "./table.js";

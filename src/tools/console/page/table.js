@@ -1,4 +1,4 @@
-// Tables that are updated in place, and the links between their pages.
+// Tables that update in place, and pagination links.
 
 import { h, number } from "./dom.js";
 

@@ -1,4 +1,4 @@
-// The list of topics; and the partitions and configs of a topic.
+// The topic list, and a topic's partitions and configs views.
 
 import { address, api, change, counted, duration, every, fill, h, named, number, rate, report, size } from "./dom.js";
 import { ROWS, pager, table } from "./table.js";
@@ -10,7 +10,7 @@ const written = new Map();
 function measured({ name, written: end }) {
   const [now, known] = [performance.now(), written.get(name)];
   if (end === null) return null;
-  // Two answers that follow each other closely would give a rate that jumps.
+  // Samples less than 900 ms apart would give a noisy rate, so reuse the previous one.
   if (known && now - known.at < 900) return known.rate;
   const rate = known && end >= known.end ? (end - known.end) / ((now - known.at) / 1000) : null;
   written.set(name, { at: now, end, rate });
@@ -40,7 +40,7 @@ export function searchField(label, path, current) {
     oninput: () => {
       clearTimeout(timer);
       const search = () => {
-        // The user may have opened another view since.
+        // The user may have navigated to another view during the debounce delay.
         if (field.isConnected) location.replace(address(`#/${path}`, { ...current(), page: "", search: field.value }));
       };
       timer = setTimeout(search, 200);
@@ -91,7 +91,7 @@ export function showTopics(place, { parameters, signal }) {
     sort.title = current.by_size ? "Sort by name" : "Sort by size";
     try {
       const { total, rows } = await api("topics", { ...wanted, rows: ROWS }, { signal });
-      // The user has typed more since.
+      // Discard a stale response if the parameters have changed.
       if (wanted !== current) return;
       rows.forEach((topic) => (topic.rate = measured(topic)));
       list.show(rows);
@@ -104,7 +104,7 @@ export function showTopics(place, { parameters, signal }) {
       report(state, error);
     }
   }
-  // The second answer comes soon, because there are no rates before it.
+  // Poll again after one second, because a rate needs two samples.
   every(3000, signal, load, 1000);
   return (next) => {
     current = next;

@@ -1,4 +1,5 @@
-//! The position after an answer: `partition:offset,...;rest`, where `rest` is the first partition that was not read yet.
+//! The pagination cursor of a record search: `partition:offset,...;rest`, where `rest` is the first partition not yet
+//! read.
 
 use std::fmt;
 use std::str::FromStr;
@@ -7,17 +8,17 @@ use strandline_common::ids::Offset;
 
 use super::reader::{Order, Reader};
 
-/// Where a search continues.
+/// The position at which a search resumes.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct Cursor {
-    /// The position in each partition: the next offset, or for falling offsets the offset after the next record.
+    /// The position in each partition: the next offset to read, or one past it when reading newest first.
     pub(super) positions: Vec<(i32, Offset)>,
-    /// The first of the partitions that are read after these.
+    /// The first partition of the next group, to be read after those in `positions`.
     pub(super) rest: Option<i32>,
 }
 
 impl Cursor {
-    /// Returns the position of `reader`; `None` if nothing more can come.
+    /// Returns the cursor for resuming `reader`, or `None` if the search is complete.
     pub(super) fn after(reader: &Reader, rest: Option<i32>) -> Option<Cursor> {
         if reader.left() > 0 || (rest.is_none() && reader.order() == Order::Rising) {
             return Some(Cursor { positions: reader.positions(), rest });

@@ -1,10 +1,11 @@
-//! `/api/topics/{name}/export`: all records of a search as a file, the oldest first.
+//! `/api/topics/{name}/export`: downloads all records that match a search, oldest first.
 //!
-//! The file is sent while the topic is read, so its size does not matter. It has the records that exist when the export
-//! reaches their partition. CSV has the columns partition, offset, timestamp, key, value and headers. JSON lines have an
-//! object for each record. Bytes that are not text are written as `base64:...` in CSV, and as `{"base64": "..."}` in JSON.
+//! The file is streamed while the topic is read, so its size is not limited. It contains the records that exist when
+//! the export reaches their partition. CSV has the columns partition, offset, timestamp, key, value and headers. JSON
+//! Lines has one object per record. Binary data is written as `base64:...` in CSV, and as `{"base64": "..."}` in JSON.
 //!
-//! CSV is for spreadsheets, which run a cell that begins with `=` as a formula. Such text gets an apostrophe in front.
+//! Spreadsheets evaluate a cell that starts with `=` as a formula. To prevent CSV injection, such cells are prefixed
+//! with an apostrophe.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -28,9 +29,9 @@ use super::{Search, Start};
 use crate::answer::{Params, Problem, saved_as};
 use crate::{Console, topics};
 
-/// The number of records that are written at once.
+/// The number of records per chunk of the response.
 const ROWS: usize = 500;
-/// Nothing is left out.
+/// Limits that truncate nothing.
 const UNTRUNCATED: Cut = Cut { bytes: usize::MAX, headers: usize::MAX, is_readable: false };
 const HEADINGS: &str = "partition,offset,timestamp,key,value,headers\n";
 
@@ -46,7 +47,7 @@ enum Format {
 pub(crate) struct Selection {
     #[serde(default)]
     format: Format,
-    /// Write keys and values with a schema as JSON.
+    /// Whether to decode keys and values that have a schema into JSON.
     #[serde(default)]
     decoded: bool,
 }
@@ -63,7 +64,7 @@ struct Export {
     rest: Option<i32>,
 }
 
-/// Answers `GET /api/topics/{name}/export`.
+/// Handles `GET /api/topics/{name}/export`.
 pub(crate) async fn get(
     State(console): State<Arc<Console>>,
     Path(name): Path<String>,
@@ -75,7 +76,8 @@ pub(crate) async fn get(
     if search.start == Start::Newest {
         search.start = Start::Beginning;
     }
-    // A text that everything contains: the partitions are read group after group, as with a filter.
+    // An empty search string matches everything, but makes the plan read all partitions group by group, as for a
+    // filter.
     search.text.get_or_insert_default();
     let (reader, rest) = Export::reader(&console, &topic, &search).await?;
     let export = Export { console, topic, search, format, is_decoded, reader, rest };
@@ -118,7 +120,7 @@ impl Export {
         ))
     }
 
-    /// Returns the next lines; `None` at the end.
+    /// Returns the next chunk of lines, or `None` at the end.
     async fn next(&mut self) -> Result<Option<Bytes>, Problem> {
         loop {
             let mut records = self.reader.read(ROWS, Duration::MAX).await?;
@@ -193,7 +195,7 @@ fn cell(data: Option<&Data>) -> String {
     }
 }
 
-/// Returns whether a spreadsheet would run this cell.
+/// Returns whether a spreadsheet would evaluate this cell as a formula.
 fn is_formula(text: &str) -> bool {
     text.starts_with(['=', '+', '-', '@', '\t', '\r']) && text.parse::<f64>().is_err()
 }

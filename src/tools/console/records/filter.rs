@@ -1,4 +1,4 @@
-//! Which records match a search: by their key, by a text in them, or by both.
+//! Filters records by exact key, by substring, or by both.
 
 use strandline_record::RecordView;
 use strandline_scan::find::{SchemaToJsonDecoder, TextMatcher};
@@ -16,10 +16,10 @@ pub(super) struct Filter {
 }
 
 impl Filter {
-    /// Returns the filter of `search` in a topic.
+    /// Builds the filter that `search` specifies for `topic`.
     ///
     /// # Errors
-    /// The text is too long.
+    /// Fails if the search string is too long.
     pub(super) fn new(search: &Search, topic: &str, catalog: SchemaLookup) -> Result<Filter, Problem> {
         let text = search.text.as_deref().filter(|text| !text.is_empty()).map(TextMatcher::new).transpose()?;
         Ok(Filter {
@@ -29,7 +29,7 @@ impl Filter {
         })
     }
 
-    /// Returns whether a record has the key, and contains the text. This may block until the registry has answered.
+    /// Returns whether a record matches both the key and the search string. May block on a schema registry request.
     pub(super) fn matches(&self, record: &RecordView<'_>) -> bool {
         self.key.as_ref().is_none_or(|key| record.key == Some(key))
             && self.text.as_ref().is_none_or(|text| text.matches(record, &self.decoder))

@@ -1,15 +1,16 @@
-//! `/api/topics/{name}/records`: the newest records of a topic, or records from an offset or a time on, with a filter.
+//! `/api/topics/{name}/records`: returns a topic's newest records, or records starting at an offset or time, optionally
+//! filtered.
 //!
-//! | file | what is in it |
+//! | file | contents |
 //! |---|---|
-//! | `plan` | which partitions are read, and from where |
-//! | `cursor` | where the next page continues |
-//! | `reader` | reads several partitions as one list, ordered by time |
-//! | `filter` | which records match |
-//! | `record` | a record as JSON, with its bytes as text if they are text |
-//! | `one`, `export` | one record with all its bytes; all records of a search as a file |
+//! | `plan` | choosing the partitions and offset ranges to read |
+//! | `cursor` | the pagination cursor |
+//! | `reader` | merging several partitions by timestamp |
+//! | `filter` | matching records by key and substring |
+//! | `record` | a record's JSON representation |
+//! | `one`, `export` | fetching a single record; downloading all matching records |
 //!
-//! Records of open and aborted transactions are left out, as for consumers with `isolation.level=read_committed`.
+//! Records of open and aborted transactions are omitted, as with `isolation.level=read_committed`.
 
 mod cursor;
 pub(super) mod export;
@@ -31,29 +32,29 @@ use super::{Console, SOON, topics};
 use plan::Plan;
 use record::{Cut, Record};
 
-/// The number of records in an answer, unless the request has another.
+/// The default number of records in a response.
 const ROWS: u64 = 50;
-/// The largest number of records in an answer.
+/// The maximum number of records in a response.
 const MAX_ROWS: u64 = 500;
-/// How long a search may take before it answers with what it has found.
+/// The time budget of one request, after which it returns the records found so far.
 const SEARCH_BUDGET: Duration = Duration::from_secs(1);
-/// The part of a record that a list shows.
+/// The truncation limits for records in a list.
 const PREVIEW: Cut = Cut { bytes: 300, headers: 10, is_readable: true };
 
-/// The first record of a search.
+/// The position at which a search starts.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "lowercase")]
 enum Start {
-    /// The newest record; older ones follow.
+    /// The newest record, continuing with older records.
     #[default]
     Newest,
     /// The first record of each partition.
     Beginning,
     /// The record with the offset `at`.
     Offset,
-    /// The first record that is not older than `at`, in milliseconds since 1970.
+    /// The first record with a timestamp at or after `at`, in milliseconds since the Unix epoch.
     Time,
-    /// The next record that is written.
+    /// The next record to be written.
     End,
 }
 
@@ -65,38 +66,39 @@ pub(super) struct Search {
     at: Option<i64>,
     /// Read only this partition.
     partition: Option<i32>,
-    /// Return only records with this key. Only the partition is read to which Kafka's producers send the key.
+    /// Return only records with this key. By default, only the partition that the producer's partitioner assigns to the
+    /// key is read.
     key: Option<String>,
-    /// Look for the key in all partitions, because not all producers choose the partition in the same way.
+    /// Search all partitions for the key, because producers may use different partitioners.
     everywhere: Option<bool>,
-    /// Return only records that contain this text, in any case.
+    /// Return only records that contain this string, ignoring case.
     text: Option<String>,
-    /// The position after an earlier answer, which the search continues.
+    /// The cursor from the previous response.
     next: Option<String>,
-    /// The largest number of records to return.
+    /// The maximum number of records to return.
     rows: Option<u64>,
 }
 
 #[derive(Debug, Serialize)]
 pub(super) struct Found {
     records: Vec<Record>,
-    /// Where the next answer continues; missing if there is nothing more to read. A search with rising offsets always
-    /// continues, because new records may arrive.
+    /// The cursor for the next request, or `None` if there is nothing more to read. An oldest-first search always has a
+    /// cursor, because new records may arrive.
     next: Option<String>,
-    /// The number of records that this answer has read.
+    /// The number of records scanned for this response.
     searched: u64,
-    /// The number of offsets that are still to be read in these partitions.
+    /// The number of offsets that remain to be read in these partitions.
     left: i64,
-    /// The number of partitions that this answer has read, and of all partitions.
+    /// The number of partitions read for this response, out of `all_partitions`.
     partitions: usize,
     all_partitions: usize,
-    /// The partition of the key, if only that one was read.
+    /// The key's partition, if the search was restricted to it.
     key_partition: Option<i32>,
-    /// Partitions whose leaders do not answer.
+    /// Partitions whose leaders did not respond.
     unavailable: Vec<i32>,
 }
 
-/// Answers `GET /api/topics/{name}/records`.
+/// Handles `GET /api/topics/{name}/records`.
 pub(super) async fn get(
     State(console): State<Arc<Console>>,
     Path(name): Path<String>,
@@ -118,7 +120,7 @@ pub(super) async fn get(
     let rows = search.rows.unwrap_or(ROWS).clamp(1, MAX_ROWS) as usize;
     let mut records = reader.read(rows, until).await?;
     if let Some(registry) = &console.options.registry {
-        // A registry that does not answer delays the records for a moment only.
+        // If the registry does not respond in time, return the records undecoded.
         tokio::select! {
             () = record::decode(&mut records, &topic.name, registry, PREVIEW) => {}
             () = clock.sleep(SOON) => {}

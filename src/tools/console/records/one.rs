@@ -1,4 +1,4 @@
-//! `/api/topics/{name}/record`: one record with all its bytes, or its key or value as a file.
+//! `/api/topics/{name}/record`: returns a single record as JSON, or its raw key or value as a download.
 
 use std::sync::Arc;
 
@@ -15,16 +15,16 @@ use super::record::{Cut, Record, decode};
 use crate::answer::{Params, Problem, saved_as};
 use crate::{Console, PATIENCE, SOON, topics};
 
-/// The part of a record that is sent as JSON. A larger value can be downloaded as a file.
+/// The truncation limits for the JSON response. A larger value can be downloaded as a file.
 const DETAIL_LIMITS: Cut = Cut { bytes: 1 << 20, headers: 1_000, is_readable: false };
-/// The largest size to which its batch may decompress, in bytes.
+/// The maximum decompressed size of the record's batch, in bytes.
 const MAX_DECOMPRESSED_BYTES: usize = 256 << 20;
 
 #[derive(Debug, Deserialize)]
 pub(crate) struct Selection {
     partition: i32,
     offset: Offset,
-    /// Return the bytes of this part instead.
+    /// If set, return the raw bytes of this part instead of JSON.
     part: Option<Part>,
 }
 
@@ -35,7 +35,7 @@ enum Part {
     Value,
 }
 
-/// Answers `GET /api/topics/{name}/record`.
+/// Handles `GET /api/topics/{name}/record`.
 pub(crate) async fn get(
     State(console): State<Arc<Console>>,
     Path(name): Path<String>,

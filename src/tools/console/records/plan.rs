@@ -1,8 +1,8 @@
-//! Which partitions a search reads, and from where.
+//! Chooses the partitions and offset ranges that a search reads.
 //!
-//! A search reads at most [`LANES`] partitions at a time, so that its memory and its cursor stay small in a topic of
-//! thousands. With a filter it reads the partitions one group after the other. Without one it reads only the partitions
-//! whose records are the newest, or the first after the start.
+//! A search reads at most [`LANES`] partitions at a time, which keeps its memory use and its cursor small for topics
+//! with thousands of partitions. A filtered search reads all partitions, one group at a time. An unfiltered search
+//! reads only the partitions with the newest records, or with the earliest records after the start position.
 
 use std::cmp::Reverse;
 use std::collections::HashMap;
@@ -19,27 +19,27 @@ use super::{Search, Start};
 use crate::answer::Problem;
 use crate::{Console, SOON};
 
-/// The largest number of partitions that are read at a time.
+/// The maximum number of partitions to read at a time.
 const LANES: usize = 64;
 
-/// See the module.
+/// The partitions that one request reads, with their offset ranges.
 #[derive(Debug)]
 pub(super) struct Plan {
     pub(super) lanes: Vec<Lane>,
     pub(super) order: Order,
     /// The first partition of the next group.
     pub(super) rest: Option<i32>,
-    /// The partition of the key, if only that one is read.
+    /// The key's partition, if the search is restricted to it.
     pub(super) key_partition: Option<i32>,
-    /// Partitions whose leaders do not answer.
+    /// Partitions whose leaders did not respond.
     pub(super) unavailable: Vec<i32>,
 }
 
 impl Plan {
-    /// Looks up where the partitions of `search` begin and end.
+    /// Looks up the start and end offsets of the partitions that `search` reads.
     ///
     /// # Errors
-    /// The partition does not exist, or a parameter is wrong.
+    /// Fails if the partition does not exist, or a parameter is invalid.
     pub(super) async fn new(console: &Console, topic: &CachedTopicMetadata, search: &Search) -> Result<Plan, Problem> {
         let cursor: Option<Cursor> =
             search.next.as_ref().map(|next| next.parse()).transpose().map_err(Problem::invalid)?;
@@ -69,7 +69,7 @@ impl Plan {
                 Start::Beginning | Start::Offset => 0,
             };
             let nearest = nearest(look_up(&partitions, which).await, which == MAX_TIMESTAMP);
-            // All are empty, or the brokers are too old to know their newest records.
+            // No candidates: all partitions are empty, or the brokers are too old to support `MAX_TIMESTAMP`.
             (if nearest.is_empty() { partitions[..LANES].to_vec() } else { nearest }, None)
         };
         let known: HashMap<i32, Offset> = cursor.into_iter().flat_map(|cursor| cursor.positions).collect();
@@ -86,7 +86,7 @@ impl Plan {
             let position = known.get(&index).copied();
             let (Some(start), Some(end)) = (starts.get(&index), ends.get(&index)) else {
                 plan.unavailable.push(index);
-                // It continues here once its leader answers again.
+                // Keep the partition's position in the cursor, so that it resumes once its leader is back.
                 plan.lanes.extend(position.map(|position| Lane::new(index, position, position)));
                 continue;
             };
@@ -94,7 +94,7 @@ impl Plan {
             let first = match search.start {
                 Start::Newest | Start::Beginning => start,
                 Start::Offset => at,
-                // No record is that new.
+                // A negative offset means that no record is that recent.
                 Start::Time => since.get(&index).map_or(end, |found| if found.offset < 0 { end } else { found.offset }),
                 Start::End => end,
             };
@@ -108,7 +108,7 @@ impl Plan {
     }
 }
 
-/// Returns the partitions of a search, and the partition of its key if that is the only one.
+/// Returns the partitions to search, and the key's partition if the search is restricted to it.
 fn partitions(
     search: &Search,
     cursor: Option<&Cursor>,
@@ -138,7 +138,7 @@ fn partitions(
     Ok((partitions, key_partition))
 }
 
-/// Returns the partitions that are read at the same time, and the first partition of the next group.
+/// Returns the next group of partitions to read together, and the first partition of the group after it.
 fn group(mut partitions: Vec<i32>, cursor: Option<&Cursor>) -> (Vec<i32>, Option<i32>) {
     match cursor {
         Some(cursor) if !cursor.positions.is_empty() => (partitions, cursor.rest),
@@ -150,7 +150,8 @@ fn group(mut partitions: Vec<i32>, cursor: Option<&Cursor>) -> (Vec<i32>, Option
     }
 }
 
-/// Returns the partitions whose listed records are the newest, or the oldest.
+/// Returns up to [`LANES`] non-empty partitions: those whose listed records are the newest if `is_newest`, and
+/// otherwise the oldest.
 fn nearest(listed: HashMap<i32, ListedOffset>, is_newest: bool) -> Vec<i32> {
     let mut listed: Vec<_> = listed.into_iter().filter(|(_, found)| found.offset >= 0).collect();
     if is_newest {

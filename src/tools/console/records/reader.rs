@@ -1,9 +1,9 @@
-//! Reads several partitions as one list, ordered by time.
+//! Merges several partitions into one list, ordered by timestamp.
 //!
-//! Each partition is a [`PartitionCopy`]: the range of offsets that is still to be read, and the records at its front that are
-//! loaded. The next record of the list is the oldest one at the front of a lane (or the newest one, if the list has
-//! falling offsets), so records of one partition stay in the order of their offsets. Of records that do not match the
-//! filter only offset and time are kept, which bounds the memory of a search.
+//! Each partition has a [`Lane`], which holds its unread offset range and a queue of loaded records. The next record in
+//! the list is the oldest one at the head of any queue (or the newest, when reading newest first), so each partition's
+//! records stay in offset order. For records that do not match the filter, only the offset and timestamp are kept,
+//! which bounds memory use.
 
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -24,16 +24,16 @@ use super::filter::Filter;
 use super::record::{Cut, Record};
 use crate::{Console, PATIENCE};
 
-/// The size of the fetches of all lanes together, and the limits for one, in bytes.
+/// The total fetch size across all partitions, in bytes. Each partition's share is clamped to `CHUNK`.
 const TOTAL_FETCH_BYTES: usize = 16 << 20;
 const CHUNK: std::ops::RangeInclusive<usize> = 64 << 10..=1 << 20;
-/// The number of offsets that are read at once for a list with falling offsets: at first, and at most.
+/// The initial number of offsets to load at a time when reading newest first. It grows up to `MAX_STEP`.
 const FIRST_STEP: Offset = 100;
 const MAX_STEP: Offset = 20_000;
-/// The largest size to which a batch may decompress, in bytes.
+/// The maximum decompressed size of a batch, in bytes.
 const MAX_DECOMPRESSED_BYTES: usize = 256 << 20;
 
-/// The order of a list.
+/// The order in which records are returned.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Order {
     /// The oldest record first.
@@ -42,16 +42,16 @@ pub(super) enum Order {
     Falling,
 }
 
-/// A partition that is read.
+/// The read state of one partition.
 #[derive(Debug)]
 pub(super) struct Lane {
     partition: i32,
-    /// The offsets that are not loaded yet.
+    /// `start..end` are the offsets that have not been loaded yet.
     start: Offset,
     end: Offset,
-    /// The loaded records, the next one first.
+    /// The loaded records, in the order in which they will be returned.
     loaded: VecDeque<Item>,
-    /// The number of offsets to load next, for falling offsets.
+    /// The number of offsets to load next when reading newest first.
     step: Offset,
 }
 
@@ -60,12 +60,12 @@ pub(super) struct Lane {
 struct Item {
     offset: Offset,
     timestamp: Timestamp,
-    /// `None` if it does not match.
+    /// `None` if the record does not match the filter.
     record: Option<Record>,
 }
 
 impl Lane {
-    /// Creates the lane for the offsets from `start` to before `end`.
+    /// Creates a scan over the offsets `start..end`.
     pub(super) fn new(partition: i32, start: Offset, end: Offset) -> Lane {
         Lane { partition, start, end, loaded: VecDeque::new(), step: FIRST_STEP }
     }
@@ -75,7 +75,7 @@ impl Lane {
     }
 }
 
-/// Reads lanes; see the module.
+/// Reads several partitions of a topic, and merges their records by timestamp.
 #[derive(Debug)]
 pub(super) struct Reader {
     from: From,
@@ -84,14 +84,14 @@ pub(super) struct Reader {
     searched: u64,
 }
 
-/// What the lanes have in common.
+/// The fetch state shared by all partitions of a reader.
 #[derive(Debug)]
 struct From {
     network: Arc<NetworkClient>,
     topic: Arc<str>,
     filter: Arc<Filter>,
     cut: Cut,
-    /// The size of one fetch in bytes.
+    /// The size of one partition's fetch, in bytes.
     chunk: usize,
     estimates: FetchEstimates,
 }
@@ -99,13 +99,13 @@ struct From {
 /// The result of one fetch.
 struct Chunk {
     items: Vec<Item>,
-    /// The offset after it.
+    /// The offset at which the next fetch starts.
     next: Offset,
     bytes: usize,
 }
 
 impl Reader {
-    /// Creates a reader for these lanes of a topic.
+    /// Creates a reader over these partitions of a topic.
     pub(super) fn new(
         console: &Console,
         topic: &CachedTopicMetadata,
@@ -125,11 +125,11 @@ impl Reader {
         }
     }
 
-    /// Returns the next records that match: `max_records`, or fewer if the lanes end or the time `until` on the monotonic
-    /// clock has come. Each call makes progress.
+    /// Returns up to `max_records` matching records. Stops early when all partitions are exhausted, or the monotonic
+    /// clock reaches `until`. Every call makes progress.
     ///
     /// # Errors
-    /// The errors of the fetches.
+    /// Fails if a fetch fails.
     pub(super) async fn read(&mut self, max_records: usize, until: Duration) -> Result<Vec<Record>> {
         let mut found = Vec::new();
         let mut is_late = false;
@@ -156,12 +156,12 @@ impl Reader {
         Ok(found)
     }
 
-    /// Returns the order of its records.
+    /// Returns the order in which records are returned.
     pub(super) fn order(&self) -> Order {
         self.order
     }
 
-    /// Returns the number of records that were read, whether they match or not.
+    /// Returns the number of records scanned, including those that did not match.
     pub(super) fn searched(&self) -> u64 {
         self.searched
     }
@@ -175,7 +175,7 @@ impl Reader {
         left.sum()
     }
 
-    /// Returns the position in each partition: the next offset, or for falling offsets the offset after the next record.
+    /// Returns the position in each partition: the next offset to read, or one past it when reading newest first.
     pub(super) fn positions(&self) -> Vec<(i32, Offset)> {
         let position = |lane: &Lane| match (self.order, lane.loaded.front()) {
             (Order::Rising, Some(item)) => item.offset,
@@ -188,7 +188,7 @@ impl Reader {
 }
 
 impl From {
-    /// Loads the next records of these lanes.
+    /// Loads the next records of these partitions.
     async fn load(&mut self, lanes: Vec<&mut Lane>, order: Order) -> Result<()> {
         let mut ranges = Vec::new();
         for lane in &lanes {
@@ -208,8 +208,8 @@ impl From {
             }
             lane.loaded.extend(chunk.items.into_iter().rev());
             lane.end = range.start;
-            // The step follows the size of the records. It grows quickly, because each request of a search begins with the
-            // first step, and a small load costs a whole fetch.
+            // Adapt the step to the record size. It grows quickly, because every request restarts at `FIRST_STEP`, and
+            // even a small load costs a full fetch.
             lane.step = (if chunk.bytes > self.chunk { lane.step / 2 } else { lane.step * 8 }).clamp(1, MAX_STEP);
         }
         Ok(())
@@ -225,7 +225,7 @@ impl From {
             let FetchRange { partition, start, end, .. } = ranges[index].clone();
             let filter = self.filter.clone();
             let cut = self.cut;
-            // The filter may wait for the registry, which a thread of the runtime must not do.
+            // The filter may block on the registry, so it must not run on an async worker thread.
             let reading =
                 tokio::task::spawn_blocking(move || Chunk::of(fetched?, &partition, start..end, &filter, cut));
             let chunk = reading.await.map_err(|_| ClientError::Closed("console"))??;
@@ -240,7 +240,7 @@ impl From {
 }
 
 impl Chunk {
-    /// Reads the records with these offsets.
+    /// Decodes and filters the fetched records that fall within `offsets`.
     fn of(
         fetched: FetchedChunk,
         name: &TopicPartition,

@@ -1,4 +1,4 @@
-//! A record as JSON.
+//! The JSON representation of a record.
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -11,26 +11,26 @@ use strandline_registry::client::RegistryClient;
 use strandline_registry::framing::{self, KEY_HEADER, VALUE_HEADER};
 use strandline_scan::find::escapes::readable;
 
-/// The largest key or value that is decoded by its schema.
+/// The maximum size of a key or value that is decoded with its schema.
 const MAX_DECODED: usize = 1 << 20;
 
-/// How much of a record is shown.
+/// Limits on how much of a record is shown.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Cut {
-    /// The number of bytes of its key, its value and each header.
+    /// The maximum number of bytes for the key, the value and each header.
     pub(super) bytes: usize,
-    /// The number of headers.
+    /// The maximum number of headers.
     pub(super) headers: usize,
-    /// Whether JSON has letters instead of their escapes. Otherwise the text is as it was sent.
+    /// Whether to replace JSON escapes with the characters they encode. Otherwise the text is shown verbatim.
     pub(super) is_readable: bool,
 }
 
-/// A record.
+/// A record as the API returns it.
 #[derive(Debug, Clone, Serialize)]
 pub(super) struct Record {
     pub(super) partition: i32,
     pub(super) offset: Offset,
-    /// In milliseconds since 1970.
+    /// Milliseconds since the Unix epoch.
     pub(super) timestamp: Timestamp,
     pub(super) key: Option<Data>,
     pub(super) value: Option<Data>,
@@ -38,10 +38,10 @@ pub(super) struct Record {
     /// The schema of the value, if it is shown as JSON.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) schema: Option<String>,
-    /// The same for the key.
+    /// The schema of the key, if it is shown as JSON.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) key_schema: Option<String>,
-    /// Why the value is not shown as JSON, although it begins like one with a schema.
+    /// The reason that the value could not be decoded, although it appears to reference a schema.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) problem: Option<String>,
     #[serde(skip)]
@@ -50,11 +50,11 @@ pub(super) struct Record {
     pub(super) encoded_key: Option<Encoded>,
 }
 
-/// A key or a value that may have a schema.
+/// The raw bytes of a key or value that may reference a schema.
 #[derive(Debug, Clone)]
 pub(super) struct Encoded {
     bytes: Vec<u8>,
-    /// The header that names the schema.
+    /// The value of the record header that identifies the schema, if any.
     header: Option<Vec<u8>>,
 }
 
@@ -65,20 +65,20 @@ pub(super) struct Data {
     pub(super) text: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) base64: Option<String>,
-    /// The number of all bytes.
+    /// The size in bytes before truncation.
     pub(super) size: usize,
-    /// Whether bytes at the end are left out.
+    /// Whether the data was truncated.
     pub(super) is_cut: bool,
 }
 
 impl Data {
-    /// Returns the first `max_bytes` bytes; text is cut between two characters.
+    /// Keeps the first `max_bytes` bytes. Text is truncated at a character boundary.
     pub(super) fn new(bytes: &[u8], max_bytes: usize) -> Data {
         let (size, is_cut) = (bytes.len(), bytes.len() > max_bytes);
         let shown = &bytes[..size.min(max_bytes)];
         let text = match str::from_utf8(shown) {
             Ok(text) => Some(text),
-            // Only the last character is incomplete, because it was cut.
+            // The text is valid, except that truncation split its last character.
             Err(error) if is_cut && error.error_len().is_none() => str::from_utf8(&shown[..error.valid_up_to()]).ok(),
             Err(_) => None,
         };
@@ -88,7 +88,7 @@ impl Data {
 }
 
 impl Record {
-    /// Returns the record, cut.
+    /// Converts a record, truncating it to the given limits.
     pub(super) fn new(partition: i32, record: &RecordView<'_>, cut: Cut) -> Record {
         let data = |bytes: &[u8]| {
             let data = Data::new(bytes, cut.bytes);
@@ -121,10 +121,11 @@ impl Record {
 }
 
 impl Encoded {
-    /// Returns it as JSON, with the name of its schema; `None` if it has no schema.
+    /// Decodes the data into JSON, and returns it with the name of its schema. Returns `None` if the data references no
+    /// schema.
     ///
     /// # Errors
-    /// Why it cannot be read.
+    /// Returns a message if the schema cannot be fetched or does not match the data.
     async fn decode(
         &self,
         registry: &RegistryClient,
@@ -146,7 +147,8 @@ impl Encoded {
     }
 }
 
-/// Shows the keys and values of these records as JSON, if the registry has their schemas. Otherwise their bytes are shown.
+/// Replaces the records' keys and values with decoded JSON where the registry has their schemas. Others keep their raw
+/// bytes.
 pub(super) async fn decode(records: &mut [Record], topic: &str, registry: &RegistryClient, cut: Cut) {
     let (key_subject, value_subject) = (format!("{topic}-key"), format!("{topic}-value"));
     for record in records {

@@ -1,4 +1,4 @@
-//! A lane against a model of both logs.
+//! Tests `PartitionCopy` against in-memory models of the source and target logs.
 
 use proptest::prelude::*;
 use strandline_protocol::messages::fetch::AbortedTransaction;
@@ -13,14 +13,14 @@ fn id() -> TopicPartition {
     TopicPartition::new("orders", 0)
 }
 
-/// A log with the transactions of three producers.
+/// A source log with transactions from three producers.
 #[derive(Default)]
 struct Source {
     batches: Vec<Bytes>,
     end: Offset,
     /// The offsets of each open transaction.
     open: [Vec<Offset>; 3],
-    /// The producer, the first offset and the offset of the marker of each aborted transaction.
+    /// `(producer, first offset, marker offset)` for each aborted transaction.
     aborted: Vec<(i64, Offset, Offset)>,
     committed: Vec<Offset>,
 }
@@ -74,7 +74,7 @@ impl Source {
     }
 }
 
-/// The offsets of the records of a copy, and its start and end.
+/// A target log: its record offsets, log start offset and end offset.
 #[derive(Default)]
 struct Target {
     offsets: Vec<Offset>,
@@ -83,7 +83,7 @@ struct Target {
 }
 
 impl Target {
-    /// Carries out the lane's next append. With `is_lost`, the lane gets no response.
+    /// Executes the copy's next append. If `is_lost` is set, the response is dropped.
     fn serve(&mut self, lane: &mut PartitionCopy, is_lost: bool) {
         let Some(append) = lane.take_append(LEADER, false) else { return };
         if append.expected_end != self.end {

@@ -1,4 +1,4 @@
-//! A record as it is compared, and the parts in which two records differ.
+//! Compares two records, and reports the parts in which they differ.
 
 use arrow_array::cast::AsArray;
 use arrow_array::types::{Int32Type, Int64Type, TimestampMillisecondType};
@@ -8,14 +8,14 @@ use strandline_common::ids::{Offset, Timestamp};
 use super::{DiffOptions, Difference};
 use crate::json;
 
-/// The places of the columns in the default shape of a scan.
+/// The column indexes in a scan's default schema.
 const PARTITION: usize = 0;
 pub(super) const OFFSET: usize = 1;
 const TIMESTAMP: usize = 2;
 const KEY: usize = 3;
 const VALUE: usize = 4;
 const HEADERS: usize = 5;
-/// What the name of a header begins with.
+/// The prefix that marks a part name as a header.
 const HEADER: &str = "header:";
 
 /// A record.
@@ -36,7 +36,7 @@ fn bytes(column: &dyn Array, row: usize) -> Option<Vec<u8>> {
     column.is_valid(row).then(|| large().or_else(small).or_else(view)).flatten().map(<[u8]>::to_vec)
 }
 
-/// Returns bytes as text. Those that are not UTF-8 are escaped, so that different bytes look different.
+/// Formats bytes as text. Invalid UTF-8 is escaped, so that different bytes look different.
 fn text(bytes: Option<&Vec<u8>>) -> String {
     bytes.map_or("null".to_owned(), |bytes| {
         std::str::from_utf8(bytes).map_or_else(|_| bytes.escape_ascii().to_string(), str::to_owned)
@@ -44,7 +44,7 @@ fn text(bytes: Option<&Vec<u8>>) -> String {
 }
 
 impl Record {
-    /// Returns a row of a scan.
+    /// Reads one row of a scan batch.
     pub(super) fn of(batch: &RecordBatch, row: usize) -> Record {
         let (times, headers) = (batch.column(TIMESTAMP), batch.column(HEADERS).as_list::<i32>().value(row));
         let (names, values) = (headers.as_struct().column(0).as_string::<i32>(), headers.as_struct().column(1));
@@ -58,14 +58,14 @@ impl Record {
         }
     }
 
-    /// Returns the values of the headers with a name; `None` if there is none.
+    /// Returns the values of all headers named `name`, or `None` if there are none.
     fn header(&self, name: &str) -> Option<Vec<Option<&Vec<u8>>>> {
         let values = self.headers.iter().filter(|(own, _)| own == name).map(|(_, value)| value.as_ref());
         Some(values.collect::<Vec<_>>()).filter(|values| !values.is_empty())
     }
 }
 
-/// A part of two records that differs: its name, and its text in each.
+/// A differing part of two records: its name, and its value in each record.
 type Part = (String, [Option<String>; 2]);
 
 impl DiffOptions {
@@ -116,7 +116,8 @@ impl DiffOptions {
         parts
     }
 
-    /// Returns the difference between two records, of which one may be missing; `None` if they count as equal.
+    /// Returns the difference between two records, either of which may be missing. Returns `None` if they are
+    /// considered equal.
     pub(super) fn compare(&self, ours: Option<&Record>, theirs: Option<&Record>) -> Option<Difference> {
         let (name, [here, there]) = match ours.zip(theirs) {
             Some(pair) => {

@@ -1,7 +1,7 @@
 //! Compares the records of a partition in two clusters.
 //!
-//! Both are read forwards side by side, in batches of Arrow columns. Equal stretches are skipped in steps as large as possible,
-//! so only records that differ are looked at one by one. Records that both clusters have in the same files are not read.
+//! Both sides are scanned in lockstep, as Arrow batches. Equal runs are skipped in the largest possible steps, so only
+//! differing records are examined individually. Records that both clusters store in the same files are not read at all.
 
 use std::collections::{HashMap, VecDeque};
 use std::ops::Range;
@@ -18,8 +18,8 @@ use strandline_scan::{Binary, KafkaFetchSource, ScanError, ScanOptions, ScanRead
 use super::record::{OFFSET, Record};
 use super::{DiffError, DiffOptions, Difference};
 
-/// Adds the records that differ to `found`, up to the limit. `shared` are the offsets whose records both
-/// clusters have in the same files.
+/// Adds the differing records of a partition to `found`, up to the limit. `shared` are the offset ranges that both
+/// clusters store in the same files.
 pub(super) fn compare(
     (here, there): (&Admin, &Admin),
     (topic, partition): (&str, i32),
@@ -38,9 +38,9 @@ pub(super) fn compare(
     })
 }
 
-/// Calls `compare` with the scans of both clusters, and again with their remaining records whenever some were deleted before
-/// they were read. The ends stay, so the attempts are finite. With `is_by_offset` the scans are of one partition, and both
-/// continue at the later start.
+/// Calls `compare` with a scan of each cluster, and retries on the remaining records whenever some are deleted before
+/// they are read. The end offsets stay fixed, so the retries terminate. If `is_by_offset` is set, the scans cover one
+/// partition, and both restart at the later of the two start offsets.
 fn retry_on_deletion(
     new_scans: impl Fn() -> Result<[TopicScan; 2], DiffError>,
     is_by_offset: bool,
@@ -69,8 +69,8 @@ fn retry_on_deletion(
     }
 }
 
-/// Adds the records of a topic that differ to `found`, up to the limit. The records of each key are matched in their order.
-/// Those of the second cluster are kept in memory.
+/// Adds the differing records of a topic to `found`, up to the limit, matching each key's records in order. The second
+/// cluster's records are held in memory.
 pub(super) fn compare_by_key(
     (here, there): (&Admin, &Admin),
     topic: &str,
@@ -106,7 +106,7 @@ fn compare_keys(
     Ok(())
 }
 
-/// Returns the committed records of a partition, or of all.
+/// Returns a scan of the committed records of one partition, or of all partitions.
 fn scan(admin: &Admin, topic: &str, partition: Option<i32>) -> Result<TopicScan, DiffError> {
     let source = KafkaFetchSource::new(admin.network().clone(), topic, admin.timeout());
     let scan_schema = ScanSchema { binary: Binary::Large, ..ScanSchema::default() };
@@ -119,7 +119,8 @@ fn bounds(scan: &TopicScan) -> Range<Offset> {
     scan.ranges().first().map_or(0..0, |range| range.start..range.end)
 }
 
-/// Returns the offsets to read: those that either cluster has, without the shared ones that readers of both can see.
+/// Returns the offset ranges to read: everything in either cluster, except the shared ranges that are equally visible
+/// in both.
 fn unshared(ours: Range<Offset>, theirs: Range<Offset>, shared: &[Range<Offset>]) -> Vec<Range<Offset>> {
     let is_visible = |range: &&Range<Offset>| {
         let begins_equally = ours.start == theirs.start || range.start >= ours.start.max(theirs.start);
@@ -142,7 +143,7 @@ fn compare_rows(
     found: &mut Vec<Difference>,
 ) -> Result<(), DiffError> {
     while found.len() < options.limit {
-        // If anything is ignored, most records differ in it.
+        // If any part is ignored, most rows probably differ in that part, so skip the bulk comparison.
         let mut step = if options.ignore.is_empty() { ours.left().min(theirs.left()) } else { 0 };
         while step > 0 && ours.slice(step) != theirs.slice(step) {
             step /= 2;
@@ -153,7 +154,7 @@ fn compare_rows(
             continue;
         }
         let (our, their) = (ours.offset(), theirs.offset());
-        // Compaction and transactions leave gaps, so one side may lack the offset.
+        // Compaction and transactions leave gaps, so the offset may be missing on one side.
         let (is_ours, is_theirs) = match (our, their) {
             (None, None) => return Ok(()),
             (Some(our), Some(their)) if !options.ignores("offset") => (our <= their, their <= our),
@@ -166,7 +167,7 @@ fn compare_rows(
     Ok(())
 }
 
-/// The records of a partition, read forwards.
+/// A row-by-row cursor over a scan.
 struct Rows {
     reader: ScanReader,
     batch: Option<RecordBatch>,
@@ -180,7 +181,7 @@ impl Rows {
         Ok(rows)
     }
 
-    /// Reads the next batch if all rows of the last one were taken.
+    /// Reads the next batch if the current batch is exhausted.
     fn fill(&mut self) -> Result<(), DiffError> {
         while self.batch.as_ref().is_none_or(|batch| self.at >= batch.num_rows()) {
             self.batch = self.reader.next_batch()?;

@@ -1,4 +1,4 @@
-//! Brokers on a file system that refuses what Windows refuses, and that ignores case.
+//! Tests brokers on a simulated Windows file system, which is case-insensitive and enforces Windows' restrictions.
 
 use strandline_log::fs::FileSystem;
 use strandline_log::fs::strict::SimulatedWindowsFs;
@@ -75,7 +75,7 @@ fn create_topics_rejects_case_collisions_and_device_names() {
         }
         admin.close();
 
-        // The name is free after a deletion, and the records do not return.
+        // After deletion the name can be reused, and the old records do not reappear.
         delete(&broker, "Orders").await;
         fill(&broker, "orders", 10..14).await;
         broker.stop_all().await.unwrap();
@@ -88,7 +88,7 @@ fn create_topics_rejects_case_collisions_and_device_names() {
 #[test]
 fn case_colliding_topic_does_not_touch_existing_topic_directory() {
     run(async {
-        // A controller on Linux has created both, and this broker has folders for only one of them.
+        // A controller on Linux created both topics, but this broker has directories for only one of them.
         let disk = MemoryFs::new();
         let linux = cluster(Arc::new(disk.clone()), 1).await;
         fill(&linux, "Orders", 0..4).await;
