@@ -36,7 +36,7 @@ impl Validity {
     }
 
     /// Returns the validity period of the CA. The CA outlives its certificates by ten years, so that it can renew them.
-    pub(super) fn of_authority(self) -> Validity {
+    pub(super) fn for_authority(self) -> Validity {
         Validity { until: self.until + 3650 * DAY, ..self }
     }
 
@@ -69,7 +69,7 @@ impl CertificateAuthority {
     /// Generates a CA. If `validity` is `None`, the CA never expires.
     pub(super) fn new(name: &str, validity: Option<Validity>) -> Result<CertificateAuthority, String> {
         let fail = |cause: rcgen::Error| format!("a certificate for {name}: {cause}");
-        let (key, mut params) = (KeyPair::generate().map_err(fail)?, of_authority(name));
+        let (key, mut params) = (KeyPair::generate().map_err(fail)?, ca_params(name));
         if let Some(validity) = validity {
             validity.apply(&mut params);
         }
@@ -87,7 +87,7 @@ impl CertificateAuthority {
         let own = own.ok_or("ca.key does not match any certificate in ca.pem")?;
         let name = own.subject.strip_prefix("CN=").filter(|name| name.starts_with(NAME));
         let name = name.ok_or_else(|| format!("the CA {} was not made by strandline init", own.subject))?;
-        let issuer = Issuer::new(of_authority(name), pair);
+        let issuer = Issuer::new(ca_params(name), pair);
         Ok((CertificateAuthority { issuer, certificate: certificates.to_owned(), key: key.to_owned() }, own))
     }
 
@@ -114,7 +114,7 @@ impl CertificateAuthority {
     }
 }
 
-fn of_authority(name: &str) -> CertificateParams {
+fn ca_params(name: &str) -> CertificateParams {
     let mut params = CertificateParams::default();
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
     params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];

@@ -182,7 +182,7 @@ impl Child {
     }
 
     /// Describes how the child exited, followed by its last log lines.
-    pub(super) fn last_words(&self) -> String {
+    pub(super) fn exit_report(&self) -> String {
         let exit = self.exit().map_or_else(|| "its process ends".to_owned(), |exit| exit.to_string());
         let log = self.log();
         match &log[log.len().saturating_sub(SHOWN_LINES)..] {

@@ -71,7 +71,7 @@ impl Child {
         match *self {}
     }
 
-    pub(super) fn last_words(&self) -> String {
+    pub(super) fn exit_report(&self) -> String {
         match *self {}
     }
 }

@@ -15,7 +15,7 @@ use tokio::runtime::Handle;
 use tokio::sync::mpsc;
 
 use super::network::Network;
-use super::orders::{Answer, Birth, Bound, FromChild, Order, ProcessLine, Subject, ToChild};
+use super::orders::{Answer, Birth, Bound, FromChild, Order, OrderTarget, ProcessLine, ToChild};
 use super::running::{BoundBroker, RunningBroker, StartError};
 use super::settings::BrokerSettings;
 
@@ -42,13 +42,13 @@ pub async fn serve_for_parent(terminated: impl Future<Output = ()>) -> Result<()
     #[cfg(target_os = "linux")]
     rustix::process::set_parent_process_death_signal(Some(super::child::Signal::KILL)).map_err(io::Error::from)?;
     let (sender, mut orders) = mpsc::unbounded_channel();
-    let subject = Arc::new(Mutex::default());
-    let listening = subject.clone();
+    let target = Arc::new(Mutex::default());
+    let listening = target.clone();
     Supervisor::default().spawn_thread("strandline-orders", move || listen(&sender, &listening))?;
     let settings = BrokerSettings::new();
     let network = Network::new(settings.transport.clone(), settings.socket_clock.clone());
     let mut child =
-        Controlled { network, settings, disk: DiskFaults::default(), stage: Stage::Begun, died: None, subject };
+        Controlled { network, settings, disk: DiskFaults::default(), stage: Stage::Begun, died: None, target };
     tokio::pin!(terminated);
     let (order, hand_over) = loop {
         tokio::select! {
@@ -75,7 +75,7 @@ pub async fn serve_for_parent(terminated: impl Future<Output = ()>) -> Result<()
 }
 
 /// The running broker, or `None` until it has started.
-type Running = Arc<Mutex<Option<Subject>>>;
+type Running = Arc<Mutex<Option<OrderTarget>>>;
 
 /// Reads the parent's commands, and kills this process when the parent exits.
 fn listen(orders: &mpsc::UnboundedSender<ProcessLine<ToChild>>, running: &Running) {
@@ -91,8 +91,8 @@ fn listen(orders: &mpsc::UnboundedSender<ProcessLine<ToChild>>, running: &Runnin
     };
     while let Some(order) = next() {
         match (&order.message, running.lock().clone()) {
-            (ToChild::Lock, Some(subject)) => {
-                let (cut, unlock) = BrokerSnapshot::of(subject.broker.replicas(), || {
+            (ToChild::Lock, Some(target)) => {
+                let (cut, unlock) = BrokerSnapshot::of(target.broker.replicas(), || {
                     // If this fails, the parent has exited, and the next read hits EOF.
                     let _ = reply(order.id, FromChild::Did(Answer::Done));
                     loop {
@@ -103,7 +103,7 @@ fn listen(orders: &mpsc::UnboundedSender<ProcessLine<ToChild>>, running: &Runnin
                         }
                     }
                 });
-                *subject.cut.lock() = Some(cut);
+                *target.cut.lock() = Some(cut);
                 let _ = unlock.map(|id| reply(id, FromChild::Did(Answer::Done)));
             }
             (ToChild::Lock | ToChild::Unlock, _) => {
@@ -139,7 +139,7 @@ async fn died(death: &mut Option<UnexpectedExit>) -> String {
 enum Stage {
     Begun,
     Bound(Box<BoundBroker>),
-    Runs(RunningBroker, Subject),
+    Runs(RunningBroker, OrderTarget),
 }
 
 struct Controlled {
@@ -149,7 +149,7 @@ struct Controlled {
     stage: Stage,
     died: Option<UnexpectedExit>,
     /// Shared with the stdin reader thread, which handles `Lock` and `Unlock` itself.
-    subject: Running,
+    target: Running,
 }
 
 impl Controlled {
@@ -180,7 +180,7 @@ impl Controlled {
     async fn bind(&mut self) -> Result<Bound, StartError> {
         // The transport needs this broker's node id, except in a single-broker cluster.
         let id = strandline_config::rules::node_id(&self.settings.values()?);
-        let settings = self.settings.clone().with_transport(self.network.of(id));
+        let settings = self.settings.clone().with_transport(self.network.transport_for(id));
         let broker = BoundBroker::bind_again(&settings).await?;
         let bound = broker.bound();
         self.stage = Stage::Bound(Box::new(broker));
@@ -197,20 +197,20 @@ impl Controlled {
         let bootstrap = running.bootstrap_servers();
         self.died = Some(Box::pin(running.died()));
         let (network, disk) = (self.network.clone(), self.disk.clone());
-        let subject = Subject { broker: running.broker().clone(), network, disk, cut: Arc::default() };
-        *self.subject.lock() = Some(subject.clone());
-        self.stage = Stage::Runs(running, subject);
+        let target = OrderTarget { broker: running.broker().clone(), network, disk, cut: Arc::default() };
+        *self.target.lock() = Some(target.clone());
+        self.stage = Stage::Runs(running, target);
         Ok(bootstrap)
     }
 
     /// Starts a command immediately. If it does not complete on the first poll, a background task sends the response.
     fn answer(&self, id: u64, order: Order) -> io::Result<()> {
-        let Stage::Runs(_, subject) = &self.stage else {
+        let Stage::Runs(_, target) = &self.stage else {
             return reply(id, StartError::Listeners("it is not running yet".to_owned()).report());
         };
-        let supervisor = subject.broker.node().shutdown.supervisor().clone();
-        let subject = subject.clone();
-        let mut execution = Box::pin(async move { subject.obey(order).await });
+        let supervisor = target.broker.node().shutdown.supervisor().clone();
+        let target = target.clone();
+        let mut execution = Box::pin(async move { target.execute(order).await });
         if let Some(answer) = (&mut execution).now_or_never() {
             return reply(id, FromChild::Did(answer));
         }

@@ -140,7 +140,7 @@ impl LocalCluster {
         let resizing = self.next_id.lock().await;
         let (is_alone, next_id) = (self.members.len() == 1, *resizing);
         let durability = if options.durable { FsyncMode::Synced } else { FsyncMode::Lazy };
-        let destination = in_place(|| Destination::claim(&self.file_system(), dir, durability))?;
+        let destination = run_blocking(|| Destination::claim(&self.file_system(), dir, durability))?;
         let staged = if is_alone { dir.to_owned() } else { dir.join("copy") };
         let mut copy =
             self.copy_to(&staged, &Selection { topics: options.topics.as_deref(), ..Selection::default() }).await?;
@@ -148,7 +148,7 @@ impl LocalCluster {
         let origin = self.cluster_id().await?;
         let files = self.store_for(&copy).await?;
         let lineage = Lineage { origin: Some(&origin), is_fork: true, shares_segments: files.is_some(), as_of: None };
-        let cluster_id = in_place(|| copy.begin_life(&fs, &lineage, &values, now))?;
+        let cluster_id = run_blocking(|| copy.begin_life(&fs, &lineage, &values, now))?;
         if let Some(files) = &files {
             copy.share_remote_segments(files, &cluster_id, true).await?;
         }
@@ -198,7 +198,8 @@ impl LocalCluster {
             Ok(founders)
         };
         let mut fork =
-            LocalCluster::of(members, changes, |bound| in_place(|| finish(founders(bound, &targets)))).await?;
+            LocalCluster::from_members(members, changes, |bound| run_blocking(|| finish(founders(bound, &targets))))
+                .await?;
         *fork.next_id.get_mut() = next_id;
         Ok(fork)
     }
@@ -220,7 +221,7 @@ impl LocalCluster {
             };
             let spec = CopySpec { topics: selection.topics, only: selection.only };
             let fs = self.file_system();
-            match in_place(|| assemble(&fs, root, &image, &parts, &spec)) {
+            match run_blocking(|| assemble(&fs, root, &image, &parts, &spec)) {
                 Err(CopyError::Leaderless { .. }) if self.clock.monotonic() < deadline => {
                     clear(fs.as_ref(), root)?;
                     self.clock.sleep(RETRY_BACKOFF).await;
@@ -259,7 +260,7 @@ impl LocalCluster {
             let parts = brokers.iter().zip(cuts).map(write).collect::<Result<_, _>>()?;
             Ok(Some((parts, image)))
         };
-        Ok(in_place(cutting)?)
+        Ok(run_blocking(cutting)?)
     }
 
     /// Like [`LocalCluster::cut_in_process`], but for broker subprocesses.
@@ -343,7 +344,7 @@ fn founders(bound: &[Bound], targets: &[TargetLogDir]) -> Vec<QuorumNode> {
 }
 
 /// Runs work that blocks on locks or disk I/O. On a multi-threaded runtime, other tasks keep running.
-pub(super) fn in_place<T>(work: impl FnOnce() -> T) -> T {
+pub(super) fn run_blocking<T>(work: impl FnOnce() -> T) -> T {
     match Handle::current().runtime_flavor() {
         RuntimeFlavor::CurrentThread => work(),
         _ => tokio::task::block_in_place(work),

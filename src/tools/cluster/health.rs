@@ -36,7 +36,7 @@ impl Conditions {
 }
 
 /// Returns the reason that `broker` considers the cluster unhealthy, or `None` if it is healthy.
-pub(super) async fn of(broker: &Broker, conditions: &Conditions) -> Option<String> {
+pub(super) async fn check(broker: &Broker, conditions: &Conditions) -> Option<String> {
     let problem = broker.controller().read(|image| problem(image, conditions));
     if problem.is_none() {
         broker.published().await;

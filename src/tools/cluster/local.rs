@@ -231,7 +231,7 @@ impl LocalCluster {
         // The real id is unknown until the settings are parsed, and a single-broker network does not need it.
         let runner = Runner::new(&settings, SINGLE_BROKER_ID, &network, &changes);
         let member = Member::new(SINGLE_BROKER_ID, settings, runner);
-        LocalCluster::of(vec![member], changes, |_| Ok(Vec::new())).await
+        LocalCluster::from_members(vec![member], changes, |_| Ok(Vec::new())).await
     }
 
     /// Starts `count` brokers that store their data under `data_dir`. They listen on `host`, on consecutive ports
@@ -273,13 +273,13 @@ impl LocalCluster {
             Some(QuorumNode { id: broker.id, directory_id: *directory_id, host, port })
         };
         let voters = |bound: &[Bound]| Ok(bound.iter().zip(&directories.ids).filter_map(voter).collect());
-        let mut cluster = LocalCluster::of(members, changes, voters).await?;
+        let mut cluster = LocalCluster::from_members(members, changes, voters).await?;
         *cluster.next_id.get_mut() = roster.next;
         Ok(cluster)
     }
 
     /// Binds all brokers' listeners, and then starts the brokers with the voters that the `voters` callback returns.
-    pub(super) async fn of(
+    pub(super) async fn from_members(
         mut members: Vec<Member>,
         changes: Changes,
         voters: impl FnOnce(&[Bound]) -> Result<Vec<QuorumNode>, LocalError>,
@@ -497,7 +497,7 @@ impl LocalCluster {
 
     /// Returns whether the brokers run in subprocesses.
     pub fn is_apart(&self) -> bool {
-        self.members.iter().any(|member| matches!(member.runner, Runner::Apart(_)))
+        self.members.iter().any(|member| matches!(member.runner, Runner::Subprocess(_)))
     }
 
     /// Restarts a broker that was stopped or killed, or has died, with the same data and ports.

@@ -116,7 +116,7 @@ impl Network {
     }
 
     /// Returns the transport of one broker.
-    pub fn of(self: &Arc<Self>, id: NodeId) -> SharedTransport {
+    pub fn transport_for(self: &Arc<Self>, id: NodeId) -> SharedTransport {
         Arc::new(Port { network: self.clone(), id })
     }
 
@@ -355,9 +355,9 @@ mod tests {
 
     /// Connects broker 1 to broker 0.
     async fn pair(network: &Arc<Network>) -> (BoxStream, BoxStream) {
-        let listener = network.of(0).bind("127.0.0.1", 0).await.unwrap();
+        let listener = network.transport_for(0).bind("127.0.0.1", 0).await.unwrap();
         let port = listener.local_addr().unwrap().port();
-        let transport = network.of(1);
+        let transport = network.transport_for(1);
         let (one, zero) = tokio::join!(transport.connect("127.0.0.1", port), listener.accept());
         (zero.unwrap().0, one.unwrap())
     }
@@ -384,10 +384,10 @@ mod tests {
     #[tokio::test]
     async fn a_connection_across_groups_waits_until_the_network_is_healed() {
         let network = Network::new(TcpTransport::shared(), SystemClock::shared());
-        let listener = network.of(0).bind("127.0.0.1", 0).await.unwrap();
+        let listener = network.transport_for(0).bind("127.0.0.1", 0).await.unwrap();
         let port = listener.local_addr().unwrap().port();
         network.set(&links(|links| links.partition(&[BTreeSet::from([0]), BTreeSet::from([1, 2])])));
-        let (transport, other) = (network.of(1), network.of(3));
+        let (transport, other) = (network.transport_for(1), network.transport_for(3));
         let connecting = transport.connect("127.0.0.1", port);
         tokio::pin!(connecting);
         assert!(connecting.as_mut().now_or_never().is_none());

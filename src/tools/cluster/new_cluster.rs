@@ -2,10 +2,10 @@
 //!
 //! ```text
 //! ca.pem, ca.key                 the CA that signs the certificates of all nodes
-//! admin.properties               the settings of a client that logs in as admin; the same for each further user
+//! admin.properties               the client config for admin; each additional user gets a similar file
 //! node-1/server.properties       the settings of a node
-//! node-1/keystore.pem, ca.pem    its certificate with its key, and the CA
-//! node-1/data                    its data dir, formatted: it has the first voters and users
+//! node-1/keystore.pem, ca.pem    the node's certificate and key, and the CA
+//! node-1/data                    the node's data directory, formatted with the initial voters and users
 //! ```
 //! Brokers and clients authenticate with SCRAM. Controllers use PLAIN, because SCRAM credentials are stored in the
 //! metadata log, which a controller can read only after it has joined the quorum.
@@ -98,7 +98,7 @@ impl NewCluster {
     ) -> Result<NewCluster, String> {
         let target = target.to_str().ok_or("the directory path is not valid UTF-8")?;
         let validity = Validity::days(now, days);
-        let authority = CertificateAuthority::new(ca::NAME, Some(validity.of_authority()))?;
+        let authority = CertificateAuthority::new(ca::NAME, Some(validity.for_authority()))?;
         let mut addresses: Vec<NodeAddress> = Vec::new();
         for host in hosts {
             let before = addresses.iter().filter(|address| address.host == *host).count();

@@ -2,9 +2,9 @@
 //! subprocesses use the same commands.
 //!
 //! ```text
-//!  LocalCluster -- Order --> Runner::Here  ------------------------------------------> Subject::obey
-//!               \- Order --> Runner::Apart -- {"id": 7, "order": ...} -- its stdin --> Subject::obey
-//!                                          <- {"id": 7, "answer": ..} -- its stdout -
+//!  LocalCluster -- Order --> Runner::InProcess ---------------------------------------> OrderTarget::execute
+//!               \- Order --> Runner::Subprocess -- {"id": 7, "order": ...} -- stdin --> OrderTarget::execute
+//!                                               <- {"id": 7, "answer": ..} -- stdout --
 //! ```
 //! A subprocess also receives commands to bind, start and stop ([`ToChild`]). Each message is one line of JSON, and
 //! both ends run the same build.
@@ -116,7 +116,7 @@ pub(super) enum Answer {
 
 /// The target of an [`Order`]: a running broker, with its network and disk faults.
 #[derive(Debug, Clone)]
-pub(super) struct Subject {
+pub(super) struct OrderTarget {
     pub(super) broker: Arc<Broker>,
     pub(super) network: Arc<Network>,
     pub(super) disk: DiskFaults,
@@ -124,9 +124,9 @@ pub(super) struct Subject {
     pub(super) cut: Arc<Mutex<Option<BrokerSnapshot>>>,
 }
 
-impl Subject {
+impl OrderTarget {
     /// Executes a command.
-    pub(super) async fn obey(&self, order: Order) -> Answer {
+    pub(super) async fn execute(&self, order: Order) -> Answer {
         match order {
             Order::Links(links) => self.network.set(&links),
             Order::BreakDisk(fault) => self.disk.add(fault),
@@ -143,7 +143,7 @@ impl Subject {
             Order::EndSession(group, member) => {
                 return Answer::Code(self.broker.end_session(&group, &member).await.code());
             }
-            Order::Problem(conditions) => return Answer::Problem(health::of(&self.broker, &conditions).await),
+            Order::Problem(conditions) => return Answer::Problem(health::check(&self.broker, &conditions).await),
             Order::UntilHealthy(conditions) => health::until_well(&self.broker, &conditions).await,
             Order::UntilLed(topic, partition, not_in) => {
                 let find = |image: &MetadataImage| health::leader(image, &topic, partition, &not_in);

@@ -17,7 +17,7 @@ use strandline_network::offsets::retrying;
 use strandline_protocol::ErrorCode;
 
 use super::access::CONTROLLERS;
-use super::fork::in_place;
+use super::fork::run_blocking;
 use super::local::{LocalCluster, LocalError, Member, format, voters};
 use super::members::Roster;
 use super::orders::Order;
@@ -45,7 +45,7 @@ impl LocalCluster {
         let runner = template.runner.sibling(&settings, id);
         let mut member = Member::new(id, settings, runner);
         let bound = member.runner.bind(&member.settings, Vec::new()).await.map_err(|source| member.failed(source))?;
-        in_place(|| format(self.file_system().as_ref(), &[(id, dir)], Some(cluster_id)))?;
+        run_blocking(|| format(self.file_system().as_ref(), &[(id, dir)], Some(cluster_id)))?;
         member.keep_addresses(&bound);
         *next = id.saturating_add(1);
         let ports: Vec<(u16, NodeId)> = bound.ports.iter().map(|port| (*port, id)).collect();
@@ -117,7 +117,7 @@ impl LocalCluster {
         let dir = self.log_dir(id).unwrap_or_default();
         self.members.remove(id);
         self.write_roster(*next)?;
-        in_place(|| strandline_log::ownership::remove_data_dir(self.file_system().as_ref(), &dir))
+        run_blocking(|| strandline_log::ownership::remove_data_dir(self.file_system().as_ref(), &dir))
             .map_err(|source| LocalError::DataDir { path: dir, source })?;
         Ok(report)
     }
@@ -152,7 +152,7 @@ impl LocalCluster {
         let voters = self.voters.lock().iter().map(|voter| voter.id).collect();
         let (roster, is_durable) =
             (Roster { brokers: self.ids(), voters, next }, self.members.first().settings.durable);
-        in_place(|| roster.write(self.file_system().as_ref(), &self.data_dir(), is_durable))
+        run_blocking(|| roster.write(self.file_system().as_ref(), &self.data_dir(), is_durable))
     }
 
     /// Returns the parent of the `broker-<id>` directories.

@@ -24,7 +24,7 @@ use tokio::sync::watch;
 
 use super::child::{Child, Gone, Signal};
 use super::network::Network;
-use super::orders::{Answer, Birth, Bound, FromChild, Order, Subject, ToChild};
+use super::orders::{Answer, Birth, Bound, FromChild, Order, OrderTarget, ToChild};
 use super::running::{BoundBroker, RunningBroker, StartError};
 use super::settings::BrokerSettings;
 
@@ -72,95 +72,97 @@ pub(super) type Changes = watch::Sender<()>;
 #[derive(Debug)]
 pub(super) enum Runner {
     /// The broker runs in this process.
-    Here(Arc<Here>),
+    InProcess(Arc<InProcess>),
     /// The broker runs in a subprocess.
-    Apart(Apart),
+    Subprocess(Subprocess),
 }
 
 impl Runner {
     /// Creates the runner that `settings` calls for. `port` is the broker's id in `network`.
     pub(super) fn new(settings: &BrokerSettings, port: NodeId, network: &Arc<Network>, changes: &Changes) -> Runner {
         match settings.process {
-            None => Runner::Here(Arc::new(Here {
+            None => Runner::InProcess(Arc::new(InProcess {
                 network: network.clone(),
                 port,
                 disk: DiskFaults::default(),
                 changes: changes.clone(),
                 stage: Mutex::default(),
             })),
-            Some(_) => Runner::Apart(Apart { changes: changes.clone(), child: Mutex::default() }),
+            Some(_) => Runner::Subprocess(Subprocess { changes: changes.clone(), child: Mutex::default() }),
         }
     }
 
     /// Creates a runner for another broker of the same cluster. `port` is that broker's id in the network.
     pub(super) fn sibling(&self, settings: &BrokerSettings, port: NodeId) -> Runner {
         match self {
-            Runner::Here(here) => Runner::new(settings, port, &here.network, &here.changes),
-            Runner::Apart(apart) => Runner::Apart(Apart { changes: apart.changes.clone(), child: Mutex::default() }),
+            Runner::InProcess(in_process) => Runner::new(settings, port, &in_process.network, &in_process.changes),
+            Runner::Subprocess(subprocess) => {
+                Runner::Subprocess(Subprocess { changes: subprocess.changes.clone(), child: Mutex::default() })
+            }
         }
     }
 
     /// Binds the broker's listeners, and replaces its disk faults with `disk`.
     pub(super) async fn bind(&self, settings: &BrokerSettings, disk: Vec<DiskFault>) -> Result<Bound, StartError> {
         match self {
-            Runner::Here(here) => here.bind(settings, disk).await,
-            Runner::Apart(apart) => apart.bind(settings, disk).await,
+            Runner::InProcess(in_process) => in_process.bind(settings, disk).await,
+            Runner::Subprocess(subprocess) => subprocess.bind(settings, disk).await,
         }
     }
 
     /// Starts a bound broker, and returns its bootstrap address.
     pub(super) async fn start(&self, birth: &Birth) -> Result<String, StartError> {
         match self {
-            Runner::Here(here) => here.start(birth).await,
-            Runner::Apart(apart) => apart.start(birth).await,
+            Runner::InProcess(in_process) => in_process.start(birth).await,
+            Runner::Subprocess(subprocess) => subprocess.start(birth).await,
         }
     }
 
     /// Stops the broker. If `hand_over` is set, other brokers first take over its partitions.
     pub(super) async fn stop(&self, settings: &BrokerSettings, hand_over: bool) -> Result<(), String> {
         match self {
-            Runner::Here(here) => here.stop(hand_over).await,
-            Runner::Apart(apart) => apart.stop(settings, hand_over).await,
+            Runner::InProcess(in_process) => in_process.stop(hand_over).await,
+            Runner::Subprocess(subprocess) => subprocess.stop(settings, hand_over).await,
         }
     }
 
     /// Kills the broker, regardless of its state.
     pub(super) async fn kill(&self) {
         match self {
-            Runner::Here(here) => here.kill().await,
-            Runner::Apart(apart) => apart.kill().await,
+            Runner::InProcess(in_process) => in_process.kill().await,
+            Runner::Subprocess(subprocess) => subprocess.kill().await,
         }
     }
 
     /// Pauses the broker, so that it neither sends nor receives.
     pub(super) fn pause(&self) {
         match self {
-            Runner::Here(here) => here.network.pause(here.port),
-            Runner::Apart(apart) => apart.pause(),
+            Runner::InProcess(in_process) => in_process.network.pause(in_process.port),
+            Runner::Subprocess(subprocess) => subprocess.pause(),
         }
     }
 
     /// Resumes a paused broker.
     pub(super) fn resume(&self) {
         match self {
-            Runner::Here(here) => here.network.resume(here.port),
-            Runner::Apart(apart) => apart.resume(),
+            Runner::InProcess(in_process) => in_process.network.resume(in_process.port),
+            Runner::Subprocess(subprocess) => subprocess.resume(),
         }
     }
 
     /// Returns the broker's state.
     pub(super) fn state(&self) -> BrokerState {
         match self {
-            Runner::Here(here) => here.state(),
-            Runner::Apart(apart) => apart.state(),
+            Runner::InProcess(in_process) => in_process.state(),
+            Runner::Subprocess(subprocess) => subprocess.state(),
         }
     }
 
     /// Returns the cause if the broker has died, or is about to, because its data directory was moved, replaced or
     /// deleted.
     pub(super) fn directory_loss(&self) -> Option<String> {
-        if let Runner::Here(here) = self
-            && let Stage::Running(running) = &*here.stage.lock()
+        if let Runner::InProcess(in_process) = self
+            && let Stage::Running(running) = &*in_process.stage.lock()
         {
             return running.check_data_dir().err().map(|loss| loss.to_string());
         }
@@ -175,8 +177,8 @@ impl Runner {
     /// responds.
     pub(super) async fn ask(&self, order: Order) -> Option<Answer> {
         match self {
-            Runner::Here(here) => here.ask(order).await,
-            Runner::Apart(apart) => apart.ask(order).await,
+            Runner::InProcess(in_process) => in_process.ask(order).await,
+            Runner::Subprocess(subprocess) => subprocess.ask(order).await,
         }
     }
 
@@ -184,23 +186,23 @@ impl Runner {
     /// when it resumes.
     pub(super) async fn send(&self, order: Order) {
         match self {
-            Runner::Here(here) => match order {
+            Runner::InProcess(in_process) => match order {
                 // The network and disk faults exist even while the broker is stopped.
-                Order::Links(links) => here.network.set(&links),
-                Order::BreakDisk(fault) => here.disk.add(fault),
-                Order::HealDisk => here.disk.set(Vec::new()),
+                Order::Links(links) => in_process.network.set(&links),
+                Order::BreakDisk(fault) => in_process.disk.add(fault),
+                Order::HealDisk => in_process.disk.set(Vec::new()),
                 order => {
-                    here.ask(order).await;
+                    in_process.ask(order).await;
                 }
             },
-            Runner::Apart(apart) => apart.send(order).await,
+            Runner::Subprocess(subprocess) => subprocess.send(order).await,
         }
     }
 
     /// Locks or unlocks the logs of a broker subprocess. Returns whether the broker acknowledged the command.
     pub(super) async fn lock(&self, is_locked: bool) -> bool {
-        let Runner::Apart(apart) = self else { return false };
-        let Some(child) = apart.running_child() else { return false };
+        let Runner::Subprocess(subprocess) = self else { return false };
+        let Some(child) = subprocess.running_child() else { return false };
         let command = if is_locked { ToChild::Lock } else { ToChild::Unlock };
         matches!(child.ask(command).await, Ok(FromChild::Did(_)))
     }
@@ -208,32 +210,32 @@ impl Runner {
     /// Returns the broker, if it runs in this process.
     pub(super) fn broker(&self) -> Option<Arc<Broker>> {
         match self {
-            Runner::Here(here) => here.subject().map(|subject| subject.broker),
-            Runner::Apart(_) => None,
+            Runner::InProcess(in_process) => in_process.target().map(|target| target.broker),
+            Runner::Subprocess(_) => None,
         }
     }
 
     /// Returns the pid of the running subprocess, if any.
     pub(super) fn pid(&self) -> Option<i32> {
         match self {
-            Runner::Here(_) => None,
-            Runner::Apart(apart) => apart.running_child().map(|child| child.pid()),
+            Runner::InProcess(_) => None,
+            Runner::Subprocess(subprocess) => subprocess.running_child().map(|child| child.pid()),
         }
     }
 
     /// Returns the subprocess's exit code, or `None` if there is no subprocess or it is still running.
     pub(super) fn exit_code(&self) -> Option<i32> {
         match self {
-            Runner::Here(_) => None,
-            Runner::Apart(apart) => Some(apart.last()?.exit()?.code()),
+            Runner::InProcess(_) => None,
+            Runner::Subprocess(subprocess) => Some(subprocess.last()?.exit()?.code()),
         }
     }
 
     /// Returns the subprocess's last log lines. Empty for an in-process broker.
     pub(super) fn log(&self) -> Vec<String> {
         match self {
-            Runner::Here(_) => Vec::new(),
-            Runner::Apart(apart) => apart.last().map_or_else(Vec::new, |child| child.log()),
+            Runner::InProcess(_) => Vec::new(),
+            Runner::Subprocess(subprocess) => subprocess.last().map_or_else(Vec::new, |child| child.log()),
         }
     }
 }
@@ -250,7 +252,7 @@ enum Stage {
 
 /// Runs a broker in this process.
 #[derive(Debug)]
-pub(super) struct Here {
+pub(super) struct InProcess {
     network: Arc<Network>,
     /// The broker's id in `network`.
     port: NodeId,
@@ -259,9 +261,9 @@ pub(super) struct Here {
     stage: Mutex<Stage>,
 }
 
-impl Here {
+impl InProcess {
     async fn bind(&self, settings: &BrokerSettings, disk: Vec<DiskFault>) -> Result<Bound, StartError> {
-        let mut settings = settings.clone().with_transport(self.network.of(self.port));
+        let mut settings = settings.clone().with_transport(self.network.transport_for(self.port));
         settings.disk_faults = Some(self.disk.clone());
         self.disk.set(disk);
         let broker = BoundBroker::bind_again(&settings).await?;
@@ -276,11 +278,11 @@ impl Here {
         };
         let running = broker.start(birth.voters()).await?;
         let bootstrap = running.bootstrap_servers();
-        let (died, here) = (running.died(), Arc::downgrade(self));
+        let (died, in_process) = (running.died(), Arc::downgrade(self));
         *self.stage.lock() = Stage::Running(running);
         let monitor = async move {
-            if let (Some(reason), Some(here)) = (died.await, here.upgrade()) {
-                here.mark_died(reason);
+            if let (Some(reason), Some(in_process)) = (died.await, in_process.upgrade()) {
+                in_process.mark_died(reason);
             }
         };
         Supervisor::default().spawn(&Handle::current(), monitor.boxed());
@@ -302,7 +304,7 @@ impl Here {
     }
 
     async fn ask(&self, order: Order) -> Option<Answer> {
-        Some(self.subject()?.obey(order).await)
+        Some(self.target()?.execute(order).await)
     }
 
     /// Records that the broker has died, and drops it. Dropping closes its connections, which is how the other brokers
@@ -332,9 +334,9 @@ impl Here {
         }
     }
 
-    fn subject(&self) -> Option<Subject> {
+    fn target(&self) -> Option<OrderTarget> {
         match &*self.stage.lock() {
-            Stage::Running(running) => Some(Subject {
+            Stage::Running(running) => Some(OrderTarget {
                 broker: running.broker().clone(),
                 network: self.network.clone(),
                 disk: self.disk.clone(),
@@ -357,12 +359,12 @@ struct Process {
 
 /// Runs a broker in a subprocess.
 #[derive(Debug)]
-pub(super) struct Apart {
+pub(super) struct Subprocess {
     changes: Changes,
     child: Mutex<Option<Process>>,
 }
 
-impl Apart {
+impl Subprocess {
     async fn bind(&self, settings: &BrokerSettings, disk: Vec<DiskFault>) -> Result<Bound, StartError> {
         let changes = self.changes.clone();
         let command = settings.process.as_deref().unwrap_or_default();
@@ -409,7 +411,7 @@ impl Apart {
                 Err(StartError::Reported { code: ErrorCode::from_code(code), errno, sentence })
             }
             Ok(answer) => Ok(answer),
-            Err(Gone) => Err(StartError::Ended(child.last_words())),
+            Err(Gone) => Err(StartError::Ended(child.exit_report())),
         }
     }
 
@@ -436,7 +438,7 @@ impl Apart {
         match ended? {
             (Ok(FromChild::Failed { sentence, .. }), _) => Err(sentence),
             (_, exit) if exit.code() == 0 => Ok(()),
-            (_, _) => Err(child.last_words()),
+            (_, _) => Err(child.exit_report()),
         }
     }
 
@@ -481,7 +483,7 @@ impl Apart {
         let process = self.child.lock().clone();
         let Some(Process { child, started: true, ended: false }) = process else { return BrokerState::Stopped };
         match child.exit() {
-            Some(_) => BrokerState::Died { reason: child.last_words() },
+            Some(_) => BrokerState::Died { reason: child.exit_report() },
             None if child.is_paused() => BrokerState::Paused,
             None => BrokerState::Running,
         }
@@ -513,7 +515,7 @@ impl Apart {
     }
 }
 
-impl Drop for Apart {
+impl Drop for Subprocess {
     fn drop(&mut self) {
         if let Some(process) = self.child.get_mut() {
             process.child.signal(Signal::KILL);

@@ -13,7 +13,7 @@ use strandline_snapshot::{
     self as snapshot, CopyError, Destination, Manifest, RestoreOptions, RestoreResult, is_archive, unpack,
 };
 
-use super::fork::{Selection, in_place};
+use super::fork::{Selection, run_blocking};
 use super::local::{LocalCluster, LocalError};
 use super::orders::{Answer, Order};
 use super::settings::BrokerSettings;
@@ -33,7 +33,7 @@ impl LocalCluster {
     pub async fn snapshot(&self, path: &Path, topics: Option<&[String]>) -> Result<Manifest, LocalError> {
         let (fs, now, values) = (self.file_system(), self.now(), self.broker_values()?);
         let origin = self.cluster_id().await?;
-        let workspace = in_place(|| snapshot::begin(&fs, path))?;
+        let workspace = run_blocking(|| snapshot::begin(&fs, path))?;
         let earlier = Some(path).filter(|path| !is_archive(path));
         let is_alone = self.members.len() == 1;
         let node = if is_alone { self.members.first().id } else { default_node() };
@@ -43,7 +43,7 @@ impl LocalCluster {
         if let Some(files) = self.store_for(&copy).await? {
             copy.download_remote_segments(fs.as_ref(), &files, &origin, earlier).await?;
         }
-        Ok(in_place(|| copy.publish((&fs, workspace), (&origin, false), node, &values, now))?)
+        Ok(run_blocking(|| copy.publish((&fs, workspace), (&origin, false), node, &values, now))?)
     }
 
     /// Returns the cluster id from the first broker's data directory. If that directory is in an object store, the id

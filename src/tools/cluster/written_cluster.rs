@@ -150,7 +150,7 @@ impl<'a> WrittenCluster<'a> {
     pub fn new_authority(&self, (now, days): (Timestamp, u32)) -> Result<Vec<NewFile>, String> {
         // The name must be unique, because clients look up a certificate's issuer by name.
         let name = format!("{} {:08x}", ca::NAME, rand::random::<u32>());
-        let authority = CertificateAuthority::new(&name, Some(Validity::days(now, days).of_authority()))?;
+        let authority = CertificateAuthority::new(&name, Some(Validity::days(now, days).for_authority()))?;
         let mut files = self.trust_store_files(&format!("{}{}", authority.certificate, self.text("ca.pem")?))?;
         files.push(NewFile::secret("ca.key", authority.key));
         Ok(files)

@@ -105,7 +105,7 @@ pub(super) struct Page {
 
 impl Page {
     /// Returns the items of `all` that belong to this page.
-    pub(super) fn of<T>(&self, all: Vec<T>) -> Vec<T> {
+    pub(super) fn slice<T>(&self, all: Vec<T>) -> Vec<T> {
         let rows = self.rows.map_or(DEFAULT_ROWS, |rows| usize::try_from(rows).unwrap_or(MAX_ROWS).clamp(1, MAX_ROWS));
         let page = usize::try_from(self.page.unwrap_or(0)).unwrap_or(usize::MAX);
         all.into_iter().skip(page.saturating_mul(rows)).take(rows).collect()
@@ -161,7 +161,7 @@ mod tests {
 
     #[test]
     fn pagination_applies_default_and_maximum_page_size() {
-        let page = |page, rows| Page { page, rows }.of((0..1_000).collect::<Vec<_>>());
+        let page = |page, rows| Page { page, rows }.slice((0..1_000).collect::<Vec<_>>());
         assert_eq!(page(None, None), (0..50).collect::<Vec<_>>());
         assert_eq!(page(Some(2), Some(3)), [6, 7, 8]);
         assert_eq!((page(Some(0), Some(9_999)).len(), page(Some(u64::MAX), None).len()), (500, 0));

@@ -78,7 +78,7 @@ pub(super) async fn list(
     let mut clients: Vec<ClientRow> = grouped(pushed.samples().await).into_values().map(|(client, _)| client).collect();
     clients.retain(|client| wanted.matches(&[&client.client_id, &client.software, &client.attributes]));
     clients.sort_by(|a, b| (&a.client_id, &a.instance).cmp(&(&b.client_id, &b.instance)));
-    Json(Some(Rows { total: clients.len(), rows: page.of(clients) }))
+    Json(Some(Rows { total: clients.len(), rows: page.slice(clients) }))
 }
 
 /// Handles `GET /api/clients/{instance}`.
@@ -95,7 +95,7 @@ pub(super) async fn get(
     let missing = || Problem::missing(format!("no client is pushing metrics as {instance}: it may have exited"));
     let (client, mut values) = grouped(samples).remove(&instance).ok_or_else(missing)?;
     values.retain(|value| wanted.matches(&[&value.metric, &value.attributes]));
-    Ok(Json(OneClient { client, values: Rows { total: values.len(), rows: page.of(values) } }))
+    Ok(Json(OneClient { client, values: Rows { total: values.len(), rows: page.slice(values) } }))
 }
 
 /// Groups the client metric samples by client instance id.

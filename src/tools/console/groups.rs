@@ -64,7 +64,7 @@ pub(super) async fn list(
         groups.retain(|group| group.id.to_lowercase().contains(&search));
     }
     let total = groups.len();
-    let asking = page.of(groups).into_iter().map(|group| async {
+    let asking = page.slice(groups).into_iter().map(|group| async {
         let described = describe(&console, &group.id).await;
         let pipeline = group_state(&console, &group.id).await;
         ((group, pipeline), described.ok())
@@ -206,7 +206,7 @@ pub(super) async fn get(
         rows.sort_by_key(|row| std::cmp::Reverse(row.lag));
     }
     let total = rows.len();
-    let mut rows = page.of(rows);
+    let mut rows = page.slice(rows);
     let late = rows.iter().filter(|row| row.lag.is_some_and(|lag| lag > 0));
     let late = late.map(|row| (TopicPartition::new(&row.topic, row.partition), row.committed.unwrap_or(0)));
     let behind = lag::behind(&console, late.collect()).await;

@@ -43,7 +43,7 @@ pub(super) async fn list(
     }
     jobs.sort_by_key(|job| !job.report.state.is_down() && !job.report.stalled);
     let total = jobs.len();
-    let mut rows = page.of(jobs);
+    let mut rows = page.slice(jobs);
     console.admin().add_job_lags(&mut rows, PATIENCE).await;
     let unreadable = listing.unreadable.into_iter().map(|(topic, _)| topic).collect();
     Ok(Json(Jobs { total, rows, unreadable }))

@@ -36,7 +36,7 @@ pub(super) async fn get(
 ) -> Result<Json<Rows<PartitionRow>>, Problem> {
     let topic = topics::find(&console, &name).await?;
     let total = topic.partitions.len();
-    let shown = page.of((0..).zip(&topic.partitions).collect());
+    let shown = page.slice((0..).zip(&topic.partitions).collect());
     let offsets = async |which| {
         let wanted = shown.iter().map(|(index, _)| (TopicPartition::new(&*name, *index), which));
         console.admin().offsets_soon(&wanted.collect::<Vec<_>>(), false, SOON).await

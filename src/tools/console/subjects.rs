@@ -69,7 +69,7 @@ pub(super) async fn list(
     let search = search.to_lowercase();
     names.retain(|name| name.to_lowercase().contains(&search));
     names.sort_unstable();
-    Ok(Json(Some(Rows { total: names.len(), rows: page.of(names) })))
+    Ok(Json(Some(Rows { total: names.len(), rows: page.slice(names) })))
 }
 
 /// Handles `GET /api/subject`.

@@ -88,7 +88,7 @@ pub(super) async fn list(
         let sizes = sizes.topics();
         topics.sort_by_key(|topic| std::cmp::Reverse(sizes.get(&*topic.name).copied()));
     }
-    let mut rows = rows(&console, &page.of(topics), &sizes).await;
+    let mut rows = rows(&console, &page.slice(topics), &sizes).await;
     for row in &mut rows {
         row.is_internal |= job_topics.contains(&row.name);
     }

@@ -89,8 +89,9 @@ impl Run {
                     turn = turn.wrapping_add(1);
                     let first = turn % tickets.len();
                     tickets.rotate_left(first);
-                    let is_new =
-                        |ticket: &Ticket| self.progress.lock().lane(ticket).is_some_and(|state| state.source.is_none());
+                    let is_new = |ticket: &Ticket| {
+                        self.progress.lock().copy_for(ticket).is_some_and(|state| state.source.is_none())
+                    };
                     let is_hurried = due.hurried.contains(&leader) || tickets.iter().any(is_new);
                     let max_wait = if is_hurried { SHORT_WAIT } else { MAX_WAIT };
                     send(Slot::Fetch(leader), Box::pin(self.fetch(leader, tickets, max_wait)));
@@ -113,32 +114,34 @@ impl Run {
         let mut due = Due::default();
         due.doubted.extend(std::mem::take(&mut progress.doubts_source).then_some(Side::Source));
         due.doubted.extend(std::mem::take(&mut progress.doubts_target).then_some(Side::Target));
-        let is_full = progress.lanes.values().map(PartitionCopy::buffered).sum::<usize>() >= MAX_BUFFERED_BYTES;
+        let is_full =
+            progress.partition_copies.values().map(PartitionCopy::buffered).sum::<usize>() >= MAX_BUFFERED_BYTES;
         // Copy the schemas that existed at the start of the run before any other record.
-        let schemas = progress.lanes.get(&TopicPartition::new(SCHEMAS, 0)).filter(|lane| lane.failure.is_none());
+        let schemas =
+            progress.partition_copies.get(&TopicPartition::new(SCHEMAS, 0)).filter(|copy| copy.failure.is_none());
         progress.has_schemas |=
             is_dry || schemas.is_none_or(|state| state.source.is_some_and(|ends| state.has_reached(ends.stable)));
         let failed: BTreeSet<String> = progress.failures().map(|(topic, _)| topic.to_owned()).collect();
-        for (id, lane) in
-            progress.lanes.iter_mut().filter(|(id, lane)| lane.is_ready(now) && !failed.contains(&id.topic))
+        for (id, copy) in
+            progress.partition_copies.iter_mut().filter(|(id, copy)| copy.is_ready(now) && !failed.contains(&id.topic))
         {
-            let ticket = |lane: &PartitionCopy, topic_id, (_, leader_epoch): Leader| Ticket {
+            let ticket = |copy: &PartitionCopy, topic_id, (_, leader_epoch): Leader| Ticket {
                 id: id.clone(),
                 topic_id,
-                generation: lane.generation,
+                generation: copy.generation,
                 leader_epoch,
-                offset: lane.next().unwrap_or(-1),
+                offset: copy.next().unwrap_or(-1),
             };
             let Some(to) = target.leader(&id.topic, id.partition) else {
                 due.doubted.insert(Side::Target);
                 continue;
             };
-            lane.note_target(to);
+            copy.note_target(to);
             if !busy.contains(&Slot::Append(to.0))
-                && let Some(append) = lane.take_append(to, is_dry)
+                && let Some(append) = copy.take_append(to, is_dry)
             {
                 let (tickets, appends) = due.appends.entry(to.0).or_default();
-                tickets.push(ticket(lane, lane.spec.target_id, to));
+                tickets.push(ticket(copy, copy.spec.target_id, to));
                 appends.push(append);
             }
             let Some(from) = source.leader(&id.topic, id.partition) else {
@@ -146,28 +149,29 @@ impl Run {
                 continue;
             };
             // Skip a topic that was recreated on the source. The topic survey reports it.
-            if source.topic_id(&id.topic) != lane.spec.source_id || is_dry && lane.source.is_some() {
+            if source.topic_id(&id.topic) != copy.spec.source_id || is_dry && copy.source.is_some() {
                 continue;
             }
-            let has_room = !is_full && lane.buffered() < PARTITION_BYTES as usize;
-            let may_fetch = lane.next().is_some() && has_room && (progress.has_schemas || id.topic == SCHEMAS);
-            match lane.epoch_to_verify(from) {
+            let has_room = !is_full && copy.buffered() < PARTITION_BYTES as usize;
+            let may_fetch = copy.next().is_some() && has_room && (progress.has_schemas || id.topic == SCHEMAS);
+            match copy.epoch_to_verify(from) {
                 Some(epoch) => {
                     let (tickets, epochs) = due.epochs.entry(from.0).or_default();
-                    tickets.push(ticket(lane, lane.spec.source_id, from));
+                    tickets.push(ticket(copy, copy.spec.source_id, from));
                     epochs.push(epoch);
                     due.hurried.insert(from.0);
                 }
                 None if !may_fetch => drop(due.hurried.insert(from.0)),
                 None if busy.contains(&Slot::Fetch(from.0)) => {}
-                None => due.fetches.entry(from.0).or_default().push(ticket(lane, lane.spec.source_id, from)),
+                None => due.fetches.entry(from.0).or_default().push(ticket(copy, copy.spec.source_id, from)),
             }
         }
         due
     }
 
     async fn refresh(&self, side: Side) {
-        let topics: BTreeSet<Arc<str>> = self.progress.lock().lanes.keys().map(|id| id.topic.as_str().into()).collect();
+        let topics: BTreeSet<Arc<str>> =
+            self.progress.lock().partition_copies.keys().map(|id| id.topic.as_str().into()).collect();
         let admin = if side == Side::Source { &self.mirror.source } else { &self.mirror.target };
         let topics = Vec::from_iter(topics);
         tokio::select! {
@@ -195,22 +199,22 @@ impl Run {
         let mut has_errors = false;
         for ticket in tickets {
             let answer = answers.next().flatten();
-            let Some(lane) =
-                progress.lane(ticket).filter(|lane| side == Side::Target || lane.next() == Some(ticket.offset))
+            let Some(copy) =
+                progress.copy_for(ticket).filter(|copy| side == Side::Target || copy.next() == Some(ticket.offset))
             else {
                 continue;
             };
             // A broker omits partitions from its response while the client is over its quota.
             let code = failed.unwrap_or(ErrorCode::REQUEST_TIMED_OUT);
-            let Err(code) = answer.map_or(Err(code), |answer| take(lane, ticket, answer)) else { continue };
+            let Err(code) = answer.map_or(Err(code), |answer| take(copy, ticket, answer)) else { continue };
             if code == ErrorCode::TOPIC_AUTHORIZATION_FAILED {
                 let (user, operation) = if side == Side::Source { ("source", "Read") } else { ("target", "Write") };
-                lane.failure = Some(format!("the {user}'s user needs {operation} on topic {:?}", ticket.id.topic));
+                copy.failure = Some(format!("the {user}'s user needs {operation} on topic {:?}", ticket.id.topic));
             }
             if side == Side::Target {
-                lane.begin_again();
+                copy.begin_again();
             }
-            lane.back_off(now);
+            copy.back_off(now);
             has_errors = true;
         }
         *(if side == Side::Source { &mut progress.doubts_source } else { &mut progress.doubts_target }) |= has_errors;
@@ -242,7 +246,7 @@ impl Run {
         let target = self.mirror.target.network();
         let answers = self.watched(target, requests::append(target, leader, &tickets, appends)).await;
         let (now, mut copied, mut refusal) = (self.mirror.clock().now(), 0, None);
-        self.answer((Side::Target, &tickets), answers, |lane, ticket, answer: PartitionProduceResponse| {
+        self.answer((Side::Target, &tickets), answers, |copy, ticket, answer: PartitionProduceResponse| {
             let range = (answer.log_start_offset, answer.mirror_end);
             let problem = || {
                 let reason = answer.error_message.as_deref().unwrap_or(answer.error_code.message());
@@ -250,10 +254,10 @@ impl Run {
             };
             match answer.error_code {
                 ErrorCode::NONE => {
-                    lane.appended(range.0, range.1);
+                    copy.appended(range.0, range.1);
                     copied += counts.get(&ticket.id).copied().unwrap_or(0);
                 }
-                ErrorCode::OFFSET_OUT_OF_RANGE => lane.continue_at(range, answer.mirror_epoch, now),
+                ErrorCode::OFFSET_OUT_OF_RANGE => copy.continue_at(range, answer.mirror_epoch, now),
                 // A policy violation means that the mirror topic was stopped, which the topic survey detects.
                 code @ (ErrorCode::POLICY_VIOLATION | ErrorCode::TOPIC_AUTHORIZATION_FAILED) => return Err(code),
                 code @ (ErrorCode::NOT_ENOUGH_REPLICAS | ErrorCode::KAFKA_STORAGE_ERROR) => {
@@ -261,7 +265,7 @@ impl Run {
                     return Err(code);
                 }
                 code if code.retriable() && code != ErrorCode::CORRUPT_MESSAGE => return Err(code),
-                _ => lane.failure = Some(problem()),
+                _ => copy.failure = Some(problem()),
             }
             Ok(())
         });
@@ -273,9 +277,9 @@ impl Run {
 
     async fn verify(&self, leader: NodeId, tickets: Vec<Ticket>, epochs: Vec<LeaderEpoch>) {
         let answers = requests::epoch_ends(self.mirror.source.network(), leader, &tickets, epochs).await;
-        self.answer((Side::Source, &tickets), answers, |lane, ticket, answer| match answer.error_code {
+        self.answer((Side::Source, &tickets), answers, |copy, ticket, answer| match answer.error_code {
             ErrorCode::NONE => {
-                lane.verified(&ticket.id, ticket.leader_epoch, (answer.leader_epoch, answer.end_offset));
+                copy.verified(&ticket.id, ticket.leader_epoch, (answer.leader_epoch, answer.end_offset));
                 Ok(())
             }
             code => Err(code),
@@ -291,21 +295,21 @@ impl Run {
         let is_response_empty = answers.iter().flatten().flatten().all(is_empty);
         let (mut out_of_range, mut at_gap) = (Vec::new(), Vec::new());
         let mut storage_errors = Vec::new();
-        self.answer((Side::Source, &tickets), answers, |lane, ticket, data| {
+        self.answer((Side::Source, &tickets), answers, |copy, ticket, data| {
             match data.error_code {
                 ErrorCode::NONE => {
-                    if is_response_empty && lane.spec.tombstones_ms.is_some() && ticket.offset < data.last_stable_offset
+                    if is_response_empty && copy.spec.tombstones_ms.is_some() && ticket.offset < data.last_stable_offset
                     {
                         at_gap.push(ticket.clone());
                     }
-                    lane.fetched(&ticket.id, data, sent);
+                    copy.fetched(&ticket.id, data, sent);
                 }
                 ErrorCode::OFFSET_OUT_OF_RANGE => out_of_range.push(ticket.clone()),
                 // Copy the buffered intact batches before reporting the corruption.
-                code @ ErrorCode::CORRUPT_MESSAGE if lane.buffered() > 0 => return Err(code),
+                code @ ErrorCode::CORRUPT_MESSAGE if copy.buffered() > 0 => return Err(code),
                 code @ ErrorCode::CORRUPT_MESSAGE => {
                     let error = ClientError::fetch_failed(code, &ticket.id, data.error_message.as_deref());
-                    lane.failure = Some(format!("could not read from the source: {error}"));
+                    copy.failure = Some(format!("could not read from the source: {error}"));
                 }
                 code @ ErrorCode::KAFKA_STORAGE_ERROR => {
                     storage_errors.push(ClientError::fetch_failed(code, &ticket.id, data.error_message.as_deref()));
@@ -320,15 +324,15 @@ impl Run {
         }
         if !out_of_range.is_empty() {
             let ranges = requests::ranges(source, &out_of_range).await;
-            self.answer((Side::Source, &out_of_range), ranges, |lane, ticket, range| {
-                lane.out_of_range(&ticket.id, range, clock.now());
-                if lane.next() == Some(ticket.offset) { Err(ErrorCode::OFFSET_OUT_OF_RANGE) } else { Ok(()) }
+            self.answer((Side::Source, &out_of_range), ranges, |copy, ticket, range| {
+                copy.out_of_range(&ticket.id, range, clock.now());
+                if copy.next() == Some(ticket.offset) { Err(ErrorCode::OFFSET_OUT_OF_RANGE) } else { Ok(()) }
             });
         }
         for ticket in at_gap {
             let end = requests::end_of_hole(source, &ticket).await.map(|end| vec![end]);
-            self.answer((Side::Source, &[ticket]), end, |lane, ticket, end| {
-                lane.skip_to(&ticket.id, end, sent);
+            self.answer((Side::Source, &[ticket]), end, |copy, ticket, end| {
+                copy.skip_to(&ticket.id, end, sent);
                 Ok(())
             });
         }
@@ -337,8 +341,8 @@ impl Run {
 
 impl Progress {
     /// Returns the partition copy that a request was sent for, unless it has restarted since.
-    fn lane(&mut self, ticket: &Ticket) -> Option<&mut PartitionCopy> {
-        self.lanes.get_mut(&ticket.id).filter(|lane| lane.generation == ticket.generation)
+    fn copy_for(&mut self, ticket: &Ticket) -> Option<&mut PartitionCopy> {
+        self.partition_copies.get_mut(&ticket.id).filter(|copy| copy.generation == ticket.generation)
     }
 }
 

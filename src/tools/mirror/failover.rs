@@ -184,7 +184,7 @@ async fn stop_at(
     let mut edits = BTreeMap::new();
     for (name, ends) in ends {
         let partitions = copies.view.topics.get(name.as_str()).map(|topic| topic.partitions.len());
-        match copies.of(name) {
+        match copies.configs_for(name) {
             Some(copy) if copy.state() == Some(STOPPED) => {}
             Some(copy) if copy.state() == Some(STOPPING) && partitions == Some(ends.len()) => {
                 edits.insert(name.clone(), stopped_at(copy, ends));

@@ -217,14 +217,15 @@ impl Run {
     ) -> Option<(&'a TopicPartition, Option<Offset>)> {
         let (states, progress) = (self.status().topics, self.progress.lock());
         let is_copied = |id: &TopicPartition| states.get(&id.topic).is_some_and(|(state, _)| state.is_copied());
-        let behind =
-            marks.iter().filter(|(id, _)| is_copied(id)).filter_map(|(id, mark)| match progress.lanes.get(id) {
+        let behind = marks.iter().filter(|(id, _)| is_copied(id)).filter_map(|(id, mark)| {
+            match progress.partition_copies.get(id) {
                 None => Some((id, None)),
-                Some(lane) if lane.has_reached(*mark) => None,
-                Some(lane) => {
-                    Some((id, lane.source.map(|ends| ends.stable).filter(|stable| lane.has_reached(*stable))))
+                Some(copy) if copy.has_reached(*mark) => None,
+                Some(copy) => {
+                    Some((id, copy.source.map(|ends| ends.stable).filter(|stable| copy.has_reached(*stable))))
                 }
-            });
+            }
+        });
         behind.max_by_key(|(id, stable)| (stable.is_some(), *id))
     }
 
@@ -233,12 +234,12 @@ impl Run {
     async fn save_synced(&self, marks: &HashMap<TopicPartition, Offset>, time: Timestamp) -> Result<(), MirrorError> {
         let due: BTreeMap<String, Edits> = {
             let (states, progress) = (self.status().topics, self.progress.lock());
-            let lanes = progress.lanes.iter().filter(|(id, lane)| {
-                let is_old = lane.spec.tombstones_ms.is_some_and(|kept| time - lane.spec.synced > kept / 10);
+            let partition_copies = progress.partition_copies.iter().filter(|(id, copy)| {
+                let is_old = copy.spec.tombstones_ms.is_some_and(|kept| time - copy.spec.synced > kept / 10);
                 is_old && marks.contains_key(&***id) && matches!(states.get(&id.topic), Some((State::Mirroring, _)))
             });
             let synced = configs::setting([(key::MIRROR_SYNCED_MS.name(), &time.to_string())]);
-            lanes.map(|(id, _)| (id.topic.clone(), synced.clone())).collect()
+            partition_copies.map(|(id, _)| (id.topic.clone(), synced.clone())).collect()
         };
         for (topic, error) in configs::alter(&self.mirror.target, &due).await? {
             self.warn_once(format!("could not save the last sync time of topic {topic:?}: {error}"));

@@ -168,13 +168,13 @@ impl Run {
         let mut problems = BTreeMap::new();
         for (name, (state, _)) in &states {
             let (mut behind, mut open) = (None, None);
-            for (id, lane) in progress.lanes.range(Arc::new(TopicPartition::new(name.as_str(), 0))..) {
+            for (id, copy) in progress.partition_copies.range(Arc::new(TopicPartition::new(name.as_str(), 0))..) {
                 let Some(end) = ends.get(&**id).filter(|_| id.topic == *name) else { break };
-                if !lane.has_reached(*end) {
-                    *behind.get_or_insert(0) += (end - lane.copied_to.unwrap_or(0)).max(0);
-                    let held = lane
+                if !copy.has_reached(*end) {
+                    *behind.get_or_insert(0) += (end - copy.copied_to.unwrap_or(0)).max(0);
+                    let held = copy
                         .source
-                        .filter(|source| source.stable < source.high_watermark && lane.has_reached(source.stable));
+                        .filter(|source| source.stable < source.high_watermark && copy.has_reached(source.stable));
                     open = open.or(held.map(|source| (source.stable, id.partition)));
                 }
             }

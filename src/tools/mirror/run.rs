@@ -32,7 +32,7 @@ const STATUS_TIMEOUT: Duration = Duration::from_secs(30);
 #[derive(Debug, Default)]
 pub(super) struct Progress {
     pub(super) topics: BTreeMap<String, Surveyed>,
-    pub(super) lanes: BTreeMap<Arc<TopicPartition>, PartitionCopy>,
+    pub(super) partition_copies: BTreeMap<Arc<TopicPartition>, PartitionCopy>,
     /// The user-requested start offsets of partitions whose copy has not been created yet.
     starts: HashMap<TopicPartition, Offset>,
     /// The number of surveys so far.
@@ -53,17 +53,17 @@ pub(super) struct Progress {
 impl Progress {
     /// Returns the topic and the error message of each failed partition.
     pub(super) fn failures(&self) -> impl Iterator<Item = (&str, &str)> {
-        self.lanes.iter().filter_map(|(id, lane)| Some((id.topic.as_str(), lane.failure.as_deref()?)))
+        self.partition_copies.iter().filter_map(|(id, copy)| Some((id.topic.as_str(), copy.failure.as_deref()?)))
     }
 
     /// Applies a survey: creates a copy for each partition of a mirroring topic, and removes the copies of other
     /// topics.
     fn apply_survey(&mut self, topics: BTreeMap<String, Surveyed>) {
         self.surveys += 1;
-        self.lanes.retain(|id, lane| match topics.get(&id.topic) {
+        self.partition_copies.retain(|id, copy| match topics.get(&id.topic) {
             Some(Surveyed { spec: Some(spec), .. }) => {
-                let is_same = (spec.source_id, spec.target_id) == (lane.spec.source_id, lane.spec.target_id);
-                lane.spec = *spec;
+                let is_same = (spec.source_id, spec.target_id) == (copy.spec.source_id, copy.spec.target_id);
+                copy.spec = *spec;
                 is_same
             }
             topic => topic.is_some_and(|topic| topic.state == State::Pending),
@@ -73,7 +73,9 @@ impl Progress {
             for id in partitions_of(name, topic.partitions) {
                 let start = self.starts.remove(&id).unwrap_or(0);
                 // Start from a unique generation, so that a response to an earlier copy of this partition is ignored.
-                self.lanes.entry(Arc::new(id)).or_insert_with(|| PartitionCopy::new(spec, start, self.surveys << 32));
+                self.partition_copies
+                    .entry(Arc::new(id))
+                    .or_insert_with(|| PartitionCopy::new(spec, start, self.surveys << 32));
             }
         }
         self.topics = topics;
@@ -149,9 +151,9 @@ impl Mirror {
                 let (states, progress) = (run.status().topics, run.progress.lock());
                 let is_mirroring = |id: &TopicPartition| matches!(states.get(&id.topic), Some((State::Mirroring, _)));
                 progress
-                    .lanes
+                    .partition_copies
                     .iter()
-                    .find(|(id, lane)| lane.source.is_none() && is_mirroring(id))
+                    .find(|(id, copy)| copy.source.is_none() && is_mirroring(id))
                     .map(|entry| entry.0.clone())
             };
             let deadline = self.clock().monotonic() + STATUS_TIMEOUT;
@@ -195,10 +197,10 @@ impl Run {
         let progress = self.progress.lock();
         let states = progress.topics.iter().map(|(name, topic)| (name.clone(), (topic.state.clone(), 0)));
         let mut topics: BTreeMap<String, (State, Offset)> = states.collect();
-        for (id, lane) in &progress.lanes {
+        for (id, copy) in &progress.partition_copies {
             if let Some((state, lag)) = topics.get_mut(&id.topic) {
-                *lag += lane.lag();
-                if let Some(failure) = &lane.failure {
+                *lag += copy.lag();
+                if let Some(failure) = &copy.failure {
                     *state = State::Failed(failure.clone());
                 }
             }

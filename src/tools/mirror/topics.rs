@@ -77,13 +77,13 @@ impl Copies {
     }
 
     /// Returns the configs of a topic, if they could be read.
-    pub(super) fn of(&self, topic: &str) -> Option<&Configs> {
+    pub(super) fn configs_for(&self, topic: &str) -> Option<&Configs> {
         self.configs.get(topic)?.as_ref().ok()
     }
 
     /// Returns the `mirror.state` of a topic.
     pub(super) fn state(&self, topic: &str) -> Option<&str> {
-        self.of(topic)?.state()
+        self.configs_for(topic)?.state()
     }
 
     /// Returns the mirror topics that still reject producers.
@@ -194,7 +194,7 @@ impl Mirror {
         let mut originals = configs::describe(&self.source, asked).await.map_err(MirrorError::Source)?;
         let (mut found, mut missing) = (BTreeMap::new(), MissingOnTarget::default());
         for name in names {
-            if let Some((state, copy)) = copies.ended(&name).zip(copies.of(&name)) {
+            if let Some((state, copy)) = copies.ended(&name).zip(copies.configs_for(&name)) {
                 let surveyed = ended(&name, state, copy, &view);
                 found.insert(name, surveyed);
                 continue;

@@ -119,14 +119,14 @@ pub fn fetch_snapshot(
     let root = workspace.folder();
     fs.create_dir_all(&root).map_err(CopyError::file(&root))?;
     let mut fetched =
-        Fetched { fs, admin, node, now, copy: AssembledLogDir::new(image, &root), topics: BTreeMap::new() };
+        SnapshotWriter { fs, admin, node, now, copy: AssembledLogDir::new(image, &root), topics: BTreeMap::new() };
     fetched.write(topics, &mut mask, values)?;
     let origin = admin.network().view().cluster_id.clone().unwrap_or_else(|| Uuid::random().to_string());
     Ok(fetched.copy.publish((fs, workspace), (&origin, mask.is_some()), node, values, now)?)
 }
 
 /// A snapshot in progress.
-struct Fetched<'a> {
+struct SnapshotWriter<'a> {
     fs: &'a SharedFs,
     admin: &'a Admin,
     /// The id of the snapshot's single broker.
@@ -178,7 +178,7 @@ impl PartitionObservations {
     }
 }
 
-impl Fetched<'_> {
+impl SnapshotWriter<'_> {
     fn wait<T>(&self, request: impl Future<Output = T>) -> T {
         self.admin.network().connector().runtime.block_on(request)
     }

@@ -20,7 +20,7 @@ use strandline_store::{TABLES, tables_folder};
 use strandline_tiered::topics::RemoteTopicLookupError;
 use strandline_tiered::{RemotePartitionDir, RemoteSegmentStore, RemoteStorageError};
 
-use super::in_place;
+use super::run_blocking;
 
 /// The store directories and cluster ids of an original cluster and its fork.
 pub(super) struct Warehouses<'a> {
@@ -45,7 +45,7 @@ impl Warehouses<'_> {
             Some(files) => self.segments(files).await.map_err(failed)?,
             None => HashSet::new(),
         };
-        let shared = in_place(|| self.share_all(&segments, image));
+        let shared = run_blocking(|| self.share_all(&segments, image));
         if let Some(files) = files {
             files.delete_cluster(self.fork).await.map_err(failed)?;
         }

@@ -3,7 +3,7 @@
 import { api, change, every, fill, h, number, report, size, time } from "./dom.js";
 import { table } from "./table.js";
 
-/** The changes that are possible in each state of a broker. */
+/** The actions available in each broker state. */
 const CHANGES = {
   running: { stop: "Stop", kill: "Kill", pause: "Pause" },
   paused: { resume: "Resume", kill: "Kill" },
@@ -11,7 +11,7 @@ const CHANGES = {
   died: { start: "Start" },
 };
 
-/** Shows how full the disks of a broker are. */
+/** Shows the free space on a broker's disks. */
 function disks(broker) {
   return broker.disks.map(({ path, total, free }) =>
     h("span", { title: path, class: "disk" }, total === null ? "–" : `${size(free)} of ${size(total)} free`),
@@ -75,7 +75,7 @@ export function showBrokers(place, { signal }) {
   const list = table({ label: "Brokers", id: (broker) => broker.id, columns: [...columns, column("", controls, "wide")] });
   place.replaceChildren(wrong, state, h("div", { class: "scroll" }, list.element), problems, clock);
 
-  /** Shows the controls of the whole cluster. */
+  /** Shows the cluster-wide controls: healing the network and advancing the clock. */
   function showCluster() {
     if (!controlled?.can_change) return fill(clock);
     const isCut = controlled.brokers.some((broker) => broker.is_cut_off);
@@ -86,7 +86,7 @@ export function showBrokers(place, { signal }) {
     fill(clock, heal, h("p", { class: "clock" }, "Clock ", time(controlled.clock), " Advance by ", advance));
   }
 
-  /** Shows each broker that answers or is controlled. */
+  /** Shows every broker that responded, or that the embedded cluster controls. */
   function show() {
     const states = new Map(controlled?.brokers.map((broker) => [broker.id, broker]));
     const missing = { disks: [], address: null, size: null, leads: null, replicas: null };

@@ -6,7 +6,7 @@ import { searchField } from "./topics.js";
 
 const column = (head, cell, kind = "", title) => ({ head, cell, kind, title });
 
-/** Why a list is empty. `answer` is null if the brokers do not run in the server's process. */
+/** Returns the message for an empty list. `answer` is null if the brokers do not run in the server's process. */
 function emptiness(answer, search) {
   if (!answer) return "Only the page of a broker (strandline serve --http) and of a Cluster shows the metrics of clients.";
   if (search) return "No client has this text in its name, its library or its attributes.";
@@ -57,7 +57,7 @@ export function showClients(place, { parameters, signal }) {
   };
 }
 
-/** Formats a value that may have a fraction. */
+/** Formats an integer, or a fractional value with six significant digits. */
 function precise(value) {
   return Number.isInteger(value) ? number(value) : String(Number(value.toPrecision(6)));
 }

@@ -44,7 +44,7 @@ function nodesOf(jobs) {
   return [...nodes, ...stores.values()];
 }
 
-/** Places each node right of its sources, and level with them where there is room. */
+/** Places each node to the right of its sources, and aligned with them where there is room. */
 function layOut(nodes) {
   const depth = (node) => {
     if (node.depth === undefined) {

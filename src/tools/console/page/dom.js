@@ -2,7 +2,7 @@
 //
 // All strings are inserted as text nodes, so user-supplied names, keys and values are never parsed as HTML.
 
-/** Creates an element. Strings and numbers among `children` become text; null and false are left out. */
+/** Creates an element. Strings and numbers among `children` become text, and null and false are skipped. */
 export function h(tag, properties, ...children) {
   const element = document.createElement(tag);
   for (const [name, value] of Object.entries(properties ?? {})) {
@@ -23,7 +23,7 @@ export function svg(tag, attributes, ...children) {
   return element;
 }
 
-/** Shows `children`, like `h`. If they look the same as before, the old ones stay, so that no click is lost. */
+/** Replaces the children of `place`. If the content is unchanged, the old nodes are kept, so that no click is lost. */
 export function fill(place, ...children) {
   const fresh = [...h("div", null, children).childNodes];
   const isSame = (node, index) => node.isEqualNode(place.childNodes[index]);
@@ -34,7 +34,7 @@ const THIN_SPACE = "\u202f";
 const MISSING = "–";
 const whole = new Intl.NumberFormat("en", { maximumFractionDigits: 0 });
 
-/** Formats a whole number with thin spaces between thousands; a missing one as a dash. */
+/** Formats an integer with thin spaces as thousands separators, or a missing value as a dash. */
 export function number(value) {
   return value === null || value === undefined ? MISSING : whole.format(value).replaceAll(",", THIN_SPACE);
 }
@@ -44,7 +44,7 @@ export function counted(count, one, more = `${one}s`) {
   return `${number(count)} ${count === 1 ? one : more}`;
 }
 
-/** Formats a number with three digits, or with all digits before the point. */
+/** Formats a number with two or three significant digits, or as an integer if it is at least 100. */
 function short(value) {
   return value >= 100 ? number(value) : String(Number(value.toPrecision(value < 10 ? 2 : 3)));
 }
@@ -91,18 +91,18 @@ export function time(millis) {
   return h("time", { datetime: iso, title: `${iso} (UTC)` }, `${day} ${clock}.${two(moment.getMilliseconds(), 3)}`);
 }
 
-/** Returns the path of an address with its parameters; empty ones are left out. */
+/** Returns `path` with a query string. Empty parameters are omitted. */
 export function address(path, parameters = {}) {
   const given = Object.entries(parameters).filter(([, value]) => value !== undefined && value !== null && value !== "");
   return given.length ? `${path}?${new URLSearchParams(given)}` : path;
 }
 
-/** Returns the address of a topic or group in the API or in the page. */
+/** Returns the API or page path of a named resource, such as a topic or group. */
 export function named(kind, name, rest = "") {
   return `${kind}/${encodeURIComponent(name)}${rest}`;
 }
 
-/** Sends a request to the API, and returns the answer. An error has the server's sentence. */
+/** Sends an API request and returns the parsed response. Throws an error with the server's message on failure. */
 export async function api(path, parameters, options = {}) {
   let response;
   try {
@@ -116,12 +116,12 @@ export async function api(path, parameters, options = {}) {
   return answer;
 }
 
-/** Sends a change to the API. */
+/** Sends a POST request to the API. */
 export function change(path, body) {
   return api(path, {}, { method: "POST", headers: { "Content-Type": "application/json" }, body: JSON.stringify(body) });
 }
 
-/** Waits; ends early if `signal` aborts. */
+/** Sleeps for `millis`, or until `signal` aborts. */
 function pause(millis, signal) {
   return new Promise((done) => {
     const timer = setTimeout(done, millis);
@@ -130,8 +130,8 @@ function pause(millis, signal) {
 }
 
 /**
- * Calls `work` now, after `first` milliseconds, and then every `millis`, until `signal` aborts. A hidden page waits until
- * it is shown.
+ * Calls `work` immediately, again after `first` milliseconds, and then every `millis`, until `signal` aborts. Polling
+ * pauses while the page is hidden.
  */
 export async function every(millis, signal, work, first = millis) {
   for (let rest = first; !signal.aborted; rest = millis) {
@@ -143,7 +143,7 @@ export async function every(millis, signal, work, first = millis) {
   }
 }
 
-/** Shows an error in `place`, or removes it if there is none. */
+/** Shows `error` in `place`, or clears `place` if `error` is null. */
 export function report(place, error) {
   if (error?.name === "AbortError") return;
   place.replaceChildren(...(error ? [h("p", { class: "error", role: "alert" }, error.message)] : []));

@@ -3,7 +3,7 @@
 import { address, api, counted, h, named, number, report, time } from "./dom.js";
 import { table } from "./table.js";
 
-/** The largest number of hits that the view keeps: the oldest. */
+/** The maximum number of hits to show. The oldest hits are kept. */
 const MOST = 200;
 
 const PERIODS = { "": "All records", 3600: "The last hour", 86400: "The last day", 604800: "The last week" };

@@ -4,16 +4,16 @@ import { address, api, counted, duration, every, fill, h, named, number, report,
 import { ROWS, pager, table } from "./table.js";
 import { searchField } from "./topics.js";
 
-/** The number of points in a chart, and the time between two of them in milliseconds. */
+/** The maximum number of points in a chart. `STEP` is the sampling interval in milliseconds. */
 const POINTS = 450;
 const STEP = 2000;
 
-/** The lag of each group that was shown since the page was opened: times and numbers of records. */
+/** The lag samples, `{ at, lag }`, of each group viewed since the page was loaded. */
 const history = new Map();
 
 const column = (head, cell, kind = "number", title) => ({ head, cell, kind, title });
 
-/** Returns the state of a group, or of its pipeline; groups that are rebalancing stand out. */
+/** Renders the state of a group or its pipeline. Rebalancing groups are highlighted. */
 function stateOf({ state, pipeline }) {
   if (pipeline) {
     const title = "This group belongs to a job; the Jobs page shows its full status";
@@ -97,7 +97,7 @@ function chart(points, width) {
   );
 }
 
-/** Returns partitions by topic as text, with ranges: `flights 0–3, 7`. */
+/** Formats assigned partitions by topic, collapsing ranges: `flights 0–3, 7`. */
 function assigned(partitions) {
   const ranges = (indexes) => {
     const parts = [];

@@ -13,7 +13,7 @@ import { showRecords } from "./records.js";
 import { showSubject, showSubjects } from "./subjects.js";
 import { showConfigs, showPartitions, showTopics } from "./topics.js";
 
-/** The views by the parts of their address; `:` stands for a name. */
+/** The route table: URL path segments and their view. `:` matches any name. */
 const VIEWS = [
   [["topics"], showTopics],
   [["topics", ":"], showRecords],
@@ -34,7 +34,7 @@ const VIEWS = [
 const place = document.getElementById("view");
 let current = { path: null, ending: new AbortController() };
 
-/** Shows the view of the address. A view can update itself if only its parameters have changed. */
+/** Shows the view for the current URL. If only the parameters changed, the view may update itself in place. */
 function route() {
   const [path, query] = location.hash.replace(/^#\/?/, "").split(/\?(.*)/s);
   const parts = path.split("/").map((part) => {
@@ -63,7 +63,7 @@ function route() {
   if (isNew) scrollTo(0, 0);
 }
 
-/** Describes the health of the cluster in one line. The page of the brokers has the texts of the nodes' problems. */
+/** Summarizes the cluster's health in one line. The brokers view shows the nodes' problems in full. */
 function health(cluster) {
   const { brokers, topics, partitions, leaderless, out_of_sync: late, examples, problems, outdated_seconds: age } = cluster;
   const counts = [counted(brokers.length, "broker"), counted(topics, "topic"), counted(partitions, "partition")];
@@ -101,7 +101,7 @@ function watchHealth() {
   });
 }
 
-/** Lets the button switch between the system's colours, light and dark. */
+/** Makes the theme button cycle through the system, light and dark themes. */
 function offerThemes() {
   const button = document.getElementById("theme");
   const themes = { system: "Colours: system", light: "Colours: light", dark: "Colours: dark" };

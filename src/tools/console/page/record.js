@@ -2,20 +2,20 @@
 
 import { address, api, counted, h, named, number, report, size, time } from "./dom.js";
 
-/** The number of children of a JSON value that are shown at first, and of rows of bytes. */
+/** How many children of a JSON value to show at a time. `BYTE_ROWS` is the same limit for hex dump rows. */
 const CHILDREN = 200;
 const BYTE_ROWS = 64;
-/** The size in bytes below which all levels of a JSON value are open. */
+/** JSON values smaller than this many bytes start fully expanded. */
 const SMALL = 4000;
 
-/** A number with the digits that the record has: JavaScript would round large ones. */
+/** A JSON number kept as its source text, because JavaScript would round large numbers. */
 class Digits {
   constructor(source) {
     this.source = source;
   }
 }
 
-/** Parses JSON; returns undefined for other text. */
+/** Parses JSON, or returns undefined if the text is not JSON. */
 function parse(text) {
   try {
     return JSON.parse(text, (_, value, context) =>
@@ -32,7 +32,7 @@ function leaf(value) {
   return h("span", { class: kind === "string" ? "string" : "digits" }, JSON.stringify(value));
 }
 
-/** Returns a JSON value as a tree with `open` levels that are open. Children are added when their parent is opened. */
+/** Renders a JSON value as a tree with `open` levels expanded. Children are rendered when their parent is expanded. */
 function tree(name, value, open) {
   const label = name === null ? null : [h("span", { class: "name" }, name), ": "];
   if (value === null || typeof value !== "object" || value instanceof Digits) {
@@ -56,7 +56,7 @@ function tree(name, value, open) {
   return h("details", { open: isOpen, ontoggle: opened }, h("summary", null, label, h("span", { class: "count" }, count)), children);
 }
 
-/** Returns the bytes in rows of 16, with their offsets and characters. */
+/** Renders a hex dump with 16 bytes per row. */
 function dump(bytes) {
   const place = h("pre", { class: "dump" });
   let at = 0;
@@ -77,10 +77,10 @@ function dump(bytes) {
   return place;
 }
 
-/** Returns whether a text has control characters, which a page does not show: it is a number or another binary value. */
+/** Returns whether a string contains control characters, which suggests binary data such as an encoded number. */
 export const isBinary = (text) => /[\0-\x08\x0e-\x1f]/.test(text);
 
-/** Loads the bytes of a key or a value that is shown as JSON. */
+/** Fetches the raw bytes of a key or value that was decoded to JSON, and renders them as a hex dump. */
 function loaded(file) {
   const place = h("div");
   fetch(file)
@@ -96,7 +96,7 @@ function bytesOf(data) {
     : Uint8Array.from(atob(data.base64), (character) => character.charCodeAt(0));
 }
 
-/** Shows a key or a value, with a choice of its forms. `schema` names its schema if it is shown as JSON. */
+/** Renders a key or value with Tree, Text and Bytes tabs. `schema` is set if the data was decoded to JSON. */
 function content(name, data, file, schema) {
   const head = h("h3", null, schema ? `${name} (${schema})` : name);
   if (data === null) return h("section", null, head, h("p", { class: "null" }, "null"));

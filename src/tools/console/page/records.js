@@ -5,7 +5,7 @@ import { isBinary, showRecord } from "./record.js";
 import { ROWS, table } from "./table.js";
 import { heading } from "./topics.js";
 
-/** The largest number of records that a live view keeps. */
+/** The maximum number of records that the live view keeps. */
 const MOST_LIVE = 500;
 
 const STARTS = {
@@ -15,7 +15,7 @@ const STARTS = {
   time: "From a time",
 };
 
-/** Shows the start of a key or a value on one line. */
+/** Renders a one-line preview of a key or value. */
 function preview(data) {
   if (data === null) return h("span", { class: "null" }, "null");
   if (data.text === undefined || isBinary(data.text)) {
@@ -28,13 +28,13 @@ function preview(data) {
 
 const place_of = (record) => `${record.partition}:${record.offset}`;
 
-/** Returns the value of a field for a local time, as the browser writes it. */
+/** Formats a timestamp as the value of a `datetime-local` input. */
 function localTime(millis) {
   const moment = new Date(Number(millis));
   return new Date(moment - moment.getTimezoneOffset() * 60_000).toISOString().slice(0, 19);
 }
 
-/** The form with the start and the filter of a search. `apply` gets the new parameters. */
+/** Renders the search form with its start position and filters. `apply` receives the submitted parameters. */
 function form(parameters, apply, extra) {
   const text = (name, label, type = "text", more = {}) =>
     h("input", { name, type, placeholder: label, "aria-label": label, value: parameters[name], spellcheck: "false", ...more });
@@ -126,7 +126,7 @@ export function showRecords(place, { name, parameters, signal }) {
     h("div", { class: "split" }, h("div", { class: "list" }, status, state, h("div", { class: "scroll" }, list.element), pages), pane),
   );
 
-  /** Says why only one partition was read, and offers to read all. */
+  /** Explains why only one partition was read, and links to a search of all partitions. */
   function onlyOne(partition) {
     if (partition === null) return null;
     const everywhere = address(path, { ...search, next: "", everywhere: "true" });
@@ -183,7 +183,7 @@ export function showRecords(place, { name, parameters, signal }) {
     }
   }
 
-  /** Adds new records at the top. */
+  /** Polls for new records, and adds them to the top of the list. */
   async function tail() {
     let next = null;
     await every(1000, signal, async () => {

@@ -4,7 +4,7 @@ import { address, api, every, fill, h, named, report } from "./dom.js";
 import { ROWS, pager, table } from "./table.js";
 import { searchField } from "./topics.js";
 
-/** Why a list is empty. `answer` is null if the console has no registry. */
+/** Returns the message for an empty list. `answer` is null if the console has no registry. */
 function emptiness(answer, search) {
   if (!answer) return "The console has no schema registry: start it with --schema-registry URL.";
   return search ? "No subject has this text in its name." : "The schema registry has no subjects.";

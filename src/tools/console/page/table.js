@@ -6,8 +6,8 @@ import { h, number } from "./dom.js";
 export const ROWS = 50;
 
 /**
- * Creates a table. A column has a `head`, a `cell` that returns the content for a row, and perhaps a `kind` (a class of
- * its cells) and a `title`. `id` returns a text that identifies a row.
+ * Creates a table. Each column has a `head`, a `cell` function that renders a row, and optionally a `kind` (the CSS
+ * class of its cells) and a `title`. `id` returns a row's unique key.
  */
 export function table({ label, columns, id, attributes = () => ({}) }) {
   const head = ({ head, kind, title }) => h("th", { scope: "col", class: kind, title }, head);
@@ -15,7 +15,7 @@ export function table({ label, columns, id, attributes = () => ({}) }) {
   const element = h("table", { "aria-label": label, hidden: true }, h("thead", null, h("tr", null, columns.map(head))), body);
   let shown = new Map();
 
-  /** Shows these rows. Cells that have not changed keep their nodes, and with them the focus and the selection. */
+  /** Shows these rows. Unchanged cells keep their DOM nodes, which preserves focus and text selection. */
   function show(rows) {
     const next = new Map();
     for (const row of rows) {
@@ -45,7 +45,7 @@ export function table({ label, columns, id, attributes = () => ({}) }) {
   return { element, show };
 }
 
-/** Moves the focus between the first links of a table's rows by the arrow keys. */
+/** Handles the up and down arrow keys by focusing the first link in the adjacent table row. */
 export function moveByArrows(event) {
   const step = { ArrowDown: "nextElementSibling", ArrowUp: "previousElementSibling" }[event.key];
   const row = event.target.closest?.("tbody tr");
@@ -56,7 +56,7 @@ export function moveByArrows(event) {
   if (row.closest("table").dataset.follow) link.click();
 }
 
-/** Shows which rows of a long list are visible, with links to the other pages. */
+/** Renders the visible row range, with links to the other pages. */
 export function pager(total, page, href) {
   if (total <= ROWS) return null;
   const last = Math.ceil(total / ROWS) - 1;

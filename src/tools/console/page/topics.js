@@ -3,10 +3,10 @@
 import { address, api, change, counted, duration, every, fill, h, named, number, rate, report, size } from "./dom.js";
 import { ROWS, pager, table } from "./table.js";
 
-/** The last end offsets of each topic, from which rates are computed. */
+/** The latest end offset sample of each topic, used to compute write rates. */
 const written = new Map();
 
-/** Returns the number of records per second since the last answer; null after the first. */
+/** Returns a topic's write rate in records per second since the previous sample, or null for the first sample. */
 function measured({ name, written: end }) {
   const [now, known] = [performance.now(), written.get(name)];
   if (end === null) return null;
@@ -17,18 +17,18 @@ function measured({ name, written: end }) {
   return rate;
 }
 
-/** Describes the partitions that have a problem. */
+/** Renders a topic's count of leaderless or under-replicated partitions. */
 function problems({ leaderless, out_of_sync: late }) {
   if (leaderless) return h("span", { class: "state bad" }, `${number(leaderless)} without a leader`);
   return late ? h("span", { class: "state warn" }, `${number(late)} not in sync`) : null;
 }
 
-/** Changes parameters of the address, and returns to the first page of a list. */
+/** Updates the URL's parameters, and returns to the first page of the list. */
 export function apply(path, parameters, changes) {
   location.assign(address(`#/${path}`, { ...parameters, page: "", ...changes }));
 }
 
-/** A field that searches while the user types. Back returns to the view before, and not through each letter. */
+/** Renders a search-as-you-type field. It replaces the history entry, so that Back does not replay each keystroke. */
 export function searchField(label, path, current) {
   let timer;
   const field = h("input", {
@@ -113,7 +113,7 @@ export function showTopics(place, { parameters, signal }) {
   };
 }
 
-/** Shows the name of a topic, its numbers and the links to its views; keeps the numbers current. */
+/** Renders a topic's name, statistics and tabs, and keeps the statistics up to date. */
 export function heading(name, view, signal) {
   const facts = h("p", { class: "facts" }, " ");
   const link = (text, rest) =>
@@ -187,13 +187,13 @@ export function showPartitions(place, { name, parameters, signal }) {
   });
 }
 
-/** Shows a text with its code: between backticks, or between tags in the texts of Apache Kafka. */
+/** Renders text with inline code, marked by backticks or by the `<code>` tags in Apache Kafka's documentation. */
 function marked(text) {
   const parts = text.replace(/<\/?code>/g, "`").replace(/<[^>]+>/g, "").split("`");
   return parts.map((part, index) => (index % 2 ? h("code", null, part) : part));
 }
 
-/** Shows the first sentence of a long text; the others appear on a click. */
+/** Shows only the first sentence of a long text, until the user expands it. */
 function explained(text) {
   const first = text.length > 200 ? text.match(/^.*?[.:](?=\s)/s)?.[0] : null;
   return first ? h("details", null, h("summary", null, marked(first)), marked(text.slice(first.length))) : marked(text);

@@ -24,7 +24,7 @@ use super::cursor::Cursor;
 use super::filter::Filter;
 use super::plan::Plan;
 use super::reader::Reader;
-use super::record::{Cut, Data, Record, decode};
+use super::record::{Data, Record, TruncationLimits, decode};
 use super::{Search, Start};
 use crate::answer::{Params, Problem, saved_as};
 use crate::{Console, topics};
@@ -32,7 +32,7 @@ use crate::{Console, topics};
 /// The number of records per chunk of the response.
 const ROWS: usize = 500;
 /// Limits that truncate nothing.
-const UNTRUNCATED: Cut = Cut { bytes: usize::MAX, headers: usize::MAX, is_readable: false };
+const UNTRUNCATED: TruncationLimits = TruncationLimits { bytes: usize::MAX, headers: usize::MAX, is_readable: false };
 const HEADINGS: &str = "partition,offset,timestamp,key,value,headers\n";
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Deserialize)]
@@ -114,7 +114,7 @@ impl Export {
                 plan.order,
                 Filter::new(search, &topic.name, console.catalog())?,
                 UNTRUNCATED,
-                plan.lanes,
+                plan.scans,
             ),
             plan.rest,
         ))

@@ -30,7 +30,7 @@ use serde::{Deserialize, Serialize};
 use super::answer::{Params, Problem};
 use super::{Console, SOON, topics};
 use plan::Plan;
-use record::{Cut, Record};
+use record::{Record, TruncationLimits};
 
 /// The default number of records in a response.
 const ROWS: u64 = 50;
@@ -39,7 +39,7 @@ const MAX_ROWS: u64 = 500;
 /// The time budget of one request, after which it returns the records found so far.
 const SEARCH_BUDGET: Duration = Duration::from_secs(1);
 /// The truncation limits for records in a list.
-const PREVIEW: Cut = Cut { bytes: 300, headers: 10, is_readable: true };
+const PREVIEW: TruncationLimits = TruncationLimits { bytes: 300, headers: 10, is_readable: true };
 
 /// The position at which a search starts.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Deserialize)]
@@ -107,15 +107,15 @@ pub(super) async fn get(
     let topic = topics::find(&console, &name).await?;
     let clock = &console.admin().network().connector().clock;
     let until = clock.monotonic() + SEARCH_BUDGET;
-    let Plan { lanes, order, rest, key_partition, unavailable } = Plan::new(&console, &topic, &search).await?;
-    let partitions = lanes.len();
+    let Plan { scans, order, rest, key_partition, unavailable } = Plan::new(&console, &topic, &search).await?;
+    let partitions = scans.len();
     let mut reader = reader::Reader::new(
         &console,
         &topic,
         order,
         filter::Filter::new(&search, &name, console.catalog())?,
         PREVIEW,
-        lanes,
+        scans,
     );
     let rows = search.rows.unwrap_or(ROWS).clamp(1, MAX_ROWS) as usize;
     let mut records = reader.read(rows, until).await?;

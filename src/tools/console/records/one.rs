@@ -11,12 +11,12 @@ use strandline_common::ids::{Offset, TopicPartition};
 use strandline_network::fetch::FetchBatchesRequest;
 use strandline_record::batches;
 
-use super::record::{Cut, Record, decode};
+use super::record::{Record, TruncationLimits, decode};
 use crate::answer::{Params, Problem, saved_as};
 use crate::{Console, PATIENCE, SOON, topics};
 
 /// The truncation limits for the JSON response. A larger value can be downloaded as a file.
-const DETAIL_LIMITS: Cut = Cut { bytes: 1 << 20, headers: 1_000, is_readable: false };
+const DETAIL_LIMITS: TruncationLimits = TruncationLimits { bytes: 1 << 20, headers: 1_000, is_readable: false };
 /// The maximum decompressed size of the record's batch, in bytes.
 const MAX_DECOMPRESSED_BYTES: usize = 256 << 20;
 

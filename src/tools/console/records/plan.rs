@@ -1,8 +1,8 @@
 //! Chooses the partitions and offset ranges that a search reads.
 //!
-//! A search reads at most [`LANES`] partitions at a time, which keeps its memory use and its cursor small for topics
-//! with thousands of partitions. A filtered search reads all partitions, one group at a time. An unfiltered search
-//! reads only the partitions with the newest records, or with the earliest records after the start position.
+//! A search reads at most [`MAX_PARTITIONS`] partitions at a time, which keeps its memory use and its cursor small for
+//! topics with thousands of partitions. A filtered search reads all partitions, one group at a time. An unfiltered
+//! search reads only the partitions with the newest records, or with the earliest records after the start position.
 
 use std::cmp::Reverse;
 use std::collections::HashMap;
@@ -14,18 +14,18 @@ use strandline_network::metadata::CachedTopicMetadata;
 use strandline_network::offsets::{EARLIEST, LATEST, ListedOffset, MAX_TIMESTAMP};
 
 use super::cursor::Cursor;
-use super::reader::{Lane, Order};
+use super::reader::{Order, PartitionScan};
 use super::{Search, Start};
 use crate::answer::Problem;
 use crate::{Console, SOON};
 
 /// The maximum number of partitions to read at a time.
-const LANES: usize = 64;
+const MAX_PARTITIONS: usize = 64;
 
 /// The partitions that one request reads, with their offset ranges.
 #[derive(Debug)]
 pub(super) struct Plan {
-    pub(super) lanes: Vec<Lane>,
+    pub(super) scans: Vec<PartitionScan>,
     pub(super) order: Order,
     /// The first partition of the next group.
     pub(super) rest: Option<i32>,
@@ -60,7 +60,7 @@ impl Plan {
             let found = console.admin().offsets_soon(&wanted.collect::<Vec<_>>(), true, SOON).await;
             found.into_iter().map(|(partition, listed)| (partition.partition, listed)).collect()
         };
-        let (partitions, rest) = if is_filtered || partitions.len() <= LANES {
+        let (partitions, rest) = if is_filtered || partitions.len() <= MAX_PARTITIONS {
             group(partitions, cursor.as_ref())
         } else {
             let which = match search.start {
@@ -70,7 +70,7 @@ impl Plan {
             };
             let nearest = nearest(look_up(&partitions, which).await, which == MAX_TIMESTAMP);
             // No candidates: all partitions are empty, or the brokers are too old to support `MAX_TIMESTAMP`.
-            (if nearest.is_empty() { partitions[..LANES].to_vec() } else { nearest }, None)
+            (if nearest.is_empty() { partitions[..MAX_PARTITIONS].to_vec() } else { nearest }, None)
         };
         let known: HashMap<i32, Offset> = cursor.into_iter().flat_map(|cursor| cursor.positions).collect();
         let since = async {
@@ -81,13 +81,13 @@ impl Plan {
         };
         let (starts, ends, since) = tokio::join!(look_up(&partitions, EARLIEST), look_up(&partitions, LATEST), since);
         let order = if search.start == Start::Newest { Order::Falling } else { Order::Rising };
-        let mut plan = Plan { lanes: Vec::new(), order, rest, key_partition, unavailable: Vec::new() };
+        let mut plan = Plan { scans: Vec::new(), order, rest, key_partition, unavailable: Vec::new() };
         for index in partitions {
             let position = known.get(&index).copied();
             let (Some(start), Some(end)) = (starts.get(&index), ends.get(&index)) else {
                 plan.unavailable.push(index);
                 // Keep the partition's position in the cursor, so that it resumes once its leader is back.
-                plan.lanes.extend(position.map(|position| Lane::new(index, position, position)));
+                plan.scans.extend(position.map(|position| PartitionScan::new(index, position, position)));
                 continue;
             };
             let (start, end) = (start.offset.min(end.offset), end.offset);
@@ -99,9 +99,9 @@ impl Plan {
                 Start::End => end,
             };
             let position = position.map(|position| position.clamp(start, end));
-            plan.lanes.push(match order {
-                Order::Rising => Lane::new(index, position.unwrap_or(first.clamp(start, end)), end),
-                Order::Falling => Lane::new(index, start, position.unwrap_or(end)),
+            plan.scans.push(match order {
+                Order::Rising => PartitionScan::new(index, position.unwrap_or(first.clamp(start, end)), end),
+                Order::Falling => PartitionScan::new(index, start, position.unwrap_or(end)),
             });
         }
         Ok(plan)
@@ -129,7 +129,7 @@ fn partitions(
     let partitions = match (cursor, chosen) {
         (Some(Cursor { positions, .. }), _) if !positions.is_empty() => {
             let known = positions.iter().map(|(index, _)| *index).filter(|index| (0..count).contains(index));
-            known.take(LANES).collect()
+            known.take(MAX_PARTITIONS).collect()
         }
         (Some(Cursor { rest: Some(rest), .. }), _) => ((*rest).max(0)..count).collect(),
         (_, Some(index)) => vec![index],
@@ -143,14 +143,14 @@ fn group(mut partitions: Vec<i32>, cursor: Option<&Cursor>) -> (Vec<i32>, Option
     match cursor {
         Some(cursor) if !cursor.positions.is_empty() => (partitions, cursor.rest),
         _ => {
-            let rest = partitions.get(LANES).copied();
-            partitions.truncate(LANES);
+            let rest = partitions.get(MAX_PARTITIONS).copied();
+            partitions.truncate(MAX_PARTITIONS);
             (partitions, rest)
         }
     }
 }
 
-/// Returns up to [`LANES`] non-empty partitions: those whose listed records are the newest if `is_newest`, and
+/// Returns up to [`MAX_PARTITIONS`] non-empty partitions: those whose listed records are the newest if `is_newest`, and
 /// otherwise the oldest.
 fn nearest(listed: HashMap<i32, ListedOffset>, is_newest: bool) -> Vec<i32> {
     let mut listed: Vec<_> = listed.into_iter().filter(|(_, found)| found.offset >= 0).collect();
@@ -159,7 +159,7 @@ fn nearest(listed: HashMap<i32, ListedOffset>, is_newest: bool) -> Vec<i32> {
     } else {
         listed.sort_by_key(|(index, found)| (found.timestamp, *index));
     }
-    let mut nearest: Vec<i32> = listed.into_iter().take(LANES).map(|(index, _)| index).collect();
+    let mut nearest: Vec<i32> = listed.into_iter().take(MAX_PARTITIONS).map(|(index, _)| index).collect();
     nearest.sort_unstable();
     nearest
 }

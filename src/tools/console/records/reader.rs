@@ -1,9 +1,9 @@
 //! Merges several partitions into one list, ordered by timestamp.
 //!
-//! Each partition has a [`Lane`], which holds its unread offset range and a queue of loaded records. The next record in
-//! the list is the oldest one at the head of any queue (or the newest, when reading newest first), so each partition's
-//! records stay in offset order. For records that do not match the filter, only the offset and timestamp are kept,
-//! which bounds memory use.
+//! Each partition has a [`PartitionScan`], which holds its unread offset range and a queue of loaded records. The next
+//! record in the list is the oldest one at the head of any queue (or the newest, when reading newest first), so each
+//! partition's records stay in offset order. For records that do not match the filter, only the offset and timestamp
+//! are kept, which bounds memory use.
 
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -21,7 +21,7 @@ use strandline_network::scheduler::{
 use strandline_record::{BatchError, batches};
 
 use super::filter::Filter;
-use super::record::{Cut, Record};
+use super::record::{Record, TruncationLimits};
 use crate::{Console, PATIENCE};
 
 /// The total fetch size across all partitions, in bytes. Each partition's share is clamped to `CHUNK`.
@@ -44,7 +44,7 @@ pub(super) enum Order {
 
 /// The read state of one partition.
 #[derive(Debug)]
-pub(super) struct Lane {
+pub(super) struct PartitionScan {
     partition: i32,
     /// `start..end` are the offsets that have not been loaded yet.
     start: Offset,
@@ -64,10 +64,10 @@ struct Item {
     record: Option<Record>,
 }
 
-impl Lane {
+impl PartitionScan {
     /// Creates a scan over the offsets `start..end`.
-    pub(super) fn new(partition: i32, start: Offset, end: Offset) -> Lane {
-        Lane { partition, start, end, loaded: VecDeque::new(), step: FIRST_STEP }
+    pub(super) fn new(partition: i32, start: Offset, end: Offset) -> PartitionScan {
+        PartitionScan { partition, start, end, loaded: VecDeque::new(), step: FIRST_STEP }
     }
 
     fn is_empty(&self) -> bool {
@@ -78,19 +78,19 @@ impl Lane {
 /// Reads several partitions of a topic, and merges their records by timestamp.
 #[derive(Debug)]
 pub(super) struct Reader {
-    from: From,
+    context: FetchContext,
     order: Order,
-    lanes: Vec<Lane>,
+    scans: Vec<PartitionScan>,
     searched: u64,
 }
 
 /// The fetch state shared by all partitions of a reader.
 #[derive(Debug)]
-struct From {
+struct FetchContext {
     network: Arc<NetworkClient>,
     topic: Arc<str>,
     filter: Arc<Filter>,
-    cut: Cut,
+    limits: TruncationLimits,
     /// The size of one partition's fetch, in bytes.
     chunk: usize,
     estimates: FetchEstimates,
@@ -111,16 +111,23 @@ impl Reader {
         topic: &CachedTopicMetadata,
         order: Order,
         filter: Filter,
-        cut: Cut,
-        lanes: Vec<Lane>,
+        limits: TruncationLimits,
+        scans: Vec<PartitionScan>,
     ) -> Reader {
-        let count = lanes.len().max(1);
+        let count = scans.len().max(1);
         let chunk = (TOTAL_FETCH_BYTES / count).clamp(*CHUNK.start(), *CHUNK.end());
         let (network, topic) = (console.admin().network().clone(), topic.name.clone());
         Reader {
-            from: From { network, topic, filter: Arc::new(filter), cut, chunk, estimates: FetchEstimates::default() },
+            context: FetchContext {
+                network,
+                topic,
+                filter: Arc::new(filter),
+                limits,
+                chunk,
+                estimates: FetchEstimates::default(),
+            },
             order,
-            lanes,
+            scans,
             searched: 0,
         }
     }
@@ -134,22 +141,22 @@ impl Reader {
         let mut found = Vec::new();
         let mut is_late = false;
         while found.len() < max_records {
-            if self.lanes.iter().any(Lane::is_empty) {
+            if self.scans.iter().any(PartitionScan::is_empty) {
                 if is_late {
                     break;
                 }
-                let empty = self.lanes.iter_mut().filter(|lane| lane.is_empty());
-                self.from.load(empty.collect(), self.order).await?;
-                is_late = self.from.network.connector().clock.monotonic() >= until;
+                let empty = self.scans.iter_mut().filter(|scan| scan.is_empty());
+                self.context.load(empty.collect(), self.order).await?;
+                is_late = self.context.network.connector().clock.monotonic() >= until;
                 continue;
             }
-            let fronts = self.lanes.iter_mut().filter(|lane| !lane.loaded.is_empty());
-            let time = |lane: &&mut Lane| lane.loaded.front().map(|item| item.timestamp);
-            let lane = match self.order {
+            let fronts = self.scans.iter_mut().filter(|scan| !scan.loaded.is_empty());
+            let time = |scan: &&mut PartitionScan| scan.loaded.front().map(|item| item.timestamp);
+            let scan = match self.order {
                 Order::Rising => fronts.min_by_key(time),
                 Order::Falling => fronts.max_by_key(time),
             };
-            let Some(item) = lane.and_then(|lane| lane.loaded.pop_front()) else { break };
+            let Some(item) = scan.and_then(|scan| scan.loaded.pop_front()) else { break };
             self.searched += 1;
             found.extend(item.record);
         }
@@ -168,49 +175,49 @@ impl Reader {
 
     /// Returns the number of offsets that are still to be read.
     pub(super) fn left(&self) -> i64 {
-        let left = self.positions().into_iter().zip(&self.lanes).map(|((_, position), lane)| match self.order {
-            Order::Rising => lane.end - position,
-            Order::Falling => position - lane.start,
+        let left = self.positions().into_iter().zip(&self.scans).map(|((_, position), scan)| match self.order {
+            Order::Rising => scan.end - position,
+            Order::Falling => position - scan.start,
         });
         left.sum()
     }
 
     /// Returns the position in each partition: the next offset to read, or one past it when reading newest first.
     pub(super) fn positions(&self) -> Vec<(i32, Offset)> {
-        let position = |lane: &Lane| match (self.order, lane.loaded.front()) {
+        let position = |scan: &PartitionScan| match (self.order, scan.loaded.front()) {
             (Order::Rising, Some(item)) => item.offset,
-            (Order::Rising, None) => lane.start,
+            (Order::Rising, None) => scan.start,
             (Order::Falling, Some(item)) => item.offset + 1,
-            (Order::Falling, None) => lane.end,
+            (Order::Falling, None) => scan.end,
         };
-        self.lanes.iter().map(|lane| (lane.partition, position(lane))).collect()
+        self.scans.iter().map(|scan| (scan.partition, position(scan))).collect()
     }
 }
 
-impl From {
+impl FetchContext {
     /// Loads the next records of these partitions.
-    async fn load(&mut self, lanes: Vec<&mut Lane>, order: Order) -> Result<()> {
+    async fn load(&mut self, scans: Vec<&mut PartitionScan>, order: Order) -> Result<()> {
         let mut ranges = Vec::new();
-        for lane in &lanes {
-            let rest = FetchRange::new(TopicPartition::new(&*self.topic, lane.partition), lane.start, lane.end);
+        for scan in &scans {
+            let rest = FetchRange::new(TopicPartition::new(&*self.topic, scan.partition), scan.start, scan.end);
             ranges.push(match order {
                 Order::Rising => FetchRange { byte_limit: self.chunk, ..rest },
-                Order::Falling => FetchRange { start: (lane.end - lane.step).max(lane.start), ..rest },
+                Order::Falling => FetchRange { start: (scan.end - scan.step).max(scan.start), ..rest },
             });
         }
 
         let chunks = self.fetch(&ranges).await?;
-        for ((lane, range), chunk) in lanes.into_iter().zip(ranges).zip(chunks) {
+        for ((scan, range), chunk) in scans.into_iter().zip(ranges).zip(chunks) {
             if order == Order::Rising {
-                lane.loaded.extend(chunk.items);
-                lane.start = chunk.next;
+                scan.loaded.extend(chunk.items);
+                scan.start = chunk.next;
                 continue;
             }
-            lane.loaded.extend(chunk.items.into_iter().rev());
-            lane.end = range.start;
+            scan.loaded.extend(chunk.items.into_iter().rev());
+            scan.end = range.start;
             // Adapt the step to the record size. It grows quickly, because every request restarts at `FIRST_STEP`, and
             // even a small load costs a full fetch.
-            lane.step = (if chunk.bytes > self.chunk { lane.step / 2 } else { lane.step * 8 }).clamp(1, MAX_STEP);
+            scan.step = (if chunk.bytes > self.chunk { scan.step / 2 } else { scan.step * 8 }).clamp(1, MAX_STEP);
         }
         Ok(())
     }
@@ -224,10 +231,10 @@ impl From {
         while let Some((index, fetched)) = scheduler.next().await? {
             let FetchRange { partition, start, end, .. } = ranges[index].clone();
             let filter = self.filter.clone();
-            let cut = self.cut;
+            let limits = self.limits;
             // The filter may block on the registry, so it must not run on an async worker thread.
             let reading =
-                tokio::task::spawn_blocking(move || Chunk::of(fetched?, &partition, start..end, &filter, cut));
+                tokio::task::spawn_blocking(move || Chunk::of(fetched?, &partition, start..end, &filter, limits));
             let chunk = reading.await.map_err(|_| ClientError::Closed("console"))??;
 
             loaded[index].items.extend(chunk.items);
@@ -246,7 +253,7 @@ impl Chunk {
         name: &TopicPartition,
         offsets: Range<Offset>,
         filter: &Filter,
-        cut: Cut,
+        limits: TruncationLimits,
     ) -> Result<Chunk> {
         let Range { start: start, end } = offsets;
         let batch_error = |cause: BatchError| ClientError::Batch { partition: name.clone(), cause };
@@ -264,7 +271,7 @@ impl Chunk {
                     continue;
                 }
                 let (offset, timestamp) = (record.offset, record.timestamp);
-                let shown = filter.matches(&record).then(|| Record::new(name.partition, &record, cut));
+                let shown = filter.matches(&record).then(|| Record::new(name.partition, &record, limits));
                 chunk.items.push(Item { offset, timestamp, record: shown });
             }
         }

@@ -16,7 +16,7 @@ const MAX_DECODED: usize = 1 << 20;
 
 /// Limits on how much of a record is shown.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Cut {
+pub(super) struct TruncationLimits {
     /// The maximum number of bytes for the key, the value and each header.
     pub(super) bytes: usize,
     /// The maximum number of headers.
@@ -89,11 +89,11 @@ impl Data {
 
 impl Record {
     /// Converts a record, truncating it to the given limits.
-    pub(super) fn new(partition: i32, record: &RecordView<'_>, cut: Cut) -> Record {
+    pub(super) fn new(partition: i32, record: &RecordView<'_>, limits: TruncationLimits) -> Record {
         let data = |bytes: &[u8]| {
-            let data = Data::new(bytes, cut.bytes);
+            let data = Data::new(bytes, limits.bytes);
             match data.text {
-                Some(text) if cut.is_readable => Data { text: Some(readable(&text).into_owned()), ..data },
+                Some(text) if limits.is_readable => Data { text: Some(readable(&text).into_owned()), ..data },
                 text => Data { text, ..data },
             }
         };
@@ -103,7 +103,7 @@ impl Record {
             let header = header.map(<[u8]>::to_vec);
             (bytes.len() <= MAX_DECODED).then(|| Encoded { bytes: bytes.to_vec(), header })
         };
-        let headers = record.headers.take(cut.headers);
+        let headers = record.headers.take(limits.headers);
         Record {
             schema: None,
             key_schema: None,
@@ -130,7 +130,7 @@ impl Encoded {
         &self,
         registry: &RegistryClient,
         subject: &str,
-        cut: Cut,
+        limits: TruncationLimits,
     ) -> Result<Option<(Data, String)>, String> {
         let Ok((key, framed)) = framing::split(&self.bytes, self.header.as_deref()) else { return Ok(None) };
         let schema = registry.schema_of(&key, subject).await.map_err(|error| format!("{key}: {error}"))?;
@@ -141,7 +141,7 @@ impl Encoded {
         {
             return Err(format!("{key} does not match the data: {error}"));
         }
-        let data = Data::new(text.as_bytes(), cut.bytes);
+        let data = Data::new(text.as_bytes(), limits.bytes);
         let size = if data.is_cut { data.size } else { self.bytes.len() };
         Ok(Some((Data { size, ..data }, key.to_string())))
     }
@@ -149,16 +149,16 @@ impl Encoded {
 
 /// Replaces the records' keys and values with decoded JSON where the registry has their schemas. Others keep their raw
 /// bytes.
-pub(super) async fn decode(records: &mut [Record], topic: &str, registry: &RegistryClient, cut: Cut) {
+pub(super) async fn decode(records: &mut [Record], topic: &str, registry: &RegistryClient, limits: TruncationLimits) {
     let (key_subject, value_subject) = (format!("{topic}-key"), format!("{topic}-value"));
     for record in records {
         if let Some(encoded) = record.encoded_key.take()
-            && let Ok(Some((data, schema))) = encoded.decode(registry, &key_subject, cut).await
+            && let Ok(Some((data, schema))) = encoded.decode(registry, &key_subject, limits).await
         {
             (record.key, record.key_schema) = (Some(data), Some(schema));
         }
         let Some(encoded) = record.encoded.take() else { continue };
-        match encoded.decode(registry, &value_subject, cut).await {
+        match encoded.decode(registry, &value_subject, limits).await {
             Ok(Some((data, schema))) => (record.value, record.schema) = (Some(data), Some(schema)),
             Ok(None) => {}
             Err(problem) => record.problem = Some(problem),

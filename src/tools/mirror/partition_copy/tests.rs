@@ -84,10 +84,10 @@ struct Target {
 
 impl Target {
     /// Executes the copy's next append. If `is_lost` is set, the response is dropped.
-    fn serve(&mut self, lane: &mut PartitionCopy, is_lost: bool) {
-        let Some(append) = lane.take_append(LEADER, false) else { return };
+    fn serve(&mut self, copy: &mut PartitionCopy, is_lost: bool) {
+        let Some(append) = copy.take_append(LEADER, false) else { return };
         if append.expected_end != self.end {
-            return lane.continue_at((self.start, self.end), -1, 0);
+            return copy.continue_at((self.start, self.end), -1, 0);
         }
         (self.start, self.end) = (self.start.max(append.log_start), self.end.max(append.log_start));
         for batch in batches(&append.batches).map(Result::unwrap) {
@@ -102,16 +102,16 @@ impl Target {
             }
             self.end = batch.next_offset();
         }
-        if is_lost { lane.begin_again() } else { lane.appended(self.start, self.end) }
+        if is_lost { copy.begin_again() } else { copy.appended(self.start, self.end) }
     }
 }
 
-fn fetch(lane: &mut PartitionCopy, source: &Source, count: usize) {
-    if lane.epoch_to_verify(LEADER).is_some() {
-        lane.verified(&id(), LEADER.1, (LEADER.1, source.end));
+fn fetch(copy: &mut PartitionCopy, source: &Source, count: usize) {
+    if copy.epoch_to_verify(LEADER).is_some() {
+        copy.verified(&id(), LEADER.1, (LEADER.1, source.end));
     }
-    if let Some(next) = lane.next() {
-        lane.fetched(&id(), source.fetch(next, count), 0);
+    if let Some(next) = copy.next() {
+        copy.fetched(&id(), source.fetch(next, count), 0);
     }
 }
 
@@ -123,31 +123,32 @@ proptest! {
     ) {
         let (mut source, mut target) = (Source::default(), Target::default());
         source.write(None, 3);
-        let mut lanes = [0, 1].map(|_| PartitionCopy::new(SPEC, start, 0));
+        let mut partition_copies = [0, 1].map(|_| PartitionCopy::new(SPEC, start, 0));
         let expected = |source: &Source, end| {
-            let mut offsets: Vec<Offset> = source.committed.iter().copied().filter(|offset| (start..end).contains(offset)).collect();
+            let mut offsets: Vec<Offset> =
+                source.committed.iter().copied().filter(|offset| (start..end).contains(offset)).collect();
             offsets.sort_unstable();
             offsets
         };
         for (kind, who, count) in steps {
-            let lane = &mut lanes[who % 2];
+            let copy = &mut partition_copies[who % 2];
             match kind {
                 0 => source.write(None, count),
                 1 => source.write(Some(who), count),
                 2 => source.end_transaction(who, count > 1),
-                3 | 4 => fetch(lane, &source, count as usize),
-                5 | 6 => target.serve(lane, count == 1),
-                _ => *lane = PartitionCopy::new(SPEC, start, 0),
+                3 | 4 => fetch(copy, &source, count as usize),
+                5 | 6 => target.serve(copy, count == 1),
+                _ => *copy = PartitionCopy::new(SPEC, start, 0),
             }
             prop_assert!(target.end <= source.stable());
             prop_assert_eq!(&target.offsets, &expected(&source, target.end));
         }
         (0..3).for_each(|producer| source.end_transaction(producer, false));
         for _ in 0..6 {
-            fetch(&mut lanes[0], &source, usize::MAX);
-            target.serve(&mut lanes[0], false);
+            fetch(&mut partition_copies[0], &source, usize::MAX);
+            target.serve(&mut partition_copies[0], false);
         }
-        prop_assert!(lanes[0].has_reached(source.end) && lanes[0].lag() == 0);
+        prop_assert!(partition_copies[0].has_reached(source.end) && partition_copies[0].lag() == 0);
         prop_assert_eq!((target.start, target.end, &target.offsets), (start, source.end, &expected(&source, source.end)));
     }
 }
@@ -157,14 +158,14 @@ fn copy_fails_if_source_lost_the_last_copied_batch() {
     for (answer, lost_from) in
         [((2, 8), None), ((2, 30), None), ((2, 5), Some(5)), ((1, 30), Some(7)), ((-1, -1), Some(0))]
     {
-        let mut lane = PartitionCopy::new(SPEC, 0, 0);
-        lane.continue_at((0, 8), 2, 0);
-        assert_eq!(lane.epoch_to_verify(LEADER), Some(2));
-        assert!(lane.take_append(LEADER, false).is_none(), "nothing is appended before the answer");
-        lane.verified(&id(), LEADER.1, answer);
+        let mut copy = PartitionCopy::new(SPEC, 0, 0);
+        copy.continue_at((0, 8), 2, 0);
+        assert_eq!(copy.epoch_to_verify(LEADER), Some(2));
+        assert!(copy.take_append(LEADER, false).is_none(), "nothing is appended before the answer");
+        copy.verified(&id(), LEADER.1, answer);
         let expected =
             lost_from.map(|from| format!("the source has lost the records of orders-0 from offset {from} onward"));
-        assert_eq!(lane.failure.as_deref().and_then(|message| message.split(',').next()), expected.as_deref());
+        assert_eq!(copy.failure.as_deref().and_then(|message| message.split(',').next()), expected.as_deref());
     }
 }
 
@@ -174,8 +175,9 @@ fn old_batch_format_error_names_the_offset() {
     source.write(None, 1);
     let mut old = source.batches[0].to_vec();
     old[16] = 1;
-    let mut lane = PartitionCopy::new(SPEC, 0, 0);
-    lane.continue_at((0, 0), -1, 0);
-    lane.fetched(&id(), PartitionData { records: Some(Bytes::from(old).into()), ..source.fetch(0, 1) }, 0);
-    assert!(lane.failure.is_some_and(|message| message.contains("older than Kafka 0.11 at offset 0") && message.contains("--start")));
+    let mut copy = PartitionCopy::new(SPEC, 0, 0);
+    copy.continue_at((0, 0), -1, 0);
+    copy.fetched(&id(), PartitionData { records: Some(Bytes::from(old).into()), ..source.fetch(0, 1) }, 0);
+    let message = copy.failure.unwrap();
+    assert!(message.contains("older than Kafka 0.11 at offset 0") && message.contains("--start"));
 }
