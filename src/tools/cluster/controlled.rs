@@ -1,6 +1,6 @@
-//! The child's side of a broker in a process of its own: it executes the parent's commands, and ends with the parent.
+//! The child side of a broker subprocess: executes the parent's commands, and exits when the parent does.
 //!
-//! The parent's side, and how the process is certain to end, are described in [`child`](super::child).
+//! [`child`](super::child) describes the parent side, and why the child cannot outlive its parent.
 
 use std::io::{self, BufRead, Write};
 use std::pin::Pin;
@@ -15,26 +15,26 @@ use tokio::runtime::Handle;
 use tokio::sync::mpsc;
 
 use super::network::Network;
-use super::orders::{Answer, Birth, Bound, FromChild, Order, ProcessLine, Subject, ToChild};
+use super::orders::{Answer, Birth, Bound, FromChild, Order, OrderTarget, ProcessLine, ToChild};
 use super::running::{BoundBroker, RunningBroker, StartError};
 use super::settings::BrokerSettings;
 
-/// Why a controlled broker ends with an error.
+/// An error that terminates a broker subprocess.
 #[derive(Debug, thiserror::Error)]
 pub enum ControlError {
-    /// The communication with its parent failed.
+    /// Communication with the parent failed.
     #[error("{0}")]
     Parent(#[from] io::Error),
-    /// The broker failed to start or stop. The parent has got the error.
+    /// The broker failed to start or stop. The error has also been reported to the parent.
     #[error(transparent)]
     Broker(#[from] StartError),
-    /// The broker ended unexpectedly.
+    /// The broker exited unexpectedly.
     #[error("the broker has exited: {0}")]
     Died(String),
 }
 
-/// Executes commands from stdin, and answers on stdout, until the parent sends stop, or `terminated` completes. If the
-/// parent ends, this process exits at once.
+/// Executes commands from stdin and responds on stdout, until the parent sends `Stop` or `terminated` completes. If the
+/// parent exits, this process exits immediately.
 ///
 /// # Errors
 /// [`ControlError`].
@@ -42,13 +42,13 @@ pub async fn serve_for_parent(terminated: impl Future<Output = ()>) -> Result<()
     #[cfg(target_os = "linux")]
     rustix::process::set_parent_process_death_signal(Some(super::child::Signal::KILL)).map_err(io::Error::from)?;
     let (sender, mut orders) = mpsc::unbounded_channel();
-    let subject = Arc::new(Mutex::default());
-    let listening = subject.clone();
+    let target = Arc::new(Mutex::default());
+    let listening = target.clone();
     Supervisor::default().spawn_thread("strandline-orders", move || listen(&sender, &listening))?;
     let settings = BrokerSettings::new();
     let network = Network::new(settings.transport.clone(), settings.socket_clock.clone());
     let mut child =
-        Controlled { network, settings, disk: DiskFaults::default(), stage: Stage::Begun, died: None, subject };
+        Controlled { network, settings, disk: DiskFaults::default(), stage: Stage::Begun, died: None, target };
     tokio::pin!(terminated);
     let (order, hand_over) = loop {
         tokio::select! {
@@ -57,7 +57,7 @@ pub async fn serve_for_parent(terminated: impl Future<Output = ()>) -> Result<()
             order = orders.recv() => match order {
                 Some(ProcessLine { id, message: ToChild::Stop }) => break (Some(id), false),
                 Some(order) => child.does(order).await?,
-                // The process is about to end.
+                // Stdin has closed, so the reader thread is about to kill the process.
                 None => std::future::pending().await,
             },
         }
@@ -74,10 +74,10 @@ pub async fn serve_for_parent(terminated: impl Future<Output = ()>) -> Result<()
     Ok(stopped?)
 }
 
-/// The broker, once it runs.
-type Running = Arc<Mutex<Option<Subject>>>;
+/// The running broker, or `None` until it has started.
+type Running = Arc<Mutex<Option<OrderTarget>>>;
 
-/// Reads the parent's commands, and ends the process when the parent ends.
+/// Reads the parent's commands, and kills this process when the parent exits.
 fn listen(orders: &mpsc::UnboundedSender<ProcessLine<ToChild>>, running: &Running) {
     let mut lines = io::stdin().lock().lines().map_while(Result::ok);
     let mut next = || {
@@ -91,9 +91,9 @@ fn listen(orders: &mpsc::UnboundedSender<ProcessLine<ToChild>>, running: &Runnin
     };
     while let Some(order) = next() {
         match (&order.message, running.lock().clone()) {
-            (ToChild::Lock, Some(subject)) => {
-                let (cut, unlock) = BrokerSnapshot::of(subject.broker.replicas(), || {
-                    // If this fails, the parent has ended, and the next line is the last.
+            (ToChild::Lock, Some(target)) => {
+                let (cut, unlock) = BrokerSnapshot::of(target.broker.replicas(), || {
+                    // If this fails, the parent has exited, and the next read hits EOF.
                     let _ = reply(order.id, FromChild::Did(Answer::Done));
                     loop {
                         match next() {
@@ -103,7 +103,7 @@ fn listen(orders: &mpsc::UnboundedSender<ProcessLine<ToChild>>, running: &Runnin
                         }
                     }
                 });
-                *subject.cut.lock() = Some(cut);
+                *target.cut.lock() = Some(cut);
                 let _ = unlock.map(|id| reply(id, FromChild::Did(Answer::Done)));
             }
             (ToChild::Lock | ToChild::Unlock, _) => {
@@ -123,11 +123,11 @@ fn reply(id: u64, message: FromChild) -> io::Result<()> {
     out.flush()
 }
 
-/// A future with the reason for which a broker ended unexpectedly.
-type Death = Pin<Box<dyn Future<Output = Option<String>> + Send>>;
+/// A future that resolves to the reason for a broker's unexpected exit.
+type UnexpectedExit = Pin<Box<dyn Future<Output = Option<String>> + Send>>;
 
-/// Returns when a running broker has died.
-async fn died(death: &mut Option<Death>) -> String {
+/// Waits until the broker exits unexpectedly, and returns the reason. Never completes after a clean stop.
+async fn died(death: &mut Option<UnexpectedExit>) -> String {
     if let Some(death) = death
         && let Some(reason) = death.await
     {
@@ -139,7 +139,7 @@ async fn died(death: &mut Option<Death>) -> String {
 enum Stage {
     Begun,
     Bound(Box<BoundBroker>),
-    Runs(RunningBroker, Subject),
+    Runs(RunningBroker, OrderTarget),
 }
 
 struct Controlled {
@@ -147,9 +147,9 @@ struct Controlled {
     settings: BrokerSettings,
     disk: DiskFaults,
     stage: Stage,
-    died: Option<Death>,
-    /// For commands that no task handles.
-    subject: Running,
+    died: Option<UnexpectedExit>,
+    /// Shared with the stdin reader thread, which handles `Lock` and `Unlock` itself.
+    target: Running,
 }
 
 impl Controlled {
@@ -169,7 +169,7 @@ impl Controlled {
             ToChild::Do(does) => {
                 return Ok(self.answer(order.id, does)?);
             }
-            // The thread that reads the commands handles the locks itself.
+            // The stdin reader thread handles `Lock` and `Unlock`, and the main loop handles `Stop`.
             ToChild::Stop | ToChild::Lock | ToChild::Unlock => return Ok(()),
         };
         reply(order.id, done.as_ref().map_or_else(StartError::report, Clone::clone))?;
@@ -178,9 +178,9 @@ impl Controlled {
     }
 
     async fn bind(&mut self) -> Result<Bound, StartError> {
-        // The broker's own id; a single broker's network needs none.
+        // The transport needs this broker's node id, except in a single-broker cluster.
         let id = strandline_config::rules::node_id(&self.settings.values()?);
-        let settings = self.settings.clone().with_transport(self.network.of(id));
+        let settings = self.settings.clone().with_transport(self.network.transport_for(id));
         let broker = BoundBroker::bind_again(&settings).await?;
         let bound = broker.bound();
         self.stage = Stage::Bound(Box::new(broker));
@@ -197,26 +197,26 @@ impl Controlled {
         let bootstrap = running.bootstrap_servers();
         self.died = Some(Box::pin(running.died()));
         let (network, disk) = (self.network.clone(), self.disk.clone());
-        let subject = Subject { broker: running.broker().clone(), network, disk, cut: Arc::default() };
-        *self.subject.lock() = Some(subject.clone());
-        self.stage = Stage::Runs(running, subject);
+        let target = OrderTarget { broker: running.broker().clone(), network, disk, cut: Arc::default() };
+        *self.target.lock() = Some(target.clone());
+        self.stage = Stage::Runs(running, target);
         Ok(bootstrap)
     }
 
-    /// Executes a command at once; if the answer takes long, it is sent later.
+    /// Starts a command immediately. If it does not complete on the first poll, a background task sends the response.
     fn answer(&self, id: u64, order: Order) -> io::Result<()> {
-        let Stage::Runs(_, subject) = &self.stage else {
+        let Stage::Runs(_, target) = &self.stage else {
             return reply(id, StartError::Listeners("it is not running yet".to_owned()).report());
         };
-        let supervisor = subject.broker.node().shutdown.supervisor().clone();
-        let subject = subject.clone();
-        let mut obeying = Box::pin(async move { subject.obey(order).await });
-        if let Some(answer) = (&mut obeying).now_or_never() {
+        let supervisor = target.broker.node().shutdown.supervisor().clone();
+        let target = target.clone();
+        let mut execution = Box::pin(async move { target.execute(order).await });
+        if let Some(answer) = (&mut execution).now_or_never() {
             return reply(id, FromChild::Did(answer));
         }
         let replying = async move {
-            // If the parent does not read the answer, it has ended.
-            let _ = reply(id, FromChild::Did(obeying.await));
+            // A failed write means that the parent has exited.
+            let _ = reply(id, FromChild::Did(execution.await));
         };
         supervisor.spawn(&Handle::current(), replying.boxed());
         Ok(())

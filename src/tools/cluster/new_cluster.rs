@@ -1,14 +1,14 @@
-//! The files of a new cluster with TLS, users and access control (`strandline init`).
+//! Generates the files of a new cluster with TLS, users and access control (`strandline init`).
 //!
 //! ```text
 //! ca.pem, ca.key                 the CA that signs the certificates of all nodes
-//! admin.properties               the settings of a client that logs in as admin; the same for each further user
+//! admin.properties               the client config for admin; each additional user gets a similar file
 //! node-1/server.properties       the settings of a node
-//! node-1/keystore.pem, ca.pem    its certificate with its key, and the CA
-//! node-1/data                    its data dir, formatted: it has the first voters and users
+//! node-1/keystore.pem, ca.pem    the node's certificate and key, and the CA
+//! node-1/data                    the node's data directory, formatted with the initial voters and users
 //! ```
-//! Brokers and clients log in by SCRAM. Controllers log in by PLAIN, because they read the passwords of SCRAM from the log
-//! that they must first join.
+//! Brokers and clients authenticate with SCRAM. Controllers use PLAIN, because SCRAM credentials are stored in the
+//! metadata log, which a controller can read only after it has joined the quorum.
 
 use std::num::NonZeroU32;
 use std::path::Path;
@@ -25,33 +25,33 @@ use strandline_security::sasl::scram::{MIN_ITERATIONS, ScramHashAlgorithm, Store
 
 use super::ca::{self, CertificateAuthority, Validity, names_of};
 
-/// The user of the brokers.
+/// The user that brokers authenticate as.
 const BROKER: &str = "broker";
-/// The user who may do everything.
+/// The super user for administration.
 const ADMIN: &str = "admin";
 const PLAIN: &str = "org.apache.kafka.common.security.plain.PlainLoginModule";
 const SCRAM: &str = "org.apache.kafka.common.security.scram.ScramLoginModule";
 
-/// A new cluster.
+/// The generated files and credentials of a new cluster.
 #[derive(Debug)]
 pub struct NewCluster {
-    /// Its nodes.
+    /// The cluster's nodes.
     pub nodes: Vec<NewNode>,
-    /// The files that belong to no single node.
+    /// The cluster-wide files, such as the CA and the client configs.
     pub files: Vec<NewFile>,
-    /// The day on which the first of its certificates expires.
+    /// The earliest certificate expiry date.
     pub valid_until: String,
     cluster_id: String,
-    /// The passwords of its users.
+    /// The SCRAM credential records of the initial users.
     records: Vec<MetadataRecord>,
 }
 
-/// One of its nodes.
+/// A node of a [`NewCluster`].
 #[derive(Debug)]
 pub struct NewNode {
-    /// The folder of its files, in that of the cluster.
+    /// The node's directory, relative to the cluster's directory.
     pub folder: String,
-    /// Its files.
+    /// The files to write to that directory.
     pub files: Vec<NewFile>,
     voter: QuorumNode,
 }
@@ -59,11 +59,11 @@ pub struct NewNode {
 /// A file to write.
 #[derive(Debug)]
 pub struct NewFile {
-    /// Its name in its folder.
+    /// The file name, without a directory.
     pub name: String,
-    /// Its content.
+    /// The file's contents.
     pub text: String,
-    /// Whether it has a password or a key, so that only its owner may read it.
+    /// Whether the file contains a password or a private key, and must be readable only by its owner.
     pub is_secret: bool,
 }
 
@@ -77,18 +77,18 @@ impl NewFile {
     }
 }
 
-/// The address of a node: its client port, and the next one for controllers.
+/// A node's host and client port. The controller listener uses `port + 1`.
 struct NodeAddress {
     host: String,
     port: u16,
 }
 
 impl NewCluster {
-    /// Creates a cluster with a node on each host. Nodes on the same host get the next ports. `target` is the folder that
-    /// will have the nodes' folders.
+    /// Generates a cluster with one node per entry of `hosts`. Nodes that share a host get consecutive port pairs.
+    /// `target` is the parent of the node directories.
     ///
     /// # Errors
-    /// A sentence about a host, a port or a user.
+    /// Returns a message if a host, a port or a user is invalid.
     pub fn new(
         hosts: &[String],
         port: u16,
@@ -98,13 +98,13 @@ impl NewCluster {
     ) -> Result<NewCluster, String> {
         let target = target.to_str().ok_or("the directory path is not valid UTF-8")?;
         let validity = Validity::days(now, days);
-        let authority = CertificateAuthority::new(ca::NAME, Some(validity.of_authority()))?;
-        let mut places: Vec<NodeAddress> = Vec::new();
+        let authority = CertificateAuthority::new(ca::NAME, Some(validity.for_authority()))?;
+        let mut addresses: Vec<NodeAddress> = Vec::new();
         for host in hosts {
-            let before = places.iter().filter(|place| place.host == *host).count();
+            let before = addresses.iter().filter(|address| address.host == *host).count();
             let next = u16::try_from(2 * before).ok().and_then(|offset| port.checked_add(offset));
             let port = next.filter(|port| *port < u16::MAX).ok_or("the ports are too high: choose a lower --port")?;
-            places.push(NodeAddress { host: host.clone(), port });
+            addresses.push(NodeAddress { host: host.clone(), port });
         }
         let mut passwords = Vec::new();
         for user in [BROKER, ADMIN].into_iter().chain(users.iter().map(String::as_str)) {
@@ -118,21 +118,21 @@ impl NewCluster {
             passwords.push((user.to_owned(), Secret::new(format!("{:032x}", rand::random::<u128>()))));
         }
         let join = |port: fn(&NodeAddress) -> u16| {
-            places
+            addresses
                 .iter()
-                .map(|place| format!("{}:{}", bracketed(&place.host), port(place)))
+                .map(|address| format!("{}:{}", bracketed(&address.host), port(address)))
                 .collect::<Vec<_>>()
                 .join(",")
         };
-        let (clients, controllers) = (join(|place| place.port), join(|place| place.port + 1));
+        let (clients, controllers) = (join(|address| address.port), join(|address| address.port + 1));
         let mut nodes = Vec::new();
-        for (index, place) in places.iter().enumerate() {
+        for (index, address) in addresses.iter().enumerate() {
             let id = NodeId::try_from(index + 1).unwrap_or(NodeId::MAX);
             let folder = format!("node-{id}");
-            let (certificate, key) = authority.certify(&folder, names_of(&place.host), Some(validity.of_node(id)))?;
-            // In a properties file, a backslash begins an escape.
+            let (certificate, key) = authority.certify(&folder, names_of(&address.host), Some(validity.of_node(id)))?;
+            // Backslashes must be escaped in a properties file.
             let path = format!("{target}/{folder}").replace('\\', r"\\");
-            let settings = settings(id, places.len(), place, &path, &controllers, &passwords[0].1);
+            let settings = settings(id, addresses.len(), address, &path, &controllers, &passwords[0].1);
             nodes.push(NewNode {
                 folder,
                 files: vec![
@@ -140,7 +140,12 @@ impl NewCluster {
                     NewFile::secret("keystore.pem", format!("{certificate}{key}")),
                     NewFile::open("ca.pem", &authority.certificate),
                 ],
-                voter: QuorumNode { id, directory_id: Uuid::random(), host: place.host.clone(), port: place.port + 1 },
+                voter: QuorumNode {
+                    id,
+                    directory_id: Uuid::random(),
+                    host: address.host.clone(),
+                    port: address.port + 1,
+                },
             });
         }
         let mut files = vec![NewFile::open("ca.pem", &authority.certificate), NewFile::secret("ca.key", authority.key)];
@@ -153,13 +158,13 @@ impl NewCluster {
         Ok(NewCluster { nodes, files, valid_until: validity.last_day(), cluster_id, records })
     }
 
-    /// Formats the data dir of a node, whose folder is `folder`.
+    /// Formats the `data` directory under `node_dir`.
     ///
     /// # Errors
     /// File system errors.
-    pub fn format(&self, node: &NewNode, folder: &Path, fs: &dyn FileSystem, now: Timestamp) -> Result<(), String> {
+    pub fn format(&self, node: &NewNode, node_dir: &Path, fs: &dyn FileSystem, now: Timestamp) -> Result<(), String> {
         let voters: Vec<QuorumNode> = self.nodes.iter().map(|node| node.voter.clone()).collect();
-        let root = folder.join("data");
+        let root = node_dir.join("data");
         make_root(fs, &root).map_err(|error| format!("{}: {error}", root.display()))?;
         controller::format_dir(fs, &root, &voters, &self.records, now).map_err(|error| error.to_string())?;
         let meta = MetaProperties {
@@ -171,7 +176,7 @@ impl NewCluster {
     }
 }
 
-/// Returns the records of a user's password, for each mechanism.
+/// Returns a user's SCRAM credential records, one per mechanism.
 fn credentials(user: &str, password: &Secret) -> impl Iterator<Item = MetadataRecord> {
     let iterations = NonZeroU32::new(MIN_ITERATIONS).unwrap_or(NonZeroU32::MIN);
     [(ScramHashAlgorithm::Sha256, 1), (ScramHashAlgorithm::Sha512, 2)].into_iter().map(move |(hash, code)| {
@@ -181,13 +186,20 @@ fn credentials(user: &str, password: &Secret) -> impl Iterator<Item = MetadataRe
     })
 }
 
-/// Returns a host as it is written before a port.
+/// Wraps an IPv6 address in brackets, so that a port can follow it.
 pub(super) fn bracketed(host: &str) -> String {
     if host.contains(':') { format!("[{host}]") } else { host.to_owned() }
 }
 
-fn settings(id: NodeId, count: usize, place: &NodeAddress, path: &str, controllers: &str, password: &Secret) -> String {
-    let (host, client, controller) = (bracketed(&place.host), place.port, place.port + 1);
+fn settings(
+    id: NodeId,
+    count: usize,
+    address: &NodeAddress,
+    path: &str,
+    controllers: &str,
+    password: &Secret,
+) -> String {
+    let (host, client, controller) = (bracketed(&address.host), address.port, address.port + 1);
     let (copies, in_sync, password) = (count.min(3), count.min(3).div_ceil(2), password.reveal());
     format!(
         "# Node {id} of {count}. All keys are Kafka's.
@@ -232,7 +244,7 @@ transaction.state.log.min.isr={in_sync}
     )
 }
 
-/// Returns certificates as the value of a property, in which their lines are joined by blanks.
+/// Formats PEM certificates as a property value, using line continuations.
 pub(super) fn as_value(certificates: &str) -> String {
     certificates.trim().lines().map(str::trim).collect::<Vec<_>>().join(" \\\n  ")
 }
@@ -291,7 +303,7 @@ mod tests {
     }
 
     #[test]
-    fn odd_users_and_ports_are_refused() {
+    fn new_rejects_invalid_users_and_ports() {
         for users in [&["a b"][..], &["admin"], &["a", "a"]] {
             assert!(cluster(&["localhost"], users).is_err(), "{users:?}");
         }

@@ -1,10 +1,10 @@
-//! Runs a broker of a cluster in this process, or in one of its own, with the same interface.
+//! A common interface for running a broker in this process or in a subprocess.
 //!
 //! ```text
 //!            bind            start
 //!  stopped ------> bound --------------> running <---> paused
 //!     ^                                    |   |
-//!     +--- stop, kill ---------------------+   +--- by itself ---> died (starts again as from stopped)
+//!     +--- stop, kill ---------------------+   +--- failure ---> died (restarts like a stopped broker)
 //! ```
 
 use std::fmt;
@@ -24,23 +24,23 @@ use tokio::sync::watch;
 
 use super::child::{Child, Gone, Signal};
 use super::network::Network;
-use super::orders::{Answer, Birth, Bound, FromChild, Order, Subject, ToChild};
+use super::orders::{Answer, Birth, Bound, FromChild, Order, OrderTarget, ToChild};
 use super::running::{BoundBroker, RunningBroker, StartError};
 use super::settings::BrokerSettings;
 
-/// How long a process may take to end after the command to stop, before it is killed.
-const ENDING: Duration = Duration::from_secs(30);
+/// How long a subprocess may take to exit after a stop request, before it is killed.
+const STOP_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The state of a broker.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum BrokerState {
-    /// It runs.
+    /// The broker is running.
     Running,
-    /// It runs, but neither sends nor receives.
+    /// The broker is up, but neither sends nor receives.
     Paused,
-    /// It was stopped or killed, or has not been started.
+    /// The broker was stopped or killed, or has not been started.
     Stopped,
-    /// It ended unexpectedly.
+    /// The broker exited unexpectedly.
     Died {
         /// The reason, as far as it is known.
         reason: String,
@@ -59,7 +59,7 @@ impl fmt::Display for BrokerState {
 }
 
 impl BrokerState {
-    /// Returns whether it can be stopped; a paused broker can.
+    /// Returns whether the broker is running or paused.
     pub fn is_up(&self) -> bool {
         matches!(self, BrokerState::Running | BrokerState::Paused)
     }
@@ -68,137 +68,141 @@ impl BrokerState {
 /// Notified whenever the state of a broker has changed.
 pub(super) type Changes = watch::Sender<()>;
 
-/// Runs a broker.
+/// Manages the lifecycle of one broker.
 #[derive(Debug)]
 pub(super) enum Runner {
-    /// In this process.
-    Here(Arc<Here>),
-    /// In a process of its own.
-    Apart(Apart),
+    /// The broker runs in this process.
+    InProcess(Arc<InProcess>),
+    /// The broker runs in a subprocess.
+    Subprocess(Subprocess),
 }
 
 impl Runner {
-    /// Creates the runner for these settings; `port` is the broker's id in `network`.
+    /// Creates the runner that `settings` calls for. `port` is the broker's id in `network`.
     pub(super) fn new(settings: &BrokerSettings, port: NodeId, network: &Arc<Network>, changes: &Changes) -> Runner {
         match settings.process {
-            None => Runner::Here(Arc::new(Here {
+            None => Runner::InProcess(Arc::new(InProcess {
                 network: network.clone(),
                 port,
                 disk: DiskFaults::default(),
                 changes: changes.clone(),
                 stage: Mutex::default(),
             })),
-            Some(_) => Runner::Apart(Apart { changes: changes.clone(), child: Mutex::default() }),
+            Some(_) => Runner::Subprocess(Subprocess { changes: changes.clone(), child: Mutex::default() }),
         }
     }
 
-    /// Creates the runner of another broker of the same cluster, with the id `port` in the network.
+    /// Creates a runner for another broker of the same cluster. `port` is that broker's id in the network.
     pub(super) fn sibling(&self, settings: &BrokerSettings, port: NodeId) -> Runner {
         match self {
-            Runner::Here(here) => Runner::new(settings, port, &here.network, &here.changes),
-            Runner::Apart(apart) => Runner::Apart(Apart { changes: apart.changes.clone(), child: Mutex::default() }),
+            Runner::InProcess(in_process) => Runner::new(settings, port, &in_process.network, &in_process.changes),
+            Runner::Subprocess(subprocess) => {
+                Runner::Subprocess(Subprocess { changes: subprocess.changes.clone(), child: Mutex::default() })
+            }
         }
     }
 
-    /// Binds its listeners; `disk` has the faults of its disk from now on.
+    /// Binds the broker's listeners, and replaces its disk faults with `disk`.
     pub(super) async fn bind(&self, settings: &BrokerSettings, disk: Vec<DiskFault>) -> Result<Bound, StartError> {
         match self {
-            Runner::Here(here) => here.bind(settings, disk).await,
-            Runner::Apart(apart) => apart.bind(settings, disk).await,
+            Runner::InProcess(in_process) => in_process.bind(settings, disk).await,
+            Runner::Subprocess(subprocess) => subprocess.bind(settings, disk).await,
         }
     }
 
-    /// Starts a bound broker; returns its address for clients.
+    /// Starts a bound broker, and returns its bootstrap address.
     pub(super) async fn start(&self, birth: &Birth) -> Result<String, StartError> {
         match self {
-            Runner::Here(here) => here.start(birth).await,
-            Runner::Apart(apart) => apart.start(birth).await,
+            Runner::InProcess(in_process) => in_process.start(birth).await,
+            Runner::Subprocess(subprocess) => subprocess.start(birth).await,
         }
     }
 
-    /// Stops it; with `hand_over`, other brokers first take over its partitions.
+    /// Stops the broker. If `hand_over` is set, other brokers first take over its partitions.
     pub(super) async fn stop(&self, settings: &BrokerSettings, hand_over: bool) -> Result<(), String> {
         match self {
-            Runner::Here(here) => here.stop(hand_over).await,
-            Runner::Apart(apart) => apart.stop(settings, hand_over).await,
+            Runner::InProcess(in_process) => in_process.stop(hand_over).await,
+            Runner::Subprocess(subprocess) => subprocess.stop(settings, hand_over).await,
         }
     }
 
-    /// Kills it, whatever its state.
+    /// Kills the broker, regardless of its state.
     pub(super) async fn kill(&self) {
         match self {
-            Runner::Here(here) => here.kill().await,
-            Runner::Apart(apart) => apart.kill().await,
+            Runner::InProcess(in_process) => in_process.kill().await,
+            Runner::Subprocess(subprocess) => subprocess.kill().await,
         }
     }
 
-    /// Freezes it, so that it neither sends nor receives.
+    /// Pauses the broker, so that it neither sends nor receives.
     pub(super) fn pause(&self) {
         match self {
-            Runner::Here(here) => here.network.pause(here.port),
-            Runner::Apart(apart) => apart.pause(),
+            Runner::InProcess(in_process) => in_process.network.pause(in_process.port),
+            Runner::Subprocess(subprocess) => subprocess.pause(),
         }
     }
 
-    /// Ends a pause.
+    /// Resumes a paused broker.
     pub(super) fn resume(&self) {
         match self {
-            Runner::Here(here) => here.network.resume(here.port),
-            Runner::Apart(apart) => apart.resume(),
+            Runner::InProcess(in_process) => in_process.network.resume(in_process.port),
+            Runner::Subprocess(subprocess) => subprocess.resume(),
         }
     }
 
-    /// Returns its state.
+    /// Returns the broker's state.
     pub(super) fn state(&self) -> BrokerState {
         match self {
-            Runner::Here(here) => here.state(),
-            Runner::Apart(apart) => apart.state(),
+            Runner::InProcess(in_process) => in_process.state(),
+            Runner::Subprocess(subprocess) => subprocess.state(),
         }
     }
 
-    /// Returns the cause if it has died, or is about to, because its data directory was moved, replaced or deleted.
+    /// Returns the cause if the broker has died, or is about to, because its data directory was moved, replaced or
+    /// deleted.
     pub(super) fn directory_loss(&self) -> Option<String> {
-        if let Runner::Here(here) = self
-            && let Stage::Running(running) = &*here.stage.lock()
+        if let Runner::InProcess(in_process) = self
+            && let Stage::Running(running) = &*in_process.stage.lock()
         {
             return running.check_data_dir().err().map(|loss| loss.to_string());
         }
         match self.state() {
-            // The log is all that remains of a broker in another process.
+            // For a subprocess, the log text is the only evidence of the cause.
             BrokerState::Died { reason } if reason.contains(DIRECTORY_LOST) => Some(reason),
             _ => None,
         }
     }
 
-    /// Sends a command to a running broker, and waits for the answer; returns `None` if it does not run, or stops
-    /// meanwhile.
+    /// Sends a command and waits for the response. Returns `None` if the broker is not running, or stops before it
+    /// responds.
     pub(super) async fn ask(&self, order: Order) -> Option<Answer> {
         match self {
-            Runner::Here(here) => here.ask(order).await,
-            Runner::Apart(apart) => apart.ask(order).await,
+            Runner::InProcess(in_process) => in_process.ask(order).await,
+            Runner::Subprocess(subprocess) => subprocess.ask(order).await,
         }
     }
 
-    /// Sends a command to a running broker. A paused broker executes it after the pause, so this does not wait for it.
+    /// Sends a command and discards the response. Does not wait for a paused subprocess, which executes the command
+    /// when it resumes.
     pub(super) async fn send(&self, order: Order) {
         match self {
-            Runner::Here(here) => match order {
-                // The network and the disk exist even if the broker does not run.
-                Order::Links(links) => here.network.set(&links),
-                Order::BreakDisk(fault) => here.disk.add(fault),
-                Order::HealDisk => here.disk.set(Vec::new()),
+            Runner::InProcess(in_process) => match order {
+                // The network and disk faults exist even while the broker is stopped.
+                Order::Links(links) => in_process.network.set(&links),
+                Order::BreakDisk(fault) => in_process.disk.add(fault),
+                Order::HealDisk => in_process.disk.set(Vec::new()),
                 order => {
-                    here.ask(order).await;
+                    in_process.ask(order).await;
                 }
             },
-            Runner::Apart(apart) => apart.send(order).await,
+            Runner::Subprocess(subprocess) => subprocess.send(order).await,
         }
     }
 
-    /// Locks the logs of a broker in a process of its own, or unlocks them. Returns whether it has answered.
+    /// Locks or unlocks the logs of a broker subprocess. Returns whether the broker acknowledged the command.
     pub(super) async fn lock(&self, is_locked: bool) -> bool {
-        let Runner::Apart(apart) = self else { return false };
-        let Some(child) = apart.living() else { return false };
+        let Runner::Subprocess(subprocess) = self else { return false };
+        let Some(child) = subprocess.running_child() else { return false };
         let command = if is_locked { ToChild::Lock } else { ToChild::Unlock };
         matches!(child.ask(command).await, Ok(FromChild::Did(_)))
     }
@@ -206,37 +210,37 @@ impl Runner {
     /// Returns the broker, if it runs in this process.
     pub(super) fn broker(&self) -> Option<Arc<Broker>> {
         match self {
-            Runner::Here(here) => here.subject().map(|subject| subject.broker),
-            Runner::Apart(_) => None,
+            Runner::InProcess(in_process) => in_process.target().map(|target| target.broker),
+            Runner::Subprocess(_) => None,
         }
     }
 
-    /// Returns the id of its own process.
+    /// Returns the pid of the running subprocess, if any.
     pub(super) fn pid(&self) -> Option<i32> {
         match self {
-            Runner::Here(_) => None,
-            Runner::Apart(apart) => apart.living().map(|child| child.pid()),
+            Runner::InProcess(_) => None,
+            Runner::Subprocess(subprocess) => subprocess.running_child().map(|child| child.pid()),
         }
     }
 
-    /// Returns how its process ended; `None` if it has none, or it still runs.
+    /// Returns the subprocess's exit code, or `None` if there is no subprocess or it is still running.
     pub(super) fn exit_code(&self) -> Option<i32> {
         match self {
-            Runner::Here(_) => None,
-            Runner::Apart(apart) => Some(apart.last()?.exit()?.code()),
+            Runner::InProcess(_) => None,
+            Runner::Subprocess(subprocess) => Some(subprocess.last()?.exit()?.code()),
         }
     }
 
-    /// Returns the last lines of its log, if it is separate from this process's log.
+    /// Returns the subprocess's last log lines. Empty for an in-process broker.
     pub(super) fn log(&self) -> Vec<String> {
         match self {
-            Runner::Here(_) => Vec::new(),
-            Runner::Apart(apart) => apart.last().map_or_else(Vec::new, |child| child.log()),
+            Runner::InProcess(_) => Vec::new(),
+            Runner::Subprocess(subprocess) => subprocess.last().map_or_else(Vec::new, |child| child.log()),
         }
     }
 }
 
-/// The stage of a broker in this process.
+/// The lifecycle stage of an in-process broker.
 #[derive(Debug, Default)]
 enum Stage {
     #[default]
@@ -246,20 +250,20 @@ enum Stage {
     Died(String),
 }
 
-/// A broker in this process.
+/// Runs a broker in this process.
 #[derive(Debug)]
-pub(super) struct Here {
+pub(super) struct InProcess {
     network: Arc<Network>,
-    /// Its id in the network.
+    /// The broker's id in `network`.
     port: NodeId,
     disk: DiskFaults,
     changes: Changes,
     stage: Mutex<Stage>,
 }
 
-impl Here {
+impl InProcess {
     async fn bind(&self, settings: &BrokerSettings, disk: Vec<DiskFault>) -> Result<Bound, StartError> {
-        let mut settings = settings.clone().with_transport(self.network.of(self.port));
+        let mut settings = settings.clone().with_transport(self.network.transport_for(self.port));
         settings.disk_faults = Some(self.disk.clone());
         self.disk.set(disk);
         let broker = BoundBroker::bind_again(&settings).await?;
@@ -274,11 +278,11 @@ impl Here {
         };
         let running = broker.start(birth.voters()).await?;
         let bootstrap = running.bootstrap_servers();
-        let (died, here) = (running.died(), Arc::downgrade(self));
+        let (died, in_process) = (running.died(), Arc::downgrade(self));
         *self.stage.lock() = Stage::Running(running);
         let monitor = async move {
-            if let (Some(reason), Some(here)) = (died.await, here.upgrade()) {
-                here.bury(reason);
+            if let (Some(reason), Some(in_process)) = (died.await, in_process.upgrade()) {
+                in_process.mark_died(reason);
             }
         };
         Supervisor::default().spawn(&Handle::current(), monitor.boxed());
@@ -295,25 +299,25 @@ impl Here {
         if let Stage::Running(running) = self.take() {
             running.kill().await;
         }
-        // The next broker with this id is not paused.
+        // Clear any pause, so that the broker does not restart paused.
         self.network.resume(self.port);
     }
 
     async fn ask(&self, order: Order) -> Option<Answer> {
-        Some(self.subject()?.obey(order).await)
+        Some(self.target()?.execute(order).await)
     }
 
-    /// Records that it has died, and drops what is left of it. This closes its connections, from which the other
-    /// brokers notice its end.
-    fn bury(&self, reason: String) {
+    /// Records that the broker has died, and drops it. Dropping closes its connections, which is how the other brokers
+    /// detect the failure.
+    fn mark_died(&self, reason: String) {
         let mut stage = self.stage.lock();
-        let buried = match &*stage {
-            // The broker may have been restarted meanwhile.
+        let dead_broker = match &*stage {
+            // Do nothing if the broker has already been restarted.
             Stage::Running(running) if running.death().is_some() => std::mem::replace(&mut *stage, Stage::Died(reason)),
             _ => return,
         };
         drop(stage);
-        drop(buried);
+        drop(dead_broker);
         self.changes.send_replace(());
     }
 
@@ -330,9 +334,9 @@ impl Here {
         }
     }
 
-    fn subject(&self) -> Option<Subject> {
+    fn target(&self) -> Option<OrderTarget> {
         match &*self.stage.lock() {
-            Stage::Running(running) => Some(Subject {
+            Stage::Running(running) => Some(OrderTarget {
                 broker: running.broker().clone(),
                 network: self.network.clone(),
                 disk: self.disk.clone(),
@@ -343,24 +347,24 @@ impl Here {
     }
 }
 
-/// A process, and its state.
+/// A subprocess and its lifecycle flags.
 #[derive(Debug, Clone)]
 struct Process {
     child: Arc<Child>,
-    /// Whether its broker has started.
+    /// Whether the broker finished starting.
     started: bool,
-    /// Whether it was stopped or killed: then only its log is still used.
+    /// Whether the process was deliberately stopped or killed. It is then kept only for its log and exit code.
     ended: bool,
 }
 
-/// A broker in a process of its own.
+/// Runs a broker in a subprocess.
 #[derive(Debug)]
-pub(super) struct Apart {
+pub(super) struct Subprocess {
     changes: Changes,
     child: Mutex<Option<Process>>,
 }
 
-impl Apart {
+impl Subprocess {
     async fn bind(&self, settings: &BrokerSettings, disk: Vec<DiskFault>) -> Result<Bound, StartError> {
         let changes = self.changes.clone();
         let command = settings.process.as_deref().unwrap_or_default();
@@ -393,11 +397,11 @@ impl Apart {
         }
     }
 
-    /// Returns the answer to a command that may fail.
+    /// Sends a bind or start command. If the command fails, kills the subprocess and returns the error.
     async fn command(&self, child: &Arc<Child>, order: ToChild) -> Result<FromChild, StartError> {
         let answer = child.ask(order).await;
         if let Ok(FromChild::Failed { .. }) | Err(Gone) = answer {
-            // After a failure it ends by itself; if not, nothing waits for it, so it is killed.
+            // The child normally exits after a failure. Kill it anyway, so that it cannot linger.
             child.signal(Signal::KILL);
             child.ended().await;
             self.end();
@@ -407,12 +411,12 @@ impl Apart {
                 Err(StartError::Reported { code: ErrorCode::from_code(code), errno, sentence })
             }
             Ok(answer) => Ok(answer),
-            Err(Gone) => Err(StartError::Ended(child.last_words())),
+            Err(Gone) => Err(StartError::Ended(child.exit_report())),
         }
     }
 
     async fn stop(&self, settings: &BrokerSettings, hand_over: bool) -> Result<(), String> {
-        let Some(child) = self.living() else { return Ok(()) };
+        let Some(child) = self.running_child() else { return Ok(()) };
         let ending = async {
             let answer = if hand_over {
                 child.signal(Signal::TERM);
@@ -424,7 +428,7 @@ impl Apart {
         };
         let ended = tokio::select! {
             ended = ending => Ok(ended),
-            () = settings.socket_clock.sleep(ENDING) => Err(format!("its process did not exit within {ENDING:?}, and was killed")),
+            () = settings.socket_clock.sleep(STOP_TIMEOUT) => Err(format!("its process did not exit within {STOP_TIMEOUT:?}, and was killed")),
         };
         if ended.is_err() {
             child.signal(Signal::KILL);
@@ -434,19 +438,19 @@ impl Apart {
         match ended? {
             (Ok(FromChild::Failed { sentence, .. }), _) => Err(sentence),
             (_, exit) if exit.code() == 0 => Ok(()),
-            (_, _) => Err(child.last_words()),
+            (_, _) => Err(child.exit_report()),
         }
     }
 
     async fn kill(&self) {
-        if let Some(child) = self.living() {
+        if let Some(child) = self.running_child() {
             child.signal(Signal::KILL);
             child.ended().await;
         }
         self.end();
     }
 
-    /// Records that its end was intended.
+    /// Marks the exit as deliberate, so that it is not reported as `Died`.
     fn end(&self) {
         if let Some(process) = &mut *self.child.lock() {
             process.ended = true;
@@ -454,24 +458,24 @@ impl Apart {
     }
 
     fn pause(&self) {
-        if let Some(child) = self.living() {
+        if let Some(child) = self.running_child() {
             child.pause();
         }
     }
 
     fn resume(&self) {
-        if let Some(child) = self.living() {
+        if let Some(child) = self.running_child() {
             child.resume();
         }
     }
 
-    /// Returns the last process.
+    /// Returns the most recent subprocess, which may have exited.
     fn last(&self) -> Option<Arc<Child>> {
         self.child.lock().as_ref().map(|process| process.child.clone())
     }
 
-    /// Returns the process, if it still runs.
-    fn living(&self) -> Option<Arc<Child>> {
+    /// Returns the subprocess if it is still running.
+    fn running_child(&self) -> Option<Arc<Child>> {
         self.last().filter(|child| child.exit().is_none())
     }
 
@@ -479,24 +483,24 @@ impl Apart {
         let process = self.child.lock().clone();
         let Some(Process { child, started: true, ended: false }) = process else { return BrokerState::Stopped };
         match child.exit() {
-            Some(_) => BrokerState::Died { reason: child.last_words() },
+            Some(_) => BrokerState::Died { reason: child.exit_report() },
             None if child.is_paused() => BrokerState::Paused,
             None => BrokerState::Running,
         }
     }
 
     async fn send(&self, order: Order) {
-        let Some(child) = self.living() else { return };
+        let Some(child) = self.running_child() else { return };
         let mut changes = self.changes.subscribe();
-        let mut telling = std::pin::pin!(self.ask(order));
+        let mut request = std::pin::pin!(self.ask(order));
         loop {
             if child.is_paused() {
-                // The command is at least sent.
-                let _ = telling.as_mut().now_or_never();
+                // Poll once, so that the command is queued for when the child resumes.
+                let _ = request.as_mut().now_or_never();
                 return;
             }
             tokio::select! {
-                _ = &mut telling => return,
+                _ = &mut request => return,
                 _ = changes.changed() => {}
             }
         }
@@ -511,7 +515,7 @@ impl Apart {
     }
 }
 
-impl Drop for Apart {
+impl Drop for Subprocess {
     fn drop(&mut self) {
         if let Some(process) = self.child.get_mut() {
             process.child.signal(Signal::KILL);

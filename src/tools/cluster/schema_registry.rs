@@ -1,4 +1,4 @@
-//! The requests and responses of the schema registry over HTTP.
+//! HTTP handlers for the schema registry.
 
 use std::net::IpAddr;
 
@@ -12,32 +12,32 @@ use strandline_registry::RegistryApiError;
 
 use super::services::HttpRequest;
 
-/// The types of responses; the first is the default.
-const TYPES: [&str; 3] =
+/// The supported response media types. The first is the default.
+const MEDIA_TYPES: [&str; 3] =
     ["application/vnd.schemaregistry.v1+json", "application/vnd.schemaregistry+json", "application/json"];
 
-/// Returns an error for a client.
+/// Builds an error response in the registry's format.
 pub(super) fn refuse(status: u16, sentence: &str, headers: &HeaderMap) -> Response {
     respond(Err(RegistryApiError::new(u32::from(status), sentence)).into(), headers)
 }
 
-/// Answers a request.
+/// Handles a registry request.
 pub(super) async fn answer(broker: &Broker, request: HttpRequest<'_>, client: (&Principal, IpAddr)) -> Response {
-    let own = SchemaRegistryHttpRequest {
+    let registry_request = SchemaRegistryHttpRequest {
         method: request.method.as_str().to_owned(),
         path: request.uri.path().to_owned(),
         query: request.uri.query().unwrap_or_default().to_owned(),
         body: request.body,
     };
-    respond(broker.schemas().answer(&own, client).await, request.headers)
+    respond(broker.schemas().answer(&registry_request, client).await, request.headers)
 }
 
 fn respond(response: SchemaRegistryHttpResponse, headers: &HeaderMap) -> Response {
     let accepted = headers.get(ACCEPT).and_then(|accept| accept.to_str().ok()).unwrap_or_default();
-    // The first type that the client names.
+    // Use the supported type that appears first in the `Accept` header.
     let named =
         |kind: &&str| accepted.split(',').position(|part| part.split(';').next().is_some_and(|p| p.trim() == *kind));
-    let kind = TYPES.into_iter().filter(|kind| named(kind).is_some()).min_by_key(named).unwrap_or(TYPES[0]);
+    let kind = MEDIA_TYPES.into_iter().filter(|kind| named(kind).is_some()).min_by_key(named).unwrap_or(MEDIA_TYPES[0]);
     let status = StatusCode::from_u16(response.status).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
     (status, [(CONTENT_TYPE, kind)], response.body).into_response()
 }

@@ -1,6 +1,6 @@
-//! The HTTP servers of a broker's services, protected like its listeners: with their TLS, users and certificates.
+//! HTTP servers for a broker's services. They use the same TLS settings, users and certificates as the Kafka listeners.
 //!
-//! [`Service`] lists the services. Each has a listener key of its own.
+//! [`Service`] lists the services. Each has its own listener config key.
 
 use std::convert::Infallible;
 use std::io;
@@ -37,18 +37,18 @@ use super::running::StartError;
 use super::service_login::ServiceLogin;
 use super::{iceberg_catalog, schema_registry};
 
-/// How long a handshake may take.
-const HANDSHAKE: Duration = Duration::from_secs(10);
-/// The delay before the next connection is accepted if the system refused one.
-const RETRY: Duration = Duration::from_millis(100);
-/// How long responses may take after the node has begun to stop.
-const DRAIN: Duration = Duration::from_secs(2);
-/// How long a connection's login is remembered: its password may change, and its token may expire.
-const REMEMBERED: Duration = Duration::from_secs(60);
-/// The largest request.
+/// The TLS handshake timeout.
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
+/// The backoff after `accept` fails.
+const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
+/// How long in-flight responses may take after shutdown starts.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long a connection caches its login. The limit exists because passwords change and tokens expire.
+const LOGIN_CACHE_TTL: Duration = Duration::from_secs(60);
+/// The maximum size of a request body.
 const MAX_BODY: usize = 16 << 20;
 
-/// What a server is for.
+/// An HTTP service that a broker can host.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Service {
     /// `schema.registry.listener`
@@ -72,7 +72,7 @@ impl Service {
         }
     }
 
-    /// Returns an error for a client.
+    /// Builds an error response in this service's format.
     fn refuse(self, status: u16, sentence: &str, headers: &HeaderMap) -> Response {
         match self {
             Service::SchemaRegistry => schema_registry::refuse(status, sentence, headers),
@@ -97,13 +97,13 @@ pub(super) struct HttpRequest<'a> {
     pub(super) body: Bytes,
 }
 
-/// A bound server that does not answer yet.
+/// A service's server that is bound but not serving yet.
 #[derive(Debug)]
 pub(super) struct ServiceServer {
     service: Service,
     listener: Box<dyn TransportListener>,
     spec: ListenerSpec,
-    /// The configured scheme or listener name, in capitals.
+    /// The configured scheme or listener name, in uppercase.
     scheme: String,
     security: ListenerSecurity,
     login: ServiceLogin,
@@ -111,7 +111,7 @@ pub(super) struct ServiceServer {
 }
 
 impl ServiceServer {
-    /// Binds the listener of a service; returns `None` if it is not set.
+    /// Binds a service's listener. Returns `None` if the listener is not configured, or the node is not a broker.
     ///
     /// # Errors
     /// [`StartError::Listeners`], [`StartError::Bind`].
@@ -143,19 +143,19 @@ impl ServiceServer {
         }
     }
 
-    /// Returns the listener in the settings, with the port that was bound.
+    /// Returns the configured listener with the port that was actually bound.
     pub(super) fn advertised(&self) -> String {
         ListenerEndpoint { name: self.scheme.clone(), port: self.address.port(), ..self.spec.endpoint.clone() }
             .to_string()
     }
 
-    /// Returns its URL, with the port that was bound.
+    /// Returns the service's URL, with the port that was actually bound.
     pub(super) fn url(&self) -> String {
         let endpoint = ListenerEndpoint { port: self.address.port(), ..self.spec.endpoint.clone() };
         ListenerSpec { endpoint, ..self.spec.clone() }.url()
     }
 
-    /// Answers requests until the node's shutdown begins.
+    /// Serves requests until the node starts to shut down.
     pub(super) fn start(self, broker: &Arc<Broker>, settings: &BrokerSettings) {
         let (shutdown, clock) = (broker.node().shutdown.clone(), settings.socket_clock.clone());
         if let Some(issuer) = self.login.sasl().and_then(|logins| logins.issuer.clone()) {
@@ -171,7 +171,7 @@ impl ServiceServer {
         let service = self.service;
         tracing::info!(node = broker.node().id, at = %self.address, "serving the {} over HTTP", service.name());
         let names = self.address.ip().is_loopback().then_some([self.spec.endpoint.host]);
-        let served = Served {
+        let served = ServiceState {
             service,
             broker: Arc::downgrade(broker),
             security: self.security,
@@ -183,8 +183,8 @@ impl ServiceServer {
     }
 }
 
-/// Accepts connections, and serves them beside each other.
-async fn accept(listener: Box<dyn TransportListener>, served: Arc<Served>, shutdown: Shutdown) {
+/// Accepts connections and serves them concurrently.
+async fn accept(listener: Box<dyn TransportListener>, served: Arc<ServiceState>, shutdown: Shutdown) {
     loop {
         let accepted = tokio::select! {
             accepted = listener.accept() => accepted,
@@ -195,7 +195,7 @@ async fn accept(listener: Box<dyn TransportListener>, served: Arc<Served>, shutd
             Err(error) => {
                 tracing::debug!(%error, "could not accept an HTTP connection");
                 tokio::select! {
-                    () = served.clock.sleep(RETRY) => continue,
+                    () = served.clock.sleep(ACCEPT_BACKOFF) => continue,
                     () = shutdown.begun() => return,
                 }
             }
@@ -206,13 +206,13 @@ async fn accept(listener: Box<dyn TransportListener>, served: Arc<Served>, shutd
     }
 }
 
-/// Performs the handshake of a connection, and answers its requests.
-async fn serve(stream: BoxStream, peer: SocketAddr, served: Arc<Served>, shutdown: Shutdown) {
+/// Performs a connection's TLS handshake, if any, and serves its requests.
+async fn serve(stream: BoxStream, peer: SocketAddr, served: Arc<ServiceState>, shutdown: Shutdown) {
     let secured = match &served.security.tls {
         None => Ok((stream, None)),
         Some(tls) => tokio::select! {
             secured = tls.accept(stream, served.clock.monotonic()) => secured,
-            () = served.clock.sleep(HANDSHAKE) => Err(io::ErrorKind::TimedOut.into()),
+            () = served.clock.sleep(HANDSHAKE_TIMEOUT) => Err(io::ErrorKind::TimedOut.into()),
             () = shutdown.begun() => return,
         },
     };
@@ -224,41 +224,43 @@ async fn serve(stream: BoxStream, peer: SocketAddr, served: Arc<Served>, shutdow
     let service =
         service_fn(|request| answer(&served, &client, request.map(Body::new)).map(Ok::<_, Infallible>).boxed());
     let mut connection = pin!(http1::Builder::new().serve_connection(TokioIo::new(stream), service));
-    // A connection that fails concerns only its client.
+    // Connection errors are ignored, because they affect only that client.
     tokio::select! {
         _ = &mut connection => return,
         () = shutdown.begun() => connection.as_mut().graceful_shutdown(),
     }
     tokio::select! {
         _ = connection => {}
-        () = served.clock.sleep(DRAIN) => {}
+        () = served.clock.sleep(DRAIN_TIMEOUT) => {}
     }
 }
 
-/// A connection's client.
+/// Per-connection client state.
 #[derive(Debug)]
 struct Client {
     peer: SocketAddr,
-    /// The principal of its certificate.
+    /// The principal from the client certificate.
     user: Option<Principal>,
-    /// The last login and its time, because checking a password takes a moment.
+    /// The last `Authorization` header, its principal, and when it was verified. Cached because password verification
+    /// is slow.
     known: Mutex<Option<(String, Principal, Duration)>>,
 }
 
-/// What answers need.
-struct Served {
+/// The state shared by a service's request handlers.
+struct ServiceState {
     service: Service,
-    /// A client that reads slowly must not keep the broker's data dir locked.
+    /// Weak, so that a slow client cannot keep a stopped broker's data directory locked.
     broker: Weak<Broker>,
     security: ListenerSecurity,
     login: ServiceLogin,
-    /// Its name if it listens on loopback, which a page on the internet can reach through a browser, under a name of its own.
+    /// The allowed `Host` name when listening on loopback. Guards against DNS rebinding, where a web page reaches
+    /// loopback under its own name.
     names: Option<[String; 1]>,
     clock: SharedClock,
 }
 
-impl Served {
-    /// Returns the principal of a request; `None` if it must log in.
+impl ServiceState {
+    /// Authenticates a request. Returns `None` if credentials are required, but missing or invalid.
     async fn principal(&self, broker: &Broker, client: &Client, headers: &HeaderMap) -> Option<Principal> {
         let logins = match &self.login {
             ServiceLogin::Optional => return Some(client.user.clone().unwrap_or_default()),
@@ -268,7 +270,7 @@ impl Served {
         let header = headers.get(AUTHORIZATION)?.to_str().ok()?;
         let now = self.clock.monotonic();
         let known = client.known.lock().clone();
-        if let Some((_, principal, _)) = known.filter(|(known, _, at)| known == header && now < *at + REMEMBERED) {
+        if let Some((_, principal, _)) = known.filter(|(known, _, at)| known == header && now < *at + LOGIN_CACHE_TTL) {
             return Some(principal);
         }
         let principal = broker.log_in_over_http(logins, header).await?;
@@ -277,12 +279,12 @@ impl Served {
     }
 }
 
-async fn answer(served: &Served, client: &Client, request: Request) -> Response {
+async fn answer(served: &ServiceState, client: &Client, request: Request) -> Response {
     let (Parts { method, uri, headers, .. }, body) = request.into_parts();
     if let Some(reason) = served.names.as_ref().and_then(|names| http::refusal(&headers, names)) {
         return (StatusCode::FORBIDDEN, reason).into_response();
     }
-    let body = match whole(body).await {
+    let body = match read_body(body).await {
         Ok(body) => body,
         Err(refusal) => return refusal.into_response(),
     };
@@ -302,7 +304,7 @@ async fn answer(served: &Served, client: &Client, request: Request) -> Response 
 }
 
 /// Reads a body of at most [`MAX_BODY`].
-async fn whole(body: Body) -> Result<Bytes, BytesRejection> {
+async fn read_body(body: Body) -> Result<Bytes, BytesRejection> {
     if body.is_end_stream() {
         return Ok(Bytes::new());
     }

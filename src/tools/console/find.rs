@@ -1,7 +1,8 @@
-//! `/api/find`: the records of all topics that contain a text, with their transactions and groups.
+//! `/api/find`: searches all topics for records that contain a string, and reports each hit's transaction state and
+//! consumer groups.
 //!
-//! The topics are searched in the order of their names. An answer has the oldest hits of about a second of the search, and
-//! says where the next one continues: `topic:partition:offset`.
+//! Topics are searched in name order. Each request searches for about a second, and returns the oldest hits along with
+//! a `topic:partition:offset` cursor for the next request.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,33 +19,33 @@ use strandline_scan::{KafkaFetchSource, ScanError};
 use crate::answer::{Params, Problem};
 use crate::{Console, PATIENCE};
 
-/// How long a search may take before it answers with what it has found.
-const SEARCH: Duration = Duration::from_secs(1);
-/// The number of topics that are read together.
+/// The time budget of one request, after which it returns the hits found so far.
+const SEARCH_BUDGET: Duration = Duration::from_secs(1);
+/// The number of topics to read concurrently.
 const CONCURRENT_TOPICS: usize = 100;
-/// The largest number of hits in an answer.
-const HITS: usize = 200;
-/// The largest number of characters of a key, a value or a header.
-const PREVIEW: usize = 300;
+/// The maximum number of hits in a response.
+const MAX_HITS: usize = 200;
+/// The number of characters to which keys, values and headers are truncated.
+const PREVIEW_CHARS: usize = 300;
 
 #[derive(Debug, Deserialize)]
 pub(super) struct Search {
     text: String,
-    /// Leave out records before this time, in milliseconds since 1970.
+    /// Skip records older than this time, in milliseconds since the Unix epoch.
     since: Option<Timestamp>,
-    /// The position after an earlier answer.
+    /// The cursor from the previous response.
     next: Option<String>,
 }
 
-/// A partition, and an offset in it.
+/// The partition and offset at which a search resumes.
 type Resume = (i32, Offset);
 
-/// Answers `GET /api/find`.
+/// Handles `GET /api/find`.
 pub(super) async fn get(
     State(console): State<Arc<Console>>,
     Params(search): Params<Search>,
 ) -> Result<Json<Value>, Problem> {
-    let finder = TopicSearcher::new(&search.text, HITS)?;
+    let finder = TopicSearcher::new(&search.text, MAX_HITS)?;
     let (first, resume) = search.next.as_deref().map_or(Ok(("", (0, 0))), parse)?;
     let topics = console.ask(console.admin().list_topics(false)).await?;
     let names: Vec<Arc<str>> = topics.iter().map(|topic| topic.name.clone()).filter(|name| **name >= *first).collect();
@@ -56,18 +57,18 @@ pub(super) async fn get(
         true => GroupOffsetsByTopic::default(),
         false => console.ask(GroupOffsetsByTopic::of_cluster(console.admin())).await?,
     };
-    let cut = |text: &String| text.chars().take(PREVIEW).collect::<String>();
+    let truncate = |text: &String| text.chars().take(PREVIEW_CHARS).collect::<String>();
     let hits = found.hits.iter().map(|hit| {
         let [committed_by, waiting_for] = groups.of(hit);
         let headers: Vec<_> =
-            hit.headers.iter().take(10).map(|(key, value)| (cut(key), value.as_ref().map(cut))).collect();
+            hit.headers.iter().take(10).map(|(key, value)| (truncate(key), value.as_ref().map(truncate))).collect();
         json!({
             "topic": hit.partition.topic.as_str(),
             "partition": hit.partition.partition,
             "offset": hit.offset,
             "timestamp": hit.timestamp,
-            "key": hit.key.as_ref().map(cut),
-            "value": hit.value.as_ref().map(cut),
+            "key": hit.key.as_ref().map(truncate),
+            "value": hit.value.as_ref().map(truncate),
             "headers": headers,
             "transaction": hit.transaction,
             "committed_by": committed_by,
@@ -86,10 +87,10 @@ pub(super) async fn get(
     })))
 }
 
-/// The hits of one answer, and where the search continues.
+/// The hits of one response, and the position at which the search resumes.
 type Page = (SearchResult, Option<(Arc<str>, Resume)>);
 
-/// Searches these topics until the time is up; the first one from `resume` on. Each call makes progress.
+/// Searches `topics` until the time budget runs out, starting the first topic at `resume`. Every call makes progress.
 fn read(
     console: &Console,
     mut finder: TopicSearcher,
@@ -99,7 +100,7 @@ fn read(
 ) -> Result<Page, ScanError> {
     let (network, catalog) = (console.admin().network(), console.catalog());
     let clock = &network.connector().clock;
-    let until = clock.monotonic() + SEARCH;
+    let until = clock.monotonic() + SEARCH_BUDGET;
     for (index, group) in topics.chunks(CONCURRENT_TOPICS).enumerate() {
         if index > 0 && clock.monotonic() >= until {
             return Ok((finder.finish(), Some((group[0].clone(), (0, 0)))));

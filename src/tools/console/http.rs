@@ -14,14 +14,13 @@ use axum::response::{IntoResponse, Response};
 use strandline_common::clock::SharedClock;
 use strandline_common::transport::{BoxStream, TransportListener};
 
-/// The delay before the next connection is accepted if the system refused one, for example because the process has too
-/// many open files.
-const RETRY: Duration = Duration::from_millis(100);
+/// The backoff after `accept` fails, for example because the process has too many open files.
+const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
 
 /// Serves `router` on `listener` until `ending` completes.
 ///
 /// # Errors
-/// The listener has no address.
+/// Fails if the listener's local address cannot be read.
 pub async fn serve(
     listener: Box<dyn TransportListener>,
     clock: SharedClock,
@@ -29,17 +28,17 @@ pub async fn serve(
     ending: impl Future<Output = ()> + Send + 'static,
 ) -> io::Result<()> {
     let address = listener.local_addr()?;
-    axum::serve(Accepting { listener, clock, address }, router).with_graceful_shutdown(ending).await
+    axum::serve(AxumListener { listener, clock, address }, router).with_graceful_shutdown(ending).await
 }
 
-/// A listener for `axum`.
-struct Accepting {
+/// Adapts a [`TransportListener`] for `axum`.
+struct AxumListener {
     listener: Box<dyn TransportListener>,
     clock: SharedClock,
     address: SocketAddr,
 }
 
-impl axum::serve::Listener for Accepting {
+impl axum::serve::Listener for AxumListener {
     type Io = BoxStream;
     type Addr = SocketAddr;
 
@@ -49,7 +48,7 @@ impl axum::serve::Listener for Accepting {
                 Ok(accepted) => return accepted,
                 Err(error) => {
                     tracing::debug!(%error, "could not accept an HTTP connection");
-                    self.clock.sleep(RETRY).await;
+                    self.clock.sleep(ACCEPT_BACKOFF).await;
                 }
             }
         }
@@ -68,9 +67,8 @@ pub fn is_from_another_site(headers: &HeaderMap) -> bool {
     origin.is_some_and(|origin| !is_same(origin))
 }
 
-/// Refuses requests that another website sends through a user's browser: those whose `Host` is a name other than
-/// `localhost` and `names`, because it may have been made to point to this machine, and those whose `Origin` is not the
-/// server itself. IP addresses are always accepted as `Host`.
+/// Rejects requests that another website sends through a user's browser. To prevent DNS rebinding, `Host` must be an IP
+/// address, `localhost`, or one of `names`. If an `Origin` is present, it must be this server.
 pub fn only_from_here(router: Router, names: Vec<String>) -> Router {
     router.layer(middleware::from_fn_with_state(Arc::new(names), check))
 }
@@ -82,7 +80,7 @@ async fn check(State(names): State<Arc<Vec<String>>>, request: Request, next: Ne
     }
 }
 
-/// Returns why [`only_from_here`] refuses a request with these headers.
+/// Returns the reason that [`only_from_here`] rejects a request with these headers, if it does.
 pub fn refusal(headers: &HeaderMap, names: &[String]) -> Option<String> {
     let host = headers.get(HOST).and_then(|host| host.to_str().ok()).unwrap_or_default();
     let name = match host.rsplit_once(':') {
@@ -115,7 +113,7 @@ mod tests {
     }
 
     #[test]
-    fn only_names_and_addresses_of_this_server_are_accepted() {
+    fn host_check_accepts_only_ip_addresses_and_known_names() {
         for host in ["localhost", "localhost:8080", "127.0.0.1:8080", "[::1]:8080", "10.0.0.7", "Kafka.internal:80"] {
             assert!(!refused(host, None), "{host}");
         }
@@ -125,7 +123,7 @@ mod tests {
     }
 
     #[test]
-    fn requests_from_other_websites_are_refused() {
+    fn origin_check_rejects_other_websites() {
         assert!(!refused("localhost:8080", Some("http://localhost:8080")));
         for origin in ["http://evil.example", "http://localhost:9090", "null", "http://127.0.0.1:8080"] {
             assert!(refused("localhost:8080", Some(origin)), "{origin}");

@@ -1,4 +1,4 @@
-//! `/api/subjects` and `/api/subject`: the subjects of the schema registry, their versions, and what each has changed.
+//! `/api/subjects` and `/api/subject`: schema registry subjects, their versions, and the diffs between versions.
 
 use std::sync::Arc;
 
@@ -12,17 +12,18 @@ use strandline_registry::{Definition, SchemaType};
 use super::answer::{Page, Params, Problem, Rows};
 use super::{Console, PATIENCE};
 
-/// How many lines of a schema are shown.
+/// The maximum number of schema lines to show.
 const MAX_LINES: usize = 5_000;
-/// How many pairs of lines are compared. If there are more, all lines between the equal ends count as changed.
+/// The maximum number of line pairs to compare. Above this, all lines between the common prefix and suffix count as
+/// changed.
 const MAX_PAIRS: usize = 4_000_000;
 
 #[derive(Debug, Deserialize)]
 pub(super) struct Selection {
-    /// A part of the names, in any case.
+    /// A case-insensitive substring of the subject name.
     search: Option<String>,
     name: Option<String>,
-    /// The latest one if it is not given.
+    /// Defaults to the latest version.
     version: Option<i64>,
 }
 
@@ -32,21 +33,21 @@ pub(super) struct Version {
     /// The numbers of all versions.
     versions: Vec<i64>,
     version: i64,
-    /// The version that it is compared with.
+    /// The previous version, which the diff is against.
     before: Option<i64>,
     id: i32,
     format: String,
     references: Vec<Value>,
-    /// The lines of both versions, each with `+` if it is new, `-` if it is gone, and otherwise a blank.
+    /// The diff. Each line is marked `+` if added, `-` if removed, or with a space if unchanged.
     lines: Vec<(char, String)>,
     is_cut: bool,
 }
 
 impl Console {
-    /// Waits for a request to the registry, but not longer than [`PATIENCE`].
-    async fn ask_registry<T>(&self, asking: impl Future<Output = Result<T, RegistryError>>) -> Result<T, Problem> {
+    /// Awaits a request to the registry, with a timeout of [`PATIENCE`].
+    async fn ask_registry<T>(&self, request: impl Future<Output = Result<T, RegistryError>>) -> Result<T, Problem> {
         tokio::select! {
-            answer = asking => answer.map_err(|error| match error.is_missing() {
+            answer = request => answer.map_err(|error| match error.is_missing() {
                 true => Problem::missing(error.to_string()),
                 false => Problem::failed(error.to_string()),
             }),
@@ -57,7 +58,7 @@ impl Console {
     }
 }
 
-/// Answers `GET /api/subjects`; with null if the console has no registry.
+/// Handles `GET /api/subjects`. Returns null if the console has no registry.
 pub(super) async fn list(
     State(console): State<Arc<Console>>,
     Params(wanted): Params<Selection>,
@@ -68,10 +69,10 @@ pub(super) async fn list(
     let search = search.to_lowercase();
     names.retain(|name| name.to_lowercase().contains(&search));
     names.sort_unstable();
-    Ok(Json(Some(Rows { total: names.len(), rows: page.of(names) })))
+    Ok(Json(Some(Rows { total: names.len(), rows: page.slice(names) })))
 }
 
-/// Answers `GET /api/subject`.
+/// Handles `GET /api/subject`.
 pub(super) async fn get(
     State(console): State<Arc<Console>>,
     Params(wanted): Params<Selection>,
@@ -84,9 +85,9 @@ pub(super) async fn get(
     let version = version.ok_or_else(|| Problem::missing(format!("there is no subject {name}")))?;
     let (id, schema) = console.ask_registry(registry.version(&name, version)).await?;
     let before = versions.iter().copied().rfind(|number| *number < version);
-    let new = shown(&schema);
+    let new = pretty_print(&schema);
     let old = match before {
-        Some(before) => shown(&console.ask_registry(registry.version(&name, before)).await?.1),
+        Some(before) => pretty_print(&console.ask_registry(registry.version(&name, before)).await?.1),
         None => new.clone(),
     };
     let mut lines = differences(&old.lines().collect::<Vec<_>>(), &new.lines().collect::<Vec<_>>());
@@ -105,21 +106,22 @@ pub(super) async fn get(
     }))
 }
 
-/// Returns a schema with one attribute a line.
-fn shown(schema: &Definition) -> String {
+/// Pretty-prints a JSON-based schema. Other schemas are returned unchanged.
+fn pretty_print(schema: &Definition) -> String {
     let json = serde_json::from_str::<Value>(&schema.text).ok().filter(|_| schema.kind != SchemaType::Protobuf);
     json.map_or_else(|| schema.text.clone(), |json| format!("{json:#}"))
 }
 
-/// Returns the lines of two texts with as few of them added and removed as possible.
+/// Returns a minimal line diff between two texts.
 fn differences(old: &[&str], new: &[&str]) -> Vec<(char, String)> {
     let start = old.iter().zip(new).take_while(|(one, other)| one == other).count();
     let end = old[start..].iter().rev().zip(new[start..].iter().rev()).take_while(|(one, other)| one == other).count();
-    let (gone, added) = (&old[start..old.len() - end], &new[start..new.len() - end]);
-    // The number of lines that both have from each pair of positions on.
+    let (removed, added) = (&old[start..old.len() - end], &new[start..new.len() - end]);
+    // `shared[row * width + column]` is the length of the longest common subsequence of the lines from `row` and
+    // `column` onward.
     let width = added.len() + 1;
-    let mut shared = vec![0u16; if gone.len() * width <= MAX_PAIRS { (gone.len() + 1) * width } else { 0 }];
-    for (row, one) in gone.iter().enumerate().rev().filter(|_| gone.len() * width <= MAX_PAIRS) {
+    let mut shared = vec![0u16; if removed.len() * width <= MAX_PAIRS { (removed.len() + 1) * width } else { 0 }];
+    for (row, one) in removed.iter().enumerate().rev().filter(|_| removed.len() * width <= MAX_PAIRS) {
         for (column, other) in added.iter().enumerate().rev() {
             let at = row * width + column;
             shared[at] = if one == other { shared[at + width + 1] + 1 } else { shared[at + width].max(shared[at + 1]) };
@@ -129,7 +131,7 @@ fn differences(old: &[&str], new: &[&str]) -> Vec<(char, String)> {
     let (mut row, mut column) = (0, 0);
     loop {
         let at = row * width + column;
-        let line = match (gone.get(row), added.get(column)) {
+        let line = match (removed.get(row), added.get(column)) {
             (Some(one), Some(other)) if one == other => (' ', *one),
             (Some(one), other) if other.is_none() || shared.get(at + width) >= shared.get(at + 1) => ('-', *one),
             (_, Some(other)) => ('+', *other),
@@ -147,7 +149,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn lines_that_both_versions_have_are_not_marked() {
+    fn diff_marks_only_added_and_removed_lines() {
         let lines = differences(&["a", "b", "c", "d", "e"], &["a", "x", "c", "e", "f"]);
         assert_eq!(lines.iter().map(|(mark, line)| format!("{mark}{line}")).collect::<String>(), " a-b+x c-d e+f");
     }

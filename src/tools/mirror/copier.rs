@@ -1,7 +1,8 @@
-//! Sends the requests of all lanes, and gives them the responses.
+//! Sends the requests for all partition copies, and dispatches the responses to them.
 //!
-//! Each leader has one request of each kind at a time, with all its partitions. So a thousand idle partitions cost one
-//! waiting fetch for each broker of the source. A lane whose request fails backs off, and the metadata is refreshed.
+//! At most one request of each kind is in flight per leader, and it covers all of that leader's partitions. A thousand
+//! idle partitions therefore cost one long-polling fetch per source broker. When a request fails, its partitions back
+//! off and the metadata is refreshed.
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::convert::Infallible;
@@ -22,14 +23,16 @@ use super::requests::{self, Answers, PARTITION_BYTES, Ticket};
 use super::run::{Progress, Run};
 use super::{CALL, SCHEMAS};
 
-/// How long a fetch waits for records; and while other partitions of its leader will soon be ready for a fetch.
+/// How long a fetch waits for records. `SHORT_WAIT` applies instead when other partitions of the same leader will soon
+/// be ready to fetch.
 const MAX_WAIT: Duration = Duration::from_millis(500);
 const SHORT_WAIT: Duration = Duration::from_millis(5);
-/// The number of fetched bytes of all partitions above which none is fetched.
-const BUFFER: usize = 16 << 20;
-/// How often the copier looks for new lanes and for ended backoffs.
+/// The limit on buffered bytes across all partitions. Fetching pauses while it is reached.
+const MAX_BUFFERED_BYTES: usize = 16 << 20;
+/// How often the copier checks for new partitions and expired backoffs.
 const TICK: Duration = Duration::from_millis(50);
-/// How often a request in flight is checked for progress. A fetch that finds no records ends sooner, so it never counts.
+/// How often an in-flight request is checked for progress. An empty fetch completes sooner, so it never counts as a
+/// transfer.
 const TRANSFER_CHECK: Duration = Duration::from_secs(1);
 
 /// One of the two clusters.
@@ -39,7 +42,7 @@ enum Side {
     Target,
 }
 
-/// A kind of request, of which only one is in flight.
+/// Identifies a request by kind and destination. At most one request per slot is in flight.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 enum Slot {
     Append(NodeId),
@@ -48,20 +51,21 @@ enum Slot {
     Metadata(Side),
 }
 
-/// The lanes that are ready for a request, by leader.
+/// The partitions that are ready for a request, grouped by leader.
 #[derive(Default)]
 struct Due {
     appends: BTreeMap<NodeId, (Vec<Ticket>, Vec<Append>)>,
     epochs: BTreeMap<NodeId, (Vec<Ticket>, Vec<LeaderEpoch>)>,
     fetches: BTreeMap<NodeId, Vec<Ticket>>,
-    /// The leaders with a partition that is left out of their fetch only for a moment.
+    /// Leaders whose fetch uses the short wait, because one of their partitions is only briefly excluded from it.
     hurried: HashSet<NodeId>,
     /// The clusters whose metadata may be outdated.
     doubted: HashSet<Side>,
 }
 
 impl Run {
-    /// Copies records for as long as it is awaited. With `is_dry` it appends nothing, and fetches each partition once.
+    /// Copies records until the future is dropped. If `is_dry` is set, it appends nothing and fetches each partition
+    /// once.
     pub(super) fn copy(&self, is_dry: bool) -> BoxFuture<'_, Infallible> {
         Box::pin(async move {
             let mut in_flight: FuturesUnordered<BoxFuture<'_, Slot>> = FuturesUnordered::new();
@@ -81,12 +85,13 @@ impl Run {
                     send(Slot::Verify(leader), Box::pin(self.verify(leader, tickets, epochs)));
                 }
                 for (leader, mut tickets) in due.fetches {
-                    // A response is filled in the order of the request, so the partitions take turns at its front.
+                    // A broker fills its response in request order, so rotate the partitions to avoid starving any.
                     turn = turn.wrapping_add(1);
                     let first = turn % tickets.len();
                     tickets.rotate_left(first);
-                    let is_new =
-                        |ticket: &Ticket| self.progress.lock().lane(ticket).is_some_and(|it| it.source.is_none());
+                    let is_new = |ticket: &Ticket| {
+                        self.progress.lock().copy_for(ticket).is_some_and(|state| state.source.is_none())
+                    };
                     let is_hurried = due.hurried.contains(&leader) || tickets.iter().any(is_new);
                     let max_wait = if is_hurried { SHORT_WAIT } else { MAX_WAIT };
                     send(Slot::Fetch(leader), Box::pin(self.fetch(leader, tickets, max_wait)));
@@ -109,74 +114,77 @@ impl Run {
         let mut due = Due::default();
         due.doubted.extend(std::mem::take(&mut progress.doubts_source).then_some(Side::Source));
         due.doubted.extend(std::mem::take(&mut progress.doubts_target).then_some(Side::Target));
-        let is_full = progress.lanes.values().map(PartitionCopy::buffered).sum::<usize>() >= BUFFER;
-        // No record is copied before the schemas that existed when the run began.
-        let schemas = progress.lanes.get(&TopicPartition::new(SCHEMAS, 0)).filter(|lane| lane.failure.is_none());
+        let is_full =
+            progress.partition_copies.values().map(PartitionCopy::buffered).sum::<usize>() >= MAX_BUFFERED_BYTES;
+        // Copy the schemas that existed at the start of the run before any other record.
+        let schemas =
+            progress.partition_copies.get(&TopicPartition::new(SCHEMAS, 0)).filter(|copy| copy.failure.is_none());
         progress.has_schemas |=
-            is_dry || schemas.is_none_or(|it| it.source.is_some_and(|ends| it.has_reached(ends.stable)));
+            is_dry || schemas.is_none_or(|state| state.source.is_some_and(|ends| state.has_reached(ends.stable)));
         let failed: BTreeSet<String> = progress.failures().map(|(topic, _)| topic.to_owned()).collect();
-        for (id, lane) in
-            progress.lanes.iter_mut().filter(|(id, lane)| lane.is_ready(now) && !failed.contains(&id.topic))
+        for (id, copy) in
+            progress.partition_copies.iter_mut().filter(|(id, copy)| copy.is_ready(now) && !failed.contains(&id.topic))
         {
-            let ticket = |lane: &PartitionCopy, topic_id, (_, leader_epoch): Leader| Ticket {
+            let ticket = |copy: &PartitionCopy, topic_id, (_, leader_epoch): Leader| Ticket {
                 id: id.clone(),
                 topic_id,
-                generation: lane.generation,
+                generation: copy.generation,
                 leader_epoch,
-                offset: lane.next().unwrap_or(-1),
+                offset: copy.next().unwrap_or(-1),
             };
             let Some(to) = target.leader(&id.topic, id.partition) else {
                 due.doubted.insert(Side::Target);
                 continue;
             };
-            lane.note_target(to);
+            copy.note_target(to);
             if !busy.contains(&Slot::Append(to.0))
-                && let Some(append) = lane.take_append(to, is_dry)
+                && let Some(append) = copy.take_append(to, is_dry)
             {
                 let (tickets, appends) = due.appends.entry(to.0).or_default();
-                tickets.push(ticket(lane, lane.spec.target_id, to));
+                tickets.push(ticket(copy, copy.spec.target_id, to));
                 appends.push(append);
             }
             let Some(from) = source.leader(&id.topic, id.partition) else {
                 due.doubted.insert(Side::Source);
                 continue;
             };
-            // The survey of the topics reports one that was created again.
-            if source.topic_id(&id.topic) != lane.spec.source_id || is_dry && lane.source.is_some() {
+            // Skip a topic that was recreated on the source. The topic survey reports it.
+            if source.topic_id(&id.topic) != copy.spec.source_id || is_dry && copy.source.is_some() {
                 continue;
             }
-            let has_room = !is_full && lane.buffered() < PARTITION_BYTES as usize;
-            let may_fetch = lane.next().is_some() && has_room && (progress.has_schemas || id.topic == SCHEMAS);
-            match lane.epoch_to_verify(from) {
+            let has_room = !is_full && copy.buffered() < PARTITION_BYTES as usize;
+            let may_fetch = copy.next().is_some() && has_room && (progress.has_schemas || id.topic == SCHEMAS);
+            match copy.epoch_to_verify(from) {
                 Some(epoch) => {
                     let (tickets, epochs) = due.epochs.entry(from.0).or_default();
-                    tickets.push(ticket(lane, lane.spec.source_id, from));
+                    tickets.push(ticket(copy, copy.spec.source_id, from));
                     epochs.push(epoch);
                     due.hurried.insert(from.0);
                 }
                 None if !may_fetch => drop(due.hurried.insert(from.0)),
                 None if busy.contains(&Slot::Fetch(from.0)) => {}
-                None => due.fetches.entry(from.0).or_default().push(ticket(lane, lane.spec.source_id, from)),
+                None => due.fetches.entry(from.0).or_default().push(ticket(copy, copy.spec.source_id, from)),
             }
         }
         due
     }
 
     async fn refresh(&self, side: Side) {
-        let topics: BTreeSet<Arc<str>> = self.progress.lock().lanes.keys().map(|id| id.topic.as_str().into()).collect();
+        let topics: BTreeSet<Arc<str>> =
+            self.progress.lock().partition_copies.keys().map(|id| id.topic.as_str().into()).collect();
         let admin = if side == Side::Source { &self.mirror.source } else { &self.mirror.target };
         let topics = Vec::from_iter(topics);
         tokio::select! {
-            // The network logs an outage, and the lanes ask again.
+            // Errors are ignored: the network client logs an outage, and the partitions request another refresh.
             _ = admin.network().refresh(MetadataRequestScope::Topics(&topics), false) => {}
-            // Other requests for metadata wait for this one.
+            // Time out, because other metadata requests queue behind this one.
             () = self.mirror.clock().sleep(CALL) => {}
         }
         self.mirror.clock().sleep(2 * TICK).await;
     }
 
-    /// Calls `take` for each answer whose lane has not moved on. If it returns an error or there is no answer, the lane backs
-    /// off, or fails if its user lacks a permission.
+    /// Calls `take` with each partition's response, skipping stale responses. If `take` fails or the response is
+    /// missing, the partition backs off. An authorization error fails the partition instead.
     fn answer<T>(
         &self,
         (side, tickets): (Side, &[Ticket]),
@@ -191,22 +199,22 @@ impl Run {
         let mut has_errors = false;
         for ticket in tickets {
             let answer = answers.next().flatten();
-            let Some(lane) =
-                progress.lane(ticket).filter(|lane| side == Side::Target || lane.next() == Some(ticket.offset))
+            let Some(copy) =
+                progress.copy_for(ticket).filter(|copy| side == Side::Target || copy.next() == Some(ticket.offset))
             else {
                 continue;
             };
-            // A response lacks its partitions while the client is over its quota.
+            // A broker omits partitions from its response while the client is over its quota.
             let code = failed.unwrap_or(ErrorCode::REQUEST_TIMED_OUT);
-            let Err(code) = answer.map_or(Err(code), |answer| take(lane, ticket, answer)) else { continue };
+            let Err(code) = answer.map_or(Err(code), |answer| take(copy, ticket, answer)) else { continue };
             if code == ErrorCode::TOPIC_AUTHORIZATION_FAILED {
                 let (user, operation) = if side == Side::Source { ("source", "Read") } else { ("target", "Write") };
-                lane.failure = Some(format!("the {user}'s user needs {operation} on topic {:?}", ticket.id.topic));
+                copy.failure = Some(format!("the {user}'s user needs {operation} on topic {:?}", ticket.id.topic));
             }
             if side == Side::Target {
-                lane.begin_again();
+                copy.begin_again();
             }
-            lane.back_off(now);
+            copy.back_off(now);
             has_errors = true;
         }
         *(if side == Side::Source { &mut progress.doubts_source } else { &mut progress.doubts_target }) |= has_errors;
@@ -234,11 +242,11 @@ impl Run {
 
     async fn append(&self, leader: NodeId, tickets: Vec<Ticket>, appends: Vec<Append>) {
         let counts: BTreeMap<_, _> =
-            tickets.iter().zip(&appends).map(|(it, append)| (&it.id, append.records)).collect();
+            tickets.iter().zip(&appends).map(|(ticket, append)| (&ticket.id, append.records)).collect();
         let target = self.mirror.target.network();
         let answers = self.watched(target, requests::append(target, leader, &tickets, appends)).await;
         let (now, mut copied, mut refusal) = (self.mirror.clock().now(), 0, None);
-        self.answer((Side::Target, &tickets), answers, |lane, ticket, answer: PartitionProduceResponse| {
+        self.answer((Side::Target, &tickets), answers, |copy, ticket, answer: PartitionProduceResponse| {
             let range = (answer.log_start_offset, answer.mirror_end);
             let problem = || {
                 let reason = answer.error_message.as_deref().unwrap_or(answer.error_code.message());
@@ -246,18 +254,18 @@ impl Run {
             };
             match answer.error_code {
                 ErrorCode::NONE => {
-                    lane.appended(range.0, range.1);
+                    copy.appended(range.0, range.1);
                     copied += counts.get(&ticket.id).copied().unwrap_or(0);
                 }
-                ErrorCode::OFFSET_OUT_OF_RANGE => lane.continue_at(range, answer.mirror_epoch, now),
-                // The survey of the topics finds that this one was stopped.
+                ErrorCode::OFFSET_OUT_OF_RANGE => copy.continue_at(range, answer.mirror_epoch, now),
+                // A policy violation means that the mirror topic was stopped, which the topic survey detects.
                 code @ (ErrorCode::POLICY_VIOLATION | ErrorCode::TOPIC_AUTHORIZATION_FAILED) => return Err(code),
                 code @ (ErrorCode::NOT_ENOUGH_REPLICAS | ErrorCode::KAFKA_STORAGE_ERROR) => {
                     refusal = Some(problem());
                     return Err(code);
                 }
                 code if code.retriable() && code != ErrorCode::CORRUPT_MESSAGE => return Err(code),
-                _ => lane.failure = Some(problem()),
+                _ => copy.failure = Some(problem()),
             }
             Ok(())
         });
@@ -269,9 +277,9 @@ impl Run {
 
     async fn verify(&self, leader: NodeId, tickets: Vec<Ticket>, epochs: Vec<LeaderEpoch>) {
         let answers = requests::epoch_ends(self.mirror.source.network(), leader, &tickets, epochs).await;
-        self.answer((Side::Source, &tickets), answers, |lane, ticket, answer| match answer.error_code {
+        self.answer((Side::Source, &tickets), answers, |copy, ticket, answer| match answer.error_code {
             ErrorCode::NONE => {
-                lane.verified(&ticket.id, ticket.leader_epoch, (answer.leader_epoch, answer.end_offset));
+                copy.verified(&ticket.id, ticket.leader_epoch, (answer.leader_epoch, answer.end_offset));
                 Ok(())
             }
             code => Err(code),
@@ -283,24 +291,25 @@ impl Run {
         let sent = clock.now();
         let answers = self.watched(source, requests::fetch(source, leader, &tickets, max_wait)).await;
         let is_empty = |data: &PartitionData| data.records.as_ref().is_none_or(|records| records.is_empty());
-        // Only then can a partition without batches not have lost its room to others.
-        let has_nothing = answers.iter().flatten().flatten().all(is_empty);
-        let (mut outside, mut hollow) = (Vec::new(), Vec::new());
+        // If the whole response is empty, an empty partition cannot have been crowded out by the others.
+        let is_response_empty = answers.iter().flatten().flatten().all(is_empty);
+        let (mut out_of_range, mut at_gap) = (Vec::new(), Vec::new());
         let mut storage_errors = Vec::new();
-        self.answer((Side::Source, &tickets), answers, |lane, ticket, data| {
+        self.answer((Side::Source, &tickets), answers, |copy, ticket, data| {
             match data.error_code {
                 ErrorCode::NONE => {
-                    if has_nothing && lane.spec.tombstones_ms.is_some() && ticket.offset < data.last_stable_offset {
-                        hollow.push(ticket.clone());
+                    if is_response_empty && copy.spec.tombstones_ms.is_some() && ticket.offset < data.last_stable_offset
+                    {
+                        at_gap.push(ticket.clone());
                     }
-                    lane.fetched(&ticket.id, data, sent);
+                    copy.fetched(&ticket.id, data, sent);
                 }
-                ErrorCode::OFFSET_OUT_OF_RANGE => outside.push(ticket.clone()),
-                // Copy the intact batches before the damage first.
-                code @ ErrorCode::CORRUPT_MESSAGE if lane.buffered() > 0 => return Err(code),
+                ErrorCode::OFFSET_OUT_OF_RANGE => out_of_range.push(ticket.clone()),
+                // Copy the buffered intact batches before reporting the corruption.
+                code @ ErrorCode::CORRUPT_MESSAGE if copy.buffered() > 0 => return Err(code),
                 code @ ErrorCode::CORRUPT_MESSAGE => {
                     let error = ClientError::fetch_failed(code, &ticket.id, data.error_message.as_deref());
-                    lane.failure = Some(format!("could not read from the source: {error}"));
+                    copy.failure = Some(format!("could not read from the source: {error}"));
                 }
                 code @ ErrorCode::KAFKA_STORAGE_ERROR => {
                     storage_errors.push(ClientError::fetch_failed(code, &ticket.id, data.error_message.as_deref()));
@@ -313,17 +322,17 @@ impl Run {
         for error in storage_errors {
             self.warn_once(format!("could not read from the source: {error}; trying again"));
         }
-        if !outside.is_empty() {
-            let ranges = requests::ranges(source, &outside).await;
-            self.answer((Side::Source, &outside), ranges, |lane, ticket, range| {
-                lane.out_of_range(&ticket.id, range, clock.now());
-                if lane.next() == Some(ticket.offset) { Err(ErrorCode::OFFSET_OUT_OF_RANGE) } else { Ok(()) }
+        if !out_of_range.is_empty() {
+            let ranges = requests::ranges(source, &out_of_range).await;
+            self.answer((Side::Source, &out_of_range), ranges, |copy, ticket, range| {
+                copy.out_of_range(&ticket.id, range, clock.now());
+                if copy.next() == Some(ticket.offset) { Err(ErrorCode::OFFSET_OUT_OF_RANGE) } else { Ok(()) }
             });
         }
-        for ticket in hollow {
+        for ticket in at_gap {
             let end = requests::end_of_hole(source, &ticket).await.map(|end| vec![end]);
-            self.answer((Side::Source, &[ticket]), end, |lane, ticket, end| {
-                lane.skip_to(&ticket.id, end, sent);
+            self.answer((Side::Source, &[ticket]), end, |copy, ticket, end| {
+                copy.skip_to(&ticket.id, end, sent);
                 Ok(())
             });
         }
@@ -331,9 +340,9 @@ impl Run {
 }
 
 impl Progress {
-    /// Returns the lane of a request, unless it has begun again.
-    fn lane(&mut self, ticket: &Ticket) -> Option<&mut PartitionCopy> {
-        self.lanes.get_mut(&ticket.id).filter(|lane| lane.generation == ticket.generation)
+    /// Returns the partition copy that a request was sent for, unless it has restarted since.
+    fn copy_for(&mut self, ticket: &Ticket) -> Option<&mut PartitionCopy> {
+        self.partition_copies.get_mut(&ticket.id).filter(|copy| copy.generation == ticket.generation)
     }
 }
 

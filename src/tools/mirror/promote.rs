@@ -1,4 +1,4 @@
-//! Makes mirror topics writable after everything is copied.
+//! Promotion: makes mirror topics writable once everything has been copied.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
@@ -15,29 +15,30 @@ use super::topics::{Cause, Changes, Copies};
 use super::writable::{self, fail_with};
 use super::{Mirror, MirrorError, MirrorSummary, SCHEMAS, State};
 
-/// How long the source's ends must not have moved before a promotion.
-const QUIET: Duration = Duration::from_secs(2);
-/// How often they are read.
-const LOOK: Duration = Duration::from_millis(100);
+/// How long the source's end offsets must be stable before a promotion.
+const QUIET_PERIOD: Duration = Duration::from_secs(2);
+/// How often the source's end offsets are polled.
+const END_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 type Ends = HashMap<TopicPartition, Offset>;
 
 /// The result of a promotion.
 #[derive(Debug, Clone)]
 pub struct PromotionResult {
-    /// The topics that it has made writable.
+    /// The topics that became writable.
     pub topics: Vec<String>,
-    /// What the target has besides records.
+    /// What was copied other than records.
     pub summary: MirrorSummary,
 }
 
 impl Mirror {
-    /// Copies all records and the offsets of groups, and then makes the topics writable. A topic that the source has
-    /// deleted stays read-only, and the summary names it.
+    /// Copies all remaining records and group offsets, and then makes the topics writable. A topic that was deleted on
+    /// the source stays read-only, and is listed in the summary.
     ///
     /// # Errors
-    /// A topic has failed, or the source's ends have not been the copy's for two seconds within `timeout`: then no topic is
-    /// stopped. Or the source got records during the promotion: then all are stopped.
+    /// Fails without promoting anything if a topic has failed, or if the target does not match the source's end offsets
+    /// for two seconds within `timeout`. Fails after promoting all topics if the source received records during the
+    /// promotion.
     pub fn promote(self: &Arc<Self>, timeout: Duration) -> BoxFuture<'_, Result<PromotionResult, MirrorError>> {
         Box::pin(async move {
             let deadline = self.clock().monotonic() + timeout;
@@ -49,7 +50,7 @@ impl Mirror {
                 ends = run.settle(&mut groups, &problems) => ends?,
                 () = self.clock().sleep(deadline.saturating_sub(self.clock().monotonic())) => {
                     let late = format!("nothing was promoted because the timeout of {timeout:?} was too short: the \
-                                        source's end offsets must be stable for {QUIET:?} before the groups are \
+                                        source's end offsets must be stable for {QUIET_PERIOD:?} before the groups are \
                                         copied");
                     return Err(problems.lock().clone().err().unwrap_or(MirrorError::Clusters(late)));
                 }
@@ -80,7 +81,8 @@ impl Mirror {
                 late.entry(id.topic.clone()).or_insert_with(first).push_str(&offsets);
             }
             fail_with(late)?;
-            // This takes a few requests, for which the clients need not wait. No survey has run since the topics were stopped.
+            // Build the summary last, so that clients need not wait for its requests. No survey has run since the
+            // topics were stopped.
             let mut summary = run.summary().await;
             for name in run.failed_by(Cause::Deleted) {
                 summary.left_out.push(format!(
@@ -92,7 +94,7 @@ impl Mirror {
         })
     }
 
-    /// Warns of groups that a move may disturb.
+    /// Warns about groups that the migration may disrupt.
     async fn warn_of_clients(&self, groups: &Groups) {
         for (id, group) in groups {
             if group.is_active {
@@ -109,15 +111,15 @@ impl Mirror {
 }
 
 impl Run {
-    /// Returns the source's ends once they have been the copy's for [`QUIET`], and a round has followed. Until then
-    /// `problems` has what is in the way.
+    /// Waits until the target has matched the source's end offsets for [`QUIET_PERIOD`] and a round has completed after
+    /// that, and returns those offsets. In the meantime, `problems` holds the current blockers.
     async fn settle(
         &self,
         groups: &mut Groups,
         problems: &Mutex<Result<(), MirrorError>>,
     ) -> Result<Ends, MirrorError> {
         let clock = self.mirror.clock();
-        // When the ends of each topic were last seen to move.
+        // `moved` records when each topic's end offsets were last seen to change.
         let (mut known, mut moved, began) = (Ends::new(), BTreeMap::new(), clock.monotonic());
         let mut has_round = false;
         loop {
@@ -126,11 +128,11 @@ impl Run {
             let found = ends.and_then(|ends| {
                 let changed = ends.iter().filter(|(id, end)| !known.is_empty() && known.get(*id) != Some(*end));
                 moved.extend(changed.map(|(id, _)| (id.topic.clone(), now)));
-                moved.retain(|_, at| now < *at + QUIET);
+                moved.retain(|_, at| now < *at + QUIET_PERIOD);
                 known = ends;
-                fail_with(self.in_the_way(&known, &moved))
+                fail_with(self.promotion_blockers(&known, &moved))
             });
-            let is_quiet = found.is_ok() && now >= began + QUIET;
+            let is_quiet = found.is_ok() && now >= began + QUIET_PERIOD;
             *problems.lock() = found;
             if is_quiet && has_round {
                 return Ok(known);
@@ -142,12 +144,13 @@ impl Run {
                     has_round = round.is_ok();
                     *problems.lock() = round;
                 }
-                false => clock.sleep(LOOK).await,
+                false => clock.sleep(END_POLL_INTERVAL).await,
             }
         }
     }
 
-    /// Fails if a topic has failed. One that the source has deleted counts only if it was named, or if there is no other topic.
+    /// Fails if any topic has failed. A topic deleted on the source counts only if it was named explicitly, or if no
+    /// other topic remains.
     fn check_failures(&self) -> Result<(), MirrorError> {
         let mut status = self.status();
         let has_others = status.topics.iter().any(|(name, (state, _))| name != SCHEMAS && state.is_copied());
@@ -158,18 +161,21 @@ impl Run {
         status.check()
     }
 
-    /// Returns why topics cannot be promoted yet. `moved` has those whose ends have moved lately.
-    fn in_the_way(&self, ends: &Ends, moved: &BTreeMap<String, Duration>) -> BTreeMap<String, String> {
+    /// Returns the reason that each blocked topic cannot be promoted yet. `moved` lists the topics whose end offsets
+    /// changed recently.
+    fn promotion_blockers(&self, ends: &Ends, moved: &BTreeMap<String, Duration>) -> BTreeMap<String, String> {
         let (states, progress) = (self.status().topics, self.progress.lock());
         let mut problems = BTreeMap::new();
         for (name, (state, _)) in &states {
             let (mut behind, mut open) = (None, None);
-            for (id, lane) in progress.lanes.range(Arc::new(TopicPartition::new(name.as_str(), 0))..) {
+            for (id, copy) in progress.partition_copies.range(Arc::new(TopicPartition::new(name.as_str(), 0))..) {
                 let Some(end) = ends.get(&**id).filter(|_| id.topic == *name) else { break };
-                if !lane.has_reached(*end) {
-                    *behind.get_or_insert(0) += (end - lane.copied_to.unwrap_or(0)).max(0);
-                    let held = lane.source.filter(|it| it.stable < it.high_watermark && lane.has_reached(it.stable));
-                    open = open.or(held.map(|it| (it.stable, id.partition)));
+                if !copy.has_reached(*end) {
+                    *behind.get_or_insert(0) += (end - copy.copied_to.unwrap_or(0)).max(0);
+                    let held = copy
+                        .source
+                        .filter(|source| source.stable < source.high_watermark && copy.has_reached(source.stable));
+                    open = open.or(held.map(|source| (source.stable, id.partition)));
                 }
             }
             let problem = match (open, behind) {

@@ -1,5 +1,5 @@
-//! What the target has besides records, and what it lacks of the source. Nothing here fails: a question that a cluster does not
-//! answer becomes a sentence.
+//! Summarizes what was copied other than records, and what the target is missing. The summary never fails: a failed
+//! request is reported as one of its messages.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,30 +12,30 @@ use super::configs::LeftOut;
 use super::run::Run;
 use super::{Mirror, MirrorError};
 
-/// How many names a sentence has.
-const NAMES: usize = 5;
+/// The maximum number of names listed in a message.
+const MAX_NAMES: usize = 5;
 
-/// What the target has of the source, besides records.
+/// What was and was not copied from the source, other than records.
 #[derive(Debug, Clone, Default)]
 pub struct MirrorSummary {
-    /// The groups that the source lists, each with whether the target has it.
+    /// The source's groups, and whether each exists on the target.
     pub groups: BTreeMap<String, bool>,
-    /// Each thing that is not copied, with the reason.
+    /// A message for each item that is not copied, including the reason.
     pub left_out: Vec<String>,
 }
 
-/// Returns the first names for a sentence, after the singular or the plural of `noun`.
+/// Formats the first few `names`, preceded by the singular or plural of `noun`.
 fn listed(noun: &str, names: &[&str]) -> String {
-    let quoted: Vec<String> = names.iter().take(NAMES).map(|name| format!("{name:?}")).collect();
+    let quoted: Vec<String> = names.iter().take(MAX_NAMES).map(|name| format!("{name:?}")).collect();
     let quoted = quoted.join(", ");
     match names.len() {
         1 => format!("{noun} {quoted}"),
-        count if count > NAMES => format!("{noun}s {quoted} and {} more", count - NAMES),
+        count if count > MAX_NAMES => format!("{noun}s {quoted} and {} more", count - MAX_NAMES),
         _ => format!("{noun}s {quoted}"),
     }
 }
 
-/// Returns the sentence for things that the source does not list.
+/// Returns the message for a failure to list `things` on the source.
 fn unlisted(things: &str, error: &ClientError) -> String {
     match error.code() {
         Some(ErrorCode::CLUSTER_AUTHORIZATION_FAILED) => {
@@ -45,16 +45,16 @@ fn unlisted(things: &str, error: &ClientError) -> String {
     }
 }
 
-/// Returns the items of the source that the target lacks, or the sentence for a source that does not list its `things`. A target
-/// that does not list them counts as having none.
+/// Returns the source's items that are missing on the target, or a message if the source cannot list them. A target
+/// that cannot list them is treated as having none.
 fn lacking<T: PartialEq>(
     things: &str,
     source: ClientResult<Vec<T>>,
     target: ClientResult<Vec<T>>,
 ) -> Result<Vec<T>, String> {
     let mut items = source.map_err(|error| unlisted(things, &error))?;
-    let here = target.unwrap_or_default();
-    items.retain(|item| !here.contains(item));
+    let on_target = target.unwrap_or_default();
+    items.retain(|item| !on_target.contains(item));
     Ok(items)
 }
 
@@ -63,8 +63,8 @@ async fn users_of(cluster: &Admin) -> ClientResult<Vec<String>> {
 }
 
 impl Mirror {
-    /// Returns a sentence each for the users, the ACLs and the quotas that the target lacks.
-    async fn lacking_access(&self) -> Vec<String> {
+    /// Returns messages about the users, ACLs and quotas that are missing on the target.
+    async fn missing_access(&self) -> Vec<String> {
         let (source, target) = (&self.source, &self.target);
         let users = lacking("users", users_of(source).await, users_of(target).await);
         let acls = async |cluster| acls_of(cluster).await.map(Vec::from_iter);
@@ -93,21 +93,21 @@ impl Mirror {
         sentences
     }
 
-    /// Returns the groups of the source, each with whether the target has it.
-    async fn groups_here(&self) -> Result<BTreeMap<String, bool>, MirrorError> {
-        let there = self.source.list_groups().await.map_err(MirrorError::Source)?;
-        let here = self.target.list_groups().await.map_err(MirrorError::Target)?;
-        let here: BTreeSet<String> = here.into_iter().map(|group| group.id).collect();
-        Ok(there.into_iter().map(|group| (group.id.clone(), here.contains(&group.id))).collect())
+    /// Returns the source's groups, and whether each exists on the target.
+    async fn group_presence(&self) -> Result<BTreeMap<String, bool>, MirrorError> {
+        let source_groups = self.source.list_groups().await.map_err(MirrorError::Source)?;
+        let target_groups = self.target.list_groups().await.map_err(MirrorError::Target)?;
+        let target_groups: BTreeSet<String> = target_groups.into_iter().map(|group| group.id).collect();
+        Ok(source_groups.into_iter().map(|group| (group.id.clone(), target_groups.contains(&group.id))).collect())
     }
 }
 
 impl Run {
-    /// Asks both clusters what the target lacks, and adds what this run has left out.
+    /// Queries both clusters for what the target is missing, and adds what this run has skipped.
     pub(super) async fn summary(&self) -> MirrorSummary {
         let mut summary = MirrorSummary::default();
         if self.mirror.options.has_groups {
-            match self.mirror.groups_here().await {
+            match self.mirror.group_presence().await {
                 Ok(groups) => summary.groups = groups,
                 Err(error) => summary.left_out.push(format!("any groups, which could not be listed: {error}")),
             }
@@ -115,13 +115,13 @@ impl Run {
         } else {
             summary.left_out.push("group offsets, because of --no-groups".to_owned());
         }
-        summary.left_out.extend(self.lacking_groups_and_configs());
-        summary.left_out.extend(self.mirror.lacking_access().await);
+        summary.left_out.extend(self.skipped_groups_and_configs());
+        summary.left_out.extend(self.mirror.missing_access().await);
         summary
     }
 
-    /// Returns a sentence for each refused group, and one for each config with all the topics that lack it.
-    fn lacking_groups_and_configs(&self) -> Vec<String> {
+    /// Returns one message per rejected group, and one per skipped config that lists the affected topics.
+    fn skipped_groups_and_configs(&self) -> Vec<String> {
         let progress = self.progress.lock();
         let mut sentences = Vec::new();
         for (group, reason) in &progress.refused_groups {

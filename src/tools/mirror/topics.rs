@@ -1,6 +1,7 @@
-//! The survey of the topics: which are copied, which cannot be, and what the target must create or change.
+//! The topic survey: decides which topics can be copied, and what must be created or changed on the target.
 //!
-//! A copy belongs to the topic whose cluster id and topic id it has in `mirror.source`. The mirror never deletes a topic.
+//! A mirror topic identifies its source by the cluster id and topic id in `mirror.source`. The mirror never deletes a
+//! topic.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
@@ -20,27 +21,27 @@ use super::configs::{self, Configs, Edits, LeftOut, Plan};
 use super::partition_copy::{COPY_AGAIN, LaneSpec};
 use super::{CALL, Mirror, MirrorError, SCHEMAS, Start, State};
 
-/// A kind of failure that changes what a run or a promotion does with the other topics.
+/// A kind of topic failure that affects how a run or promotion treats the other topics.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Cause {
-    /// The target has a topic of this name from elsewhere.
+    /// The target has a topic of this name that does not mirror the source topic.
     Taken,
     /// The source has deleted the topic, so there is nothing to wait for.
     Deleted,
 }
 
-/// A topic that a survey has found.
+/// The result of surveying one topic.
 #[derive(Debug, Clone)]
 pub(super) struct Surveyed {
     pub(super) state: State,
-    /// The number of its partitions in the source.
+    /// The topic's partition count on the source.
     pub(super) partitions: i32,
-    /// What its lanes need, while it is mirroring.
+    /// The properties that its partition copies need. Set only while the topic is mirroring.
     pub(super) spec: Option<LaneSpec>,
     pub(super) cause: Option<Cause>,
-    /// The configs of the source's topic that the copy lacks.
+    /// The source topic's configs that are not copied.
     pub(super) left_out: Vec<LeftOut>,
-    /// The end of each partition at the copy's failover.
+    /// Each partition's end offset at failover, if the topic was failed over.
     pub(super) failover: Option<Vec<Offset>>,
 }
 
@@ -50,16 +51,16 @@ impl From<State> for Surveyed {
     }
 }
 
-/// What a survey may change in the target.
+/// The changes that a survey may make on the target.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Changes {
     None,
-    /// All but the configs that a run with other options may have overridden.
+    /// All changes, except to configs that a run with other options may have overridden.
     KeepingOverrides,
     All,
 }
 
-/// The topics of the target that a selection has, with their configs.
+/// The selected topics that exist on the target, with their configs.
 pub(super) struct Copies {
     pub(super) view: Arc<MetadataSnapshot>,
     pub(super) configs: BTreeMap<String, ClientResult<Configs>>,
@@ -76,21 +77,21 @@ impl Copies {
     }
 
     /// Returns the configs of a topic, if they could be read.
-    pub(super) fn of(&self, topic: &str) -> Option<&Configs> {
+    pub(super) fn configs_for(&self, topic: &str) -> Option<&Configs> {
         self.configs.get(topic)?.as_ref().ok()
     }
 
     /// Returns the `mirror.state` of a topic.
     pub(super) fn state(&self, topic: &str) -> Option<&str> {
-        self.of(topic)?.state()
+        self.configs_for(topic)?.state()
     }
 
-    /// Returns the topics that refuse producers.
+    /// Returns the mirror topics that still reject producers.
     pub(super) fn read_only(&self) -> impl Iterator<Item = &String> {
         self.configs.keys().filter(|name| matches!(self.state(name), Some(MIRRORING | STOPPING)))
     }
 
-    /// Returns the state of a topic that takes no more records from a mirror.
+    /// Returns a topic's state if it no longer accepts records from a mirror.
     pub(super) fn ended(&self, topic: &str) -> Option<State> {
         match self.state(topic)? {
             STOPPING => Some(State::Stopping),
@@ -104,20 +105,20 @@ async fn view_of(cluster: &Admin) -> ClientResult<Arc<MetadataSnapshot>> {
     offsets::retrying(cluster.network(), CALL, || cluster.network().refresh(MetadataRequestScope::All, false)).await
 }
 
-/// Returns the state of a topic after a request for it has failed. `operation` is the permission that the request needs.
+/// Maps a failed request for a topic to the topic's state. `operation` is the permission that the request requires.
 fn refused(side: &str, operation: &str, topic: &str, error: &ClientError) -> State {
     match error.code() {
         Some(ErrorCode::TOPIC_AUTHORIZATION_FAILED) => {
             State::Failed(format!("the {side}'s user needs {operation} on topic {topic:?}"))
         }
-        // Another process was faster, or the next survey succeeds.
+        // Another process made the change first, or the error is transient. The next survey resolves either.
         Some(ErrorCode::TOPIC_ALREADY_EXISTS | ErrorCode::INVALID_PARTITIONS) => State::Pending,
         _ if error.retriable() => State::Pending,
         _ => State::Failed(format!("the {side} rejected topic {topic:?}: {error}")),
     }
 }
 
-/// Returns the failure of a topic of the target that is not the copy of the source's topic with this id.
+/// Returns a failure if the target's topic does not mirror the source topic with this cluster id and topic id.
 fn mismatch(name: &str, copy: &Configs, cluster_id: &str, topic_id: Option<Uuid>) -> Option<Surveyed> {
     let failed = |sentence, cause| Some(Surveyed { cause, ..State::Failed(sentence).into() });
     let (problem, cause) = match copy.source().and_then(|source| source.rsplit_once('/')) {
@@ -129,12 +130,13 @@ fn mismatch(name: &str, copy: &Configs, cluster_id: &str, topic_id: Option<Uuid>
             return failed(sentence, Some(Cause::Taken));
         }
         None => ("exists on the target and is not a mirror topic".to_owned(), Some(Cause::Taken)),
-        Some((of, _)) if of != cluster_id => {
-            (format!("is a mirror of cluster {of}, but the source is cluster {cluster_id}"), Some(Cause::Taken))
-        }
+        Some((mirrored_cluster, _)) if mirrored_cluster != cluster_id => (
+            format!("is a mirror of cluster {mirrored_cluster}, but the source is cluster {cluster_id}"),
+            Some(Cause::Taken),
+        ),
         Some(_) if topic_id.is_none() => ("was deleted on the source".to_owned(), Some(Cause::Deleted)),
-        // A source before Kafka 2.8 has no topic ids, and may get them by an upgrade.
-        Some((_, id)) if id == Uuid::ZERO.to_string() || topic_id.is_some_and(|it| it.to_string() == id) => {
+        // A source older than Kafka 2.8 has no topic ids, but may acquire them in an upgrade.
+        Some((_, id)) if id == Uuid::ZERO.to_string() || topic_id.is_some_and(|actual| actual.to_string() == id) => {
             return None;
         }
         Some(_) if copy.state() != Some(MIRRORING) => {
@@ -145,8 +147,8 @@ fn mismatch(name: &str, copy: &Configs, cluster_id: &str, topic_id: Option<Uuid>
     failed(format!("topic {name:?} {problem}: {COPY_AGAIN}"), cause)
 }
 
-/// Returns the survey of a copy that is stopping or stopped. It fails if the source has another topic of its name, whose
-/// records would be left out.
+/// Returns the survey result for a stopping or stopped mirror topic. The result is a failure if the source has a
+/// different topic of the same name, because its records would not be copied.
 fn ended(name: &str, state: State, copy: &Configs, source: &MetadataSnapshot) -> Surveyed {
     let cluster_id = source.cluster_id.as_deref().unwrap_or_default();
     let failure = source.topics.get(name).and_then(|topic| mismatch(name, copy, cluster_id, Some(topic.id)));
@@ -155,9 +157,9 @@ fn ended(name: &str, state: State, copy: &Configs, source: &MetadataSnapshot) ->
     Surveyed { failover, ..failure.unwrap_or_else(|| state.into()) }
 }
 
-/// What a survey has found that the target lacks.
+/// The topics, partitions and config changes that a survey found missing on the target.
 #[derive(Default)]
-struct Lacking {
+struct MissingOnTarget {
     topics: Vec<NewTopic>,
     partitions: Vec<(String, i32)>,
     configs: BTreeMap<String, Edits>,
@@ -168,8 +170,9 @@ impl Mirror {
         Copies::read(&self.target, |name| self.options.selects(name)).await
     }
 
-    /// Compares the topics of the source with their copies, and makes the allowed changes. A topic that it creates or
-    /// extends is [`State::Pending`] until the next survey. Also returns the topics that it has created.
+    /// Compares the source's topics with the target's, and makes the changes that `changes` allows. A topic that is
+    /// created or gains partitions is [`State::Pending`] until the next survey. Also returns the names of the created
+    /// topics.
     pub(super) async fn survey(
         &self,
         copies: &Copies,
@@ -182,16 +185,16 @@ impl Mirror {
         }
         let is_ours =
             |configs: &Configs| configs.source().is_some_and(|source| mirror::cluster_of(source) == cluster_id);
-        let theirs = view.topics.values().filter(|topic| !topic.internal && self.options.selects(&topic.name));
-        let ours = copies.configs.iter().filter(|(_, configs)| configs.as_ref().is_ok_and(is_ours));
-        let mut names: BTreeSet<String> = theirs.map(|topic| topic.name.to_string()).collect();
-        names.extend(ours.map(|(name, _)| name).chain(self.options.topics.iter().flatten()).cloned());
-        // Asked by name, the source also says whether its user may not see a topic.
+        let source_topics = view.topics.values().filter(|topic| !topic.internal && self.options.selects(&topic.name));
+        let mirror_topics = copies.configs.iter().filter(|(_, configs)| configs.as_ref().is_ok_and(is_ours));
+        let mut names: BTreeSet<String> = source_topics.map(|topic| topic.name.to_string()).collect();
+        names.extend(mirror_topics.map(|(name, _)| name).chain(self.options.topics.iter().flatten()).cloned());
+        // Describing topics by name also reveals those that the source's user is not authorized to see.
         let asked = names.iter().filter(|name| copies.ended(name).is_none()).cloned().collect();
         let mut originals = configs::describe(&self.source, asked).await.map_err(MirrorError::Source)?;
-        let (mut found, mut lacking) = (BTreeMap::new(), Lacking::default());
+        let (mut found, mut missing) = (BTreeMap::new(), MissingOnTarget::default());
         for name in names {
-            if let Some((state, copy)) = copies.ended(&name).zip(copies.of(&name)) {
+            if let Some((state, copy)) = copies.ended(&name).zip(copies.configs_for(&name)) {
                 let surveyed = ended(&name, state, copy, &view);
                 found.insert(name, surveyed);
                 continue;
@@ -206,7 +209,7 @@ impl Mirror {
                     let original = original.and_then(Result::ok);
                     let copy = copies.view.topics.get(name.as_str()).zip(copy.and_then(|copy| copy.as_ref().ok()));
                     match topic.is_some() == original.is_some() {
-                        true => self.compare(&name, cluster_id, topic.zip(original), copy, changes, &mut lacking),
+                        true => self.compare(&name, cluster_id, topic.zip(original), copy, changes, &mut missing),
                         // The topic was created between the two requests.
                         false => State::Pending.into(),
                     }
@@ -214,9 +217,9 @@ impl Mirror {
             };
             found.insert(name, surveyed);
         }
-        // Once both registries give out ids, an id of the source may mean another schema here.
+        // Once both registries assign ids, a schema id from the source may refer to a different schema on the target.
         if self.options.has_schemas && copies.ended(SCHEMAS).is_some() {
-            for topic in std::mem::take(&mut lacking.topics) {
+            for topic in std::mem::take(&mut missing.topics) {
                 let sentence = format!(
                     "topic {:?} is not copied, because {SCHEMAS:?} is writable on the target, so the ids in its \
                      records may refer to different schemas: if it has no schemas, or both registries agree, use \
@@ -226,7 +229,8 @@ impl Mirror {
                 found.insert(topic.name, State::Failed(sentence).into());
             }
         }
-        let created = if changes > Changes::None { self.supply(lacking, &mut found).await? } else { Vec::new() };
+        let created =
+            if changes > Changes::None { self.create_missing(missing, &mut found).await? } else { Vec::new() };
         Ok((found, created))
     }
 
@@ -237,7 +241,7 @@ impl Mirror {
         original: Option<(&Arc<CachedTopicMetadata>, Configs)>,
         copy: Option<(&Arc<CachedTopicMetadata>, &Configs)>,
         changes: Changes,
-        lacking: &mut Lacking,
+        missing: &mut MissingOnTarget,
     ) -> Surveyed {
         let topic_id = original.as_ref().map(|(topic, _)| topic.id);
         if let Some(failed) = copy.and_then(|(_, configs)| mismatch(name, configs, cluster_id, topic_id)) {
@@ -247,51 +251,53 @@ impl Mirror {
             return State::Failed(format!("topic {name:?} does not exist on the source")).into();
         };
         let (no_configs, no_overrides) = (Configs::default(), BTreeMap::new());
-        let both = (&configs, copy.map_or(&no_configs, |(_, have)| have));
+        let both = (&configs, copy.map_or(&no_configs, |(_, target_configs)| target_configs));
         let overrides = if name == SCHEMAS { &no_overrides } else { &self.options.config };
         let mut plan = Plan::new(name, both, overrides, changes < Changes::All);
         plan.inherit(both, &topic.id.to_string());
         let Plan { mut edits, left_out } = plan;
         let partitions = i32::try_from(topic.partitions.len()).unwrap_or(i32::MAX);
         let pending = Surveyed { partitions, left_out, ..State::Pending.into() };
-        let Some((copy, have)) = copy else {
+        let Some((copy, target_configs)) = copy else {
             edits.extend(configs::setting([
                 (key::MIRROR_SOURCE.name(), &format!("{cluster_id}/{}", topic.id)),
                 (key::MIRROR_STATE.name(), MIRRORING),
                 (key::MIRROR_SYNCED_MS.name(), &self.clock().now().to_string()),
             ]));
             let configs = edits.into_iter().filter_map(|(name, value)| Some((name, value?))).collect();
-            lacking.topics.push(NewTopic { configs, ..NewTopic::new(name, partitions) });
+            missing.topics.push(NewTopic { configs, ..NewTopic::new(name, partitions) });
             return pending;
         };
         if !edits.is_empty() {
-            lacking.configs.insert(name.to_owned(), edits);
+            missing.configs.insert(name.to_owned(), edits);
         }
         if copy.partitions.len() < topic.partitions.len() {
-            lacking.partitions.push((name.to_owned(), partitions));
+            missing.partitions.push((name.to_owned(), partitions));
             return pending;
         }
         let is_compacted = configs.get(key::CLEANUP_POLICY.name()).is_some_and(|policy| policy.contains("compact"));
         let tombstones_ms = configs.number(key::DELETE_RETENTION_MS.name()).filter(|_| is_compacted);
-        let synced = have.number(key::MIRROR_SYNCED_MS.name()).unwrap_or(0);
+        let synced = target_configs.number(key::MIRROR_SYNCED_MS.name()).unwrap_or(0);
         let spec = LaneSpec { source_id: topic.id, target_id: copy.id, tombstones_ms, synced };
         Surveyed { state: State::Mirroring, spec: Some(spec), ..pending }
     }
 
-    /// Creates and changes what the target lacks, notes its refusals, and returns the topics that were created.
-    async fn supply(
+    /// Creates the missing topics and partitions, and applies the config changes. Records rejections in `found`, and
+    /// returns the created topics.
+    async fn create_missing(
         &self,
-        lacking: Lacking,
+        missing: MissingOnTarget,
         found: &mut BTreeMap<String, Surveyed>,
     ) -> Result<Vec<String>, MirrorError> {
         let (mut refusals, mut created) = (Vec::new(), Vec::new());
         // One request may create only 10,000 partitions.
-        for topics in lacking.topics.chunks(20) {
+        for topics in missing.topics.chunks(20) {
             for (name, mut result) in self.create(topics).await? {
                 let is_refused = result.as_ref().is_err_and(|error| error.code() == Some(ErrorCode::INVALID_CONFIG));
                 if let Some(topic) = topics.iter().find(|topic| is_refused && topic.name == name) {
                     self.check_support(&name).await?;
-                    // An earlier release has mirror topics without a history. The next survey names what they lack.
+                    // An earlier release supports mirror topics but not the history configs, so retry without them. The
+                    // next survey reports the omission.
                     let mut plain = topic.clone();
                     plain.configs.retain(|name, _| !configs::is_history(name));
                     result = self.create(&[plain]).await?.pop().map_or(result, |(_, result)| result);
@@ -302,12 +308,12 @@ impl Mirror {
                 }
             }
         }
-        if !lacking.partitions.is_empty() {
+        if !missing.partitions.is_empty() {
             let results =
-                self.target.create_partitions(&lacking.partitions, false).await.map_err(MirrorError::Target)?;
+                self.target.create_partitions(&missing.partitions, false).await.map_err(MirrorError::Target)?;
             refusals.extend(results.into_iter().filter_map(|(name, result)| Some((name, "Alter", result.err()?))));
         }
-        let errors = self.configure(lacking.configs, found).await?;
+        let errors = self.configure(missing.configs, found).await?;
         refusals.extend(errors.into_iter().map(|(name, error)| (name, "AlterConfigs", error)));
         for (name, operation, error) in refusals {
             if let state @ State::Failed(_) = refused("target", operation, &name, &error) {
@@ -322,8 +328,9 @@ impl Mirror {
         Ok(results.into_iter().map(|(name, result)| (name, result.map(drop))).collect())
     }
 
-    /// Changes the configs of copies, and returns the errors by topic. If the target refuses the history of a topic, as an
-    /// earlier release does, the topic gets its other configs, and the history is noted as left out.
+    /// Alters the configs of mirror topics, and returns the errors by topic. If the target rejects a topic's history
+    /// configs, as an earlier release does, the other configs are still applied and the history is reported as not
+    /// copied.
     async fn configure(
         &self,
         mut edits: BTreeMap<String, Edits>,
@@ -347,7 +354,7 @@ impl Mirror {
         Ok(errors)
     }
 
-    /// Fails if the target refuses a topic that has no configs but those of a mirror topic.
+    /// Checks that the target supports mirror topics, by validating a topic that has only the mirror configs.
     async fn check_support(&self, name: &str) -> Result<(), MirrorError> {
         let own =
             [(key::MIRROR_SOURCE.name(), format!("-/{}", Uuid::ZERO)), (key::MIRROR_STATE.name(), MIRRORING.into())];
@@ -364,10 +371,10 @@ impl Mirror {
         }
     }
 
-    /// Returns the offsets at which the user wants the partitions of these topics to begin.
+    /// Returns the user-requested start offset of each partition of these topics.
     pub(super) async fn starts(&self, topics: &[String]) -> Result<HashMap<TopicPartition, Offset>, MirrorError> {
         let view = self.source.network().view();
-        // A consumer needs the schemas of all times.
+        // Always copy `_schemas` from the start, because a record may reference a schema of any age.
         let topics = topics.iter().filter(|name| *name != SCHEMAS).filter_map(|name| view.topics.get(name.as_str()));
         let ids: Vec<TopicPartition> =
             topics.flat_map(|topic| partitions_of(&topic.name, topic.partitions.len() as i32)).collect();
@@ -381,7 +388,7 @@ impl Mirror {
         Ok(starts)
     }
 
-    /// Looks up an offset of each of these partitions in the source.
+    /// Lists the source's offset at `time` for each of these partitions.
     pub(super) async fn source_offsets(
         &self,
         ids: &[TopicPartition],

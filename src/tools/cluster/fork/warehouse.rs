@@ -1,10 +1,11 @@
-//! The store of a fork whose origin has its store in its data dir. The fork gets one in its own data dir, because that of the
-//! origin may be deleted with it. Objects never change, so both stores have the same files.
+//! Populates a fork's object store when the original cluster keeps its store inside its data directory. The fork needs
+//! its own store, because the original's may be deleted along with that directory. Objects are immutable, so the two
+//! stores can share files.
 //!
 //! ```text
-//! 1. the fork lists its remote segments in the origin's store, which then keeps them
-//! 2. these segments, the fork's states and the tables of earlier lives get a second name in the new store
-//! 3. the fork is deleted from the origin's store
+//! 1. The fork registers its remote segments in the original's store, which prevents their deletion.
+//! 2. Those segments, the fork's states, and the tables of earlier incarnations are hard-linked into the new store.
+//! 3. The fork is removed from the original's store.
 //! ```
 
 use std::collections::{BTreeSet, HashSet};
@@ -19,9 +20,9 @@ use strandline_store::{TABLES, tables_folder};
 use strandline_tiered::topics::RemoteTopicLookupError;
 use strandline_tiered::{RemotePartitionDir, RemoteSegmentStore, RemoteStorageError};
 
-use super::in_place;
+use super::run_blocking;
 
-/// The stores and the ids of a cluster and its fork.
+/// The store directories and cluster ids of an original cluster and its fork.
 pub(super) struct Warehouses<'a> {
     pub(super) fs: &'a dyn FileSystem,
     pub(super) from: &'a Path,
@@ -31,7 +32,8 @@ pub(super) struct Warehouses<'a> {
 }
 
 impl Warehouses<'_> {
-    /// Fills the store of the fork, which has the topics in `image`. `files` is the origin's store, if it has remote segments.
+    /// Populates the fork's store for the topics in `image`. `files` is the original's remote segment store, if it has
+    /// one.
     pub(super) async fn fill(
         &self,
         files: Option<&RemoteSegmentStore>,
@@ -43,14 +45,14 @@ impl Warehouses<'_> {
             Some(files) => self.segments(files).await.map_err(failed)?,
             None => HashSet::new(),
         };
-        let shared = in_place(|| self.share_all(&segments, image));
+        let shared = run_blocking(|| self.share_all(&segments, image));
         if let Some(files) = files {
             files.delete_cluster(self.fork).await.map_err(failed)?;
         }
         shared.map_err(|source| CopyError::File { path: self.to.to_owned(), source })
     }
 
-    /// Returns the file names of the fork's remote segments. Each has a random id.
+    /// Returns the file names of the fork's remote segments. The names are unique, because each contains a random id.
     async fn segments(&self, files: &RemoteSegmentStore) -> Result<HashSet<String>, RemoteStorageError> {
         let mut names = HashSet::new();
         for (topic, topic_id) in files.topics(self.fork).await? {
@@ -66,22 +68,23 @@ impl Warehouses<'_> {
             self.share(Path::new(&cluster.name), &|name| cluster.name == self.fork || segments.contains(name))?;
         }
         let origins: Vec<TopicOrigin> = image.topics().filter_map(|topic| image.origin_of(&topic.name)).collect();
-        let lives = origins
+        let incarnations = origins
             .iter()
             .flat_map(TopicOrigin::lives)
-            .filter_map(|life| RemotePartitionDir::in_folder(&life.folder, 0));
+            .filter_map(|incarnation| RemotePartitionDir::in_folder(&incarnation.folder, 0));
         let (mut clusters, mut ids): (BTreeSet<_>, BTreeSet<_>) =
-            lives.map(|life| (life.cluster_id, life.topic_id.to_string())).unzip();
+            incarnations.map(|incarnation| (incarnation.cluster_id, incarnation.topic_id.to_string())).unzip();
         clusters.insert(self.origin.to_owned());
         ids.extend(image.topics().map(|topic| topic.id.to_string()));
         clusters.iter().try_for_each(|cluster| self.share_tables(cluster, &ids))
     }
 
-    /// Shares the tables that a cluster has of the topics with these ids.
+    /// Shares the tables that `cluster` keeps for the topics with these ids.
     fn share_tables(&self, cluster: &str, ids: &BTreeSet<String>) -> io::Result<()> {
         let tables = Path::new(TABLES).join(tables_folder(cluster));
         for table in self.list(&tables)?.iter().filter(|table| ids.iter().any(|id| table.name.contains(id))) {
-            // The origin goes on committing. The files that a version names are older than it, so they are shared later.
+            // The original keeps committing, so share the metadata files first. Every file that they reference already
+            // exists, and is picked up by the second pass.
             let (table, is_version) = (tables.join(&table.name), |name: &str| name.ends_with(".metadata.json"));
             self.share(&table, &is_version)?;
             self.share(&table, &|name| name.ends_with(".avro") || name.ends_with(".parquet"))?;
@@ -89,24 +92,24 @@ impl Warehouses<'_> {
         Ok(())
     }
 
-    /// Lists a folder of the origin's store, which may have been deleted.
-    fn list(&self, folder: &Path) -> io::Result<Vec<strandline_log::fs::DirEntry>> {
-        match self.fs.list(&self.from.join(folder)) {
+    /// Lists a directory of the original's store. A missing directory counts as empty.
+    fn list(&self, dir: &Path) -> io::Result<Vec<strandline_log::fs::DirEntry>> {
+        match self.fs.list(&self.from.join(dir)) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),
             listed => listed,
         }
     }
 
-    /// Shares the files with the selected names in a folder and in all folders in it.
-    fn share(&self, folder: &Path, is_selected: &dyn Fn(&str) -> bool) -> io::Result<()> {
-        for entry in self.list(folder)? {
-            let path = folder.join(&entry.name);
+    /// Recursively shares the files under `dir` whose names match `is_selected`.
+    fn share(&self, dir: &Path, is_selected: &dyn Fn(&str) -> bool) -> io::Result<()> {
+        for entry in self.list(dir)? {
+            let path = dir.join(&entry.name);
             if entry.is_dir {
                 self.share(&path, is_selected)?;
             } else if is_selected(&entry.name) {
-                self.fs.create_dir_all(&self.to.join(folder))?;
+                self.fs.create_dir_all(&self.to.join(dir))?;
                 match share_or_copy(self.fs, &self.from.join(&path), &self.to.join(&path), None) {
-                    // A table has expired an old version.
+                    // The table expired an old version after the listing.
                     Err(error) if error.kind() == io::ErrorKind::NotFound => {}
                     shared => _ = shared?,
                 }

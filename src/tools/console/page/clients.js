@@ -1,4 +1,4 @@
-// The clients that push their metrics to the brokers, and the values of one of them.
+// The clients view: the clients that push metrics to the brokers, and a single client's metrics.
 
 import { address, api, counted, every, fill, h, named, number, report } from "./dom.js";
 import { ROWS, pager, table } from "./table.js";
@@ -6,7 +6,7 @@ import { searchField } from "./topics.js";
 
 const column = (head, cell, kind = "", title) => ({ head, cell, kind, title });
 
-/** Why a list is empty. `answer` is null if the brokers do not run in the server's process. */
+/** Returns the message for an empty list. `answer` is null if the brokers do not run in the server's process. */
 function emptiness(answer, search) {
   if (!answer) return "Only the page of a broker (strandline serve --http) and of a Cluster shows the metrics of clients.";
   if (search) return "No client has this text in its name, its library or its attributes.";
@@ -57,7 +57,7 @@ export function showClients(place, { parameters, signal }) {
   };
 }
 
-/** Formats a value that may have a fraction. */
+/** Formats an integer, or a fractional value with six significant digits. */
 function precise(value) {
   return Number.isInteger(value) ? number(value) : String(Number(value.toPrecision(6)));
 }

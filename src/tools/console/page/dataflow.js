@@ -44,11 +44,11 @@ function nodesOf(jobs) {
   return [...nodes, ...stores.values()];
 }
 
-/** Places each node right of its sources, and level with them where there is room. */
+/** Places each node to the right of its sources, and aligned with them where there is room. */
 function layOut(nodes) {
   const depth = (node) => {
     if (node.depth === undefined) {
-      // The provisional value ends the recursion in a cycle.
+      // The provisional depth stops the recursion if the graph has a cycle.
       node.depth = -1;
       node.depth = Math.max(-1, ...node.sources.map(depth)) + 1;
     }

@@ -1,9 +1,9 @@
-// The records of all topics that contain a text, with the groups that have read them.
+// The Find view: searches all topics for a string, and shows which groups have consumed each hit.
 
 import { address, api, counted, h, named, number, report, time } from "./dom.js";
 import { table } from "./table.js";
 
-/** The largest number of hits that the view keeps: the oldest. */
+/** The maximum number of hits to show. The oldest hits are kept. */
 const MOST = 200;
 
 const PERIODS = { "": "All records", 3600: "The last hour", 86400: "The last day", 604800: "The last week" };
@@ -25,7 +25,7 @@ function form({ text, period = "" }) {
   const submit = (event) => {
     event.preventDefault();
     const next = address("#/find", Object.fromEntries(new FormData(event.target)));
-    // The same search again has the same address.
+    // Repeating a search leaves the URL unchanged, so trigger the route by hand.
     if (next === location.hash) dispatchEvent(new Event("hashchange"));
     else location.assign(next);
   };

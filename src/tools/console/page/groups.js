@@ -1,19 +1,19 @@
-// Groups: their members, and their lag with a chart.
+// The groups view: members, lag, and a chart of lag over time.
 
 import { address, api, counted, duration, every, fill, h, named, number, report, svg } from "./dom.js";
 import { ROWS, pager, table } from "./table.js";
 import { searchField } from "./topics.js";
 
-/** The number of points in a chart, and the time between two of them in milliseconds. */
+/** The maximum number of points in a chart. `STEP` is the sampling interval in milliseconds. */
 const POINTS = 450;
 const STEP = 2000;
 
-/** The lag of each group that was shown since the page was opened: times and numbers of records. */
+/** The lag samples, `{ at, lag }`, of each group viewed since the page was loaded. */
 const history = new Map();
 
 const column = (head, cell, kind = "number", title) => ({ head, cell, kind, title });
 
-/** Returns the state of a group, or of its pipeline; groups that are rebalancing stand out. */
+/** Renders the state of a group or its pipeline. Rebalancing groups are highlighted. */
 function stateOf({ state, pipeline }) {
   if (pipeline) {
     const title = "This group belongs to a job; the Jobs page shows its full status";
@@ -75,7 +75,7 @@ function chart(points, width) {
   const [height, left, bottom, top] = [140, 60, 20, 8];
   const most = Math.max(1, ...points.map((point) => point.lag));
   const [first, last] = [points[0].at, points.at(-1).at];
-  // The time axis has at least a minute, so that the first points are not stretched.
+  // The time axis spans at least a minute, so that the first few points are not stretched.
   const span = Math.max(last - first, 60_000);
   const x = (at) => left + ((at - first) / span) * (width - left - 4);
   const y = (lag) => height - bottom - (lag / most) * (height - bottom - top);
@@ -97,7 +97,7 @@ function chart(points, width) {
   );
 }
 
-/** Returns partitions by topic as text, with ranges: `flights 0–3, 7`. */
+/** Formats assigned partitions by topic, collapsing ranges: `flights 0–3, 7`. */
 function assigned(partitions) {
   const ranges = (indexes) => {
     const parts = [];

@@ -1,11 +1,11 @@
-// The records of a topic: the newest, or from an offset or a time on, with a filter, and live.
+// A topic's records view: browse from the newest record, an offset or a time, with filters and live tailing.
 
 import { address, api, counted, every, h, named, number, report, time } from "./dom.js";
 import { isBinary, showRecord } from "./record.js";
 import { ROWS, table } from "./table.js";
 import { heading } from "./topics.js";
 
-/** The largest number of records that a live view keeps. */
+/** The maximum number of records that the live view keeps. */
 const MOST_LIVE = 500;
 
 const STARTS = {
@@ -15,7 +15,7 @@ const STARTS = {
   time: "From a time",
 };
 
-/** Shows the start of a key or a value on one line. */
+/** Renders a one-line preview of a key or value. */
 function preview(data) {
   if (data === null) return h("span", { class: "null" }, "null");
   if (data.text === undefined || isBinary(data.text)) {
@@ -28,13 +28,13 @@ function preview(data) {
 
 const place_of = (record) => `${record.partition}:${record.offset}`;
 
-/** Returns the value of a field for a local time, as the browser writes it. */
+/** Formats a timestamp as the value of a `datetime-local` input. */
 function localTime(millis) {
   const moment = new Date(Number(millis));
   return new Date(moment - moment.getTimezoneOffset() * 60_000).toISOString().slice(0, 19);
 }
 
-/** The form with the start and the filter of a search. `apply` gets the new parameters. */
+/** Renders the search form with its start position and filters. `apply` receives the submitted parameters. */
 function form(parameters, apply, extra) {
   const text = (name, label, type = "text", more = {}) =>
     h("input", { name, type, placeholder: label, "aria-label": label, value: parameters[name], spellcheck: "false", ...more });
@@ -103,7 +103,7 @@ export function showRecords(place, { name, parameters, signal }) {
   });
   list.element.dataset.follow = "true";
   list.element.addEventListener("click", (event) => {
-    // A click selects the row, unless it ends a selection of text.
+    // A click selects the row, unless the user is selecting text.
     if (!event.target.closest("a") && getSelection().isCollapsed) event.target.closest("tbody tr")?.querySelector("a").click();
   });
   const exported = (format) => address(`api/${named("topics", name, "/export")}`, { ...search, next: "", format, decoded: "true" });
@@ -126,7 +126,7 @@ export function showRecords(place, { name, parameters, signal }) {
     h("div", { class: "split" }, h("div", { class: "list" }, status, state, h("div", { class: "scroll" }, list.element), pages), pane),
   );
 
-  /** Says why only one partition was read, and offers to read all. */
+  /** Explains why only one partition was read, and links to a search of all partitions. */
   function onlyOne(partition) {
     if (partition === null) return null;
     const everywhere = address(path, { ...search, next: "", everywhere: "true" });
@@ -166,7 +166,8 @@ export function showRecords(place, { name, parameters, signal }) {
         records = records.concat(found.records);
         searched += found.searched;
         next = found.next;
-        // A search with rising offsets could wait for new records: that is what Live is for.
+        // An oldest-first search always returns a cursor, so stop at the current end. Live mode is what waits for new
+        // records.
         const isAtEnd = !next || (isRising && !found.left && !next.includes(";"));
         const isDone = isAtEnd || records.length >= ROWS || stopping.signal.aborted;
         show(found, searched, isDone, stop);
@@ -182,7 +183,7 @@ export function showRecords(place, { name, parameters, signal }) {
     }
   }
 
-  /** Adds new records at the top. */
+  /** Polls for new records, and adds them to the top of the list. */
   async function tail() {
     let next = null;
     await every(1000, signal, async () => {
@@ -196,7 +197,7 @@ export function showRecords(place, { name, parameters, signal }) {
         }
         const known = new Set(records.map(place_of));
         const fresh = found.records.filter((record) => !known.has(place_of(record)));
-        // Records arrive faster than a person reads: continue with the newest ones.
+        // If the tail has fallen behind, skip ahead to the newest records.
         if (found.left && !search.key && !search.text) next = null;
         records = [...fresh.reverse(), ...records].slice(0, MOST_LIVE);
         show(found, 0, true);
@@ -218,7 +219,7 @@ export function showRecords(place, { name, parameters, signal }) {
   (live ? tail : find)();
   choose(chosen);
   return (next) => {
-    // Only another record was chosen: the list stays as it is.
+    // If only the selected record changed, keep the list.
     const rest = ({ record, ...others }) => JSON.stringify(others);
     if (rest(next) !== rest(current)) return false;
     current = next;

@@ -1,10 +1,11 @@
-//! `/api/topics/{name}/export`: all records of a search as a file, the oldest first.
+//! `/api/topics/{name}/export`: downloads all records that match a search, oldest first.
 //!
-//! The file is sent while the topic is read, so its size does not matter. It has the records that exist when the export
-//! reaches their partition. CSV has the columns partition, offset, timestamp, key, value and headers. JSON lines have an
-//! object for each record. Bytes that are not text are written as `base64:...` in CSV, and as `{"base64": "..."}` in JSON.
+//! The file is streamed while the topic is read, so its size is not limited. It contains the records that exist when
+//! the export reaches their partition. CSV has the columns partition, offset, timestamp, key, value and headers. JSON
+//! Lines has one object per record. Binary data is written as `base64:...` in CSV, and as `{"base64": "..."}` in JSON.
 //!
-//! CSV is for spreadsheets, which run a cell that begins with `=` as a formula. Such text gets an apostrophe in front.
+//! Spreadsheets evaluate a cell that starts with `=` as a formula. To prevent CSV injection, such cells are prefixed
+//! with an apostrophe.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -23,15 +24,15 @@ use super::cursor::Cursor;
 use super::filter::Filter;
 use super::plan::Plan;
 use super::reader::Reader;
-use super::record::{Cut, Data, Record, decode};
+use super::record::{Data, Record, TruncationLimits, decode};
 use super::{Search, Start};
 use crate::answer::{Params, Problem, saved_as};
 use crate::{Console, topics};
 
-/// The number of records that are written at once.
+/// The number of records per chunk of the response.
 const ROWS: usize = 500;
-/// Nothing is left out.
-const WHOLE: Cut = Cut { bytes: usize::MAX, headers: usize::MAX, is_readable: false };
+/// Limits that truncate nothing.
+const UNTRUNCATED: TruncationLimits = TruncationLimits { bytes: usize::MAX, headers: usize::MAX, is_readable: false };
 const HEADINGS: &str = "partition,offset,timestamp,key,value,headers\n";
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Deserialize)]
@@ -46,7 +47,7 @@ enum Format {
 pub(crate) struct Selection {
     #[serde(default)]
     format: Format,
-    /// Write keys and values with a schema as JSON.
+    /// Whether to decode keys and values that have a schema into JSON.
     #[serde(default)]
     decoded: bool,
 }
@@ -63,7 +64,7 @@ struct Export {
     rest: Option<i32>,
 }
 
-/// Answers `GET /api/topics/{name}/export`.
+/// Handles `GET /api/topics/{name}/export`.
 pub(crate) async fn get(
     State(console): State<Arc<Console>>,
     Path(name): Path<String>,
@@ -75,15 +76,16 @@ pub(crate) async fn get(
     if search.start == Start::Newest {
         search.start = Start::Beginning;
     }
-    // A text that everything contains: the partitions are read group after group, as with a filter.
+    // An empty search string matches everything, but makes the plan read all partitions group by group, as for a
+    // filter.
     search.text.get_or_insert_default();
     let (reader, rest) = Export::reader(&console, &topic, &search).await?;
     let export = Export { console, topic, search, format, is_decoded, reader, rest };
-    let (kind, ending, headings) = match format {
+    let (kind, extension, headings) = match format {
         Format::Csv => ("text/csv; charset=utf-8", "csv", HEADINGS),
         Format::Jsonl => ("application/x-ndjson", "jsonl", ""),
     };
-    let file = saved_as(&format!("{name}.{ending}"));
+    let file = saved_as(&format!("{name}.{extension}"));
     let lines = stream::try_unfold(export, |mut export| async move {
         let next = export.next().await.map_err(|problem| std::io::Error::other(format!("{problem:?}")))?;
         Ok::<_, std::io::Error>(next.map(|lines| (lines, export)))
@@ -111,19 +113,19 @@ impl Export {
                 topic,
                 plan.order,
                 Filter::new(search, &topic.name, console.catalog())?,
-                WHOLE,
-                plan.lanes,
+                UNTRUNCATED,
+                plan.scans,
             ),
             plan.rest,
         ))
     }
 
-    /// Returns the next lines; `None` at the end.
+    /// Returns the next chunk of lines, or `None` at the end.
     async fn next(&mut self) -> Result<Option<Bytes>, Problem> {
         loop {
             let mut records = self.reader.read(ROWS, Duration::MAX).await?;
             if let Some(registry) = self.console.options.registry.as_ref().filter(|_| self.is_decoded) {
-                decode(&mut records, &self.topic.name, registry, WHOLE).await;
+                decode(&mut records, &self.topic.name, registry, UNTRUNCATED).await;
             }
             if !records.is_empty() {
                 return Ok(Some(self.format.lines(&records)));
@@ -193,7 +195,7 @@ fn cell(data: Option<&Data>) -> String {
     }
 }
 
-/// Returns whether a spreadsheet would run this cell.
+/// Returns whether a spreadsheet would evaluate this cell as a formula.
 fn is_formula(text: &str) -> bool {
     text.starts_with(['=', '+', '-', '@', '\t', '\r']) && text.parse::<f64>().is_err()
 }
@@ -203,7 +205,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn cells_are_text_for_a_spreadsheet() {
+    fn csv_cells_escape_spreadsheet_formulas() {
         let shown = |text: &str| cell(Some(&Data::new(text.as_bytes(), usize::MAX)));
         for text in ["=1+1", "+cmd", "-a", "@SUM(A1)", "\t=1"] {
             assert_eq!(shown(text), format!("'{text}"));
@@ -214,7 +216,7 @@ mod tests {
     }
 
     #[test]
-    fn records_are_lines_of_csv_or_json() {
+    fn records_serialize_as_csv_and_json_lines() {
         let data = |bytes: &[u8]| Data::new(bytes, usize::MAX);
         let record = Record {
             partition: 1,

@@ -1,8 +1,8 @@
-//! Which partitions a search reads, and from where.
+//! Chooses the partitions and offset ranges that a search reads.
 //!
-//! A search reads at most [`LANES`] partitions at a time, so that its memory and its cursor stay small in a topic of
-//! thousands. With a filter it reads the partitions one group after the other. Without one it reads only the partitions
-//! whose records are the newest, or the first after the start.
+//! A search reads at most [`MAX_PARTITIONS`] partitions at a time, which keeps its memory use and its cursor small for
+//! topics with thousands of partitions. A filtered search reads all partitions, one group at a time. An unfiltered
+//! search reads only the partitions with the newest records, or with the earliest records after the start position.
 
 use std::cmp::Reverse;
 use std::collections::HashMap;
@@ -14,32 +14,32 @@ use strandline_network::metadata::CachedTopicMetadata;
 use strandline_network::offsets::{EARLIEST, LATEST, ListedOffset, MAX_TIMESTAMP};
 
 use super::cursor::Cursor;
-use super::reader::{Lane, Order};
+use super::reader::{Order, PartitionScan};
 use super::{Search, Start};
 use crate::answer::Problem;
 use crate::{Console, SOON};
 
-/// The largest number of partitions that are read at a time.
-const LANES: usize = 64;
+/// The maximum number of partitions to read at a time.
+const MAX_PARTITIONS: usize = 64;
 
-/// See the module.
+/// The partitions that one request reads, with their offset ranges.
 #[derive(Debug)]
 pub(super) struct Plan {
-    pub(super) lanes: Vec<Lane>,
+    pub(super) scans: Vec<PartitionScan>,
     pub(super) order: Order,
     /// The first partition of the next group.
     pub(super) rest: Option<i32>,
-    /// The partition of the key, if only that one is read.
+    /// The key's partition, if the search is restricted to it.
     pub(super) key_partition: Option<i32>,
-    /// Partitions whose leaders do not answer.
+    /// Partitions whose leaders did not respond.
     pub(super) unavailable: Vec<i32>,
 }
 
 impl Plan {
-    /// Looks up where the partitions of `search` begin and end.
+    /// Looks up the start and end offsets of the partitions that `search` reads.
     ///
     /// # Errors
-    /// The partition does not exist, or a parameter is wrong.
+    /// Fails if the partition does not exist, or a parameter is invalid.
     pub(super) async fn new(console: &Console, topic: &CachedTopicMetadata, search: &Search) -> Result<Plan, Problem> {
         let cursor: Option<Cursor> =
             search.next.as_ref().map(|next| next.parse()).transpose().map_err(Problem::invalid)?;
@@ -60,7 +60,7 @@ impl Plan {
             let found = console.admin().offsets_soon(&wanted.collect::<Vec<_>>(), true, SOON).await;
             found.into_iter().map(|(partition, listed)| (partition.partition, listed)).collect()
         };
-        let (partitions, rest) = if is_filtered || partitions.len() <= LANES {
+        let (partitions, rest) = if is_filtered || partitions.len() <= MAX_PARTITIONS {
             group(partitions, cursor.as_ref())
         } else {
             let which = match search.start {
@@ -69,8 +69,8 @@ impl Plan {
                 Start::Beginning | Start::Offset => 0,
             };
             let nearest = nearest(look_up(&partitions, which).await, which == MAX_TIMESTAMP);
-            // All are empty, or the brokers are too old to know their newest records.
-            (if nearest.is_empty() { partitions[..LANES].to_vec() } else { nearest }, None)
+            // No candidates: all partitions are empty, or the brokers are too old to support `MAX_TIMESTAMP`.
+            (if nearest.is_empty() { partitions[..MAX_PARTITIONS].to_vec() } else { nearest }, None)
         };
         let known: HashMap<i32, Offset> = cursor.into_iter().flat_map(|cursor| cursor.positions).collect();
         let since = async {
@@ -81,34 +81,34 @@ impl Plan {
         };
         let (starts, ends, since) = tokio::join!(look_up(&partitions, EARLIEST), look_up(&partitions, LATEST), since);
         let order = if search.start == Start::Newest { Order::Falling } else { Order::Rising };
-        let mut plan = Plan { lanes: Vec::new(), order, rest, key_partition, unavailable: Vec::new() };
+        let mut plan = Plan { scans: Vec::new(), order, rest, key_partition, unavailable: Vec::new() };
         for index in partitions {
             let position = known.get(&index).copied();
             let (Some(start), Some(end)) = (starts.get(&index), ends.get(&index)) else {
                 plan.unavailable.push(index);
-                // It continues here once its leader answers again.
-                plan.lanes.extend(position.map(|position| Lane::new(index, position, position)));
+                // Keep the partition's position in the cursor, so that it resumes once its leader is back.
+                plan.scans.extend(position.map(|position| PartitionScan::new(index, position, position)));
                 continue;
             };
             let (start, end) = (start.offset.min(end.offset), end.offset);
             let first = match search.start {
                 Start::Newest | Start::Beginning => start,
                 Start::Offset => at,
-                // No record is that new.
+                // A negative offset means that no record is that recent.
                 Start::Time => since.get(&index).map_or(end, |found| if found.offset < 0 { end } else { found.offset }),
                 Start::End => end,
             };
             let position = position.map(|position| position.clamp(start, end));
-            plan.lanes.push(match order {
-                Order::Rising => Lane::new(index, position.unwrap_or(first.clamp(start, end)), end),
-                Order::Falling => Lane::new(index, start, position.unwrap_or(end)),
+            plan.scans.push(match order {
+                Order::Rising => PartitionScan::new(index, position.unwrap_or(first.clamp(start, end)), end),
+                Order::Falling => PartitionScan::new(index, start, position.unwrap_or(end)),
             });
         }
         Ok(plan)
     }
 }
 
-/// Returns the partitions of a search, and the partition of its key if that is the only one.
+/// Returns the partitions to search, and the key's partition if the search is restricted to it.
 fn partitions(
     search: &Search,
     cursor: Option<&Cursor>,
@@ -129,7 +129,7 @@ fn partitions(
     let partitions = match (cursor, chosen) {
         (Some(Cursor { positions, .. }), _) if !positions.is_empty() => {
             let known = positions.iter().map(|(index, _)| *index).filter(|index| (0..count).contains(index));
-            known.take(LANES).collect()
+            known.take(MAX_PARTITIONS).collect()
         }
         (Some(Cursor { rest: Some(rest), .. }), _) => ((*rest).max(0)..count).collect(),
         (_, Some(index)) => vec![index],
@@ -138,19 +138,20 @@ fn partitions(
     Ok((partitions, key_partition))
 }
 
-/// Returns the partitions that are read at the same time, and the first partition of the next group.
+/// Returns the next group of partitions to read together, and the first partition of the group after it.
 fn group(mut partitions: Vec<i32>, cursor: Option<&Cursor>) -> (Vec<i32>, Option<i32>) {
     match cursor {
         Some(cursor) if !cursor.positions.is_empty() => (partitions, cursor.rest),
         _ => {
-            let rest = partitions.get(LANES).copied();
-            partitions.truncate(LANES);
+            let rest = partitions.get(MAX_PARTITIONS).copied();
+            partitions.truncate(MAX_PARTITIONS);
             (partitions, rest)
         }
     }
 }
 
-/// Returns the partitions whose listed records are the newest, or the oldest.
+/// Returns up to [`MAX_PARTITIONS`] non-empty partitions: those whose listed records are the newest if `is_newest`, and
+/// otherwise the oldest.
 fn nearest(listed: HashMap<i32, ListedOffset>, is_newest: bool) -> Vec<i32> {
     let mut listed: Vec<_> = listed.into_iter().filter(|(_, found)| found.offset >= 0).collect();
     if is_newest {
@@ -158,7 +159,7 @@ fn nearest(listed: HashMap<i32, ListedOffset>, is_newest: bool) -> Vec<i32> {
     } else {
         listed.sort_by_key(|(index, found)| (found.timestamp, *index));
     }
-    let mut nearest: Vec<i32> = listed.into_iter().take(LANES).map(|(index, _)| index).collect();
+    let mut nearest: Vec<i32> = listed.into_iter().take(MAX_PARTITIONS).map(|(index, _)| index).collect();
     nearest.sort_unstable();
     nearest
 }
@@ -168,7 +169,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_search_ends_after_its_last_group() {
+    fn partition_groups_advance_until_the_last_group() {
         let all: Vec<i32> = (0..100).collect();
         assert_eq!(group(all.clone(), None), (all[..64].to_vec(), Some(64)));
         let cursor = |text: &str| Some(text.parse::<Cursor>().unwrap());
@@ -177,7 +178,7 @@ mod tests {
     }
 
     #[test]
-    fn without_a_filter_the_partitions_with_the_nearest_records_are_read() {
+    fn unfiltered_search_picks_partitions_with_nearest_timestamps() {
         let listed = |offset, timestamp| ListedOffset { offset, timestamp, leader_epoch: 0 };
         let all: HashMap<i32, _> = (0..200).map(|index| (index, listed(5, i64::from(index)))).collect();
         assert_eq!(nearest(all.clone(), true), (136..200).collect::<Vec<_>>());

@@ -1,9 +1,9 @@
-//! Reads several partitions as one list, ordered by time.
+//! Merges several partitions into one list, ordered by timestamp.
 //!
-//! Each partition is a [`PartitionCopy`]: the range of offsets that is still to be read, and the records at its front that are
-//! loaded. The next record of the list is the oldest one at the front of a lane (or the newest one, if the list has
-//! falling offsets), so records of one partition stay in the order of their offsets. Of records that do not match the
-//! filter only offset and time are kept, which bounds the memory of a search.
+//! Each partition has a [`PartitionScan`], which holds its unread offset range and a queue of loaded records. The next
+//! record in the list is the oldest one at the head of any queue (or the newest, when reading newest first), so each
+//! partition's records stay in offset order. For records that do not match the filter, only the offset and timestamp
+//! are kept, which bounds memory use.
 
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -21,19 +21,19 @@ use strandline_network::scheduler::{
 use strandline_record::{BatchError, batches};
 
 use super::filter::Filter;
-use super::record::{Cut, Record};
+use super::record::{Record, TruncationLimits};
 use crate::{Console, PATIENCE};
 
-/// The size of the fetches of all lanes together, and the limits for one, in bytes.
-const CHUNKS: usize = 16 << 20;
+/// The total fetch size across all partitions, in bytes. Each partition's share is clamped to `CHUNK`.
+const TOTAL_FETCH_BYTES: usize = 16 << 20;
 const CHUNK: std::ops::RangeInclusive<usize> = 64 << 10..=1 << 20;
-/// The number of offsets that are read at once for a list with falling offsets: at first, and at most.
+/// The initial number of offsets to load at a time when reading newest first. It grows up to `MAX_STEP`.
 const FIRST_STEP: Offset = 100;
 const MAX_STEP: Offset = 20_000;
-/// The largest size to which a batch may decompress, in bytes.
-const DECOMPRESSED: usize = 256 << 20;
+/// The maximum decompressed size of a batch, in bytes.
+const MAX_DECOMPRESSED_BYTES: usize = 256 << 20;
 
-/// The order of a list.
+/// The order in which records are returned.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Order {
     /// The oldest record first.
@@ -42,16 +42,16 @@ pub(super) enum Order {
     Falling,
 }
 
-/// A partition that is read.
+/// The read state of one partition.
 #[derive(Debug)]
-pub(super) struct Lane {
+pub(super) struct PartitionScan {
     partition: i32,
-    /// The offsets that are not loaded yet.
+    /// `start..end` are the offsets that have not been loaded yet.
     start: Offset,
     end: Offset,
-    /// The loaded records, the next one first.
+    /// The loaded records, in the order in which they will be returned.
     loaded: VecDeque<Item>,
-    /// The number of offsets to load next, for falling offsets.
+    /// The number of offsets to load next when reading newest first.
     step: Offset,
 }
 
@@ -60,14 +60,14 @@ pub(super) struct Lane {
 struct Item {
     offset: Offset,
     timestamp: Timestamp,
-    /// `None` if it does not match.
+    /// `None` if the record does not match the filter.
     record: Option<Record>,
 }
 
-impl Lane {
-    /// Creates the lane for the offsets from `start` to before `end`.
-    pub(super) fn new(partition: i32, start: Offset, end: Offset) -> Lane {
-        Lane { partition, start, end, loaded: VecDeque::new(), step: FIRST_STEP }
+impl PartitionScan {
+    /// Creates a scan over the offsets `start..end`.
+    pub(super) fn new(partition: i32, start: Offset, end: Offset) -> PartitionScan {
+        PartitionScan { partition, start, end, loaded: VecDeque::new(), step: FIRST_STEP }
     }
 
     fn is_empty(&self) -> bool {
@@ -75,23 +75,23 @@ impl Lane {
     }
 }
 
-/// Reads lanes; see the module.
+/// Reads several partitions of a topic, and merges their records by timestamp.
 #[derive(Debug)]
 pub(super) struct Reader {
-    from: From,
+    context: FetchContext,
     order: Order,
-    lanes: Vec<Lane>,
+    scans: Vec<PartitionScan>,
     searched: u64,
 }
 
-/// What the lanes have in common.
+/// The fetch state shared by all partitions of a reader.
 #[derive(Debug)]
-struct From {
+struct FetchContext {
     network: Arc<NetworkClient>,
     topic: Arc<str>,
     filter: Arc<Filter>,
-    cut: Cut,
-    /// The size of one fetch in bytes.
+    limits: TruncationLimits,
+    /// The size of one partition's fetch, in bytes.
     chunk: usize,
     estimates: FetchEstimates,
 }
@@ -99,118 +99,125 @@ struct From {
 /// The result of one fetch.
 struct Chunk {
     items: Vec<Item>,
-    /// The offset after it.
+    /// The offset at which the next fetch starts.
     next: Offset,
     bytes: usize,
 }
 
 impl Reader {
-    /// Creates a reader for these lanes of a topic.
+    /// Creates a reader over these partitions of a topic.
     pub(super) fn new(
         console: &Console,
         topic: &CachedTopicMetadata,
         order: Order,
         filter: Filter,
-        cut: Cut,
-        lanes: Vec<Lane>,
+        limits: TruncationLimits,
+        scans: Vec<PartitionScan>,
     ) -> Reader {
-        let count = lanes.len().max(1);
-        let chunk = (CHUNKS / count).clamp(*CHUNK.start(), *CHUNK.end());
+        let count = scans.len().max(1);
+        let chunk = (TOTAL_FETCH_BYTES / count).clamp(*CHUNK.start(), *CHUNK.end());
         let (network, topic) = (console.admin().network().clone(), topic.name.clone());
         Reader {
-            from: From { network, topic, filter: Arc::new(filter), cut, chunk, estimates: FetchEstimates::default() },
+            context: FetchContext {
+                network,
+                topic,
+                filter: Arc::new(filter),
+                limits,
+                chunk,
+                estimates: FetchEstimates::default(),
+            },
             order,
-            lanes,
+            scans,
             searched: 0,
         }
     }
 
-    /// Returns the next records that match: `most`, or fewer if the lanes end or the time `until` on the monotonic
-    /// clock has come. Each call makes progress.
+    /// Returns up to `max_records` matching records. Stops early when all partitions are exhausted, or the monotonic
+    /// clock reaches `until`. Every call makes progress.
     ///
     /// # Errors
-    /// The errors of the fetches.
-    pub(super) async fn read(&mut self, most: usize, until: Duration) -> Result<Vec<Record>> {
+    /// Fails if a fetch fails.
+    pub(super) async fn read(&mut self, max_records: usize, until: Duration) -> Result<Vec<Record>> {
         let mut found = Vec::new();
         let mut is_late = false;
-        while found.len() < most {
-            if self.lanes.iter().any(Lane::is_empty) {
+        while found.len() < max_records {
+            if self.scans.iter().any(PartitionScan::is_empty) {
                 if is_late {
                     break;
                 }
-                let empty = self.lanes.iter_mut().filter(|lane| lane.is_empty());
-                self.from.load(empty.collect(), self.order).await?;
-                is_late = self.from.network.connector().clock.monotonic() >= until;
+                let empty = self.scans.iter_mut().filter(|scan| scan.is_empty());
+                self.context.load(empty.collect(), self.order).await?;
+                is_late = self.context.network.connector().clock.monotonic() >= until;
                 continue;
             }
-            let fronts = self.lanes.iter_mut().filter(|lane| !lane.loaded.is_empty());
-            let time = |lane: &&mut Lane| lane.loaded.front().map(|item| item.timestamp);
-            let lane = match self.order {
+            let fronts = self.scans.iter_mut().filter(|scan| !scan.loaded.is_empty());
+            let time = |scan: &&mut PartitionScan| scan.loaded.front().map(|item| item.timestamp);
+            let scan = match self.order {
                 Order::Rising => fronts.min_by_key(time),
                 Order::Falling => fronts.max_by_key(time),
             };
-            let Some(item) = lane.and_then(|lane| lane.loaded.pop_front()) else { break };
+            let Some(item) = scan.and_then(|scan| scan.loaded.pop_front()) else { break };
             self.searched += 1;
             found.extend(item.record);
         }
         Ok(found)
     }
 
-    /// Returns the order of its records.
+    /// Returns the order in which records are returned.
     pub(super) fn order(&self) -> Order {
         self.order
     }
 
-    /// Returns the number of records that were read, whether they match or not.
+    /// Returns the number of records scanned, including those that did not match.
     pub(super) fn searched(&self) -> u64 {
         self.searched
     }
 
     /// Returns the number of offsets that are still to be read.
     pub(super) fn left(&self) -> i64 {
-        let left = self.positions().into_iter().zip(&self.lanes).map(|((_, position), lane)| match self.order {
-            Order::Rising => lane.end - position,
-            Order::Falling => position - lane.start,
+        let left = self.positions().into_iter().zip(&self.scans).map(|((_, position), scan)| match self.order {
+            Order::Rising => scan.end - position,
+            Order::Falling => position - scan.start,
         });
         left.sum()
     }
 
-    /// Returns the position in each partition: the next offset, or for falling offsets the offset after the next record.
+    /// Returns the position in each partition: the next offset to read, or one past it when reading newest first.
     pub(super) fn positions(&self) -> Vec<(i32, Offset)> {
-        let position = |lane: &Lane| match (self.order, lane.loaded.front()) {
+        let position = |scan: &PartitionScan| match (self.order, scan.loaded.front()) {
             (Order::Rising, Some(item)) => item.offset,
-            (Order::Rising, None) => lane.start,
+            (Order::Rising, None) => scan.start,
             (Order::Falling, Some(item)) => item.offset + 1,
-            (Order::Falling, None) => lane.end,
+            (Order::Falling, None) => scan.end,
         };
-        self.lanes.iter().map(|lane| (lane.partition, position(lane))).collect()
+        self.scans.iter().map(|scan| (scan.partition, position(scan))).collect()
     }
 }
 
-impl From {
-    /// Loads the next records of these lanes.
-    async fn load(&mut self, lanes: Vec<&mut Lane>, order: Order) -> Result<()> {
+impl FetchContext {
+    /// Loads the next records of these partitions.
+    async fn load(&mut self, scans: Vec<&mut PartitionScan>, order: Order) -> Result<()> {
         let mut ranges = Vec::new();
-        for lane in &lanes {
-            let rest = FetchRange::new(TopicPartition::new(&*self.topic, lane.partition), lane.start, lane.end);
+        for scan in &scans {
+            let rest = FetchRange::new(TopicPartition::new(&*self.topic, scan.partition), scan.start, scan.end);
             ranges.push(match order {
                 Order::Rising => FetchRange { byte_limit: self.chunk, ..rest },
-                Order::Falling => FetchRange { start: (lane.end - lane.step).max(lane.start), ..rest },
+                Order::Falling => FetchRange { start: (scan.end - scan.step).max(scan.start), ..rest },
             });
         }
 
         let chunks = self.fetch(&ranges).await?;
-        for ((lane, range), chunk) in lanes.into_iter().zip(ranges).zip(chunks) {
+        for ((scan, range), chunk) in scans.into_iter().zip(ranges).zip(chunks) {
             if order == Order::Rising {
-                lane.loaded.extend(chunk.items);
-                lane.start = chunk.next;
+                scan.loaded.extend(chunk.items);
+                scan.start = chunk.next;
                 continue;
             }
-            lane.loaded.extend(chunk.items.into_iter().rev());
-            lane.end = range.start;
-            // The step follows the size of the records. It grows quickly, because each request of a search begins with the
-            // first step, and a small load costs a whole fetch.
-            lane.step = (if chunk.bytes > self.chunk { lane.step / 2 } else { lane.step * 8 }).clamp(1, MAX_STEP);
+            scan.loaded.extend(chunk.items.into_iter().rev());
+            scan.end = range.start;
+            // Adapt the step to the record size. It grows quickly, because every request restarts at `FIRST_STEP`, and
+            // even a small load costs a full fetch.
+            scan.step = (if chunk.bytes > self.chunk { scan.step / 2 } else { scan.step * 8 }).clamp(1, MAX_STEP);
         }
         Ok(())
     }
@@ -224,10 +231,10 @@ impl From {
         while let Some((index, fetched)) = scheduler.next().await? {
             let FetchRange { partition, start, end, .. } = ranges[index].clone();
             let filter = self.filter.clone();
-            let cut = self.cut;
-            // The filter may wait for the registry, which a thread of the runtime must not do.
+            let limits = self.limits;
+            // The filter may block on the registry, so it must not run on an async worker thread.
             let reading =
-                tokio::task::spawn_blocking(move || Chunk::of(fetched?, &partition, start..end, &filter, cut));
+                tokio::task::spawn_blocking(move || Chunk::of(fetched?, &partition, start..end, &filter, limits));
             let chunk = reading.await.map_err(|_| ClientError::Closed("console"))??;
 
             loaded[index].items.extend(chunk.items);
@@ -240,31 +247,31 @@ impl From {
 }
 
 impl Chunk {
-    /// Reads the records with these offsets.
+    /// Decodes and filters the fetched records that fall within `offsets`.
     fn of(
         fetched: FetchedChunk,
         name: &TopicPartition,
         offsets: Range<Offset>,
         filter: &Filter,
-        cut: Cut,
+        limits: TruncationLimits,
     ) -> Result<Chunk> {
-        let Range { start: at, end } = offsets;
-        let wrong = |cause: BatchError| ClientError::Batch { partition: name.clone(), cause };
+        let Range { start: start, end } = offsets;
+        let batch_error = |cause: BatchError| ClientError::Batch { partition: name.clone(), cause };
         let mut aborted = AbortedProducers::new(fetched.aborted);
         let mut chunk = Chunk { items: Vec::new(), next: fetched.next_offset.min(end), bytes: fetched.batches.len() };
         for batch in batches(&fetched.batches) {
-            let batch = batch.map_err(wrong)?;
-            if aborted.drops(&batch).map_err(wrong)? || batch.is_control() {
+            let batch = batch.map_err(batch_error)?;
+            if aborted.drops(&batch).map_err(batch_error)? || batch.is_control() {
                 continue;
             }
-            let body = batch.body(DECOMPRESSED).map_err(wrong)?;
+            let body = batch.body(MAX_DECOMPRESSED_BYTES).map_err(batch_error)?;
             for record in body.iter() {
-                let record = record.map_err(wrong)?;
-                if record.offset < at || record.offset >= end {
+                let record = record.map_err(batch_error)?;
+                if record.offset < start || record.offset >= end {
                     continue;
                 }
                 let (offset, timestamp) = (record.offset, record.timestamp);
-                let shown = filter.matches(&record).then(|| Record::new(name.partition, &record, cut));
+                let shown = filter.matches(&record).then(|| Record::new(name.partition, &record, limits));
                 chunk.items.push(Item { offset, timestamp, record: shown });
             }
         }

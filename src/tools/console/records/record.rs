@@ -1,4 +1,4 @@
-//! A record as JSON.
+//! The JSON representation of a record.
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -11,26 +11,26 @@ use strandline_registry::client::RegistryClient;
 use strandline_registry::framing::{self, KEY_HEADER, VALUE_HEADER};
 use strandline_scan::find::escapes::readable;
 
-/// The largest key or value that is decoded by its schema.
+/// The maximum size of a key or value that is decoded with its schema.
 const MAX_DECODED: usize = 1 << 20;
 
-/// How much of a record is shown.
+/// Limits on how much of a record is shown.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Cut {
-    /// The number of bytes of its key, its value and each header.
+pub(super) struct TruncationLimits {
+    /// The maximum number of bytes for the key, the value and each header.
     pub(super) bytes: usize,
-    /// The number of headers.
+    /// The maximum number of headers.
     pub(super) headers: usize,
-    /// Whether JSON has letters instead of their escapes. Otherwise the text is as it was sent.
+    /// Whether to replace JSON escapes with the characters they encode. Otherwise the text is shown verbatim.
     pub(super) is_readable: bool,
 }
 
-/// A record.
+/// A record as the API returns it.
 #[derive(Debug, Clone, Serialize)]
 pub(super) struct Record {
     pub(super) partition: i32,
     pub(super) offset: Offset,
-    /// In milliseconds since 1970.
+    /// Milliseconds since the Unix epoch.
     pub(super) timestamp: Timestamp,
     pub(super) key: Option<Data>,
     pub(super) value: Option<Data>,
@@ -38,10 +38,10 @@ pub(super) struct Record {
     /// The schema of the value, if it is shown as JSON.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) schema: Option<String>,
-    /// The same for the key.
+    /// The schema of the key, if it is shown as JSON.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) key_schema: Option<String>,
-    /// Why the value is not shown as JSON, although it begins like one with a schema.
+    /// The reason that the value could not be decoded, although it appears to reference a schema.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) problem: Option<String>,
     #[serde(skip)]
@@ -50,11 +50,11 @@ pub(super) struct Record {
     pub(super) encoded_key: Option<Encoded>,
 }
 
-/// A key or a value that may have a schema.
+/// The raw bytes of a key or value that may reference a schema.
 #[derive(Debug, Clone)]
 pub(super) struct Encoded {
     bytes: Vec<u8>,
-    /// The header that names the schema.
+    /// The value of the record header that identifies the schema, if any.
     header: Option<Vec<u8>>,
 }
 
@@ -65,23 +65,21 @@ pub(super) struct Data {
     pub(super) text: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) base64: Option<String>,
-    /// The number of all bytes.
+    /// The size in bytes before truncation.
     pub(super) size: usize,
-    /// Whether bytes at the end are left out.
+    /// Whether the data was truncated.
     pub(super) is_cut: bool,
 }
 
 impl Data {
-    /// Returns the first `most` bytes; text is cut between two characters.
-    pub(super) fn new(bytes: &[u8], most: usize) -> Data {
-        let (size, is_cut) = (bytes.len(), bytes.len() > most);
-        let shown = &bytes[..size.min(most)];
+    /// Keeps the first `max_bytes` bytes. Text is truncated at a character boundary.
+    pub(super) fn new(bytes: &[u8], max_bytes: usize) -> Data {
+        let (size, is_cut) = (bytes.len(), bytes.len() > max_bytes);
+        let shown = &bytes[..size.min(max_bytes)];
         let text = match str::from_utf8(shown) {
             Ok(text) => Some(text),
-            // Only the last character is incomplete, because it was cut.
-            Err(error) if is_cut && error.error_len().is_none() => {
-                str::from_utf8(&shown[..error.valid_up_to()]).ok()
-            }
+            // The text is valid, except that truncation split its last character.
+            Err(error) if is_cut && error.error_len().is_none() => str::from_utf8(&shown[..error.valid_up_to()]).ok(),
             Err(_) => None,
         };
         let base64 = if text.is_none() { Some(STANDARD.encode(shown)) } else { None };
@@ -90,12 +88,12 @@ impl Data {
 }
 
 impl Record {
-    /// Returns the record, cut.
-    pub(super) fn new(partition: i32, record: &RecordView<'_>, cut: Cut) -> Record {
+    /// Converts a record, truncating it to the given limits.
+    pub(super) fn new(partition: i32, record: &RecordView<'_>, limits: TruncationLimits) -> Record {
         let data = |bytes: &[u8]| {
-            let data = Data::new(bytes, cut.bytes);
+            let data = Data::new(bytes, limits.bytes);
             match data.text {
-                Some(text) if cut.is_readable => Data { text: Some(readable(&text).into_owned()), ..data },
+                Some(text) if limits.is_readable => Data { text: Some(readable(&text).into_owned()), ..data },
                 text => Data { text, ..data },
             }
         };
@@ -105,7 +103,7 @@ impl Record {
             let header = header.map(<[u8]>::to_vec);
             (bytes.len() <= MAX_DECODED).then(|| Encoded { bytes: bytes.to_vec(), header })
         };
-        let headers = record.headers.take(cut.headers);
+        let headers = record.headers.take(limits.headers);
         Record {
             schema: None,
             key_schema: None,
@@ -123,15 +121,16 @@ impl Record {
 }
 
 impl Encoded {
-    /// Returns it as JSON, with the name of its schema; `None` if it has no schema.
+    /// Decodes the data into JSON, and returns it with the name of its schema. Returns `None` if the data references no
+    /// schema.
     ///
     /// # Errors
-    /// Why it cannot be read.
+    /// Returns a message if the schema cannot be fetched or does not match the data.
     async fn decode(
         &self,
         registry: &RegistryClient,
         subject: &str,
-        cut: Cut,
+        limits: TruncationLimits,
     ) -> Result<Option<(Data, String)>, String> {
         let Ok((key, framed)) = framing::split(&self.bytes, self.header.as_deref()) else { return Ok(None) };
         let schema = registry.schema_of(&key, subject).await.map_err(|error| format!("{key}: {error}"))?;
@@ -142,23 +141,24 @@ impl Encoded {
         {
             return Err(format!("{key} does not match the data: {error}"));
         }
-        let data = Data::new(text.as_bytes(), cut.bytes);
+        let data = Data::new(text.as_bytes(), limits.bytes);
         let size = if data.is_cut { data.size } else { self.bytes.len() };
         Ok(Some((Data { size, ..data }, key.to_string())))
     }
 }
 
-/// Shows the keys and values of these records as JSON, if the registry has their schemas. Otherwise their bytes are shown.
-pub(super) async fn decode(records: &mut [Record], topic: &str, registry: &RegistryClient, cut: Cut) {
-    let (of_keys, of_values) = (format!("{topic}-key"), format!("{topic}-value"));
+/// Replaces the records' keys and values with decoded JSON where the registry has their schemas. Others keep their raw
+/// bytes.
+pub(super) async fn decode(records: &mut [Record], topic: &str, registry: &RegistryClient, limits: TruncationLimits) {
+    let (key_subject, value_subject) = (format!("{topic}-key"), format!("{topic}-value"));
     for record in records {
         if let Some(encoded) = record.encoded_key.take()
-            && let Ok(Some((data, schema))) = encoded.decode(registry, &of_keys, cut).await
+            && let Ok(Some((data, schema))) = encoded.decode(registry, &key_subject, limits).await
         {
             (record.key, record.key_schema) = (Some(data), Some(schema));
         }
         let Some(encoded) = record.encoded.take() else { continue };
-        match encoded.decode(registry, &of_values, cut).await {
+        match encoded.decode(registry, &value_subject, limits).await {
             Ok(Some((data, schema))) => (record.value, record.schema) = (Some(data), Some(schema)),
             Ok(None) => {}
             Err(problem) => record.problem = Some(problem),
@@ -171,9 +171,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn text_is_cut_between_characters_and_bytes_are_base64() {
-        let text =
-            |text: &str, is_cut| Data { text: Some(text.into()), base64: None, size: 4, is_cut };
+    fn data_truncates_at_char_boundary_and_base64_encodes_binary() {
+        let text = |text: &str, is_cut| Data { text: Some(text.into()), base64: None, size: 4, is_cut };
         assert_eq!(Data::new("a\u{e9}b".as_bytes(), 4), text("a\u{e9}b", false));
         assert_eq!(Data::new("a\u{e9}b".as_bytes(), 2), text("a", true));
         let bytes = Data { text: None, base64: Some("/wA=".into()), size: 2, is_cut: false };
