@@ -45,23 +45,23 @@ use super::peers::broker_channel::InterBrokerChannel;
 use super::peers::probe;
 
 /// How many leaders change at once at most, as in Apache Kafka, because clients must learn of each change.
-const MAX_ELECTED_AT_ONCE: usize = 1_000;
+const MAX_ELECTIONS_PER_BATCH: usize = 1_000;
 
 /// How long the controller waits before it tries again to fence a broker.
-const FENCING_REST: Duration = Duration::from_millis(100);
+const FENCING_BACKOFF: Duration = Duration::from_millis(100);
 
 /// The interval between probes of a broker that may be gone, until a heartbeat arrives.
-const PROBE_REST: Duration = Duration::from_millis(100);
+const PROBE_INTERVAL: Duration = Duration::from_millis(100);
 
 /// If the controller wakes up this much too late, it was suspended itself (SIGSTOP, a debugger, a host that swaps), and
 /// heartbeats wait in its sockets.
-const STOOD_STILL: Duration = Duration::from_millis(50);
+const SUSPENSION_THRESHOLD: Duration = Duration::from_millis(50);
 
 /// A suspension that is at least this long is logged.
-const WORTH_A_LINE: Duration = Duration::from_secs(1);
+const MIN_LOGGED_SUSPENSION: Duration = Duration::from_secs(1);
 
 /// How long the controller reads its sockets before it lets a session expire.
-const AWAKE: Duration = Duration::from_millis(100);
+const EXPIRY_GRACE_PERIOD: Duration = Duration::from_millis(100);
 
 /// The duties of the active controller, and the sessions of the brokers while this node is it.
 #[derive(Debug)]
@@ -93,7 +93,7 @@ pub(super) fn start(controller: &Arc<ActiveController>) {
                 leadership.is_us.then_some(leadership.epoch)
             };
             let changed = tokio::select! {
-                () = controller.in_office(), if epoch.is_some() => return,
+                () = controller.run_while_active(), if epoch.is_some() => return,
                 changed = leader.changed() => changed,
                 () = shutdown.begun() => return,
             };
@@ -120,7 +120,7 @@ impl ActiveController {
     }
 
     /// Runs the duties of the active controller. It ends only when it is dropped.
-    async fn in_office(self: &Arc<Self>) {
+    async fn run_while_active(self: &Arc<Self>) {
         *self.damage.lock() = CorruptReplicaReports::default();
         self.heartbeat_sources.lock().clear();
 
@@ -128,7 +128,7 @@ impl ActiveController {
         let max_silence = self.missed_heartbeat_time().max(session / 2);
         tokio::join!(
             self.metadata.controller.resign_when_unreachable(max_silence),
-            self.watch_over_brokers(),
+            self.monitor_broker_sessions(),
             self.balance_leaders(),
             self.elect_unclean_leaders(),
             self.metadata.complete_internal_topics(),
@@ -143,13 +143,13 @@ impl ActiveController {
 
     /// Elects leaders that may lack records if the topic allows it, as soon as a partition has no other candidate.
     async fn elect_unclean_leaders(&self) {
-        let mut news = self.metadata.controller.subscribe();
-        while let Some(applied) = news.recv().await {
-            let mut concerns = may_want_leaders(&applied);
-            while let Ok(applied) = news.try_recv() {
-                concerns |= may_want_leaders(&applied);
+        let mut updates = self.metadata.controller.subscribe();
+        while let Some(applied) = updates.recv().await {
+            let mut may_need_election = may_need_elections(&applied);
+            while let Ok(applied) = updates.try_recv() {
+                may_need_election |= may_need_elections(&applied);
             }
-            while concerns && self.elect_unclean().await {}
+            while may_need_election && self.elect_unclean().await {}
         }
     }
 
@@ -158,11 +158,12 @@ impl ActiveController {
         let values = self.node.values();
         let decide = move |image: &MetadataImage| {
             let allows = |topic: &str| {
-                let own = image.configs(ResourceType::Topic, topic);
-                let own = own.and_then(|configs| configs.get(topic_key::UNCLEAN_LEADER_ELECTION_ENABLE.name()));
-                own.map_or_else(|| values.get(key::UNCLEAN_LEADER_ELECTION_ENABLE), |value| value == "true")
+                let topic_config = image.configs(ResourceType::Topic, topic);
+                let topic_config =
+                    topic_config.and_then(|configs| configs.get(topic_key::UNCLEAN_LEADER_ELECTION_ENABLE.name()));
+                topic_config.map_or_else(|| values.get(key::UNCLEAN_LEADER_ELECTION_ENABLE), |value| value == "true")
             };
-            let records = plan::elect_unclean(image, allows, MAX_ELECTED_AT_ONCE);
+            let records = plan::elect_unclean(image, allows, MAX_ELECTIONS_PER_BATCH);
             Ok((records.len(), records))
         };
         match self.metadata.change(decide, false).await {
@@ -172,7 +173,7 @@ impl ActiveController {
                     partitions = count,
                     "elected leaders that may lack records (unclean.leader.election.enable)"
                 );
-                count == MAX_ELECTED_AT_ONCE
+                count == MAX_ELECTIONS_PER_BATCH
             }
             Err(refusal) => {
                 tracing::warn!(%refusal, "could not elect replicas that are out of sync");
@@ -184,11 +185,12 @@ impl ActiveController {
     /// Records the log ends in a broker's heartbeat, and elects the longest logs of partitions that need recovery. A
     /// broker of an earlier release reports `None`.
     pub(super) async fn recover_partitions(&self, broker: (NodeId, i64), ends: Option<Vec<ReportedReplicaLogEnd>>) {
-        let (now, known) = (self.node.socket_clock.monotonic(), self.log_ends.clone());
-        self.metadata.read(|image| known.lock().report(image, broker, ends.as_deref().unwrap_or_default(), now));
-        let patience = Duration::from_millis(self.node.values().get(key::BROKER_SESSION_TIMEOUT_MS).unsigned_abs());
+        let (now, log_ends) = (self.node.socket_clock.monotonic(), self.log_ends.clone());
+        self.metadata.read(|image| log_ends.lock().report(image, broker, ends.as_deref().unwrap_or_default(), now));
+        let session_timeout =
+            Duration::from_millis(self.node.values().get(key::BROKER_SESSION_TIMEOUT_MS).unsigned_abs());
         let elect = move |image: &MetadataImage| match ends {
-            Some(_) => known.lock().elect(image, broker.0, patience, now),
+            Some(_) => log_ends.lock().elect(image, broker.0, session_timeout, now),
             None => plan::elect_last_leader(image, broker.0),
         };
         if self.metadata.read(|image| elect(image).is_empty()) {
@@ -261,14 +263,14 @@ impl ActiveController {
     /// Moves leadership back to some preferred leaders. Returns whether there may be more.
     async fn prefer_leaders(&self) -> bool {
         let decide = |image: &MetadataImage| {
-            let records = plan::prefer_leaders(image, MAX_ELECTED_AT_ONCE);
+            let records = plan::prefer_leaders(image, MAX_ELECTIONS_PER_BATCH);
             Ok((records.len(), records))
         };
         match self.metadata.change(decide, false).await {
             Ok(0) => false,
             Ok(count) => {
                 tracing::info!(partitions = count, "elected preferred leaders");
-                count == MAX_ELECTED_AT_ONCE
+                count == MAX_ELECTIONS_PER_BATCH
             }
             Err(refusal) => {
                 tracing::warn!(%refusal, "could not elect preferred leaders");
@@ -278,7 +280,7 @@ impl ActiveController {
     }
 
     /// Monitors the sessions of the brokers.
-    async fn watch_over_brokers(self: &Arc<Self>) {
+    async fn monitor_broker_sessions(self: &Arc<Self>) {
         let live: Vec<NodeId> = self.metadata.read(|image| image.live_brokers().map(|broker| broker.id).collect());
         let live: Vec<NodeId> = live.into_iter().filter(|id| *id != self.node.id).collect();
         let timeout = u64::try_from(self.node.values().get(key::BROKER_SESSION_TIMEOUT_MS)).unwrap_or(0);
@@ -308,12 +310,12 @@ impl ActiveController {
                 () = due => {}
                 () = self.deadline.notified() => {}
             }
-            let now = self.woke(next);
+            let now = self.record_wakeup(next);
             if self.sessions.lock().next_deadline().is_none_or(|at| now < at) {
                 continue;
             }
-            self.node.socket_clock.sleep(AWAKE).await;
-            self.woke(Some(now + AWAKE));
+            self.node.socket_clock.sleep(EXPIRY_GRACE_PERIOD).await;
+            self.record_wakeup(Some(now + EXPIRY_GRACE_PERIOD));
             let expired = self.sessions.lock().take_expired(now);
             for id in expired {
                 tracing::warn!(broker = id, "fencing a broker: no heartbeat within broker.session.timeout.ms");
@@ -327,13 +329,13 @@ impl ActiveController {
 
     /// Returns the current time after a sleep until `due`. If it is much later than that, the time in between does not
     /// count for any session.
-    fn woke(&self, due: Option<Duration>) -> Duration {
+    fn record_wakeup(&self, due: Option<Duration>) -> Duration {
         let now = self.node.socket_clock.monotonic();
         let late = due.map_or(Duration::ZERO, |due| now.saturating_sub(due));
-        if late >= STOOD_STILL {
+        if late >= SUSPENSION_THRESHOLD {
             self.sessions.lock().stood_still(late, now);
         }
-        if late >= WORTH_A_LINE {
+        if late >= MIN_LOGGED_SUSPENSION {
             tracing::warn!(?late, "this process was paused: broker sessions are extended by that time");
         }
         now
@@ -397,7 +399,7 @@ impl ActiveController {
                     return;
                 }
                 tokio::select! {
-                    () = async { controller.node.socket_clock.sleep(PROBE_REST).await } => {}
+                    () = async { controller.node.socket_clock.sleep(PROBE_INTERVAL).await } => {}
                     () = controller.node.shutdown.begun() => return,
                 }
             }
@@ -434,7 +436,7 @@ impl ActiveController {
                 tracing::warn!(broker = id, %refusal, "could not fence a broker: retrying");
             }
             tokio::select! {
-                () = async { self.node.socket_clock.sleep(FENCING_REST).await } => {}
+                () = async { self.node.socket_clock.sleep(FENCING_BACKOFF).await } => {}
                 () = self.node.shutdown.begun() => return,
             }
             if !self.metadata.is_active_controller()
@@ -448,8 +450,8 @@ impl ActiveController {
 
 /// Returns whether these records may leave a partition without a leader, or allow an election that was not possible
 /// before.
-fn may_want_leaders(applied: &MetadataUpdate) -> bool {
-    let concerns = |record: &MetadataRecord| match record {
+fn may_need_elections(applied: &MetadataUpdate) -> bool {
+    let is_relevant = |record: &MetadataRecord| match record {
         MetadataRecord::PartitionChange(change) => change.leader == plan::NO_LEADER,
         MetadataRecord::BrokerRegistrationChange(change) => change.fenced == -1,
         MetadataRecord::RegisterBroker(broker) => !broker.fenced,
@@ -458,6 +460,6 @@ fn may_want_leaders(applied: &MetadataUpdate) -> bool {
     };
     match applied {
         MetadataUpdate::Snapshot => true,
-        MetadataUpdate::Records { records, .. } => records.iter().any(concerns),
+        MetadataUpdate::Records { records, .. } => records.iter().any(is_relevant),
     }
 }

@@ -116,12 +116,12 @@ mod tests {
     }
 
     #[test]
-    fn a_jump_of_a_shared_clock_is_not_reported_as_skew() {
+    fn simultaneous_clock_jump_is_not_reported_as_skew() {
         assert_eq!(confirmed_skews(3), [false; 3]);
     }
 
     #[test]
-    fn a_jump_of_one_clock_is_reported_by_its_node() {
+    fn clock_jump_on_one_node_is_reported_by_that_node() {
         assert_eq!(confirmed_skews(1), [true, false, false]);
     }
 }

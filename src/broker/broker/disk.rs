@@ -33,16 +33,16 @@ use super::node::LocalNode;
 use super::partitions::LocalPartitions;
 
 /// The file that the probe writes. Its content means nothing.
-const PROBE: &str = ".disk-probe";
+const PROBE_FILE: &str = ".disk-probe";
 /// After this time in one write, the disk counts as hanging.
 pub(super) const HANGING: Duration = Duration::from_secs(10);
 /// The pause between two probes.
-const BETWEEN_PROBES: Duration = Duration::from_secs(5);
+const PROBE_INTERVAL: Duration = Duration::from_secs(5);
 /// The pause between two measurements of the free space.
-const BETWEEN_MEASUREMENTS: Duration = Duration::from_secs(1);
+const MEASUREMENT_INTERVAL: Duration = Duration::from_secs(1);
 /// How long a broker waits before it reports a full disk. Its followers copy its last records meanwhile, so that it need not
 /// truncate them as a follower, which takes space.
-const LAST_RECORDS: Duration = Duration::from_millis(300);
+const FULL_DISK_REPORT_DELAY: Duration = Duration::from_millis(300);
 
 /// Returns the reserve in a broker's configs.
 pub(super) fn reserve(values: &ConfigValues) -> DiskSpaceReserve {
@@ -58,7 +58,7 @@ pub(super) async fn watch_room(
 ) {
     let (node, room) = (&partitions.node, &partitions.room);
     let pause = |time| node.shutdown.unless_begun(node.socket_clock.sleep(time));
-    while pause(BETWEEN_MEASUREMENTS).await.is_some() {
+    while pause(MEASUREMENT_INTERVAL).await.is_some() {
         let (working, failures) = (partitions.clone(), failures.clone());
         let measuring = node.shutdown.blocking(move || {
             working.room.measure();
@@ -74,7 +74,7 @@ pub(super) async fn watch_room(
         });
         measuring.await;
         if room.was_full() && !lifecycle.reports_full() {
-            pause(LAST_RECORDS).await;
+            pause(FULL_DISK_REPORT_DELAY).await;
         }
         lifecycle.report_full(room.was_full());
     }
@@ -98,7 +98,7 @@ impl DiskLatencyProbe {
         loop {
             let progress = self.fs.progress();
             tokio::select! {
-                () = node.socket_clock.sleep(BETWEEN_PROBES) => {}
+                () = node.socket_clock.sleep(PROBE_INTERVAL) => {}
                 () = node.shutdown.begun() => return,
             }
             // A sync empties the drive's cache. Under a load of 150 MB/s, appends would wait up to a second for that.
@@ -113,7 +113,7 @@ impl DiskLatencyProbe {
     pub(super) async fn probe(&self) {
         let fs = self.fs.clone();
         let replicas = self.partitions.replicas.clone();
-        let path = replicas.root().join(PROBE);
+        let path = replicas.root().join(PROBE_FILE);
         let write = move || -> io::Result<()> {
             let file = fs.open(&path, OpenMode::Create)?;
             file.write_at(0, &mut [IoSlice::new(b"\n")])?;
@@ -136,9 +136,9 @@ pub(super) struct LogDirFailureChannel(Arc<watch::Sender<Option<String>>>);
 
 impl LogDirFailureChannel {
     /// Wraps a file system, so that its failures are recorded here, and the reserve of `room` is kept.
-    pub(super) fn watch(&self, under: SharedFs, room: Arc<DiskSpace>) -> SharedFs {
+    pub(super) fn watch(&self, inner: SharedFs, room: Arc<DiskSpace>) -> SharedFs {
         let failures = self.clone();
-        ErrorReportingFs::with_room(under, room, move |path, error| {
+        ErrorReportingFs::with_room(inner, room, move |path, error| {
             failures.0.send_replace(Some(format!("{}: {error}", path.display())));
         })
     }
@@ -155,10 +155,10 @@ impl Broker {
                 // This includes a failure from before the broker joined its cluster.
                 let failure = failures.borrow_and_update().clone();
                 if let Some(failure) = failure {
-                    let others = |image: &strandline_metadata::MetadataImage| {
+                    let has_active_peers = |image: &strandline_metadata::MetadataImage| {
                         image.brokers().any(|broker| broker.id != id && broker.is_active())
                     };
-                    if controller.read(others) {
+                    if controller.read(has_active_peers) {
                         return Some(failure);
                     }
                     tracing::error!(%failure, "a disk failed: this broker keeps running, because no other broker can lead");

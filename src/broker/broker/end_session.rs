@@ -12,7 +12,7 @@ use crate::Broker;
 use crate::coordinators::GroupCoordinator;
 
 /// The epoch of the heartbeat with which a member leaves.
-const LEAVES: i32 = -1;
+const LEAVE_GROUP_EPOCH: i32 = -1;
 
 impl Broker {
     /// Removes a member from its group if this broker is the coordinator, and releases the records that the member has
@@ -31,14 +31,14 @@ async fn remove(groups: &GroupCoordinator, id: &str, member_id: &str) -> Result<
     let (group_id, member_id) = (id.to_owned(), member_id.to_owned());
     match groups.look(id, kind).await? {
         (true, _) => {
-            let leave = ShareHeartbeat { group_id, member_id, epoch: LEAVES, ..Default::default() };
+            let leave = ShareHeartbeat { group_id, member_id, epoch: LEAVE_GROUP_EPOCH, ..Default::default() };
             let left = groups.ask(id, |shard, token, now| {
                 groups.metadata.read(|image| shard.share_heartbeat(token, leave, image, now))
             });
             left.await?.0.map(drop).map_err(|refused| refused.code)
         }
         (_, true) => {
-            let leave = StreamsHeartbeat { group_id, member_id, epoch: LEAVES, ..Default::default() };
+            let leave = StreamsHeartbeat { group_id, member_id, epoch: LEAVE_GROUP_EPOCH, ..Default::default() };
             let left = groups.ask(id, |shard, token, now| {
                 groups.metadata.read(|image| shard.streams_heartbeat(token, &leave, image, now))
             });

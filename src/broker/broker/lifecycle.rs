@@ -42,18 +42,18 @@ use super::peers::controller_channel::ControllerChannel;
 use super::{health, integrity};
 
 /// How long the broker waits before it registers again, if its previous start may still count as alive.
-const REGISTRATION_REST: Duration = Duration::from_millis(100);
+const REGISTRATION_BACKOFF: Duration = Duration::from_millis(100);
 /// How often a broker that is still fenced sends a heartbeat.
-const JOINING: Duration = Duration::from_millis(20);
+const FAST_HEARTBEAT_INTERVAL: Duration = Duration::from_millis(20);
 /// How long a broker waits for its own registration to appear in its metadata, before it asks to be fenced.
 const METADATA_WAIT: Duration = Duration::from_millis(500);
 /// How often a broker sends a heartbeat at least while one of its partitions needs recovery.
-const RECOVERING: Duration = Duration::from_millis(200);
+const RECOVERY_HEARTBEAT_INTERVAL: Duration = Duration::from_millis(200);
 /// How long a stopping broker waits for a response of a controller. A new controller is elected within half a second.
 /// If the whole cluster stops at once, there is none.
-const ELECTION: Duration = Duration::from_millis(1500);
+const ELECTION_TIMEOUT: Duration = Duration::from_millis(1500);
 /// How long a stopping broker waits until others lead its partitions.
-const LEAVING: Duration = Duration::from_secs(10);
+const HANDOVER_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The registration of this start of the broker.
 #[derive(Debug)]
@@ -69,11 +69,11 @@ pub(super) struct BrokerLifecycle {
     /// Notified when the next heartbeat must be sent at once.
     hurry: Notify,
     /// Whether this broker is stopping. Each heartbeat says so from then on.
-    leaves: AtomicBool,
+    is_leaving: AtomicBool,
     /// Whether heartbeats report that the disk is full.
     is_full: AtomicBool,
     /// Whether a partition needed recovery at the last heartbeat.
-    recovers: AtomicBool,
+    is_recovering: AtomicBool,
     /// The write that the metadata log waited for at the last heartbeat, and when a heartbeat first saw it.
     awaited_write: Mutex<Option<(u64, Duration)>>,
 }
@@ -97,7 +97,7 @@ impl Broker {
             self.partitions.recreate_lost_logs().await;
             self.health.count_strays().await;
             self.coordinators.load_all();
-            self.node.shutdown.spawn(self.lifecycle.clone().beat());
+            self.node.shutdown.spawn(self.lifecycle.clone().run_heartbeats());
             self.coordinators.transactions.producer_ids.start_prefetching().await;
             Ok(())
         })
@@ -115,9 +115,9 @@ impl BrokerLifecycle {
             repairing: Arc::default(),
             incarnation_id: Uuid::random(),
             hurry: Notify::new(),
-            leaves: AtomicBool::new(false),
+            is_leaving: AtomicBool::new(false),
             is_full: AtomicBool::new(partitions.room.was_full()),
-            recovers: AtomicBool::new(false),
+            is_recovering: AtomicBool::new(false),
             awaited_write: Mutex::default(),
         }
     }
@@ -155,20 +155,20 @@ impl BrokerLifecycle {
             listeners: registration
                 .endpoints
                 .into_iter()
-                .map(|end| Listener {
-                    name: end.name,
-                    host: end.host,
-                    port: end.port,
-                    security_protocol: end.security_protocol,
+                .map(|endpoint| Listener {
+                    name: endpoint.name,
+                    host: endpoint.host,
+                    port: endpoint.port,
+                    security_protocol: endpoint.security_protocol,
                 })
                 .collect(),
             features: registration
                 .features
                 .into_iter()
-                .map(|known| Feature {
-                    name: known.name,
-                    min_supported_version: known.min_supported_version,
-                    max_supported_version: known.max_supported_version,
+                .map(|feature| Feature {
+                    name: feature.name,
+                    min_supported_version: feature.min_supported_version,
+                    max_supported_version: feature.max_supported_version,
                 })
                 .collect(),
             rack: self.node.rack.clone(),
@@ -183,8 +183,9 @@ impl BrokerLifecycle {
         };
         let mut is_logged = false;
         loop {
-            let refused = |response: &BrokerRegistrationResponse| response.error_code == ErrorCode::NOT_CONTROLLER;
-            match self.to_controller.ask_or_report(&request, refused).await {
+            let is_not_controller =
+                |response: &BrokerRegistrationResponse| response.error_code == ErrorCode::NOT_CONTROLLER;
+            match self.to_controller.ask_or_report(&request, is_not_controller).await {
                 Ok(response) => match response.error_code {
                     ErrorCode::NONE => {
                         self.node.epoch.store(response.broker_epoch, Ordering::Release);
@@ -224,7 +225,7 @@ impl BrokerLifecycle {
                 }
                 Err(_) => {}
             }
-            self.node.socket_clock.sleep(REGISTRATION_REST).await;
+            self.node.socket_clock.sleep(REGISTRATION_BACKOFF).await;
         }
     }
 
@@ -241,16 +242,17 @@ impl BrokerLifecycle {
                 None if self.node.socket_clock.monotonic() < first_heartbeat_at => {}
                 _ => is_fenced = self.heartbeat().await?.is_fenced,
             }
-            self.node.socket_clock.sleep(JOINING).await;
+            self.node.socket_clock.sleep(FAST_HEARTBEAT_INTERVAL).await;
         }
     }
 
     /// Sends one heartbeat to the active controller. Registers again if the response requires it.
     async fn heartbeat(&self) -> Result<BrokerHeartbeatResponse, ApiError> {
-        let want_shut_down = self.leaves.load(Ordering::Acquire);
+        let want_shut_down = self.is_leaving.load(Ordering::Acquire);
         let (id, epoch) = (self.node.id, self.node.epoch());
-        let knows_itself = self.metadata.read(|image| image.broker(id).is_some_and(|broker| broker.epoch == epoch));
-        if knows_itself {
+        let has_own_registration =
+            self.metadata.read(|image| image.broker(id).is_some_and(|broker| broker.epoch == epoch));
+        if has_own_registration {
             self.partitions.detect_lost_records();
         }
         let damaged = self.replicas.damaged();
@@ -258,12 +260,12 @@ impl BrokerLifecycle {
             broker_id: id,
             broker_epoch: epoch,
             current_metadata_offset: self.metadata.published_offset(),
-            want_fence: !knows_itself || self.disk_hangs() || self.reports_full() && self.is_behind(),
+            want_fence: !has_own_registration || self.disk_hangs() || self.reports_full() && self.is_behind(),
             is_full: self.reports_full(),
             want_shut_down,
             damaged_replicas: damaged.iter().map(|replica| integrity::encode_report(replica.report())).collect(),
             reports_log_ends: true,
-            log_ends: if knows_itself { self.log_ends() } else { Vec::new() },
+            log_ends: if has_own_registration { self.log_ends() } else { Vec::new() },
             time_ms: self.node.socket_clock.now(),
             ..Default::default()
         };
@@ -272,8 +274,8 @@ impl BrokerLifecycle {
         }
         let is_local = self.metadata.is_active_controller();
         let sent_at = self.node.socket_clock.monotonic();
-        let refused = |response: &BrokerHeartbeatResponse| response.error_code == ErrorCode::NOT_CONTROLLER;
-        let response = self.to_controller.ask_or_report(&request, refused).await;
+        let is_not_controller = |response: &BrokerHeartbeatResponse| response.error_code == ErrorCode::NOT_CONTROLLER;
+        let response = self.to_controller.ask_or_report(&request, is_not_controller).await;
         match response {
             Ok(response) => match response.error_code {
                 ErrorCode::NONE => {
@@ -388,7 +390,7 @@ impl BrokerLifecycle {
     /// Returns where the logs of this broker's partitions without a leader end.
     fn log_ends(&self) -> Vec<ReplicaLogEnd> {
         let leaderless = self.metadata.read(|image| plan::leaderless(image, self.node.id));
-        self.recovers.store(leaderless.iter().any(|partition| partition.needs_recovery), Ordering::Relaxed);
+        self.is_recovering.store(leaderless.iter().any(|partition| partition.needs_recovery), Ordering::Relaxed);
         let ends = leaderless.iter().map(|partition| self.replicas.log_end(partition)).map(|end| ReplicaLogEnd {
             topic_id: end.topic_id,
             partition_index: end.partition,
@@ -400,17 +402,21 @@ impl BrokerLifecycle {
         ends.collect()
     }
 
-    async fn beat(self: Arc<Self>) {
+    async fn run_heartbeats(self: Arc<Self>) {
         loop {
             let millis = u64::try_from(self.node.values().get(key::BROKER_HEARTBEAT_INTERVAL_MS)).unwrap_or(0);
             // A live broker that was fenced sends heartbeats faster, to be unfenced soon.
             let fenced = self.metadata.read(|image| image.broker(self.node.id).is_none_or(|broker| broker.fenced));
-            let rest = if fenced { JOINING } else { Duration::from_millis(millis.max(1)) };
-            let rest = if self.recovers.load(Ordering::Relaxed) { rest.min(RECOVERING) } else { rest };
+            let interval = if fenced { FAST_HEARTBEAT_INTERVAL } else { Duration::from_millis(millis.max(1)) };
+            let interval = if self.is_recovering.load(Ordering::Relaxed) {
+                interval.min(RECOVERY_HEARTBEAT_INTERVAL)
+            } else {
+                interval
+            };
             let mut leader = self.metadata.controller.leader();
             leader.mark_unchanged();
             tokio::select! {
-                () = self.node.socket_clock.sleep(rest) => {}
+                () = self.node.socket_clock.sleep(interval) => {}
                 () = self.hurry.notified() => {}
                 // A new controller gets a heartbeat at once. It also needs a connection whose end it can notice.
                 changed = leader.changed() => if changed.is_err() { return },
@@ -436,19 +442,19 @@ impl BrokerLifecycle {
         if self.node.epoch() < 0 || !has_others {
             return;
         }
-        self.leaves.store(true, Ordering::Release);
+        self.is_leaving.store(true, Ordering::Release);
         let leaving = async {
             loop {
-                let answer = tokio::select! {
-                    answer = self.heartbeat() => answer,
-                    () = self.node.socket_clock.sleep(ELECTION) => {
+                let result = tokio::select! {
+                    result = self.heartbeat() => result,
+                    () = self.node.socket_clock.sleep(ELECTION_TIMEOUT) => {
                         tracing::warn!(
-                            "no controller responded within {ELECTION:?}: stopping without handing over leadership"
+                            "no controller responded within {ELECTION_TIMEOUT:?}: stopping without handing over leadership"
                         );
                         return;
                     }
                 };
-                match answer {
+                match result {
                     Ok(response) if response.should_shut_down => return,
                     Ok(_) => {}
                     Err(refusal) => {
@@ -459,13 +465,13 @@ impl BrokerLifecycle {
                         return;
                     }
                 }
-                self.node.socket_clock.sleep(JOINING).await;
+                self.node.socket_clock.sleep(FAST_HEARTBEAT_INTERVAL).await;
             }
         };
         tokio::select! {
             () = leaving => {}
-            () = self.node.socket_clock.sleep(LEAVING) => {
-                tracing::warn!("no broker took over within {LEAVING:?}: stopping without handing over leadership");
+            () = self.node.socket_clock.sleep(HANDOVER_TIMEOUT) => {
+                tracing::warn!("no broker took over within {HANDOVER_TIMEOUT:?}: stopping without handing over leadership");
             }
         }
     }

@@ -114,26 +114,26 @@ impl MetadataPublisher {
         mut waiting: mpsc::UnboundedReceiver<oneshot::Sender<()>>,
     ) {
         let mut known = AppliedTopicMetadata::new();
-        let mut has_looked = false;
+        let mut has_reconciled = false;
         self.publish_all(&mut known).await;
         loop {
             tokio::select! {
                 biased;
                 () = self.node.shutdown.begun() => return,
-                news = applied.recv() => match news {
-                    Some(news) => self.publish(news, &mut known).await,
+                update = applied.recv() => match update {
+                    Some(update) => self.publish(update, &mut known).await,
                     None => return,
                 },
                 // Changes that were applied before this request are in the other queue, which comes first.
-                waits = waiting.recv() => match waits {
-                    Some(waits) => {
-                        if !has_looked && self.metadata.has_joined() {
-                            self.take_away_what_moved().await;
+                waiter = waiting.recv() => match waiter {
+                    Some(waiter) => {
+                        if !has_reconciled && self.metadata.has_joined() {
+                            self.remove_reassigned_replicas().await;
                             self.open_deferred().await;
-                            has_looked = true;
+                            has_reconciled = true;
                         }
                         // The receiver may have been dropped.
-                        let _ = waits.send(());
+                        let _ = waiter.send(());
                     }
                     None => return,
                 },
@@ -142,7 +142,7 @@ impl MetadataPublisher {
     }
 
     /// Removes replicas that were moved to other brokers while this broker was down.
-    async fn take_away_what_moved(&self) {
+    async fn remove_reassigned_replicas(&self) {
         let gone = self.metadata.read(|image| {
             let partitions = |topic: &TopicImage| {
                 let others = (0..).zip(&topic.partitions).filter(|(_, held)| !held.replicas.contains(&self.node.id));
@@ -163,8 +163,8 @@ impl MetadataPublisher {
         self.publish_partitions(partitions).await;
     }
 
-    async fn publish(&self, news: MetadataUpdate, known: &mut AppliedTopicMetadata) {
-        let (offset, touched) = match news {
+    async fn publish(&self, update: MetadataUpdate, known: &mut AppliedTopicMetadata) {
+        let (offset, touched) = match update {
             MetadataUpdate::Snapshot => return self.publish_all(known).await,
             MetadataUpdate::Records { offset, records } => {
                 self.metadata.count_elections(&records);
@@ -179,7 +179,7 @@ impl MetadataPublisher {
         if !touched.removed.is_empty() {
             self.topics_removed(touched.removed, known).await;
         }
-        self.metadata.read(|image| touched.topics.iter().for_each(|id| know(image, *id, known)));
+        self.metadata.read(|image| touched.topics.iter().for_each(|id| record_topic(image, *id, known)));
         if !touched.configs.is_empty() && !touched.partitions.is_empty() {
             self.configure_mirror_topics().await;
         }
@@ -209,7 +209,7 @@ impl MetadataPublisher {
         let opened: Vec<Uuid> = self.partitions.replicas.all_open().iter().map(|open| open.topic_id()).collect();
         let (gone, partitions) = self.metadata.read(|image| {
             let gone = known.keys().chain(&opened).filter(|id| image.topic_by_id(**id).is_none()).copied().collect();
-            image.topics().for_each(|topic| know(image, topic.id, known));
+            image.topics().for_each(|topic| record_topic(image, topic.id, known));
             let indexes = |topic: &TopicImage| 0..i32::try_from(topic.partitions.len()).unwrap_or(i32::MAX);
             let all = image.topics().flat_map(|topic| indexes(topic).map(|index| (topic.id, index)));
             (gone, all.collect())
@@ -240,9 +240,9 @@ impl MetadataPublisher {
 
     /// Applies the image's state of these partitions to the replicas.
     async fn publish_partitions(&self, partitions: BTreeSet<(Uuid, i32)>) {
-        let is_whole = self.metadata.has_joined();
+        let has_joined = self.metadata.has_joined();
         let mut coordinated: BTreeMap<&str, Vec<i32>> = BTreeMap::new();
-        let mut reports = false;
+        let mut needs_heartbeat = false;
         let specs: Vec<PartitionSpec> = self.metadata.read(|image| {
             let specs = partitions.into_iter().filter_map(|(id, index)| {
                 let topic = image.topic_by_id(id)?;
@@ -250,14 +250,14 @@ impl MetadataPublisher {
                 if let Some(internal) = InternalTopic::named(&topic.name) {
                     coordinated.entry(internal.name).or_default().push(index);
                 }
-                let concerns = if !partition.replicas.contains(&self.node.id) {
+                let is_affected = if !partition.replicas.contains(&self.node.id) {
                     // The replica was moved away, but may still be on this disk.
-                    is_whole && self.partitions.replicas.has(&TopicPartition::new(topic.name.as_str(), index))
+                    has_joined && self.partitions.replicas.has(&TopicPartition::new(topic.name.as_str(), index))
                 } else {
                     // A partition that this broker leads is opened by the first request for it.
                     let follows = partition.leader >= 0 && partition.leader != self.node.id;
                     // The controller needs the end of the log for an election.
-                    reports |= partition.needs_recovery();
+                    needs_heartbeat |= partition.needs_recovery();
                     let id = || TopicPartition::new(topic.name.as_str(), index);
                     let is_compared = partition.needs_recovery() && self.partitions.replicas.has(&id());
                     let is_open = self.partitions.replicas.get(&topic.name, index).is_some();
@@ -266,7 +266,7 @@ impl MetadataPublisher {
                     }
                     follows || is_compared || is_open
                 };
-                if concerns { self.partitions.spec(image, &topic.name, index) } else { None }
+                if is_affected { self.partitions.spec(image, &topic.name, index) } else { None }
             });
             specs.collect()
         });
@@ -275,7 +275,7 @@ impl MetadataPublisher {
             // This opens followed partitions, which reads from the disk.
             self.node.shutdown.blocking(move || replicas.apply(specs)).await;
         }
-        if reports {
+        if needs_heartbeat {
             self.lifecycle.hurry_heartbeat();
         }
         for (topic, indexes) in coordinated {
@@ -365,12 +365,12 @@ impl MetadataPublisher {
         });
         let mut throttled_some = false;
         // The partitions of one topic are next to each other.
-        for of_topic in partitions.chunk_by(|a, b| a.id().topic == b.id().topic) {
-            let topic = &of_topic[0].id().topic;
+        for topic_partitions in partitions.chunk_by(|a, b| a.id().topic == b.id().topic) {
+            let topic = &topic_partitions[0].id().topic;
             let (values, _) = self.metadata.read(|image| plan::topic_values(image, &self.node.values(), topic));
             let (config, min) = (log_config(&values, &self.node.values()), values.get(topic::MIN_INSYNC_REPLICAS));
             let throttled = ThrottledReplicaLists::of(&values);
-            for partition in of_topic {
+            for partition in topic_partitions {
                 let throttled = throttled.at(self.node.id, partition.id().partition);
                 throttled_some |= partition.reconfigure(config.clone(), min, throttled);
             }
@@ -382,7 +382,7 @@ impl MetadataPublisher {
 }
 
 /// Records the current state of a topic.
-fn know(image: &MetadataImage, id: Uuid, known: &mut AppliedTopicMetadata) {
+fn record_topic(image: &MetadataImage, id: Uuid, known: &mut AppliedTopicMetadata) {
     if let Some(topic) = image.topic_by_id(id) {
         known.insert(id, (topic.name.clone(), topic.partitions.len()));
     }
@@ -393,8 +393,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn all_brokers_report_what_a_client_may_have_changed() {
-        let may_be = |record| MetadataDelta::of(&[record]).may_be_from_a_client();
+    fn delta_detects_records_that_clients_can_cause() {
+        let is_from_client = |record| MetadataDelta::of(&[record]).may_be_from_a_client();
         for changed in [
             MetadataRecord::Topic(Default::default()),
             MetadataRecord::RemoveTopic(Default::default()),
@@ -408,9 +408,9 @@ mod tests {
             MetadataRecord::DelegationToken(Default::default()),
             MetadataRecord::RemoveDelegationToken(Default::default()),
         ] {
-            assert!(may_be(changed.clone()), "{changed:?}");
+            assert!(is_from_client(changed.clone()), "{changed:?}");
         }
-        assert!(!may_be(MetadataRecord::PartitionChange(Default::default())), "an election");
-        assert!(!may_be(MetadataRecord::ProducerIds(Default::default())));
+        assert!(!is_from_client(MetadataRecord::PartitionChange(Default::default())), "an election");
+        assert!(!is_from_client(MetadataRecord::ProducerIds(Default::default())));
     }
 }

@@ -102,7 +102,7 @@ mod tests {
     }
 
     #[test]
-    fn batches_after_a_refused_one_get_its_error_until_one_is_sent_again() {
+    fn successors_inherit_retriable_error_until_a_retry() {
         for retried in [i32::MAX, 0, 1] {
             let refused = &mut RejectedProduceBatches::default();
             assert_eq!(send(refused, 0, (0, i32::MAX), NOT_LEADER), NOT_LEADER);
@@ -113,7 +113,7 @@ mod tests {
     }
 
     #[test]
-    fn a_final_error_or_a_new_epoch_refuses_no_other_batch() {
+    fn fatal_error_or_new_epoch_is_not_inherited() {
         let refused = &mut RejectedProduceBatches::default();
         send(refused, 0, (0, 0), ErrorCode::MESSAGE_TOO_LARGE);
         assert_eq!(send(refused, 0, (0, 1), ErrorCode::NONE), ErrorCode::NONE);

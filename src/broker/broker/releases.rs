@@ -183,7 +183,7 @@ mod tests {
     use super::{ApiKey, KafkaRelease};
 
     #[test]
-    fn a_release_has_the_versions_of_its_last_change() {
+    fn release_inherits_api_versions_from_earlier_releases() {
         let release = KafkaRelease::named("3.2.3").unwrap();
         let highest = [ApiKey::Produce, ApiKey::Fetch, ApiKey::ConsumerGroupHeartbeat].map(|api| release.highest(api));
         assert_eq!(highest, [Some(9), Some(13), None]);

@@ -65,7 +65,7 @@ impl RequestFaultFilter {
         let is_selected = |part: &RequestLogPartitionEntry| {
             topic.is_none_or(|topic| part.topic.as_deref() == Some(topic))
                 && self.partition.is_none_or(|partition| part.partition == Some(partition))
-                && self.min_offset.is_none_or(|least| part.offset.is_some_and(|offset| offset >= least))
+                && self.min_offset.is_none_or(|min_offset| part.offset.is_some_and(|offset| offset >= min_offset))
         };
         is_selected(&RequestLogPartitionEntry::default()) || parts.iter().any(is_selected)
     }
@@ -91,8 +91,8 @@ pub struct RequestFault {
 
 impl RequestFault {
     fn is_due(&self, api: ApiKey, client_id: &str) -> bool {
-        let is_its = self.client_id.as_deref().is_none_or(|wanted| wanted == client_id);
-        self.api == api as i16 && self.left != Some(0) && is_its
+        let matches_client = self.client_id.as_deref().is_none_or(|wanted| wanted == client_id);
+        self.api == api as i16 && self.left != Some(0) && matches_client
     }
 
     /// Returns the error of a fault that refuses requests.
@@ -133,23 +133,23 @@ impl RequestFaults {
 
     /// Waits until a fault is used up and has taken effect; `false` if it is removed first.
     pub async fn until_used(&self, id: u64) -> bool {
-        let mut news = self.news.subscribe();
+        let mut changes = self.news.subscribe();
         loop {
             match self.left(id) {
                 Some(Some(0)) if !self.in_progress.lock().contains(&id) => return true,
                 None => return false,
                 // This cannot fail, because `self` owns the sender.
-                Some(_) => drop(news.changed().await),
+                Some(_) => drop(changes.changed().await),
             }
         }
     }
 
     /// Waits until a fault is removed.
     pub(super) async fn until_ended(&self, id: u64) {
-        let mut news = self.news.subscribe();
+        let mut changes = self.news.subscribe();
         while self.left(id).is_some() {
             // This cannot fail, because `self` owns the sender.
-            drop(news.changed().await);
+            drop(changes.changed().await);
         }
     }
 
@@ -275,7 +275,7 @@ mod tests {
     }
 
     #[test]
-    fn an_interruption_takes_the_selected_request_and_refuses_none() {
+    fn transport_fault_matches_filter_and_rejects_nothing() {
         let faults = RequestFaults::default();
         let selection = RequestFaultFilter { partition: Some(1), min_offset: Some(5), skip: 1 };
         faults.add(RequestFault { topic: Some("t".into()), ..interruption(1, TransportFault::HoldRequest, selection) });
@@ -293,7 +293,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_lost_response_counts_when_its_request_is_executed() {
+    async fn lost_response_fault_completes_once_request_is_executed() {
         let faults = RequestFaults::default();
         faults.add(interruption(1, TransportFault::LoseResponse, RequestFaultFilter::default()));
         assert!(faults.interrupt(ApiKey::Produce, "", &[]).is_some());
@@ -303,7 +303,7 @@ mod tests {
     }
 
     #[test]
-    fn faults_are_applied_in_the_order_of_their_creation() {
+    fn faults_apply_in_creation_order() {
         let faults = RequestFaults::default();
         faults.add(fault(1, ErrorCode::NOT_LEADER_OR_FOLLOWER, Some(2)));
         faults.add(fault(2, ErrorCode::REQUEST_TIMED_OUT, None));
@@ -332,7 +332,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_caller_can_wait_until_a_fault_is_used_up() {
+    async fn until_used_waits_for_fault_to_be_exhausted() {
         let faults = RequestFaults::default();
         faults.add(fault(1, ErrorCode::REQUEST_TIMED_OUT, Some(1)));
         let mut waiting = Box::pin(faults.until_used(1));

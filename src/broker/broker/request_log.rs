@@ -17,7 +17,7 @@ use strandline_protocol::{AnyMessage, Records};
 use strandline_record::batches;
 
 /// How many requests are kept. Older ones are dropped.
-const KEPT: usize = 100_000;
+const MAX_ENTRIES: usize = 100_000;
 
 /// What a request and its response contain about one topic or partition.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -223,7 +223,7 @@ impl RequestLog {
     pub(crate) fn add(&self, request: RequestLogEntry) -> Option<RequestLogEntryId> {
         let mut recording = self.is_on().then(|| self.recording.lock())?;
         let number = recording.requests.back().map_or(0, |last| last.number + 1);
-        if recording.requests.len() == KEPT {
+        if recording.requests.len() == MAX_ENTRIES {
             recording.requests.pop_front();
         }
         recording.requests.push_back(RequestLogEntry { number, ..request });
@@ -246,7 +246,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_response_completes_only_the_request_of_its_own_recording() {
+    fn finish_ignores_entries_from_earlier_recordings() {
         let log = RequestLog::default();
         assert_eq!((log.add(RequestLogEntry::default()), log.since(0)), (None, None));
         log.record(true);
@@ -264,7 +264,7 @@ mod tests {
         let log = &RequestLog::default();
         log.record(true);
         let evicted = log.add(RequestLogEntry::default()).unwrap();
-        for _ in 1..KEPT {
+        for _ in 1..MAX_ENTRIES {
             log.add(RequestLogEntry::default()).unwrap();
         }
         std::thread::scope(|scope| {
@@ -280,7 +280,7 @@ mod tests {
         });
 
         let recording = log.recording.lock();
-        assert_eq!(recording.requests.len(), KEPT);
+        assert_eq!(recording.requests.len(), MAX_ENTRIES);
         assert_eq!(recording.requests[0].number, 400);
         assert_eq!(recording.requests.iter().filter(|request| request.is_done).count(), 400);
     }

@@ -21,9 +21,9 @@ use super::coordinators::topics::InternalTopic;
 use super::schemas::SCHEMAS;
 
 /// An active segment with more bytes is closed before a cut, so that it is shared and not copied.
-const MAX_COPIED: u64 = 128 << 10;
+const MAX_COPIED_BYTES: u64 = 128 << 10;
 /// How often to try to close the segment of a compacted log that has new records each time. Then it is copied.
-const ATTEMPTS: usize = 3;
+const MAX_ROLL_ATTEMPTS: usize = 3;
 
 /// A partition in a copy.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -145,8 +145,8 @@ impl Broker {
 
 /// Closes the active segment if it is large. Appends do not wait for the disk meanwhile.
 fn close_large_segment(partition: &Partition, now: Timestamp) -> Result<(), StorageError> {
-    for _ in 0..ATTEMPTS {
-        let Some(job) = partition.with_log(|log| log.prepare_roll(MAX_COPIED))? else { return Ok(()) };
+    for _ in 0..MAX_ROLL_ATTEMPTS {
+        let Some(job) = partition.with_log(|log| log.prepare_roll(MAX_COPIED_BYTES))? else { return Ok(()) };
         let ran = job.run();
         if partition.with_log(|log| log.roll_prepared(ran, now))? {
             return Ok(());

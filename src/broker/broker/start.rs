@@ -56,13 +56,13 @@ use super::tiered::{self, RemoteSegments};
 use super::{Broker, LocalNode, active_controller, disk, remote_store, takeover};
 
 /// How often a slow stop logs what it waits for.
-const LONG: Duration = Duration::from_secs(5);
+const SLOW_SHUTDOWN_LOG_INTERVAL: Duration = Duration::from_secs(5);
 /// How long a stopping broker waits for its tasks, and for those and the disk together. With the handover of its
 /// partitions, a stop takes at most 55 seconds.
-const ENDING_TASKS: Duration = Duration::from_secs(10);
-const CLOSING: Duration = Duration::from_secs(45);
+const TASK_SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(10);
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(45);
 /// How long the last broker of a cluster writes pending output, in place of the handover.
-const DRAINING: Duration = Duration::from_secs(10);
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The options for starting a broker.
 #[derive(Debug, Clone)]
@@ -122,7 +122,7 @@ pub enum BrokerStartError {
     #[error("{0}")]
     Panicked(String),
     /// A stop took too long.
-    #[error("unclean shutdown: gave up waiting for {0} after {CLOSING:?}; check the disk or the object store")]
+    #[error("unclean shutdown: gave up waiting for {0} after {CLOSE_TIMEOUT:?}; check the disk or the object store")]
     StopTimedOut(&'static str),
 }
 
@@ -422,9 +422,9 @@ impl Broker {
                 biased;
                 () = self.node.shutdown.begun() => {}
                 () = draining => {}
-                () = self.node.socket_clock.sleep(DRAINING) => tracing::warn!(
+                () = self.node.socket_clock.sleep(DRAIN_TIMEOUT) => tracing::warn!(
                     node = self.node.id,
-                    "Iceberg commits or segment uploads did not finish within {DRAINING:?}: they resume after a restart"
+                    "Iceberg commits or segment uploads did not finish within {DRAIN_TIMEOUT:?}: they resume after a restart"
                 ),
             }
         })
@@ -439,8 +439,8 @@ impl Broker {
             if hand_over && self.node.properties.get(key::CONTROLLED_SHUTDOWN_ENABLE) {
                 self.lifecycle.hand_over().await;
             }
-            let deadline = self.node.socket_clock.monotonic() + CLOSING;
-            let tasks = self.node.socket_clock.monotonic() + ENDING_TASKS;
+            let deadline = self.node.socket_clock.monotonic() + CLOSE_TIMEOUT;
+            let tasks = self.node.socket_clock.monotonic() + TASK_SHUTDOWN_TIMEOUT;
             // Tasks that do not end are aborted when the future is dropped. The logs can be closed all the same.
             let _ = self.step("running tasks", tasks, self.node.shutdown.finish()).await;
             // The state in memory cannot be trusted after a panic, so the next startup must recover the logs.
@@ -480,7 +480,7 @@ impl Broker {
                     tracing::error!(node, "shutdown timed out: giving up waiting for {what}");
                     return Err(BrokerStartError::StopTimedOut(what));
                 }
-                () = clock.sleep(LONG) => tracing::warn!(node, "shutdown is slow: still waiting for {what}"),
+                () = clock.sleep(SLOW_SHUTDOWN_LOG_INTERVAL) => tracing::warn!(node, "shutdown is slow: still waiting for {what}"),
             }
         }
     }

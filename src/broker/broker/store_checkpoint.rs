@@ -59,22 +59,23 @@ struct LatestRemoteFileVersion {
 }
 
 impl RemoteDirChangeTracker {
-    fn note(&mut self, topic_id: Uuid, folder: &str, number: u64) {
-        if self.folders.get(folder).is_none_or(|known| known.number < number) {
+    fn note(&mut self, topic_id: Uuid, directory: &str, number: u64) {
+        if self.folders.get(directory).is_none_or(|known| known.number < number) {
             self.changes += 1;
-            self.folders.insert(folder.to_owned(), LatestRemoteFileVersion { topic_id, number, change: self.changes });
+            self.folders
+                .insert(directory.to_owned(), LatestRemoteFileVersion { topic_id, number, change: self.changes });
         }
     }
 }
 
 fn parse_line(line: &str) -> Option<(Uuid, &str, u64)> {
     let (topic_id, rest) = line.split_once(' ')?;
-    let (number, folder) = rest.split_once(' ')?;
-    Some((topic_id.parse().ok()?, folder, number.parse().ok()?))
+    let (number, directory) = rest.split_once(' ')?;
+    Some((topic_id.parse().ok()?, directory, number.parse().ok()?))
 }
 
 /// Returns the number of a state file, or of a table's version; `None` for other objects.
-fn number_of(object: &str) -> Option<u64> {
+fn parse_file_number(object: &str) -> Option<u64> {
     let name = object.rsplit('/').next()?;
     name.strip_prefix('v').and_then(|name| name.strip_suffix(".metadata.json")).unwrap_or(name).parse().ok()
 }
@@ -92,10 +93,10 @@ impl ObjectStoreCheckpoint {
             tracing::warn!(path = %path.display(), %error, "could not read what this broker has seen in the object store");
             None
         });
-        for (topic_id, folder, number) in
+        for (topic_id, directory, number) in
             String::from_utf8_lossy(&text.unwrap_or_default()).lines().filter_map(parse_line)
         {
-            seen.note(topic_id, folder, number);
+            seen.note(topic_id, directory, number);
         }
         let (saved, seen) = (Mutex::new(seen.changes), Mutex::new(seen));
         ObjectStoreCheckpoint {
@@ -110,8 +111,8 @@ impl ObjectStoreCheckpoint {
     }
 
     /// Notes that a folder of a topic has a file with this number.
-    pub fn note(&self, topic_id: Uuid, folder: &str, number: u64) {
-        self.seen.lock().note(topic_id, folder, number);
+    pub fn note(&self, topic_id: Uuid, directory: &str, number: u64) {
+        self.seen.lock().note(topic_id, directory, number);
     }
 
     /// Returns the result of `read`, which finds the newest file of a folder with its number, and notes that number.
@@ -121,18 +122,18 @@ impl ObjectStoreCheckpoint {
     pub async fn checked<T, E: From<RemoteStorageError>>(
         &self,
         topic_id: Uuid,
-        folder: &str,
+        directory: &str,
         read: impl Future<Output = Result<Option<(u64, T)>, E>>,
     ) -> Result<Option<(u64, T)>, E> {
         // A number that is noted during the read may be higher than the result.
-        let known = self.seen.lock().folders.get(folder).map(|known| known.number);
+        let known = self.seen.lock().folders.get(directory).map(|known| known.number);
         let found = read.await?;
         let number = found.as_ref().map(|(number, _)| *number);
-        known.map_or(Ok(()), |known| self.compare(folder, known, number))?;
+        known.map_or(Ok(()), |known| self.compare(directory, known, number))?;
         if number.is_none() || !self.is_confirmed.load(Ordering::Relaxed) {
-            self.confirm_besides(Some(folder)).await?;
+            self.confirm_besides(Some(directory)).await?;
         }
-        number.into_iter().for_each(|number| self.note(topic_id, folder, number));
+        number.into_iter().for_each(|number| self.note(topic_id, directory, number));
         Ok(found)
     }
 
@@ -150,24 +151,26 @@ impl ObjectStoreCheckpoint {
             let latest = self.metadata.read(|image| {
                 let seen = self.seen.lock();
                 let existing = seen.folders.iter().filter(|(_, known)| image.topic_by_id(known.topic_id).is_some());
-                existing.max_by_key(|(_, known)| known.change).map(|(folder, known)| (folder.clone(), known.number))
+                existing
+                    .max_by_key(|(_, known)| known.change)
+                    .map(|(directory, known)| (directory.clone(), known.number))
             });
-            if let Some((folder, known)) = latest.filter(|(folder, _)| Some(folder.as_str()) != compared) {
-                let objects = self.files.list(&folder).await?;
-                self.compare(&folder, known, objects.iter().filter_map(|object| number_of(object)).max())?;
+            if let Some((directory, known)) = latest.filter(|(directory, _)| Some(directory.as_str()) != compared) {
+                let objects = self.files.list(&directory).await?;
+                self.compare(&directory, known, objects.iter().filter_map(|object| parse_file_number(object)).max())?;
             }
             self.is_confirmed.store(true, Ordering::Relaxed);
             Ok(())
         })
     }
 
-    fn compare(&self, folder: &str, known: u64, found: Option<u64>) -> Result<(), RemoteStorageError> {
+    fn compare(&self, directory: &str, known: u64, found: Option<u64>) -> Result<(), RemoteStorageError> {
         if found >= Some(known) {
             return Ok(());
         }
         self.is_confirmed.store(false, Ordering::Relaxed);
         Err(RemoteStorageError::Behind(format!(
-            "{} is missing data that this broker has seen there, because {folder} lacks its file number {known}: mount the \
+            "{} is missing data that this broker has seen there, because {directory} lacks its file number {known}: mount the \
              store's volume, or correct object.store.url. If the rest is permanently lost, stop the broker and remove {}",
             self.files.url(),
             self.path.display()
@@ -180,16 +183,16 @@ impl ObjectStoreCheckpoint {
         if self.seen.lock().changes == *saved {
             return;
         }
-        let (changes, mut folders) = self.metadata.read(|image| {
+        let (changes, mut directories) = self.metadata.read(|image| {
             let mut seen = self.seen.lock();
             seen.folders.retain(|_, known| image.topic_by_id(known.topic_id).is_some());
             (seen.changes, seen.folders.clone().into_iter().collect::<Vec<_>>())
         });
-        folders.sort_unstable_by_key(|(_, known)| known.change);
-        let line = |(folder, known): &(String, LatestRemoteFileVersion)| {
-            format!("{} {} {folder}\n", known.topic_id, known.number)
+        directories.sort_unstable_by_key(|(_, known)| known.change);
+        let line = |(directory, known): &(String, LatestRemoteFileVersion)| {
+            format!("{} {} {directory}\n", known.topic_id, known.number)
         };
-        let text: String = folders.iter().map(line).collect();
+        let text: String = directories.iter().map(line).collect();
         match replace_file(self.fs.as_ref(), &self.path, text.as_bytes(), FsyncMode::Synced) {
             Ok(()) => *saved = changes,
             Err(error) => tracing::warn!(path = %self.path.display(), %error, "could not write a checkpoint"),

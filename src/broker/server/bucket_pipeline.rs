@@ -252,7 +252,7 @@ mod tests {
     }
 
     #[test]
-    fn thousands_of_writes_overlap_with_linear_work_and_are_answered_in_order() {
+    fn concurrent_writes_need_linear_polls_and_respond_in_order() {
         let mut harness = Harness::default();
         for number in 0..5000 {
             assert!(harness.pipeline.may_read());
@@ -273,7 +273,7 @@ mod tests {
     }
 
     #[test]
-    fn writes_are_limited_by_bytes_and_other_requests_as_on_a_local_disk() {
+    fn writes_are_limited_by_bytes_and_other_requests_by_count() {
         let limits = [
             (RequestConcurrencyClass::Produce, 1 << 20, 32),
             (RequestConcurrencyClass::Group, 0, 8192),
@@ -289,7 +289,7 @@ mod tests {
     }
 
     #[test]
-    fn a_read_waits_for_earlier_commits_and_holds_back_later_ones() {
+    fn read_waits_for_earlier_commits_and_blocks_later_commits() {
         let mut harness = Harness::default();
         for overlap in [RequestConcurrencyClass::Group, RequestConcurrencyClass::None, RequestConcurrencyClass::Group] {
             harness.send(overlap, 100);

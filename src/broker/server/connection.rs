@@ -445,7 +445,7 @@ mod tests {
         let permit = ConnectionLimiter::default().enter([127, 0, 0, 1].into(), 1, Duration::ZERO).unwrap();
         let writer = ResponseWriter { clock: &clock, shutdown: &shutdown, max_idle: None, permit: &permit };
         // The client does not read.
-        let (server, _theirs) = tokio::io::duplex(16);
+        let (server, _client) = tokio::io::duplex(16);
         let (begin, begun) = oneshot::channel::<()>();
         let (end, ended) = oneshot::channel::<()>();
         let work: ResponseActionFuture = Box::pin(async move {
@@ -468,7 +468,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn ready_responses_are_written_together_in_their_order_also_to_a_slow_client() {
+    async fn ready_responses_are_coalesced_in_order_even_for_slow_client() {
         let clock: SharedClock = ManualClock::new(0);
         let shutdown = Shutdown::new();
         let permit = ConnectionLimiter::default().enter([127, 0, 0, 1].into(), 1, Duration::ZERO).unwrap();
@@ -496,7 +496,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_request_waits_for_earlier_ones_unless_the_order_cannot_matter() {
+    async fn request_waits_for_earlier_requests_unless_order_is_irrelevant() {
         // Returns whether the second request begins while the first one is in progress.
         let begins = async |first: RequestConcurrencyClass, next: RequestConcurrencyClass| {
             let (begun, has_begun) = oneshot::channel::<()>();

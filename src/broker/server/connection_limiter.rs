@@ -61,35 +61,35 @@ impl ConnectionLimiter {
         self.inner.here.lock().members.len()
     }
 
-    /// Returns a slot for a connection from `address`, which may have at most `most`. Otherwise returns its number of
+    /// Returns a slot for a connection from `address`, which may have at most `limit`. Otherwise returns its number of
     /// connections.
-    pub(super) fn enter(&self, address: IpAddr, most: usize, now: Duration) -> Result<ConnectionPermit, usize> {
-        let mut here = self.inner.here.lock();
-        let count = here.by_address.get(&address).copied().unwrap_or(0);
-        if count >= most {
+    pub(super) fn enter(&self, address: IpAddr, limit: usize, now: Duration) -> Result<ConnectionPermit, usize> {
+        let mut connections = self.inner.here.lock();
+        let count = connections.by_address.get(&address).copied().unwrap_or(0);
+        if count >= limit {
             return Err(count);
         }
-        here.by_address.insert(address, count + 1);
+        connections.by_address.insert(address, count + 1);
         let member = Arc::new(TrackedConnection {
             address,
             active_at: AtomicU64::new(nanos(now)),
             must_close: Notify::new(),
             closer: OnceLock::new(),
         });
-        let id = here.next;
-        here.next += 1;
-        here.members.insert(id, member.clone());
+        let id = connections.next;
+        connections.next += 1;
+        connections.members.insert(id, member.clone());
         Ok(ConnectionPermit { id, member, gate: self.clone() })
     }
 
-    /// Closes the connections that were idle longest until at most `most` are left.
-    pub(super) fn shrink(&self, most: usize) {
-        let here = self.inner.here.lock();
-        let excess = here.members.len().saturating_sub(most);
+    /// Closes the connections that were idle longest until at most `limit` are left.
+    pub(super) fn shrink(&self, limit: usize) {
+        let connections = self.inner.here.lock();
+        let excess = connections.members.len().saturating_sub(limit);
         if excess == 0 {
             return;
         }
-        let mut members: Vec<&Arc<TrackedConnection>> = here.members.values().collect();
+        let mut members: Vec<&Arc<TrackedConnection>> = connections.members.values().collect();
         members.sort_unstable_by_key(|member| member.active_at.load(Ordering::Relaxed));
         members[..excess].iter().for_each(|member| member.must_close.notify_one());
     }
@@ -132,15 +132,15 @@ impl ConnectionPermit {
 
 impl Drop for ConnectionPermit {
     fn drop(&mut self) {
-        let mut here = self.gate.inner.here.lock();
-        here.members.remove(&self.id);
-        if let Some(count) = here.by_address.get_mut(&self.member.address) {
+        let mut connections = self.gate.inner.here.lock();
+        connections.members.remove(&self.id);
+        if let Some(count) = connections.by_address.get_mut(&self.member.address) {
             *count -= 1;
             if *count == 0 {
-                here.by_address.remove(&self.member.address);
+                connections.by_address.remove(&self.member.address);
             }
         }
-        drop(here);
+        drop(connections);
         self.gate.inner.left.notify_one();
     }
 }
@@ -155,38 +155,38 @@ mod tests {
 
     use super::*;
 
-    const HOME: IpAddr = IpAddr::V4(std::net::Ipv4Addr::LOCALHOST);
-    const AWAY: IpAddr = IpAddr::V4(std::net::Ipv4Addr::new(192, 0, 2, 1));
+    const LOCAL_ADDRESS: IpAddr = IpAddr::V4(std::net::Ipv4Addr::LOCALHOST);
+    const REMOTE_ADDRESS: IpAddr = IpAddr::V4(std::net::Ipv4Addr::new(192, 0, 2, 1));
     const NOW: Duration = Duration::from_secs(1);
 
     #[test]
-    fn each_address_has_places_of_its_own_and_gets_them_back() {
-        let gate = ConnectionLimiter::default();
-        let first = gate.enter(HOME, 2, NOW).unwrap();
-        let _second = gate.enter(HOME, 2, NOW).unwrap();
-        assert_eq!(gate.enter(HOME, 2, NOW).unwrap_err(), 2);
-        let away = gate.enter(AWAY, 2, NOW).unwrap();
-        assert_eq!((gate.count(), gate.left().now_or_never()), (3, None));
+    fn per_address_slots_are_independent_and_released_on_drop() {
+        let limiter = ConnectionLimiter::default();
+        let first = limiter.enter(LOCAL_ADDRESS, 2, NOW).unwrap();
+        let _second = limiter.enter(LOCAL_ADDRESS, 2, NOW).unwrap();
+        assert_eq!(limiter.enter(LOCAL_ADDRESS, 2, NOW).unwrap_err(), 2);
+        let remote = limiter.enter(REMOTE_ADDRESS, 2, NOW).unwrap();
+        assert_eq!((limiter.count(), limiter.left().now_or_never()), (3, None));
         drop(first);
-        assert_eq!((gate.count(), gate.left().now_or_never()), (2, Some(())));
-        gate.enter(HOME, 2, NOW).unwrap();
-        drop(away);
-        assert!(!gate.inner.here.lock().by_address.contains_key(&AWAY));
+        assert_eq!((limiter.count(), limiter.left().now_or_never()), (2, Some(())));
+        limiter.enter(LOCAL_ADDRESS, 2, NOW).unwrap();
+        drop(remote);
+        assert!(!limiter.inner.here.lock().by_address.contains_key(&REMOTE_ADDRESS));
     }
 
     #[test]
-    fn the_longest_silent_leave_first() {
-        let gate = ConnectionLimiter::default();
-        let places: Vec<ConnectionPermit> = (0..4).map(|_| gate.enter(HOME, 9, NOW).unwrap()).collect();
-        for (place, seconds) in places.iter().zip([40, 10, 30, 20]) {
-            place.touch(Duration::from_secs(seconds));
+    fn shrink_closes_least_recently_used_connections() {
+        let limiter = ConnectionLimiter::default();
+        let permits: Vec<ConnectionPermit> = (0..4).map(|_| limiter.enter(LOCAL_ADDRESS, 9, NOW).unwrap()).collect();
+        for (permit, seconds) in permits.iter().zip([40, 10, 30, 20]) {
+            permit.touch(Duration::from_secs(seconds));
         }
-        gate.shrink(4);
-        let closed = |places: &[ConnectionPermit]| -> Vec<bool> {
-            places.iter().map(|place| place.must_close().now_or_never().is_some()).collect()
+        limiter.shrink(4);
+        let closed = |permits: &[ConnectionPermit]| -> Vec<bool> {
+            permits.iter().map(|permit| permit.must_close().now_or_never().is_some()).collect()
         };
-        assert_eq!(closed(&places), [false; 4]);
-        gate.shrink(2);
-        assert_eq!(closed(&places), [false, true, false, true]);
+        assert_eq!(closed(&permits), [false; 4]);
+        limiter.shrink(2);
+        assert_eq!(closed(&permits), [false, true, false, true]);
     }
 }

@@ -10,7 +10,7 @@
 //! The first read of a frame goes to a page on the stack, because most requests are small and many may wait in the
 //! socket at once. When the length is known and allowed, a buffer of exactly that size is allocated, and the rest of a
 //! large frame is read directly into it. So an idle connection holds no buffer, and a hostile length costs nothing. A frame
-//! below [`LARGE`] is read together with the length of the next one, so that a busy connection needs one read for each.
+//! below [`LARGE_FRAME_BYTES`] is read together with the length of the next one, so that a busy connection needs one read for each.
 //!
 //! If `queued.max.request.bytes` limits the memory for the requests of all connections, a frame first waits for its
 //! share of that, in the order in which the frames arrived. Its connection is not read meanwhile. The share is released
@@ -36,9 +36,9 @@ use tokio::sync::{AcquireError, OwnedSemaphorePermit, Semaphore};
 use super::low_watermark::ReceiveLowWatermark;
 
 /// The maximum size of the first read of a frame: one page.
-const SCRATCH: usize = 4096;
+const SCRATCH_BYTES: usize = 4096;
 /// Frames from this size on get a buffer of the pool.
-const LARGE: usize = 64 << 10;
+const LARGE_FRAME_BYTES: usize = 64 << 10;
 /// The size of the length field before each request.
 const PREFIX: usize = 4;
 /// The size of the API key, with which a request begins.
@@ -177,7 +177,7 @@ impl FrameBuffer {
 /// lost.
 #[derive(Debug)]
 pub struct FrameReader {
-    intake: RequestMemoryPool,
+    memory_pool: RequestMemoryPool,
     /// Bytes that were read and do not belong to a frame yet.
     stash: BytesMut,
     /// The largest frame, if it is smaller than usual.
@@ -189,9 +189,9 @@ pub struct FrameReader {
 }
 
 impl FrameReader {
-    /// Creates a reader that allocates its frames from `intake`.
-    pub fn new(intake: RequestMemoryPool) -> FrameReader {
-        FrameReader { intake, stash: BytesMut::new(), most: None, share: None, body: None, low_watermark: None }
+    /// Creates a reader that allocates its frames from `memory_pool`.
+    pub fn new(memory_pool: RequestMemoryPool) -> FrameReader {
+        FrameReader { memory_pool, stash: BytesMut::new(), most: None, share: None, body: None, low_watermark: None }
     }
 
     /// Uses this watermark while it waits for the rest of a large frame.
@@ -199,9 +199,9 @@ impl FrameReader {
         self.low_watermark = Some(watermark);
     }
 
-    /// Refuses frames of more than `most` bytes from now on; `None`: only those over the usual limit.
-    pub fn limit(&mut self, most: Option<usize>) {
-        self.most = most;
+    /// Refuses frames of more than `max_bytes` bytes from now on; `None`: only those over the usual limit.
+    pub fn limit(&mut self, max_bytes: Option<usize>) {
+        self.most = max_bytes;
     }
 
     /// Returns whether the next request has begun to arrive, as far as that is known without a read.
@@ -260,7 +260,7 @@ impl FrameReader {
             if ready!(self.poll_begin(context))? {
                 continue;
             }
-            let mut scratch = [const { MaybeUninit::uninit() }; SCRATCH];
+            let mut scratch = [const { MaybeUninit::uninit() }; SCRATCH_BYTES];
             let mut scratch = ReadBuf::uninit(&mut scratch);
             ready!(stream.as_mut().poll_read(context, &mut scratch))?;
             match (scratch.filled(), self.stash.len()) {
@@ -280,16 +280,16 @@ impl FrameReader {
             return Poll::Ready(Ok(false));
         };
         let length = i32::from_be_bytes(*prefix);
-        let limit = self.most.map_or(self.intake.limit, |most| most.min(self.intake.limit));
+        let limit = self.most.map_or(self.memory_pool.limit, |max_bytes| max_bytes.min(self.memory_pool.limit));
         let whole = match usize::try_from(length) {
             Ok(length) if length <= limit => PREFIX + length,
             _ => return Poll::Ready(Err(FrameError::Length { length, limit })),
         };
-        if self.intake.budgets.is_some() && self.stash.len() < whole.min(PREFIX + API_KEY_LEN) {
+        if self.memory_pool.budgets.is_some() && self.stash.len() < whole.min(PREFIX + API_KEY_LEN) {
             return Poll::Ready(Ok(false));
         }
         if self.share.is_none() {
-            self.share = self.intake.share(whole - PREFIX, &self.stash[PREFIX..]);
+            self.share = self.memory_pool.share(whole - PREFIX, &self.stash[PREFIX..]);
         }
         let share = match &mut self.share {
             // The semaphore is never closed.
@@ -298,12 +298,12 @@ impl FrameReader {
         };
         self.share = None;
         let filled = whole.min(self.stash.len());
-        let memory = if whole < LARGE {
+        let memory = if whole < LARGE_FRAME_BYTES {
             let mut bytes = Vec::with_capacity(whole + PREFIX);
             bytes.extend_from_slice(&self.stash[..filled]);
             FrameBuffer::Small(bytes)
         } else {
-            let mut buffer = self.intake.pool.take(whole)?;
+            let mut buffer = self.memory_pool.pool.take(whole)?;
             buffer.bytes_mut()[..filled].copy_from_slice(&self.stash[..filled]);
             FrameBuffer::Large(buffer, filled)
         };
@@ -343,7 +343,7 @@ mod tests {
     proptest! {
         #![proptest_config(ProptestConfig::with_cases(64))]
         #[test]
-        fn frames_come_out_as_they_went_in(sizes in prop::collection::vec(0usize..100_000, 0..8), chunk in 1usize..70_000) {
+        fn frames_round_trip_for_any_read_size(sizes in prop::collection::vec(0usize..100_000, 0..8), chunk in 1usize..70_000) {
             let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
             let bodies: Vec<Vec<u8>> = sizes.iter().map(|size| vec![(size % 251) as u8; *size]).collect();
             let bytes = framed(&bodies);
@@ -368,9 +368,9 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_frame_is_read_with_as_much_of_the_next_length_as_has_arrived() {
-        let bodies = [vec![1; SCRATCH], vec![], vec![3; 2 * SCRATCH], vec![4; LARGE]];
-        let (bytes, end) = (framed(&bodies), PREFIX + SCRATCH);
+    async fn frame_read_includes_available_bytes_of_next_length_prefix() {
+        let bodies = [vec![1; SCRATCH_BYTES], vec![], vec![3; 2 * SCRATCH_BYTES], vec![4; LARGE_FRAME_BYTES]];
+        let (bytes, end) = (framed(&bodies), PREFIX + SCRATCH_BYTES);
         for arrived in 0..=2 * PREFIX {
             let (mut reader, (mut first, rest)) = (reader(), bytes.split_at(end + arrived));
             assert_eq!(reader.next(&mut first).await.unwrap().unwrap(), bodies[0]);
@@ -380,7 +380,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_hostile_length_is_refused_before_it_costs() {
+    async fn invalid_length_is_rejected_before_allocation() {
         for length in [-1, i32::MIN, i32::MAX, (1 << 20) + 1] {
             let error = all(&mut reader(), &length.to_be_bytes()).await.unwrap_err();
             assert!(matches!(error, FrameError::Length { .. }), "{error}");
@@ -388,7 +388,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_truncated_frame_names_what_is_missing() {
+    async fn truncated_frame_reports_missing_byte_count() {
         let bytes = framed(&[vec![1; 10]]);
         let error = all(&mut reader(), &bytes[..9]).await.unwrap_err();
         assert!(matches!(error, FrameError::Truncated { missing: 5 }), "{error}");
@@ -397,16 +397,16 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_reader_at_rest_holds_no_buffer() {
+    async fn idle_reader_holds_no_buffer() {
         let mut reader = reader();
         assert_eq!(all(&mut reader, &framed(&[vec![1; 9], vec![2; 9]])).await.unwrap().len(), 2);
         assert_eq!((reader.stash.capacity(), reader.body.is_none()), (0, true));
     }
 
     #[tokio::test]
-    async fn a_frame_waits_for_its_share_and_gives_it_back_with_its_last_slice() {
-        let intake = RequestMemoryPool::new(BufferPool::new(1 << 20), 1 << 20, Some(100));
-        let mut readers = [(); 3].map(|()| FrameReader::new(intake.clone()));
+    async fn frame_waits_for_memory_permit_and_releases_it_with_last_slice() {
+        let memory_pool = RequestMemoryPool::new(BufferPool::new(1 << 20), 1 << 20, Some(100));
+        let mut readers = [(); 3].map(|()| FrameReader::new(memory_pool.clone()));
         let bytes = [60, 60, 1000].map(|size| framed(&[vec![7; size]]));
         let first = readers[0].next(&mut &bytes[0][..]).await.unwrap().unwrap();
         let kept = first.slice(59..);

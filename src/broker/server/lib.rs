@@ -42,9 +42,9 @@ use connection_limiter::{ConnectionLimiter, ConnectionPermit};
 use frame::{FrameReader, RequestMemoryPool};
 
 /// How many bytes of request buffers are kept for reuse.
-const KEPT_BUFFERS: usize = 16 << 20;
+const POOLED_BUFFER_BYTES: usize = 16 << 20;
 /// How long the listener waits if the system has no more files or memory for connections.
-const ACCEPT_REST: Duration = Duration::from_millis(100);
+const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
 /// How long a client connection may be inactive while the broker is fenced because its disk hangs.
 const HUNG_DISK_MAX_IDLE: Duration = Duration::from_secs(2);
 
@@ -80,7 +80,7 @@ impl ConnectionLimits {
     }
 
     /// Returns how many connections an address may have.
-    fn of_address(&self, address: IpAddr) -> usize {
+    fn limit_for(&self, address: IpAddr) -> usize {
         self.by_address.get(&address.to_canonical()).copied().unwrap_or(self.per_address)
     }
 }
@@ -169,14 +169,14 @@ impl Server {
         let mut values = configs.borrow().clone();
         self.follow(&values);
         let intake = RequestMemoryPool::new(
-            BufferPool::new(KEPT_BUFFERS),
+            BufferPool::new(POOLED_BUFFER_BYTES),
             usize::try_from(values.get(key::SOCKET_REQUEST_MAX_BYTES)).unwrap_or(0),
             usize::try_from(values.get(key::QUEUED_MAX_REQUEST_BYTES)).ok(),
         );
         let max_idle = u64::try_from(values.get(key::CONNECTIONS_MAX_IDLE_MS)).ok().map(Duration::from_millis);
-        let gate = ConnectionLimiter::default();
+        let limiter = ConnectionLimiter::default();
         if self.spec.role == Listener::Client {
-            shutdown.spawn(release_clients_of_hung_disk(broker.clone(), gate.clone(), clock.clone()));
+            shutdown.spawn(release_clients_of_hung_disk(broker.clone(), limiter.clone(), clock.clone()));
         }
         let name = Str::from(self.spec.endpoint.name.as_str());
         loop {
@@ -186,14 +186,14 @@ impl Server {
                 values = current;
             }
             let limits = ConnectionLimits::of(&values);
-            gate.shrink(limits.connections);
-            let full = gate.count() >= limits.connections;
+            limiter.shrink(limits.connections);
+            let full = limiter.count() >= limits.connections;
             let accepted = tokio::select! {
                 biased;
                 () = shutdown.begun() => return,
                 // This cannot fail, because the broker is alive here and owns the sender.
                 _ = configs.changed() => continue,
-                () = gate.left(), if full => continue,
+                () = limiter.left(), if full => continue,
                 accepted = self.listener.accept(), if !full => accepted,
             };
             let (stream, peer) = match accepted {
@@ -201,13 +201,13 @@ impl Server {
                 Err(reason) => {
                     warn!(address = %self.address, %reason, "could not accept a connection");
                     tokio::select! {
-                        () = clock.sleep(ACCEPT_REST) => continue,
+                        () = clock.sleep(ACCEPT_BACKOFF) => continue,
                         () = shutdown.begun() => return,
                     }
                 }
             };
-            let place = match gate.enter(peer.ip(), limits.of_address(peer.ip()), clock.monotonic()) {
-                Ok(place) => place,
+            let permit = match limiter.enter(peer.ip(), limits.limit_for(peer.ip()), clock.monotonic()) {
+                Ok(permit) => permit,
                 Err(count) => {
                     info!(
                         %peer,
@@ -219,11 +219,11 @@ impl Server {
             let is_client = broker.node().is_for_clients(self.spec.role, &name);
             if is_client && let Some(time) = broker.access().refuse_connection(peer.ip()) {
                 info!(%peer, "connection refused: its address exceeded the rate limit (connection_creation_rate)");
-                shutdown.spawn(hold(stream, place, clock.clone(), shutdown.clone(), time));
+                shutdown.spawn(hold(stream, permit, clock.clone(), shutdown.clone(), time));
                 continue;
             }
             let stream = ClosableStream::new(stream);
-            place.set_closer(stream.handle());
+            permit.set_closer(stream.handle());
             let mut reader = FrameReader::new(intake.clone());
             if self.security.tls.is_some() {
                 reader.set_low_watermark(low_watermark::ReceiveLowWatermark::new(stream.handle()));
@@ -237,7 +237,7 @@ impl Server {
                 shutdown: shutdown.clone(),
                 max_idle,
                 reader,
-                permit: place,
+                permit: permit,
             };
             shutdown.spawn(connection::serve(session, Box::new(stream), peer));
             let pause = if is_client { broker.access().count_connection() } else { Duration::ZERO };
@@ -267,10 +267,10 @@ async fn release_clients_of_hung_disk(broker: Arc<Broker>, connections: Connecti
 }
 
 /// Keeps a connection open without service, and then closes it.
-async fn hold(stream: BoxStream, place: ConnectionPermit, clock: SharedClock, shutdown: Shutdown, time: Duration) {
+async fn hold(stream: BoxStream, permit: ConnectionPermit, clock: SharedClock, shutdown: Shutdown, time: Duration) {
     tokio::select! {
         () = clock.sleep(time) => {}
-        () = place.must_close() => {}
+        () = permit.must_close() => {}
         () = shutdown.begun() => {}
     }
     drop(stream);

@@ -62,7 +62,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_request_is_polled_again_only_after_it_was_woken() {
+    fn request_is_polled_again_only_after_wakeup() {
         let (polls, (wake, mut woken)) = (Arc::new(AtomicUsize::new(0)), oneshot::channel::<()>());
         let counted = polls.clone();
         let mut reply: ResponseActionFuture = Box::pin(poll_fn(move |context| {
@@ -80,7 +80,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_request_that_found_no_budget_is_polled_again_without_a_wake() {
+    async fn request_without_coop_budget_is_polled_again_without_wakeup() {
         let mut reply: ResponseActionFuture = Box::pin(async {
             drop(tokio::sync::Mutex::new(()).lock().await);
             ResponseAction::Nothing

@@ -47,12 +47,12 @@ impl QuotaBurstWindows {
 }
 
 /// The longest pause because of a client's use of threads, as in Apache Kafka.
-const LONGEST_PAUSE: Duration = Duration::from_secs(1);
+const MAX_THROTTLE_TIME: Duration = Duration::from_secs(1);
 
 /// The limit of a client, in bytes, partitions or percent of a thread per second.
 #[derive(Debug, Clone)]
 pub(crate) struct ClientQuotaLimit {
-    sharers: QuotaBucketKey,
+    bucket_key: QuotaBucketKey,
     rate: f64,
     /// How many seconds' worth may be used at once.
     burst: f64,
@@ -73,12 +73,12 @@ pub(crate) struct ClientQuotas {
 }
 
 impl ClientQuotas {
-    /// Gives `code` the bucket of a limit.
-    fn with<T>(&self, limit: &ClientQuotaLimit, now: Duration, code: impl FnOnce(&mut TokenBucket) -> T) -> T {
-        let ClientQuotaLimit { sharers, rate, burst } = limit;
+    /// Gives `action` the bucket of a limit.
+    fn with<T>(&self, limit: &ClientQuotaLimit, now: Duration, action: impl FnOnce(&mut TokenBucket) -> T) -> T {
+        let ClientQuotaLimit { bucket_key, rate, burst } = limit;
         let mut buckets = self.buckets.lock();
-        let bucket = buckets.bucket(sharers.clone(), *rate, *burst, now);
-        code(bucket)
+        let bucket = buckets.bucket(bucket_key.clone(), *rate, *burst, now);
+        action(bucket)
     }
 }
 
@@ -152,8 +152,8 @@ impl AccessControl {
         self.metadata.read(|image| {
             let (entity, rate) = image.quotas().find(key, &principal.name, client_id)?;
             let user = entity.contains_key(USER).then(|| principal.name.clone());
-            let sharers = (key, user, entity.contains_key(CLIENT_ID).then(|| client_id.to_owned()));
-            Some(ClientQuotaLimit { sharers, rate, burst })
+            let bucket_key = (key, user, entity.contains_key(CLIENT_ID).then(|| client_id.to_owned()));
+            Some(ClientQuotaLimit { bucket_key, rate, burst })
         })
     }
 
@@ -186,7 +186,7 @@ impl AccessControl {
     pub(crate) fn count_time(&self, limit: &ClientQuotaLimit, time: Duration) -> Duration {
         let now = self.node.socket_clock.monotonic();
         let percent = time.as_secs_f64() * 100.0;
-        self.client_quotas.with(limit, now, |bucket| bucket.spend_and_forget(percent, now)).min(LONGEST_PAUSE)
+        self.client_quotas.with(limit, now, |bucket| bucket.spend_and_forget(percent, now)).min(MAX_THROTTLE_TIME)
     }
 
     /// Returns the quota for the partitions that a request creates or deletes. Brokers have none.
@@ -214,7 +214,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn bursts_are_as_long_as_kafkas_windows() {
+    fn burst_windows_match_kafka_quota_windows() {
         let bursts = |pairs: &[(&str, &str)]| {
             let (values, _) = ConfigValues::broker(pairs.iter().copied()).unwrap();
             let QuotaBurstWindows { traffic, mutations } = QuotaBurstWindows::of(&values);
@@ -227,13 +227,13 @@ mod tests {
     /// Returns the quota of a request that begins so many milliseconds after the first one.
     fn quota(quotas: &Arc<ClientQuotas>, is_strict: bool, millis: u64) -> ControllerMutationQuota {
         let now = Duration::from_secs(500) + Duration::from_millis(millis);
-        let client = ClientQuotaLimit { sharers: (CONTROLLER_MUTATION_RATE, None, None), rate: 2.0, burst: 11.0 };
+        let client = ClientQuotaLimit { bucket_key: (CONTROLLER_MUTATION_RATE, None, None), rate: 2.0, burst: 11.0 };
         let limit = Some(ControllerMutationLimit { quotas: quotas.clone(), client, now });
         ControllerMutationQuota { limit, is_strict, pause: Mutex::default() }
     }
 
     #[test]
-    fn a_strict_quota_refuses_the_topics_after_the_one_that_exceeds_it() {
+    fn strict_quota_rejects_topics_once_exceeded() {
         let quotas = Arc::new(ClientQuotas::default());
         let first = quota(&quotas, true, 0);
         // The burst is 22 partitions.
@@ -249,7 +249,7 @@ mod tests {
     }
 
     #[test]
-    fn a_lenient_quota_only_makes_the_client_pause() {
+    fn lenient_quota_only_throttles_the_client() {
         let quotas = Arc::new(ClientQuotas::default());
         let request = quota(&quotas, false, 0);
         request.take(22).unwrap();

@@ -5,7 +5,7 @@
 //! | `max.connection.creation.rate` | the listener pauses before it accepts the next connection |
 //! | `connection_creation_rate` of an address | a further connection from it is closed, after a pause without service |
 //!
-//! Each pause is at most [`LONGEST_PAUSE`], as in Apache Kafka. The listeners for other nodes have no such limits.
+//! Each pause is at most [`MAX_CONNECTION_DELAY`], as in Apache Kafka. The listeners for other nodes have no such limits.
 
 use std::net::IpAddr;
 use std::time::Duration;
@@ -18,7 +18,7 @@ use crate::access::AccessControl;
 use crate::access::quota_buckets::QuotaBuckets;
 
 /// The longest pause because of a connection.
-const LONGEST_PAUSE: Duration = Duration::from_secs(1);
+const MAX_CONNECTION_DELAY: Duration = Duration::from_secs(1);
 
 /// The connections that were opened.
 #[derive(Debug, Default)]
@@ -38,7 +38,7 @@ impl AccessControl {
         let mut all = self.connection_quotas.all.lock();
         let bucket = all.get_or_insert_with(|| TokenBucket::new(rate, self.bursts.traffic, now));
         bucket.set_rate(rate, now);
-        bucket.spend(1.0, now).min(LONGEST_PAUSE)
+        bucket.spend(1.0, now).min(MAX_CONNECTION_DELAY)
     }
 
     /// Counts a new connection from `address`. If the address opens too many, returns for how long the connection must
@@ -48,6 +48,6 @@ impl AccessControl {
         let now = self.node.socket_clock.monotonic();
         let mut by_address = self.connection_quotas.by_address.lock();
         let bucket = by_address.bucket(address, rate, self.bursts.traffic, now);
-        bucket.try_spend(1.0, now).err().map(|wait| wait.min(LONGEST_PAUSE))
+        bucket.try_spend(1.0, now).err().map(|wait| wait.min(MAX_CONNECTION_DELAY))
     }
 }

@@ -22,7 +22,7 @@ use crate::metadata::{ClusterMetadata, MetadataChangeResult};
 use crate::{Connection, ResponseAction, ResponseActionFuture};
 
 /// Returns whether an API may be used before a login.
-fn is_of_login(key: i16) -> bool {
+fn is_allowed_before_login(key: i16) -> bool {
     matches!(ApiKey::from_i16(key), Some(ApiKey::ApiVersions | ApiKey::SaslHandshake | ApiKey::SaslAuthenticate))
 }
 
@@ -59,7 +59,7 @@ impl AccessControl {
         connection: &Arc<Connection>,
         frame: &Bytes,
     ) -> Option<ResponseActionFuture> {
-        match login.judge(frame, is_of_login, self.node.socket_clock.monotonic()) {
+        match login.judge(frame, is_allowed_before_login, self.node.socket_clock.monotonic()) {
             session::SaslFrameKind::Request => None,
             session::SaslFrameKind::Forbidden(reason) => {
                 Some(Box::pin(std::future::ready(ResponseAction::Close(reason))))

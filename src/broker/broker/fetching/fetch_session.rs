@@ -76,12 +76,12 @@ pub(crate) struct PartitionFetchTarget {
 }
 
 impl PartitionFetchTarget {
-    /// Returns whether a follower's high watermark or log start offset is last `now`, the leader's.
-    pub(crate) fn is_behind(&self, now: LastFetchResponseOffsets) -> bool {
-        let own =
+    /// Returns whether a follower's high watermark or log start offset is last `leader`, the leader's.
+    pub(crate) fn is_behind(&self, leader: LastFetchResponseOffsets) -> bool {
+        let reported =
             LastFetchResponseOffsets { high_watermark: self.high_watermark, log_start_offset: self.log_start_offset };
-        let known = self.sent.unwrap_or(own);
-        known.high_watermark < now.high_watermark || known.log_start_offset < now.log_start_offset
+        let known = self.sent.unwrap_or(reported);
+        known.high_watermark < leader.high_watermark || known.log_start_offset < leader.log_start_offset
     }
 }
 
@@ -171,15 +171,15 @@ impl FetchSession {
             }
             return;
         }
-        let mut places = HashMap::with_capacity_and_hasher(self.order.len(), RandomState::new());
-        for (place, entry) in self.order.iter().enumerate() {
-            places.insert((entry.target.topic.clone(), entry.target.partition), place);
+        let mut indexes = HashMap::with_capacity_and_hasher(self.order.len(), RandomState::new());
+        for (index, entry) in self.order.iter().enumerate() {
+            indexes.insert((entry.target.topic.clone(), entry.target.partition), index);
         }
         for target in targets {
-            match places.get(&(target.topic.clone(), target.partition)) {
-                Some(place) => self.order[*place].update(target),
+            match indexes.get(&(target.topic.clone(), target.partition)) {
+                Some(index) => self.order[*index].update(target),
                 None => {
-                    places.insert((target.topic.clone(), target.partition), self.order.len());
+                    indexes.insert((target.topic.clone(), target.partition), self.order.len());
                     self.order.push(FetchSessionPartition::new(target));
                 }
             }
@@ -230,14 +230,14 @@ impl FetchSessionCache {
 #[derive(Debug)]
 pub(crate) struct FetchSessions {
     slots: usize,
-    most_partitions: usize,
+    max_partitions: usize,
     cache: Mutex<FetchSessionCache>,
 }
 
 impl FetchSessions {
     /// Creates a cache of `slots` sessions.
     pub(crate) fn new(slots: usize) -> FetchSessions {
-        FetchSessions { slots, most_partitions: MAX_PARTITIONS, cache: Mutex::default() }
+        FetchSessions { slots, max_partitions: MAX_PARTITIONS, cache: Mutex::default() }
     }
 
     /// Accepts a request: applies its changes to the session, and returns the partitions to read.
@@ -258,7 +258,7 @@ impl FetchSessions {
             return Ok(FetchContext { session_id, next_epoch: 1, incremental: false, targets });
         }
         let mut cache = self.cache.lock();
-        if !targets.is_empty() && cache.partitions() + targets.len() > self.most_partitions {
+        if !targets.is_empty() && cache.partitions() + targets.len() > self.max_partitions {
             // Most of these partitions may be in the session already. Its client starts a new session all the same, and
             // gets none if the cache is still too full.
             cache.sessions.remove(&session_id);
@@ -336,7 +336,7 @@ impl FetchSessions {
     fn open(&self, targets: &[PartitionFetchTarget], now: Duration) -> i32 {
         let mut cache = self.cache.lock();
         let is_full = |cache: &FetchSessionCache| {
-            cache.sessions.len() >= self.slots || cache.partitions() + targets.len() > self.most_partitions
+            cache.sessions.len() >= self.slots || cache.partitions() + targets.len() > self.max_partitions
         };
         if is_full(&cache) {
             cache.evict_idle(now);
@@ -391,7 +391,7 @@ mod tests {
     const NOW: Duration = Duration::ZERO;
 
     #[test]
-    fn a_first_fetch_returns_everything_and_later_ones_changes() {
+    fn first_fetch_is_full_and_later_fetches_are_incremental() {
         let sessions = FetchSessions::new(10);
         let full = sessions.next_context((0, 0), vec![target(0, 0), target(1, 0)], &[], NOW).unwrap();
         assert!(full.session_id != 0 && !full.incremental);
@@ -412,7 +412,7 @@ mod tests {
     }
 
     #[test]
-    fn a_forgotten_partition_is_not_read() {
+    fn forgotten_partition_is_not_fetched() {
         let sessions = FetchSessions::new(10);
         let full = sessions.next_context((0, 0), vec![target(0, 0), target(1, 0)], &[], NOW).unwrap();
         let forgotten = [(FetchTopicKey::Name(Str::from("t")), 0)];
@@ -421,7 +421,7 @@ mod tests {
     }
 
     #[test]
-    fn a_wrong_epoch_or_id_is_refused() {
+    fn session_rejects_wrong_epoch_or_id() {
         let sessions = FetchSessions::new(10);
         let id = sessions.next_context((0, 0), vec![target(0, 0)], &[], NOW).unwrap().session_id;
         assert_eq!(
@@ -450,7 +450,7 @@ mod tests {
     }
 
     #[test]
-    fn a_waiting_fetch_is_woken_by_the_next_one_of_its_session() {
+    fn next_request_in_session_wakes_waiting_fetch() {
         let sessions = FetchSessions::new(10);
         let full = sessions.next_context((0, 0), vec![target(0, 0)], &[], NOW).unwrap();
         let waiter = PartitionWaiter::new();
@@ -479,7 +479,7 @@ mod tests {
 
     #[test]
     fn the_total_number_of_partitions_in_sessions_is_limited() {
-        let sessions = FetchSessions { most_partitions: 5, ..FetchSessions::new(10) };
+        let sessions = FetchSessions { max_partitions: 5, ..FetchSessions::new(10) };
         let many = |count| (0..count).map(|n| target(n, 0)).collect::<Vec<_>>();
         assert_eq!(sessions.next_context((0, 0), many(6), &[], NOW).unwrap().session_id, 0);
         let first = sessions.next_context((0, 0), many(3), &[], NOW).unwrap().session_id;
@@ -492,7 +492,7 @@ mod tests {
 
     #[test]
     fn concurrent_clients_beyond_the_partition_limit_leak_no_capacity() {
-        let sessions = FetchSessions { most_partitions: 5, ..FetchSessions::new(3) };
+        let sessions = FetchSessions { max_partitions: 5, ..FetchSessions::new(3) };
         let targets = |count| (0..count).map(|n| target(n, 0)).collect::<Vec<_>>();
         let client = || {
             for _ in 0..500 {

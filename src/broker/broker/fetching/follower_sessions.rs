@@ -103,71 +103,71 @@ impl FollowerFetchSession {
         }
     }
 
-    fn take(&mut self, named: FollowerFetchPartitions, forgotten: &[PartitionKey]) {
+    fn take(&mut self, listed: FollowerFetchPartitions, forgotten: &[PartitionKey]) {
         for key in forgotten {
-            if let Some(place) = self.places.remove(key) {
-                self.entries[place] = None;
-                self.free.push(place);
+            if let Some(slot) = self.places.remove(key) {
+                self.entries[slot] = None;
+                self.free.push(slot);
             }
         }
-        self.due.retain(|place| self.entries[*place].is_some());
-        for (key, target, found) in named {
+        self.due.retain(|slot| self.entries[*slot].is_some());
+        for (key, target, found) in listed {
             match self.places.get(&key).copied() {
-                Some(place) => {
-                    if let Some(entry) = self.entries[place].as_mut() {
+                Some(slot) => {
+                    if let Some(entry) = self.entries[slot].as_mut() {
                         let sent = entry.target.sent;
                         entry.target = PartitionFetchTarget { sent, ..target };
-                        if !same(&entry.found, &found) {
+                        if !is_same_partition(&entry.found, &found) {
                             // The topic was deleted and created again, or the partition could not be opened before.
                             (entry.found, entry.target.sent) = (found, None);
-                            entry.watch = watched(&self.marks, place, &entry.found);
+                            entry.watch = start_watch(&self.marks, slot, &entry.found);
                         }
-                        self.put(place);
+                        self.put(slot);
                     }
                 }
                 None => {
-                    let place = self.free.pop().unwrap_or(self.entries.len());
-                    if place == self.entries.len() {
+                    let slot = self.free.pop().unwrap_or(self.entries.len());
+                    if slot == self.entries.len() {
                         self.entries.push(None);
                     }
-                    let watch = watched(&self.marks, place, &found);
-                    self.entries[place] = Some(FollowerSessionPartition { key, target, found, watch, is_due: false });
-                    self.places.insert(key, place);
-                    self.put(place);
+                    let watch = start_watch(&self.marks, slot, &found);
+                    self.entries[slot] = Some(FollowerSessionPartition { key, target, found, watch, is_due: false });
+                    self.places.insert(key, slot);
+                    self.put(slot);
                 }
             }
         }
     }
 
-    fn put(&mut self, place: usize) {
-        if let Some(entry) = self.entries.get_mut(place).and_then(Option::as_mut)
+    fn put(&mut self, slot: usize) {
+        if let Some(entry) = self.entries.get_mut(slot).and_then(Option::as_mut)
             && !std::mem::replace(&mut entry.is_due, true)
         {
-            self.due.push(place);
+            self.due.push(slot);
         }
     }
 
     /// Adds the marked partitions to the due ones.
     fn take_marked(&mut self) {
-        for place in self.marks.take() {
-            self.put(place);
+        for slot in self.marks.take() {
+            self.put(slot);
         }
     }
 }
 
-fn watched(
+fn start_watch(
     marks: &Arc<ChangedSessionPartitions>,
-    place: usize,
+    slot: usize,
     found: &Result<Arc<Partition>, ErrorCode>,
 ) -> Arc<FetchSessionPartitionWatch> {
-    let watch = FetchSessionPartitionWatch::new(marks, place);
+    let watch = FetchSessionPartitionWatch::new(marks, slot);
     if let Ok(partition) = found {
         partition.watch_as_replica(&watch);
     }
     watch
 }
 
-fn same(a: &Result<Arc<Partition>, ErrorCode>, b: &Result<Arc<Partition>, ErrorCode>) -> bool {
+fn is_same_partition(a: &Result<Arc<Partition>, ErrorCode>, b: &Result<Arc<Partition>, ErrorCode>) -> bool {
     matches!((a, b), (Ok(a), Ok(b)) if Arc::ptr_eq(a, b))
 }
 
@@ -184,8 +184,8 @@ impl FollowerFetchContext {
             return;
         }
         session.take_marked();
-        for place in &session.due {
-            if let Some(entry) = session.entries[*place].as_ref() {
+        for slot in &session.due {
+            if let Some(entry) = session.entries[*slot].as_ref() {
                 examine_partitions(entry);
             }
         }
@@ -202,10 +202,10 @@ impl FollowerFetchContext {
             // The next request examines all of them again.
             return;
         }
-        let looked = std::mem::take(&mut session.due);
+        let examined = std::mem::take(&mut session.due);
         let mut last = Vec::new();
-        for place in looked {
-            let Some(entry) = session.entries[place].as_mut() else { continue };
+        for slot in examined {
+            let Some(entry) = session.entries[slot].as_mut() else { continue };
             let next = match replies.get(&entry.key) {
                 Some((sent, next)) => {
                     entry.target.sent = sent.or(entry.target.sent);
@@ -216,8 +216,8 @@ impl FollowerFetchContext {
             entry.is_due = next != PartitionFetchPriority::Idle;
             match next {
                 PartitionFetchPriority::Idle => {}
-                PartitionFetchPriority::Due => session.due.push(place),
-                PartitionFetchPriority::DueLast => last.push(place),
+                PartitionFetchPriority::Due => session.due.push(slot),
+                PartitionFetchPriority::DueLast => last.push(slot),
             }
         }
         session.due.append(&mut last);
@@ -238,11 +238,11 @@ impl FollowerFetchSessions {
     }
 
     /// Opens a session; `None` if there is no space.
-    pub(crate) fn open(&self, named: FollowerFetchPartitions, now: Duration) -> Option<FollowerFetchContext> {
+    pub(crate) fn open(&self, listed: FollowerFetchPartitions, now: Duration) -> Option<FollowerFetchContext> {
         let mut sessions = self.sessions.lock();
         let is_full = |sessions: &HashMap<i32, Arc<Mutex<FollowerFetchSession>>>| {
-            let held: usize = sessions.values().map(|session| session.lock().places.len()).sum();
-            sessions.len() >= self.slots || held + named.len() > MAX_PARTITIONS
+            let partition_count: usize = sessions.values().map(|session| session.lock().places.len()).sum();
+            sessions.len() >= self.slots || partition_count + listed.len() > MAX_PARTITIONS
         };
         if is_full(&sessions) {
             sessions.retain(|_, session| now.saturating_sub(session.lock().last_used) <= EVICTABLE_AFTER);
@@ -258,7 +258,7 @@ impl FollowerFetchSessions {
             }
         };
         let mut session = FollowerFetchSession::new(now);
-        session.take(named, &[]);
+        session.take(listed, &[]);
         let marks = session.marks.clone();
         let session = Arc::new(Mutex::new(session));
         sessions.insert(session_id, session.clone());
@@ -281,12 +281,13 @@ impl FollowerFetchSessions {
     pub(crate) fn next_context(
         &self,
         (session_id, epoch): (i32, i32),
-        named: FollowerFetchPartitions,
+        listed: FollowerFetchPartitions,
         forgotten: &[PartitionKey],
         now: Duration,
     ) -> Result<FollowerFetchContext, ErrorCode> {
-        let held = self.sessions.lock().get(&session_id).cloned().ok_or(ErrorCode::FETCH_SESSION_ID_NOT_FOUND)?;
-        let mut session = held.lock();
+        let shared_session =
+            self.sessions.lock().get(&session_id).cloned().ok_or(ErrorCode::FETCH_SESSION_ID_NOT_FOUND)?;
+        let mut session = shared_session.lock();
         if session.epoch != epoch {
             return Err(ErrorCode::INVALID_FETCH_SESSION_EPOCH);
         }
@@ -294,10 +295,10 @@ impl FollowerFetchSessions {
         session.last_used = now;
         // Wakes the previous request if it still waits.
         session.marks.wake();
-        session.take(named, forgotten);
+        session.take(listed, forgotten);
         let (marks, next_epoch) = (session.marks.clone(), session.epoch);
         drop(session);
-        Ok(FollowerFetchContext { session_id, session: held, marks, next_epoch })
+        Ok(FollowerFetchContext { session_id, session: shared_session, marks, next_epoch })
     }
 }
 
@@ -360,7 +361,7 @@ mod tests {
         partitions.iter().map(name).collect()
     }
 
-    fn grow(partition: &Partition) {
+    fn append_record(partition: &Partition) {
         let mut builder = BatchBuilder::new(BatchOptions::default());
         builder.append(0, None, Some(b"v"), std::iter::empty());
         partition.append(builder.build().unwrap(), 0).unwrap();
@@ -369,19 +370,19 @@ mod tests {
     /// Examines the due partitions, records the same response for all of them, and returns their indexes and fetch
     /// offsets.
     fn examine_partitions(fetch_context: &FollowerFetchContext, next: PartitionFetchPriority) -> Vec<(i32, Offset)> {
-        let (mut looked, mut replies) = (Vec::new(), HashMap::new());
+        let (mut examined, mut replies) = (Vec::new(), HashMap::new());
         fetch_context.examine_partitions(|entry| {
             entry.begin();
-            looked.push((entry.key.1, entry.target.fetch_offset));
+            examined.push((entry.key.1, entry.target.fetch_offset));
             replies
                 .insert(entry.key, (Some(LastFetchResponseOffsets { high_watermark: 0, log_start_offset: 0 }), next));
         });
         fetch_context.replied(&replies);
-        looked
+        examined
     }
 
     #[test]
-    fn a_step_returns_listed_partitions_and_later_only_changed_ones() {
+    fn request_examines_listed_partitions_then_only_changed_partitions() {
         let (sessions, partitions) = (FollowerFetchSessions::new(10), partitions());
         let first = sessions.open(named(&partitions, 0), NOW).unwrap();
         assert_eq!(examine_partitions(&first, PartitionFetchPriority::Idle), [(0, 0), (1, 0)]);
@@ -390,7 +391,7 @@ mod tests {
         assert_eq!(examine_partitions(&second, PartitionFetchPriority::Idle), []);
         assert!(second.marks.woken().now_or_never().is_some(), "the step before was woken");
         assert!(second.marks.woken().now_or_never().is_none());
-        grow(&partitions[1]);
+        append_record(&partitions[1]);
         assert!(second.marks.woken().now_or_never().is_some());
         assert_eq!(examine_partitions(&second, PartitionFetchPriority::Due), [(1, 0)]);
 
@@ -399,7 +400,7 @@ mod tests {
         assert_eq!(examine_partitions(&third, PartitionFetchPriority::Due), [(1, 1)]);
         let fourth = sessions.next_context((first.session_id, 3), Vec::new(), &[(TOPIC, 1)], NOW).unwrap();
         assert_eq!(examine_partitions(&fourth, PartitionFetchPriority::Idle), []);
-        grow(&partitions[1]);
+        append_record(&partitions[1]);
         assert_eq!(examine_partitions(&fourth, PartitionFetchPriority::Idle), [], "it is forgotten");
     }
 
@@ -419,7 +420,7 @@ mod tests {
     }
 
     #[test]
-    fn an_overtaken_step_leaves_its_partitions_to_the_next() {
+    fn superseded_request_leaves_its_partitions_to_the_next_request() {
         let (sessions, partitions) = (FollowerFetchSessions::new(10), partitions());
         let first = sessions.open(named(&partitions[..1], 0), NOW).unwrap();
         let second = sessions.next_context((first.session_id, 1), named(&partitions[1..], 0), &[], NOW).unwrap();
@@ -436,14 +437,14 @@ mod tests {
         examine_partitions(&first, PartitionFetchPriority::Idle);
         let second = sessions.next_context((first.session_id, 1), named(&new[..1], 0), &[], NOW).unwrap();
         assert_eq!(examine_partitions(&second, PartitionFetchPriority::Idle), [(0, 0)]);
-        grow(&new[0]);
+        append_record(&new[0]);
         assert_eq!(examine_partitions(&second, PartitionFetchPriority::Idle), [(0, 0)]);
-        grow(&old[0]);
+        append_record(&old[0]);
         assert_eq!(examine_partitions(&second, PartitionFetchPriority::Idle), []);
     }
 
     #[test]
-    fn a_wrong_epoch_or_id_is_refused_and_only_idle_sessions_are_evicted() {
+    fn rejects_wrong_epoch_or_id_and_evicts_only_idle_sessions() {
         let sessions = FollowerFetchSessions::new(1);
         let id = sessions.open(Vec::new(), NOW).unwrap().session_id;
         let next_context = |id, epoch| sessions.next_context((id, epoch), Vec::new(), &[], NOW).map(|_| ());

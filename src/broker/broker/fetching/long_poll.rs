@@ -9,7 +9,7 @@ use crate::fetching::throttling::FetchThrottle;
 use crate::partitions::LocalPartitions;
 
 /// How long a response waits if only the high watermark or the log start offset is new.
-const NEWS_WAIT: Duration = Duration::from_millis(5);
+const OFFSET_UPDATE_WAIT: Duration = Duration::from_millis(5);
 
 /// What the last pass over the partitions of a fetch found.
 pub(crate) trait DelayedFetchProgress {
@@ -50,10 +50,10 @@ pub(crate) async fn wait(partitions: &LocalPartitions, poll: &mut impl DelayedFe
     }
     poll.watch();
     let mut timeout = partitions.node.socket_clock.sleep(max_wait);
-    let mut is_short = max_wait <= NEWS_WAIT;
+    let mut is_short = max_wait <= OFFSET_UPDATE_WAIT;
     while !is_enough(poll.found()) && !poll.is_overtaken() {
         if poll.found().has_news() && !is_short {
-            (timeout, is_short) = (partitions.node.socket_clock.sleep(NEWS_WAIT), true);
+            (timeout, is_short) = (partitions.node.socket_clock.sleep(OFFSET_UPDATE_WAIT), true);
         }
         tokio::select! {
             () = poll.changed() => {}

@@ -41,9 +41,9 @@ async fn check_clock(channel: Arc<ControllerChannel>) {
             time_ms: clock.now(),
             ..Default::default()
         };
-        let is_refused = |response: &BrokerHeartbeatResponse| response.error_code == ErrorCode::NOT_CONTROLLER;
+        let is_not_controller = |response: &BrokerHeartbeatResponse| response.error_code == ErrorCode::NOT_CONTROLLER;
         // Without a quorum, which is reported separately, the last reading stays in use.
-        if let Ok(response) = channel.ask(&request, is_refused).await {
+        if let Ok(response) = channel.ask(&request, is_not_controller).await {
             node.update_cluster_time(response.cluster_time_ms);
         }
     }
@@ -54,11 +54,11 @@ pub(crate) async fn of_controllers(channel: &ControllerChannel, request: &Descri
     let mut voters = channel.metadata.controller.other_voters();
     channel.metadata.read(|image| voters.retain(|voter| image.broker(voter.id).is_none()));
 
-    let reports = join_all(voters.iter().map(|voter| of_controller(channel, voter, request))).await;
+    let reports = join_all(voters.iter().map(|voter| request_voter_health(channel, voter, request))).await;
     reports.into_iter().flatten().collect()
 }
 
-async fn of_controller(
+async fn request_voter_health(
     channel: &ControllerChannel,
     voter: &QuorumNode,
     request: &DescribeClusterRequest,

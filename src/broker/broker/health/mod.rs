@@ -37,17 +37,17 @@ use problems::{ClusterMembershipStatus, HealthCheckContext, HealthProblemCause};
 use strays::StrayDirectories;
 
 /// The pause between two looks at the files.
-const BETWEEN_LOOKS: Duration = Duration::from_secs(1);
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Every how many looks the log dir is listed: if it has no stray folder, and if it has one that an operator may remove.
-const LOOKS_PER_LISTING: (u32, u32) = (60, 3);
+const CHECKS_PER_LISTING: (u32, u32) = (60, 3);
 /// The least age at which facts are outdated. It leaves time for an election.
-const LEAST_MAX_AGE: Duration = Duration::from_secs(3);
+const MAX_AGE_FLOOR: Duration = Duration::from_secs(3);
 
 /// Returns the age at which facts about the quorum are outdated: half of a session, so that a node says so before the others
 /// fence it.
 pub(crate) fn max_age(values: &ConfigValues) -> Duration {
     let session = Duration::from_millis(u64::try_from(values.get(key::BROKER_SESSION_TIMEOUT_MS)).unwrap_or(0));
-    LEAST_MAX_AGE.max(session / 2)
+    MAX_AGE_FLOOR.max(session / 2)
 }
 
 /// Collects the facts of this node.
@@ -101,7 +101,7 @@ impl Broker {
     pub fn watch_certificates(&self, listener: &str, security: &Arc<ListenerSecurity>) {
         if security.tls.is_some() {
             self.health.listeners.lock().push((Str::from(listener), security.clone()));
-            self.health.look_at_certificates();
+            self.health.refresh_certificates();
         }
     }
 }
@@ -153,7 +153,7 @@ impl HealthMonitor {
             metadata
                 .read(|image| image.partition(&id.topic, id.partition).is_some_and(|state| state.replicas == [node.id]))
         });
-        let circumstances = HealthCheckContext {
+        let context = HealthCheckContext {
             standing: self.standing(controller.is_some()),
             is_controller_only: self.is_controller_only(),
             max_age_ms: millis(max_age),
@@ -171,7 +171,7 @@ impl HealthMonitor {
             refused_certificate: refusals.into_iter().next(),
             silent_leaders: self.silent_leaders(),
         };
-        NodeHealth { problems: problems::of(&node_health, &circumstances), ..node_health }
+        NodeHealth { problems: problems::of(&node_health, &context), ..node_health }
     }
 
     fn catching_up(&self) -> Option<String> {
@@ -200,10 +200,10 @@ impl HealthMonitor {
     fn silent_leaders(&self) -> Vec<(NodeId, i64)> {
         let LocalPartitions { node, metadata, replicas, .. } = &*self.partitions;
         let values = node.values();
-        let patience_ms = millis(2 * max_age(&values)) + values.get(key::REPLICA_FETCH_WAIT_MAX_MS);
+        let max_silence_ms = millis(2 * max_age(&values)) + values.get(key::REPLICA_FETCH_WAIT_MAX_MS);
         let mut silent = Vec::new();
         for (leader, silence) in replicas.silences_of_leaders(node.socket_clock.monotonic()) {
-            if millis(silence) > patience_ms
+            if millis(silence) > max_silence_ms
                 && metadata.read(|image| image.broker(leader).is_some_and(BrokerImage::is_active))
             {
                 silent.push((leader, millis(silence)));
@@ -236,15 +236,15 @@ impl HealthMonitor {
     pub(crate) async fn watch(self: Arc<Self>) {
         let node = &self.partitions.node;
         let (mut logged, mut unlisted) = (BTreeSet::new(), 0);
-        while node.shutdown.unless_begun(node.socket_clock.sleep(BETWEEN_LOOKS)).await.is_some() {
+        while node.shutdown.unless_begun(node.socket_clock.sleep(CHECK_INTERVAL)).await.is_some() {
             let has_strays = !self.strays.lock().is_empty();
-            unlisted = (unlisted + 1) % if has_strays { LOOKS_PER_LISTING.1 } else { LOOKS_PER_LISTING.0 };
+            unlisted = (unlisted + 1) % if has_strays { CHECKS_PER_LISTING.1 } else { CHECKS_PER_LISTING.0 };
             if unlisted == 0 {
                 self.count_strays().await;
             }
             if !self.listeners.lock().is_empty() {
                 let health = self.clone();
-                node.shutdown.blocking(move || health.look_at_certificates()).await;
+                node.shutdown.blocking(move || health.refresh_certificates()).await;
             }
             // The node must notice that it has caught up even if nothing probes it.
             self.catching_up();
@@ -274,13 +274,14 @@ impl HealthMonitor {
     }
 
     /// Reads changed certificates, and checks them as a start does.
-    fn look_at_certificates(&self) {
+    fn refresh_certificates(&self) {
         let (node, listeners) = (&self.partitions.node, self.listeners.lock().clone());
-        let presented = listeners.into_iter().filter_map(|(name, it)| Some((name, it.tls.as_ref()?.presented()?)));
+        let presented =
+            listeners.into_iter().filter_map(|(name, security)| Some((name, security.tls.as_ref()?.presented()?)));
         let presented: Vec<(Str, ServerCertificates)> = presented.collect();
         if presented != self.certificates.lock().presented {
-            let of_nodes = nodes::review_certificates(&node.values(), node.socket_clock.now());
-            let mut refusals = of_nodes.unwrap_or_else(|error| vec![error.0]);
+            let node_review = nodes::review_certificates(&node.values(), node.socket_clock.now());
+            let mut refusals = node_review.unwrap_or_else(|error| vec![error.0]);
             let mut hosts = self.certificates.lock().hosts.clone();
             for (name, certificates) in &presented {
                 refusals.extend(hosts.review(&node.values(), name, certificates));

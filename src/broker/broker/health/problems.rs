@@ -14,7 +14,7 @@ use crate::clock_skew::MAX_SKEW_MS;
 /// A day, in milliseconds.
 pub(super) const DAY: i64 = 86_400_000;
 /// How long before its end a certificate is reported.
-const SOON: i64 = 30 * DAY;
+const EXPIRY_WARNING_MS: i64 = 30 * DAY;
 
 /// The cause of a problem.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -144,21 +144,21 @@ pub(super) struct HealthCheckContext {
 }
 
 /// Returns the problems of a node. Causes come before their effects, and severe problems before warnings.
-pub(super) fn of(node_health: &NodeHealth, circumstances: &HealthCheckContext) -> Vec<HealthProblem> {
+pub(super) fn of(node_health: &NodeHealth, context: &HealthCheckContext) -> Vec<HealthProblem> {
     let problem = |cause: HealthProblemCause| {
-        let text = Str::from(describe(cause, node_health, circumstances)?);
+        let text = Str::from(describe(cause, node_health, context)?);
         Some(HealthProblem { cause: Str::from_static(cause.name()), is_severe: cause.is_severe(), text })
     };
     HealthProblemCause::ALL.into_iter().filter_map(problem).collect()
 }
 
 /// Returns what is wrong and what to do, if the node has a problem with this cause.
-fn describe(cause: HealthProblemCause, node_health: &NodeHealth, circumstances: &HealthCheckContext) -> Option<String> {
-    let (id, dir, max_age) = (node_health.node_id, &node_health.log_dir, circumstances.max_age_ms);
+fn describe(cause: HealthProblemCause, node_health: &NodeHealth, context: &HealthCheckContext) -> Option<String> {
+    let (id, dir, max_age) = (node_health.node_id, &node_health.log_dir, context.max_age_ms);
     let (has_contact, is_controller) = (node_health.contact_age_ms <= max_age, node_health.controller_id == id);
     let certificate = node_health.certificates.iter().min_by_key(|certificate| certificate.left_ms);
     match cause {
-        HealthProblemCause::StoreUnreachable => circumstances.store_error.as_ref().map(|error| {
+        HealthProblemCause::StoreUnreachable => context.store_error.as_ref().map(|error| {
             format!("node {id} cannot write to {dir}, so it acknowledges nothing: check the network and credentials. \
                      {error}")
         }),
@@ -168,48 +168,48 @@ fn describe(cause: HealthProblemCause, node_health: &NodeHealth, circumstances: 
             format!("the metadata of node {id} is {age} s old, and {lag} committed entries behind: check its disk and \
                      its log")
         }),
-        HealthProblemCause::DiskFull if strandline_config::bucket::is_url(dir) => circumstances.is_full.then(|| {
+        HealthProblemCause::DiskFull if strandline_config::bucket::is_url(dir) => context.is_full.then(|| {
             format!("the cache disk of node {id} is full, so it rejects records: free up space, or change bucket.cache.dir")
         }),
-        HealthProblemCause::DiskFull => circumstances.is_full.then(|| {
+        HealthProblemCause::DiskFull => context.is_full.then(|| {
             let (free, reserve) = (node_health.usable_bytes.max(0), node_health.reserve_bytes);
             format!(
                 "the disk of node {id} is full, so it rejects writes ({dir} has {free} bytes free, with a reserve of \
                  {reserve}): delete topics, shorten their retention.ms, or enlarge the disk"
             )
         }),
-        HealthProblemCause::DiskHangs => circumstances.disk_hangs.then(|| format!("a write to {dir} on node {id} has stalled: check the disk")),
-        HealthProblemCause::CertificateExpired => certificate.filter(|it| it.left_ms <= 0).map(|it| {
+        HealthProblemCause::DiskHangs => context.disk_hangs.then(|| format!("a write to {dir} on node {id} has stalled: check the disk")),
+        HealthProblemCause::CertificateExpired => certificate.filter(|expiring| expiring.left_ms <= 0).map(|expiring| {
             format!(
                 "the certificate {} of node {id} has expired, so clients reject listener {}: renew it",
-                it.subject, it.listener
+                expiring.subject, expiring.listener
             )
         }),
-        HealthProblemCause::NotServing => match circumstances.standing {
+        HealthProblemCause::NotServing => match context.standing {
             ClusterMembershipStatus::Active => None,
             ClusterMembershipStatus::Joining => Some(format!("broker {id} has not joined its cluster yet")),
             ClusterMembershipStatus::Fenced => Some(format!("broker {id} cannot lead partitions, because it is fenced or stopping")),
             ClusterMembershipStatus::WithoutLeader => Some(format!("controller {id} does not know the quorum's leader")),
             ClusterMembershipStatus::Stopping => Some(format!("node {id} is stopping")),
         },
-        HealthProblemCause::LogDamaged => circumstances.damaged.first().map(|first| match circumstances.damaged.len() {
+        HealthProblemCause::LogDamaged => context.damaged.first().map(|first| match context.damaged.len() {
             1 => format!("node {id} has a damaged replica of {first}"),
             count => format!("node {id} has {count} damaged replicas, including {first}"),
         }),
-        HealthProblemCause::LogRepairing => circumstances.repairing.first().map(|first| {
-            let count = circumstances.repairing.len();
+        HealthProblemCause::LogRepairing => context.repairing.first().map(|first| {
+            let count = context.repairing.len();
             format!("node {id} is fetching damaged replicas again ({count} in all, including {first}): check the disk of {dir}")
         }),
-        HealthProblemCause::LogLost if circumstances.lost.is_empty() => lost_records::describe(id, &circumstances.record_losses),
-        HealthProblemCause::LogLost => circumstances.lost.first().map(|(first, end)| {
+        HealthProblemCause::LogLost if context.lost.is_empty() => lost_records::describe(id, &context.record_losses),
+        HealthProblemCause::LogLost => context.lost.first().map(|(first, end)| {
             format!(
                 "node {id} has lost the only copy of {first} before offset {end}, because its files are missing from {dir} \
                  (affected partitions: {}): restore a backup, or restart the node to accept the loss",
-                circumstances.lost.len()
+                context.lost.len()
             )
         }),
-        HealthProblemCause::DiskSlow => circumstances.slow_write_ms.map(|millis| {
-            let delayed = match circumstances.is_controller_only {
+        HealthProblemCause::DiskSlow => context.slow_write_ms.map(|millis| {
+            let delayed = match context.is_controller_only {
                 true => "can delay metadata changes and elections",
                 false => "delays every partition with a replica there",
             };
@@ -218,23 +218,23 @@ fn describe(cause: HealthProblemCause, node_health: &NodeHealth, circumstances: 
                  Check the disk and its load"
             )
         }),
-        HealthProblemCause::ClockSkew => clock_skew(id, circumstances),
+        HealthProblemCause::ClockSkew => clock_skew(id, context),
         HealthProblemCause::VoterSilent => {
             let silent: Vec<_> = node_health.voters.iter().filter(|voter| voter.silence_ms > max_age).collect();
-            let least = silent.iter().map(|voter| voter.silence_ms / 1000).min().filter(|_| is_controller)?;
+            let min_silence_secs = silent.iter().map(|voter| voter.silence_ms / 1000).min().filter(|_| is_controller)?;
             let (all, names) = (node_health.voters.len(), voters(silent.iter().map(|voter| voter.id)));
             Some(format!(
-                "controller {id} has had no response from {names} for {least} s, so {} of {all} voters are left: \
+                "controller {id} has had no response from {names} for {min_silence_secs} s, so {} of {all} voters are left: \
                  start the stopped nodes, or check the network and their DNS records",
                 all - silent.len()
             ))
         }
         // With old metadata, a node cannot know whether the leaders are still active.
-        HealthProblemCause::LinkCut => (node_health.is_current && !circumstances.silent_leaders.is_empty()).then(|| {
+        HealthProblemCause::LinkCut => (node_health.is_current && !context.silent_leaders.is_empty()).then(|| {
             let link = |(leader, silence_ms): &(NodeId, i64)| {
                 format!("broker {id} has had no response from broker {leader} for {} s", silence_ms / 1000)
             };
-            let links: Vec<String> = circumstances.silent_leaders.iter().map(link).collect();
+            let links: Vec<String> = context.silent_leaders.iter().map(link).collect();
             format!("{}, although both are active: check the network between them", links.join(", and "))
         }),
         HealthProblemCause::TwoVoters => (is_controller && node_health.voters.len() == 2).then(|| {
@@ -242,16 +242,16 @@ fn describe(cause: HealthProblemCause, node_health: &NodeHealth, circumstances: 
              unless a voter is rejoining after the replacement of its disk"
                 .to_owned()
         }),
-        HealthProblemCause::StrayFolders => circumstances.strays.describe(id, dir),
-        HealthProblemCause::CertificateExpires => certificate.filter(|it| (1..SOON).contains(&it.left_ms)).map(|it| {
-            let left = match it.left_ms / DAY {
+        HealthProblemCause::StrayFolders => context.strays.describe(id, dir),
+        HealthProblemCause::CertificateExpires => certificate.filter(|expiring| (1..EXPIRY_WARNING_MS).contains(&expiring.left_ms)).map(|expiring| {
+            let left = match expiring.left_ms / DAY {
                 0 => "less than a day".to_owned(),
                 1 => "1 day".to_owned(),
                 days => format!("{days} days"),
             };
-            format!("the certificate {} of node {id} expires in {left}: renew it", it.subject)
+            format!("the certificate {} of node {id} expires in {left}: renew it", expiring.subject)
         }),
-        HealthProblemCause::CertificateUnusable => match (&circumstances.unreadable_certificate, &circumstances.refused_certificate) {
+        HealthProblemCause::CertificateUnusable => match (&context.unreadable_certificate, &context.refused_certificate) {
             (Some(reason), _) => Some(format!("node {id} is still using its old certificates and would fail to restart: {reason}")),
             (None, Some(reason)) => Some(format!("node {id}: {reason}")),
             (None, None) => None,
@@ -259,8 +259,8 @@ fn describe(cause: HealthProblemCause, node_health: &NodeHealth, circumstances: 
     }
 }
 
-fn clock_skew(id: NodeId, circumstances: &HealthCheckContext) -> Option<String> {
-    let skew_ms = circumstances.clock_skew_ms;
+fn clock_skew(id: NodeId, context: &HealthCheckContext) -> Option<String> {
+    let skew_ms = context.clock_skew_ms;
     let (direction, effect) = if skew_ms > MAX_SKEW_MS {
         ("ahead of", "it has suspended time-based retention and compaction")
     } else if skew_ms < -MAX_SKEW_MS {
@@ -269,7 +269,7 @@ fn clock_skew(id: NodeId, circumstances: &HealthCheckContext) -> Option<String> 
         return None;
     };
     let effect =
-        if circumstances.is_controller_only { "it may misjudge when certificates and tokens expire" } else { effect };
+        if context.is_controller_only { "it may misjudge when certificates and tokens expire" } else { effect };
 
     let seconds = (skew_ms as f64 / 1e3).abs();
     let amount = if seconds < 3600.0 { format!("{seconds:.0} s") } else { format!("{:.1} h", seconds / 3600.0) };
@@ -280,20 +280,25 @@ fn clock_skew(id: NodeId, circumstances: &HealthCheckContext) -> Option<String> 
 
 /// Describes a node without contact by the voters that answer it. It cannot know why the others do not.
 fn no_quorum(node_health: &NodeHealth, max_age: i64) -> String {
-    let asked = node_health.voters.iter().filter(|voter| voter.id != node_health.node_id && voter.silence_ms >= 0);
+    let contacted = node_health.voters.iter().filter(|voter| voter.id != node_health.node_id && voter.silence_ms >= 0);
     // The first requests are sent a moment after the last contact.
-    let (silent, reached): (Vec<_>, Vec<_>) = asked.partition(|voter| voter.silence_ms > max_age / 2);
-    let (of_silent, of_reached) = (voters(silent.iter().map(|it| it.id)), voters(reached.iter().map(|it| it.id)));
+    let (silent, reached): (Vec<_>, Vec<_>) = contacted.partition(|voter| voter.silence_ms > max_age / 2);
+    let (silent_names, reached_names) = (
+        voters(silent.iter().map(|voter_health| voter_health.id)),
+        voters(reached.iter().map(|voter_health| voter_health.id)),
+    );
     let advice = match (silent.is_empty(), reached.is_empty()) {
         (true, _) => {
             "no controller sends it the metadata log. Check the logs of the voters, and that DNS gives them this \
              node's current address"
                 .to_owned()
         }
-        (false, true) => format!("it gets no response from {of_silent}. Start the stopped nodes, or check the network"),
+        (false, true) => {
+            format!("it gets no response from {silent_names}. Start the stopped nodes, or check the network")
+        }
         (false, false) => {
             format!(
-                "it reaches {of_reached}, but gets no response from {of_silent}. Start the stopped nodes, or check \
+                "it reaches {reached_names}, but gets no response from {silent_names}. Start the stopped nodes, or check \
                  the network"
             )
         }

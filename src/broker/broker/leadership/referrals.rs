@@ -15,7 +15,7 @@ use strandline_common::ids::{NodeId, Uuid};
 /// How long a referral lasts. Clients refresh their metadata within about a second of a rejection.
 const LIFETIME: Duration = Duration::from_secs(4);
 /// How long an expired referral is remembered, so that the next one names a different successor.
-const MEMORY: Duration = Duration::from_secs(60);
+const RETENTION: Duration = Duration::from_secs(60);
 
 /// How a rejected client is recognized in its next lookup.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
@@ -49,7 +49,7 @@ impl LeaderRedirects {
         now: Duration,
     ) -> bool {
         if now >= self.next_purge {
-            self.all.retain(|_, referral| now < referral.starts_at + MEMORY);
+            self.all.retain(|_, referral| now < referral.starts_at + RETENTION);
             self.next_purge = now + LIFETIME;
         }
 

@@ -15,7 +15,7 @@ use tokio::sync::Notify;
 use crate::metadata::ClusterMetadata;
 
 /// How long a client's change waits for brokers that have not applied it yet.
-const PATIENCE: Duration = Duration::from_millis(500);
+const APPLY_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// For each broker, the offset up to which it has applied the metadata log.
 #[derive(Debug, Default)]
@@ -55,7 +55,7 @@ impl ClusterMetadata {
     }
 
     /// Waits until every live broker has applied the metadata that this active controller has applied, but at most
-    /// [`PATIENCE`].
+    /// [`APPLY_TIMEOUT`].
     pub(crate) async fn applied_by_all(&self) {
         let offset = self.published_offset();
         let others = self.read(|image| {
@@ -76,7 +76,7 @@ impl ClusterMetadata {
         };
         tokio::select! {
             () = applying => {}
-            () = self.node.socket_clock.sleep(PATIENCE) => {
+            () = self.node.socket_clock.sleep(APPLY_TIMEOUT) => {
                 let behind = behind();
                 tracing::debug!(brokers = ?behind, offset, "some brokers have not applied a metadata change in time");
                 self.applied.known.lock().late.extend(behind.into_iter().map(|id| (id, offset)));

@@ -66,16 +66,16 @@ impl ClusterMetadata {
             Ok(found) => found,
             Err(refusal) => return Ok(Err(refusal)),
         };
-        let under = self.under(kind);
+        let base = self.under(kind);
         if self.applies_here(kind, &name)
             && let Err(refusal) = self
-                .read(|image| plan::altered(image, &under, (kind, &name), &changes))
+                .read(|image| plan::altered(image, &base, (kind, &name), &changes))
                 .and_then(|wanted| self.check_here(&name, &wanted))
         {
             return Ok(Err(refusal));
         }
         let decide = move |image: &MetadataImage| {
-            plan::alter_configs(image, &under, (kind, &name), changes).map(|records| ((), records))
+            plan::alter_configs(image, &base, (kind, &name), changes).map(|records| ((), records))
         };
         self.change_for_client(decide, validate_only).await
     }
@@ -96,9 +96,9 @@ impl ClusterMetadata {
         {
             return Ok(Err(refusal));
         }
-        let under = self.under(kind);
+        let base = self.under(kind);
         let decide = move |image: &MetadataImage| {
-            plan::replace_configs(image, &under, (kind, &name), wanted).map(|records| ((), records))
+            plan::replace_configs(image, &base, (kind, &name), wanted).map(|records| ((), records))
         };
         self.change_for_client(decide, validate_only).await
     }
@@ -154,22 +154,23 @@ impl ClusterMetadata {
     /// Checks the certificates and keys that new configs of this broker name for its listeners. They are files on this
     /// machine.
     fn check_certificates(&self, name: &str, wanted: &ResourceConfigMap) -> Result<(), ApiError> {
-        let of_listeners = |configs: &ResourceConfigMap| {
+        let listener_configs = |configs: &ResourceConfigMap| {
             let pairs = configs.iter().filter(|(key, _)| is_of_listener(ConfigScope::Broker, key));
             pairs.map(|(key, value)| (key.clone(), value.clone())).collect::<Vec<_>>()
         };
-        let wanted = of_listeners(wanted);
-        if self.read(|image| image.configs(ResourceType::Broker, name).map(of_listeners).unwrap_or_default()) == wanted
+        let wanted = listener_configs(wanted);
+        if self.read(|image| image.configs(ResourceType::Broker, name).map(listener_configs).unwrap_or_default())
+            == wanted
         {
             return Ok(());
         }
-        let refuse = |sentence: String| ApiError::new(ErrorCode::INVALID_REQUEST, sentence);
+        let invalid_request = |sentence: String| ApiError::new(ErrorCode::INVALID_REQUEST, sentence);
         let values = self.node.properties.with_dynamic(ConfigSource::DynamicBroker, wanted);
-        let values = values.map_err(|error| refuse(error.to_string()))?;
+        let values = values.map_err(|error| invalid_request(error.to_string()))?;
         for role in [ListenerRole::Client, ListenerRole::Controller] {
-            for spec in listener::bound(&values, role).map_err(refuse)? {
+            for spec in listener::bound(&values, role).map_err(invalid_request)? {
                 let checked = ListenerSecurity::of(&values, &spec).and_then(|security| security.check(&spec));
-                checked.map_err(|error| refuse(error.0))?;
+                checked.map_err(|error| invalid_request(error.0))?;
             }
         }
         Ok(())

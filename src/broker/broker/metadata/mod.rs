@@ -23,7 +23,7 @@ use crate::node::LocalNode;
 use applied::AppliedMetadataOffsets;
 
 /// How long a stopping broker waits until the controllers have committed a change.
-const LAST_CHANGES: Duration = Duration::from_millis(500);
+const SHUTDOWN_COMMIT_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// A reference to a topic, as a request contains it.
 #[derive(Debug, Clone, Copy)]
@@ -49,7 +49,7 @@ pub(super) struct NotController(pub(super) ApiError);
 /// This node is not the active controller.
 pub(super) fn for_client<T>(changed: Result<T, ApiError>) -> MetadataChangeResult<T> {
     match changed {
-        Err(refusal) if refusal.code == ErrorCode::NOT_CONTROLLER => Err(NotController(refusal)),
+        Err(error) if error.code == ErrorCode::NOT_CONTROLLER => Err(NotController(error)),
         changed => Ok(changed),
     }
 }
@@ -69,7 +69,7 @@ pub(super) struct MetadataPublishProgress {
     pub(super) offset: AtomicI64,
     /// Whether the image is as new as this start of the broker. An older image may lack replicas that this broker has
     /// received since, so it must not remove partitions.
-    is_whole: watch::Sender<bool>,
+    is_caught_up: watch::Sender<bool>,
     /// When the broker joined its cluster, on the socket clock.
     joined_at: OnceLock<Duration>,
     /// Wakes the callers that wait until all changes in the current image are carried out.
@@ -86,9 +86,9 @@ impl ClusterMetadata {
         }
     }
 
-    /// Returns what `look` reads from the current image.
-    pub(super) fn read<R>(&self, look: impl FnOnce(&MetadataImage) -> R) -> R {
-        self.controller.read(look)
+    /// Returns what `reader` reads from the current image.
+    pub(super) fn read<R>(&self, reader: impl FnOnce(&MetadataImage) -> R) -> R {
+        self.controller.read(reader)
     }
 
     /// Returns whether this node is the active controller.
@@ -107,20 +107,20 @@ impl ClusterMetadata {
         validate_only: bool,
     ) -> Result<T, ApiError> {
         if validate_only {
-            return self.read(decide).map(|(answer, _)| answer);
+            return self.read(decide).map(|(result, _)| result);
         }
         let stopped = async {
             self.node.shutdown.begun().await;
-            self.node.socket_clock.sleep(LAST_CHANGES).await;
+            self.node.socket_clock.sleep(SHUTDOWN_COMMIT_TIMEOUT).await;
         };
         let proposed = tokio::select! {
             proposed = self.controller.propose(decide) => proposed,
             // The other controllers may have stopped as well. Then there is no majority to commit a change.
             () = stopped => Err(ApiError::new(ErrorCode::NOT_CONTROLLER, "the broker is stopping")),
         };
-        let answer = proposed?;
+        let result = proposed?;
         self.published().await;
-        Ok(answer)
+        Ok(result)
     }
 
     /// Does the same as [`ClusterMetadata::change`], and waits until every live broker has applied the change. The
@@ -159,12 +159,12 @@ impl ClusterMetadata {
     pub(super) fn joined(&self) {
         // A broker joins only once.
         let _ = self.published.joined_at.set(self.node.socket_clock.monotonic());
-        self.published.is_whole.send_replace(true);
+        self.published.is_caught_up.send_replace(true);
     }
 
     /// Returns whether the broker has joined its cluster, and so has an image that is as new as this start.
     pub(super) fn has_joined(&self) -> bool {
-        *self.published.is_whole.borrow()
+        *self.published.is_caught_up.borrow()
     }
 
     /// Waits until the broker has joined its cluster.
@@ -172,7 +172,7 @@ impl ClusterMetadata {
     /// # Errors
     /// NOT_COORDINATOR if the broker stops first.
     pub(super) async fn until_joined(&self) -> Result<(), ErrorCode> {
-        let mut joined = self.published.is_whole.subscribe();
+        let mut joined = self.published.is_caught_up.subscribe();
         tokio::select! {
             joined = joined.wait_for(|joined| *joined) => joined.map(|_| ()).map_err(|_| ErrorCode::NOT_COORDINATOR),
             () = self.node.shutdown.begun() => Err(ErrorCode::NOT_COORDINATOR),

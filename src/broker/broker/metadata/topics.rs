@@ -27,7 +27,7 @@ use crate::peers::controller_channel::ControllerChannel;
 use crate::{Broker, LocalNode};
 
 /// How long to wait for a new topic to reach this broker's metadata before the client is asked to retry.
-const HEARING: Duration = Duration::from_millis(500);
+const TOPIC_PROPAGATION_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// A created topic.
 #[derive(Debug)]
@@ -175,7 +175,7 @@ impl Broker {
                 let node = &to_controller.node;
                 while !waiting.is_empty() {
                     tokio::select! {
-                        () = node.socket_clock.sleep(HEARING) => {}
+                        () = node.socket_clock.sleep(TOPIC_PROPAGATION_TIMEOUT) => {}
                         () = node.shutdown.begun() => return,
                     }
                     waiting = to_controller.create_missing(waiting).await;
@@ -208,9 +208,9 @@ impl ControllerChannel {
     /// later.
     pub(crate) async fn create_topic(&self, new_topic: CreateTopic) -> Result<(), ApiError> {
         if self.metadata.is_active_controller() {
-            let made = self.metadata.create_topics(vec![new_topic], Arc::default(), false).await;
-            let made = made.unwrap_or_else(|NotController(refusal)| Err(refusal))?;
-            return made.into_iter().try_for_each(|made| made.map(|_| ()));
+            let created = self.metadata.create_topics(vec![new_topic], Arc::default(), false).await;
+            let created = created.unwrap_or_else(|NotController(refusal)| Err(refusal))?;
+            return created.into_iter().try_for_each(|created| created.map(|_| ()));
         }
         let config = |(name, value): (String, String)| CreatableTopicConfig {
             name: Str::from(name),
@@ -224,11 +224,11 @@ impl ControllerChannel {
             ..Default::default()
         };
         let request = CreateTopicsRequest { topics: vec![topic], ..Default::default() };
-        let refused = |response: &CreateTopicsResponse| {
+        let is_not_controller = |response: &CreateTopicsResponse| {
             response.topics.iter().any(|topic| topic.error_code == ErrorCode::NOT_CONTROLLER)
         };
-        let answered = self.ask(&request, refused).await;
-        let response = answered.map_err(|code| ApiError::new(code, "no controller responded"))?;
+        let result = self.ask(&request, is_not_controller).await;
+        let response = result.map_err(|code| ApiError::new(code, "no controller responded"))?;
         match response.topics.into_iter().next() {
             Some(topic) if topic.error_code == ErrorCode::NONE => {
                 self.until_known(&topic.name).await;
@@ -245,14 +245,14 @@ impl ControllerChannel {
     /// Waits until this broker's metadata contains a topic, but not for long.
     async fn until_known(&self, topic: &str) {
         let mut applied = self.metadata.controller.subscribe();
-        let hearing = async {
+        let topic_visible = async {
             while self.metadata.controller.read(|image| image.topic(topic).is_none()) && applied.recv().await.is_some()
             {
             }
         };
         tokio::select! {
-            () = hearing => {}
-            () = self.node.socket_clock.sleep(HEARING) => {}
+            () = topic_visible => {}
+            () = self.node.socket_clock.sleep(TOPIC_PROPAGATION_TIMEOUT) => {}
             () = self.node.shutdown.begun() => {}
         }
     }
@@ -261,17 +261,17 @@ impl ControllerChannel {
 impl CreatedTopic {
     /// Reads a new topic from its records. With `validate_only` it has no id.
     fn of(records: &[MetadataRecord], configs: ResourceConfigMap, validate_only: bool) -> CreatedTopic {
-        let mut made = CreatedTopic { id: Uuid::ZERO, partitions: 0, replication_factor: 0, configs };
+        let mut created = CreatedTopic { id: Uuid::ZERO, partitions: 0, replication_factor: 0, configs };
         for record in records {
             match record {
-                MetadataRecord::Topic(topic) if !validate_only => made.id = topic.topic_id,
+                MetadataRecord::Topic(topic) if !validate_only => created.id = topic.topic_id,
                 MetadataRecord::Partition(partition) => {
-                    made.partitions += 1;
-                    made.replication_factor = i16::try_from(partition.replicas.len()).unwrap_or(i16::MAX);
+                    created.partitions += 1;
+                    created.replication_factor = i16::try_from(partition.replicas.len()).unwrap_or(i16::MAX);
                 }
                 _ => {}
             }
         }
-        made
+        created
     }
 }

@@ -15,9 +15,9 @@ use super::GroupLags;
 use crate::Broker;
 
 /// How long the share coordinators may take to answer.
-const PATIENCE: Duration = Duration::from_secs(1);
+const SHARE_STATE_TIMEOUT: Duration = Duration::from_secs(1);
 /// The number of share partitions that are requested at the same time.
-const AT_ONCE: usize = 16;
+const MAX_CONCURRENT_REQUESTS: usize = 16;
 
 /// The number of records after the start offset that are done, by share group and partition.
 pub(super) type ShareDeliveryCompleteCounts = HashMap<String, HashMap<TopicPartition, i64>>;
@@ -41,8 +41,9 @@ impl Broker {
         for (index, name, key) in wanted {
             requests.push(async move { (index, name, self.coordinators.share.summary(&key).await) });
         }
-        let late = self.node.socket_clock.sleep(PATIENCE);
-        let summaries: Vec<_> = stream::iter(requests).buffered(AT_ONCE).take_until(late).collect().await;
+        let timeout = self.node.socket_clock.sleep(SHARE_STATE_TIMEOUT);
+        let summaries: Vec<_> =
+            stream::iter(requests).buffered(MAX_CONCURRENT_REQUESTS).take_until(timeout).collect().await;
         let mut done = ShareDeliveryCompleteCounts::new();
         for (index, name, summary) in summaries {
             if let Some(summary) = summary.ok().filter(|summary| summary.start >= 0) {

@@ -5,7 +5,7 @@
 //! replica, or fetched from the leader if there is none here.
 //!
 //! The time of a batch is kept until the group commits another offset, and the reads of one call are limited
-//! ([`READING`], [`MAX_FETCHES`], [`MAX_BYTES`]). A time that is missing then is found by one of the next calls, because
+//! ([`LOCAL_READ_BUDGET`], [`MAX_FETCHES`], [`MAX_BYTES`]). A time that is missing then is found by one of the next calls, because
 //! each begins with another partition.
 
 use std::collections::{BTreeMap, HashMap};
@@ -23,15 +23,15 @@ use crate::partitions::LocalPartitions;
 use crate::peers::broker_channel::InterBrokerChannel;
 
 /// For how long one call reads batches from this broker's disk.
-const READING: Duration = Duration::from_millis(250);
+const LOCAL_READ_BUDGET: Duration = Duration::from_millis(250);
 /// How many batches one call fetches from each other leader,
 const MAX_FETCHES: usize = 100;
 /// and their total size. A larger batch is only fetched if it is the first.
 const MAX_BYTES: i32 = 1 << 20;
 /// How far one call searches a local replica for the marker that ends a transaction, in bytes.
-const MARKER_SEARCH: usize = 16 << 20;
+const MARKER_SEARCH_BYTES: usize = 16 << 20;
 /// How long another leader may take to answer.
-const PATIENCE: Duration = Duration::from_secs(1);
+const LEADER_TIMEOUT: Duration = Duration::from_secs(1);
 /// The timestamp for which ListOffsets returns the high watermark.
 const LATEST: i64 = -1;
 
@@ -103,9 +103,9 @@ pub(super) struct GroupLagCalculator<'a> {
 }
 
 impl GroupLagCalculator<'_> {
-    /// Returns how far `groups` are behind. `before` is the result of the previous call.
-    pub(super) async fn find(&self, groups: &[GroupMetricsSnapshot], before: &GroupLags) -> GroupLags {
-        let mut lags = GroupLags { partitions: self.progress(groups, before), now: self.partitions.node.clock.now() };
+    /// Returns how far `groups` are behind. `previous` is the result of the previous call.
+    pub(super) async fn find(&self, groups: &[GroupMetricsSnapshot], previous: &GroupLags) -> GroupLags {
+        let mut lags = GroupLags { partitions: self.progress(groups, previous), now: self.partitions.node.clock.now() };
         self.find_ends(&mut lags.partitions).await;
         self.read_times(&mut lags.partitions).await;
         self.fetch_times(&mut lags.partitions).await;
@@ -116,7 +116,7 @@ impl GroupLagCalculator<'_> {
     fn progress(
         &self,
         groups: &[GroupMetricsSnapshot],
-        before: &GroupLags,
+        previous: &GroupLags,
     ) -> HashMap<TopicPartition, PartitionCommittedOffsets> {
         let mut partitions = HashMap::new();
         self.partitions.metadata.read(|image| {
@@ -131,7 +131,7 @@ impl GroupLagCalculator<'_> {
                     partitions.insert(id.clone(), progress);
                 }
                 if let Some(progress) = partitions.get_mut(id) {
-                    progress.unread.insert(*committed, before.lasting(id, progress.topic_id, *committed));
+                    progress.unread.insert(*committed, previous.lasting(id, progress.topic_id, *committed));
                 }
             }
         });
@@ -150,12 +150,12 @@ impl GroupLagCalculator<'_> {
                 elsewhere.entry(progress.leader).or_default().entry(&id.topic).or_default().push(requested);
             }
         }
-        let asking = elsewhere.into_iter().map(|(leader, topics)| async move {
+        let requests = elsewhere.into_iter().map(|(leader, topics)| async move {
             let topic = |(name, partitions)| ListOffsetsTopic { name: Str::from(name), partitions };
             let topics = topics.into_iter().map(topic).collect();
             self.ask_leader(leader, ListOffsetsRequest { topics, ..Default::default() }).await
         });
-        for topic in join_all(asking).await.into_iter().flatten().flat_map(|response| response.topics) {
+        for topic in join_all(requests).await.into_iter().flatten().flat_map(|response| response.topics) {
             let found = topic.partitions.iter().filter(|partition| partition.error_code.is_none());
             let end = |index, offset| (TopicPartition::new(&*topic.name, index), offset);
             ends.extend(found.map(|partition| end(partition.partition_index, partition.offset)));
@@ -181,7 +181,7 @@ impl GroupLagCalculator<'_> {
             if missing.is_empty() {
                 continue;
             }
-            if self.partitions.node.socket_clock.monotonic().saturating_sub(begun) > READING {
+            if self.partitions.node.socket_clock.monotonic().saturating_sub(begun) > LOCAL_READ_BUDGET {
                 break;
             }
             // A failure is logged there.
@@ -190,7 +190,7 @@ impl GroupLagCalculator<'_> {
             for (committed, offset) in missing {
                 let offset = offset.max(partition.local_log_start_offset());
                 // Without transactions, the first batch decides.
-                for max_bytes in [0, MARKER_SEARCH] {
+                for max_bytes in [0, MARKER_SEARCH_BYTES] {
                     let Ok(read) = log.read(offset, max_bytes, end, true) else { break };
                     // Records before the local log are in the object store, so an empty read proves nothing.
                     if read.records.is_empty() {
@@ -212,15 +212,15 @@ impl GroupLagCalculator<'_> {
     async fn fetch_times(&self, partitions: &mut HashMap<TopicPartition, PartitionCommittedOffsets>) {
         let mut wanted: BTreeMap<NodeId, Vec<(&TopicPartition, Uuid, Offset)>> = BTreeMap::new();
         for (id, progress) in partitions.iter().filter(|(_, progress)| !progress.is_here) {
-            let of_leader = wanted.entry(progress.leader).or_default();
+            let leader_offsets = wanted.entry(progress.leader).or_default();
             // One offset for each partition, because a fetch names a partition once.
-            if let Some((_, offset)) = progress.missing().first().filter(|_| of_leader.len() < MAX_FETCHES) {
-                of_leader.push((id, progress.topic_id, *offset));
+            if let Some((_, offset)) = progress.missing().first().filter(|_| leader_offsets.len() < MAX_FETCHES) {
+                leader_offsets.push((id, progress.topic_id, *offset));
             }
         }
         wanted.retain(|_, wanted| !wanted.is_empty());
-        let asking = wanted.into_iter().map(|(leader, wanted)| self.fetch_batches(leader, wanted));
-        let found: Vec<_> = join_all(asking).await.into_iter().flatten().collect();
+        let requests = wanted.into_iter().map(|(leader, wanted)| self.fetch_batches(leader, wanted));
+        let found: Vec<_> = join_all(requests).await.into_iter().flatten().collect();
         for (id, offset, unread) in found {
             if let Some(progress) = partitions.get_mut(&id) {
                 let searches = progress
@@ -272,7 +272,7 @@ impl GroupLagCalculator<'_> {
             answer = self.broker_channel.ask(leader, &request) => {
                 answer.inspect_err(|error| tracing::debug!(leader, %error, "could not compute consumer group lag")).ok()
             }
-            () = self.partitions.node.socket_clock.sleep(PATIENCE) => None,
+            () = self.partitions.node.socket_clock.sleep(LEADER_TIMEOUT) => None,
         }
     }
 }

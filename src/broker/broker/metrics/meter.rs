@@ -57,17 +57,17 @@ impl RequestMetricsRecorder {
     /// Counts the errors in the response.
     pub(crate) fn count_errors(&self, response: &mut dyn VisitMessageFields) {
         if let Some(BrokerCounters { requests, .. }) = self.metrics.counters() {
-            response.each_field(self.version, &mut |field| self.look_at(field.value, requests));
+            response.each_field(self.version, &mut |field| self.count_field_errors(field.value, requests));
         }
     }
 
-    fn look_at(&self, value: FieldValueMut<'_>, requests: &RequestMetrics) {
+    fn count_field_errors(&self, value: FieldValueMut<'_>, requests: &RequestMetrics) {
         match value {
             FieldValueMut::Error(code) if !code.is_none() => requests.record_error(self.kind(), code.code()),
             FieldValueMut::Struct(inner) => {
-                inner.each_field(self.version, &mut |field| self.look_at(field.value, requests));
+                inner.each_field(self.version, &mut |field| self.count_field_errors(field.value, requests));
             }
-            FieldValueMut::List(items) => items.each_item(&mut |item| self.look_at(item, requests)),
+            FieldValueMut::List(items) => items.each_item(&mut |item| self.count_field_errors(item, requests)),
             _ => {}
         }
     }
@@ -130,7 +130,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_long_poll_of_a_request_is_a_stall_and_a_long_wait_is_none() {
+    fn slow_poll_counts_as_stall_but_waiting_does_not() {
         let (clock, metrics) = (ManualClock::new(0), Metrics::counting());
         let meter = RequestMetricsRecorder {
             metrics: metrics.clone(),

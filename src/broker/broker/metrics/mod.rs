@@ -42,10 +42,10 @@ pub(crate) use lag::GroupLags;
 pub(crate) use meter::RequestMetricsRecorder;
 
 /// How long a scrape waits for a disk write.
-const DISK_PATIENCE: Duration = Duration::from_secs(1);
+const DISK_WAIT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The metric of each count of a topic.
-const FLOWS: [(TopicCounterKind, Metric); TopicCounterKind::ALL.len()] = [
+const TOPIC_COUNTER_METRICS: [(TopicCounterKind, Metric); TopicCounterKind::ALL.len()] = [
     (TopicCounterKind::RecordsIn, Metric::MessagesIn),
     (TopicCounterKind::BytesIn, Metric::BytesIn),
     (TopicCounterKind::BytesOut, Metric::BytesOut),
@@ -100,14 +100,14 @@ impl Broker {
         let replicas = &self.partitions.replicas;
         let clock = &self.node.socket_clock;
         let stalled = async {
-            clock.sleep(DISK_PATIENCE).await;
-            while replicas.longest_pending_write() < DISK_PATIENCE {
-                clock.sleep(DISK_PATIENCE / 4).await;
+            clock.sleep(DISK_WAIT_TIMEOUT).await;
+            while replicas.longest_pending_write() < DISK_WAIT_TIMEOUT {
+                clock.sleep(DISK_WAIT_TIMEOUT / 4).await;
             }
         };
         // Only appends and probes are timed, and the scrape may be waiting for some other disk operation.
         let probing = async {
-            clock.sleep(DISK_PATIENCE).await;
+            clock.sleep(DISK_WAIT_TIMEOUT).await;
             if let Some(probe) = &self.disk_probe {
                 probe.probe().await;
             }
@@ -183,7 +183,7 @@ fn add_counters(counters: &BrokerCounters, samples: &mut MetricSamples) {
     let (topics, sum) = counters.topics.all();
     let topics: BTreeMap<&str, &TopicTrafficCounters> =
         topics.iter().map(|(topic, traffic)| (topic.as_str(), &**traffic)).collect();
-    for (flow, metric) in FLOWS {
+    for (flow, metric) in TOPIC_COUNTER_METRICS {
         // The sum has no topic.
         samples.add(metric, &[""], sum.get(flow));
         topics.iter().for_each(|(topic, traffic)| samples.add(metric, &[topic], traffic.get(flow)));

@@ -7,7 +7,7 @@ use strandline_metrics::samples::MetricSamples;
 use strandline_metrics::table::Metric;
 
 /// The unit of CPU time in `/proc`: a hundredth of a second on every architecture in use.
-const TICKS: f64 = 100.0;
+const TICKS_PER_SECOND: f64 = 100.0;
 
 pub(super) fn add(samples: &mut MetricSamples) {
     samples.add(Metric::Build, &[env!("CARGO_PKG_VERSION")], 1);
@@ -35,7 +35,7 @@ fn read(path: &str) -> Option<String> {
 fn cpu_seconds(stat: &str) -> Option<f64> {
     let mut fields = stat.rsplit_once(") ")?.1.split(' ').skip(11);
     let mut ticks = || fields.next()?.parse::<f64>().ok();
-    Some((ticks()? + ticks()?) / TICKS)
+    Some((ticks()? + ticks()?) / TICKS_PER_SECOND)
 }
 
 fn resident_bytes(status: &str) -> Option<u64> {

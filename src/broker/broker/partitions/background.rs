@@ -20,24 +20,36 @@ const PREALLOCATION_INTERVAL_MS: i64 = 30_000;
 /// Starts all jobs.
 pub(crate) fn start(partitions: &Arc<LocalPartitions>) {
     start_initial_pass(partitions);
-    every(partitions, |values| values.get(key::LOG_RETENTION_CHECK_INTERVAL_MS), LocalPartitions::enforce_retention);
-    every(partitions, |values| values.get(key::LOG_FLUSH_SCHEDULER_INTERVAL_MS), LocalPartitions::flush_what_is_due);
-    every(partitions, |values| values.get(key::LOG_FLUSH_OFFSET_CHECKPOINT_INTERVAL_MS), LocalPartitions::checkpoint);
-    every(partitions, |values| values.get(key::LOG_CLEANER_BACKOFF_MS), LocalPartitions::clean_logs);
-    every(partitions, |_| TIDY_INTERVAL_MS, LocalPartitions::tidy);
-    every(
+    spawn_periodic(
+        partitions,
+        |values| values.get(key::LOG_RETENTION_CHECK_INTERVAL_MS),
+        LocalPartitions::enforce_retention,
+    );
+    spawn_periodic(
+        partitions,
+        |values| values.get(key::LOG_FLUSH_SCHEDULER_INTERVAL_MS),
+        LocalPartitions::flush_due_logs,
+    );
+    spawn_periodic(
+        partitions,
+        |values| values.get(key::LOG_FLUSH_OFFSET_CHECKPOINT_INTERVAL_MS),
+        LocalPartitions::checkpoint,
+    );
+    spawn_periodic(partitions, |values| values.get(key::LOG_CLEANER_BACKOFF_MS), LocalPartitions::clean_logs);
+    spawn_periodic(partitions, |_| TIDY_INTERVAL_MS, LocalPartitions::tidy);
+    spawn_periodic(
         partitions,
         |_| PREALLOCATION_INTERVAL_MS,
         |partitions| partitions.release_preallocation(partitions.node.clock.now()),
     );
-    every(partitions, |values| values.get(key::REPLICA_LAG_TIME_MAX_MS) / 2, LocalPartitions::shrink_isrs);
+    spawn_periodic(partitions, |values| values.get(key::REPLICA_LAG_TIME_MAX_MS) / 2, LocalPartitions::shrink_isrs);
     // 0 means never.
     let snapshots =
         |values: &strandline_config::ConfigValues| match values.get(key::METADATA_LOG_MAX_SNAPSHOT_INTERVAL_MS) {
             0 => i64::MAX,
             interval => interval,
         };
-    every(partitions, snapshots, |partitions| partitions.metadata.controller.snapshot_if_due());
+    spawn_periodic(partitions, snapshots, |partitions| partitions.metadata.controller.snapshot_if_due());
     let recovering = partitions.clone();
     partitions.node.shutdown.spawn(async move {
         recovering.node.shutdown.clone().blocking(move || recovering.recover_logs()).await;
@@ -69,7 +81,7 @@ fn start_initial_pass(partitions: &Arc<LocalPartitions>) {
 
 /// Runs `job` each time the interval has passed. The interval may change between runs.
 #[track_caller]
-fn every(
+fn spawn_periodic(
     partitions: &Arc<LocalPartitions>,
     interval_ms: fn(&strandline_config::ConfigValues) -> i64,
     job: fn(&LocalPartitions),
@@ -102,8 +114,8 @@ impl LocalPartitions {
             return;
         }
         let spec = |id: &TopicPartition| self.metadata.read(|image| self.spec(image, &id.topic, id.partition));
-        let room = usize::try_from(values.get(key::LOG_CLEANER_DEDUPE_BUFFER_SIZE)).unwrap_or(0);
-        self.replicas.clean(room, &|| self.node.shutdown.has_begun(), spec);
+        let buffer_size = usize::try_from(values.get(key::LOG_CLEANER_DEDUPE_BUFFER_SIZE)).unwrap_or(0);
+        self.replicas.clean(buffer_size, &|| self.node.shutdown.has_begun(), spec);
     }
 
     /// Opens, and thereby recovers, the logs left by an unclean stop that no request has opened yet.
@@ -154,7 +166,7 @@ impl LocalPartitions {
     }
 
     /// Syncs the logs whose `flush.ms` has passed.
-    fn flush_what_is_due(&self) {
+    fn flush_due_logs(&self) {
         let now = self.node.clock.now();
         for partition in self.replicas.all_open() {
             if let Err(error) = partition.with_log(|log| log.flush_if_due(now)) {

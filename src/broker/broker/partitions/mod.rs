@@ -220,14 +220,14 @@ impl LocalPartitions {
     /// when the image is complete.
     pub(super) async fn set_strays_aside(&self) {
         let (replicas, metadata) = (self.replicas.clone(), self.metadata.clone());
-        let looking = self.node.shutdown.blocking(move || {
+        let cleanup = self.node.shutdown.blocking(move || {
             replicas.remove_deleted(|topic_id| metadata.controller.has_deleted(topic_id))?;
             replicas.set_strays_aside(|id, topic_id| {
                 metadata
                     .read(|image| image.topic(&id.topic).is_some_and(|topic| topic_id.is_none_or(|id| id == topic.id)))
             })
         });
-        if let Some(Err(error)) = looking.await {
+        if let Some(Err(error)) = cleanup.await {
             tracing::error!(%error, "could not set aside directories that are not partitions of this cluster");
         }
     }

@@ -27,7 +27,7 @@ use crate::peers::broker_channel::InterBrokerChannel;
 use crate::peers::controller_channel::ControllerChannel;
 
 /// How many ISR changes one request contains at most.
-const TOGETHER: usize = 10_000;
+const MAX_ISR_CHANGES_PER_REQUEST: usize = 10_000;
 
 /// Starts the fetchers, and the task that sends ISR changes.
 pub(crate) fn start(
@@ -120,16 +120,16 @@ struct AlterPartitionManager {
 
 impl AlterPartitionManager {
     async fn send_all(self, mut requests: mpsc::UnboundedReceiver<IsrChangeRequest>) {
-        let mut together = Vec::new();
+        let mut batch = Vec::new();
         loop {
             let count = tokio::select! {
-                count = requests.recv_many(&mut together, TOGETHER) => count,
+                count = requests.recv_many(&mut batch, MAX_ISR_CHANGES_PER_REQUEST) => count,
                 () = self.to_controller.node.shutdown.begun() => return,
             };
             if count == 0 {
                 return;
             }
-            self.send(std::mem::take(&mut together)).await;
+            self.send(std::mem::take(&mut batch)).await;
         }
     }
 
@@ -154,13 +154,13 @@ impl AlterPartitionManager {
         let topics = topics.into_iter().map(|(topic_id, partitions)| TopicData { topic_id, partitions });
         let request =
             AlterPartitionRequest { broker_id: node.id, broker_epoch: node.epoch(), topics: topics.collect() };
-        let refused = |response: &AlterPartitionResponse| response.error_code == ErrorCode::NOT_CONTROLLER;
-        let code = match self.to_controller.ask(&request, refused).await {
+        let is_not_controller = |response: &AlterPartitionResponse| response.error_code == ErrorCode::NOT_CONTROLLER;
+        let code = match self.to_controller.ask(&request, is_not_controller).await {
             Ok(response) if response.error_code.is_none() => {
                 for topic in response.topics {
                     for partition in topic.partitions {
                         let Some(id) = waiting.remove(&(topic.topic_id, partition.partition_index)) else { continue };
-                        let answer = match partition.error_code {
+                        let result = match partition.error_code {
                             ErrorCode::NONE => Ok(IsrState {
                                 leader_epoch: partition.leader_epoch,
                                 partition_epoch: partition.partition_epoch,
@@ -168,7 +168,7 @@ impl AlterPartitionManager {
                             }),
                             code => Err(code),
                         };
-                        self.replicas.isr_answered(&id, answer);
+                        self.replicas.isr_answered(&id, result);
                     }
                 }
                 ErrorCode::UNKNOWN_SERVER_ERROR

@@ -20,7 +20,7 @@ use crate::metadata::ClusterMetadata;
 use crate::node::LocalNode;
 
 /// How long connecting to a broker may take.
-const CONNECT: Duration = Duration::from_secs(2);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A connection that is locked while it is opened, so that requests share it.
 type InterBrokerConnectionSlot = Arc<tokio::sync::Mutex<Option<Arc<Connection>>>>;
@@ -79,10 +79,10 @@ impl InterBrokerChannel {
     pub(crate) async fn ask<R: Request>(&self, id: NodeId, request: &R) -> Result<R::Response, InterBrokerError> {
         let connection = self.connection_to(id, R::KEY).await?;
         // The other broker may itself wait for as long as a request may take.
-        let within = 2 * self.node.request_timeout();
+        let timeout = 2 * self.node.request_timeout();
         // An API that is not advertised to clients has one version.
         let version = if R::KEY.is_internal() { R::KEY.spec().served.max } else { connection.version(R::KEY)? };
-        Ok(connection.call_at(request, version, within).await?)
+        Ok(connection.call_at(request, version, timeout).await?)
     }
 
     async fn connection_to(&self, id: NodeId, api: ApiKey) -> Result<Arc<Connection>, InterBrokerError> {
@@ -99,7 +99,7 @@ impl InterBrokerChannel {
         *known = None;
         let options = ConnectionOptions {
             client_id: Str::from(format!("broker-{}", self.node.id)),
-            connect_timeout: CONNECT,
+            connect_timeout: CONNECT_TIMEOUT,
             request_timeout: self.node.request_timeout(),
             max_idle: None,
         };

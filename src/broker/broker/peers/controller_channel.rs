@@ -6,7 +6,7 @@
 //! controller fails while a request is in flight, it may already have carried it out. Requests that are sent this way
 //! may therefore arrive twice.
 //!
-//! A connection that owes a response for [`PATIENCE`] gets no further requests, and the broker's own requests are repeated on
+//! A connection that owes a response for [`RESPONSE_TIMEOUT`] gets no further requests, and the broker's own requests are repeated on
 //! a new one.
 
 use std::collections::HashMap;
@@ -27,11 +27,11 @@ use crate::node::LocalNode;
 use crate::{ResponseAction, ResponseActionFuture};
 
 /// How long connecting to a controller may take.
-const CONNECT: Duration = Duration::from_secs(1);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long a controller may owe a response before it gets a new connection.
-const PATIENCE: Duration = Duration::from_secs(2);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long to wait before the next try if there is no leader or it cannot be reached.
-const REST: Duration = Duration::from_millis(20);
+const RETRY_BACKOFF: Duration = Duration::from_millis(20);
 
 /// Answers requests on this node, through the same code as requests of other nodes.
 pub(crate) trait LocalController: std::fmt::Debug + Send + Sync {
@@ -96,7 +96,7 @@ impl ControllerConnection {
         let known = || {
             let known = self.connection.lock().clone();
             known
-                .filter(|open| open.controller_id == leader.id && open.connection.is_responsive(PATIENCE))
+                .filter(|open| open.controller_id == leader.id && open.connection.is_responsive(RESPONSE_TIMEOUT))
                 .map(|open| open.connection)
         };
         if let Some(connection) = known() {
@@ -157,7 +157,7 @@ impl ControllerChannel {
     pub(crate) async fn try_once<R: Request>(
         &self,
         request: &R,
-        within: Duration,
+        timeout: Duration,
     ) -> Result<R::Response, ControllerRequestError> {
         let leadership = self.metadata.controller.leader().borrow().clone();
         if leadership.is_us {
@@ -168,12 +168,12 @@ impl ControllerChannel {
         // The first registration carries the cluster ID itself, so that a wrong ID fails startup with a precise error.
         let is_first_registration = R::KEY == ApiKey::BrokerRegistration && self.node.epoch() < 0;
         let expected_id = leader.known_id().filter(|_| !is_first_registration);
-        let asking = async {
+        let sending = async {
             let connection = self.connection.connection_to(&leader, expected_id, self.options()).await?;
-            Ok(connection.call_at(request, connection.version(R::KEY)?, within).await?)
+            Ok(connection.call_at(request, connection.version(R::KEY)?, timeout).await?)
         };
         tokio::select! {
-            answered = asking => answered,
+            result = sending => result,
             // Otherwise a request to a suspended or unreachable leader would wait long after another node has been
             // elected.
             () = self.until_led_by_another(leader.id) => Err(ControllerRequestError::NoController),
@@ -191,7 +191,7 @@ impl ControllerChannel {
         }
     }
 
-    /// Sends a request to the active controller and retries until it answers. `is_refused` returns whether a response
+    /// Sends a request to the active controller and retries until it answers. `is_not_controller` returns whether a response
     /// came from a node that is not the leader.
     ///
     /// # Errors
@@ -199,22 +199,22 @@ impl ControllerChannel {
     pub(crate) async fn ask<R: Request>(
         &self,
         request: &R,
-        is_refused: impl Fn(&R::Response) -> bool,
+        is_not_controller: impl Fn(&R::Response) -> bool,
     ) -> Result<R::Response, ErrorCode> {
-        let within = self.node.request_timeout();
-        let asking = async {
-            let mut patience = PATIENCE;
+        let timeout = self.node.request_timeout();
+        let retrying = async {
+            let mut attempt_timeout = RESPONSE_TIMEOUT;
             loop {
-                let answer = tokio::select! {
-                    answer = self.try_once(request, within) => answer,
-                    () = async { self.node.socket_clock.sleep(patience).await }, if !self.metadata.is_active_controller() => {
+                let result = tokio::select! {
+                    result = self.try_once(request, timeout) => result,
+                    () = async { self.node.socket_clock.sleep(attempt_timeout).await }, if !self.metadata.is_active_controller() => {
                         // A controller that is only slow gets more time.
-                        patience *= 2;
+                        attempt_timeout *= 2;
                         continue;
                     }
                 };
-                match answer {
-                    Ok(response) if !is_refused(&response) => return response,
+                match result {
+                    Ok(response) if !is_not_controller(&response) => return response,
                     Ok(_) => self.connection.drop_unverified(),
                     Err(reason) => tracing::debug!(api = %R::KEY, %reason, "the controller did not respond"),
                 }
@@ -222,8 +222,8 @@ impl ControllerChannel {
             }
         };
         tokio::select! {
-            response = asking => Ok(response),
-            () = self.node.socket_clock.sleep(within) => Err(ErrorCode::REQUEST_TIMED_OUT),
+            response = retrying => Ok(response),
+            () = self.node.socket_clock.sleep(timeout) => Err(ErrorCode::REQUEST_TIMED_OUT),
             () = self.node.shutdown.begun() => Err(ErrorCode::NOT_CONTROLLER),
         }
     }
@@ -233,13 +233,13 @@ impl ControllerChannel {
     pub(crate) async fn ask_or_report<R: Request>(
         &self,
         request: &R,
-        is_refused: impl Fn(&R::Response) -> bool,
+        is_not_controller: impl Fn(&R::Response) -> bool,
     ) -> Result<R::Response, ErrorCode> {
         let session = Duration::from_millis(self.node.values().get(key::BROKER_SESSION_TIMEOUT_MS).unsigned_abs());
         tokio::select! {
             biased;
-            result = self.ask(request, is_refused) => result,
-            never = self.metadata.controller.report_disconnection((session / 8).min(PATIENCE)) => match never {},
+            result = self.ask(request, is_not_controller) => result,
+            never = self.metadata.controller.report_disconnection((session / 8).min(RESPONSE_TIMEOUT)) => match never {},
         }
     }
 
@@ -253,9 +253,9 @@ impl ControllerChannel {
         let version = R::KEY.spec().served.max;
         let frame = encode_request(request, version, 0, Some(&Str::from_static("broker")));
         let frame = frame.map_err(|error| ControllerRequestError::Reply(error.to_string()))?.into_bytes();
-        match self.local.answer(frame.slice(SIZE..)).ok_or(ControllerRequestError::NoController)?.await {
+        match self.local.answer(frame.slice(SIZE_PREFIX_BYTES..)).ok_or(ControllerRequestError::NoController)?.await {
             ResponseAction::Send(frame) | ResponseAction::Mute(Some(frame), _) => {
-                decode_response::<R>(frame.into_bytes().slice(SIZE..), version)
+                decode_response::<R>(frame.into_bytes().slice(SIZE_PREFIX_BYTES..), version)
                     .map(|(_, response)| response)
                     .map_err(|error| ControllerRequestError::Reply(error.to_string()))
             }
@@ -282,8 +282,8 @@ impl ControllerChannel {
     fn options(&self) -> ConnectionOptions {
         ConnectionOptions {
             client_id: Str::from(format!("broker-{}", self.node.id)),
-            connect_timeout: CONNECT,
-            request_timeout: self.node.request_timeout().min(2 * PATIENCE),
+            connect_timeout: CONNECT_TIMEOUT,
+            request_timeout: self.node.request_timeout().min(2 * RESPONSE_TIMEOUT),
             max_idle: None,
         }
     }
@@ -293,7 +293,7 @@ impl ControllerChannel {
         let mut leader = self.metadata.controller.leader();
         leader.mark_unchanged();
         tokio::select! {
-            () = self.node.socket_clock.sleep(REST) => {}
+            () = self.node.socket_clock.sleep(RETRY_BACKOFF) => {}
             // An error means that the controller is closed: the broker stops.
             _ = leader.changed() => {}
         }
@@ -301,7 +301,7 @@ impl ControllerChannel {
 }
 
 /// The length of the size field before a frame, in bytes.
-const SIZE: usize = 4;
+const SIZE_PREFIX_BYTES: usize = 4;
 
 #[cfg(test)]
 mod tests {
@@ -311,21 +311,21 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn requests_at_once_share_one_connection() {
+    async fn concurrent_requests_share_one_connection() {
         let controller = FakeBroker::new(1);
         let connection = ControllerConnection::new(NodeDialer::new(connector(&controller).0, None), Vec::new());
         let leader = QuorumNode { id: 1, directory_id: Uuid::ZERO, host: "fake".to_owned(), port: 9093 };
         let open = || {
             let options = ConnectionOptions {
                 client_id: "broker-2".into(),
-                connect_timeout: CONNECT,
+                connect_timeout: CONNECT_TIMEOUT,
                 request_timeout: Duration::from_secs(30),
                 max_idle: None,
             };
             connection.connection_to(&leader, Some(1), options)
         };
-        let (one, other) = tokio::join!(open(), open());
-        assert!(Arc::ptr_eq(&one.unwrap(), &other.unwrap()));
+        let (first, second) = tokio::join!(open(), open());
+        assert!(Arc::ptr_eq(&first.unwrap(), &second.unwrap()));
         assert!(Arc::ptr_eq(&open().await.unwrap(), &open().await.unwrap()));
         assert_eq!(controller.connects.load(Ordering::SeqCst), 1);
     }

@@ -14,21 +14,21 @@ use strandline_connection::{ClientError, ConnectionOptions, NodeDialer};
 use strandline_protocol::Str;
 
 /// How long a listening process may take to respond.
-const PATIENCE: Duration = Duration::from_secs(1);
+const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 /// The delay before the next probe after the connection was closed.
-const REST: Duration = Duration::from_millis(20);
+const RETRY_BACKOFF: Duration = Duration::from_millis(20);
 /// The `client.id` of the probe.
-const NAME: Str = Str::from_static("controller-probe");
+const CLIENT_ID: Str = Str::from_static("controller-probe");
 
 /// Returns whether no process listens at `host:port` any more; `false` if that is not certain.
 pub(crate) async fn is_gone(dialer: &NodeDialer, id: NodeId, host: &str, port: u16) -> bool {
     let connector = dialer.connector();
-    let asking = async {
+    let probing = async {
         loop {
             let options = ConnectionOptions {
-                client_id: NAME,
-                connect_timeout: PATIENCE,
-                request_timeout: PATIENCE,
+                client_id: CLIENT_ID,
+                connect_timeout: PROBE_TIMEOUT,
+                request_timeout: PROBE_TIMEOUT,
                 max_idle: None,
             };
             let Err(ClientError::Disconnected { kind, .. }) = dialer.dial(Some(id), host, port, options).await else {
@@ -38,15 +38,15 @@ pub(crate) async fn is_gone(dialer: &NodeDialer, id: NodeId, host: &str, port: u
                 Some(io::ErrorKind::ConnectionRefused) => return true,
                 // It was closed or reset, while it was opened or afterwards.
                 None | Some(io::ErrorKind::ConnectionReset | io::ErrorKind::ConnectionAborted) => {
-                    connector.clock.sleep(REST).await;
+                    connector.clock.sleep(RETRY_BACKOFF).await;
                 }
                 _ => return false,
             }
         }
     };
     tokio::select! {
-        gone = asking => gone,
-        () = connector.clock.sleep(PATIENCE) => false,
+        gone = probing => gone,
+        () = connector.clock.sleep(PROBE_TIMEOUT) => false,
     }
 }
 
@@ -71,7 +71,7 @@ mod tests {
 
     /// The results of the attempts to connect. The last one repeats.
     #[derive(Debug, Clone, Copy)]
-    enum Found {
+    enum ConnectOutcome {
         Refused,
         Resets,
         HangsUp,
@@ -80,13 +80,13 @@ mod tests {
     }
 
     #[derive(Debug)]
-    struct Machine {
-        left: Mutex<Vec<Found>>,
+    struct ScriptedTransport {
+        left: Mutex<Vec<ConnectOutcome>>,
         /// The remote ends of the silent connections.
         held: Mutex<Vec<tokio::io::DuplexStream>>,
     }
 
-    impl Transport for Machine {
+    impl Transport for ScriptedTransport {
         fn bind<'a>(&'a self, _: &'a str, _: u16) -> IoFuture<'a, Box<dyn TransportListener>> {
             Box::pin(async { Err(io::ErrorKind::Unsupported.into()) })
         }
@@ -95,23 +95,23 @@ mod tests {
             let mut left = self.left.lock();
             let found = if left.len() > 1 { left.remove(0) } else { left[0] };
             let (near, far) = tokio::io::duplex(1 << 10);
-            if matches!(found, Found::Silent) {
+            if matches!(found, ConnectOutcome::Silent) {
                 self.held.lock().push(far);
             }
             Box::pin(async move {
                 match found {
-                    Found::Refused => Err(io::ErrorKind::ConnectionRefused.into()),
-                    Found::Resets => Err(io::ErrorKind::ConnectionReset.into()),
-                    Found::Unreachable => Err(io::ErrorKind::HostUnreachable.into()),
-                    Found::HangsUp | Found::Silent => Ok(Box::new(near) as BoxStream),
+                    ConnectOutcome::Refused => Err(io::ErrorKind::ConnectionRefused.into()),
+                    ConnectOutcome::Resets => Err(io::ErrorKind::ConnectionReset.into()),
+                    ConnectOutcome::Unreachable => Err(io::ErrorKind::HostUnreachable.into()),
+                    ConnectOutcome::HangsUp | ConnectOutcome::Silent => Ok(Box::new(near) as BoxStream),
                 }
             })
         }
     }
 
-    async fn look(found: &[Found]) -> bool {
+    async fn probe_with_outcomes(outcomes: &[ConnectOutcome]) -> bool {
         let clock = ManualClock::new(0);
-        let transport = Arc::new(Machine { left: Mutex::new(found.to_vec()), held: Mutex::default() });
+        let transport = Arc::new(ScriptedTransport { left: Mutex::new(outcomes.to_vec()), held: Mutex::default() });
         let connector = ConnectionFactory {
             transport,
             clock: clock.clone(),
@@ -120,23 +120,31 @@ mod tests {
             security: ClientSecurity::default(),
         };
         let dialer = NodeDialer::new(connector, None);
-        let mut looking = std::pin::pin!(is_gone(&dialer, 1, "fake", 9092));
+        let mut probing = std::pin::pin!(is_gone(&dialer, 1, "fake", 9092));
         loop {
             tokio::select! {
                 biased;
-                gone = &mut looking => return gone,
-                () = async { for _ in 0..50 { tokio::task::yield_now().await } } => clock.advance(REST),
+                gone = &mut probing => return gone,
+                () = async { for _ in 0..50 { tokio::task::yield_now().await } } => clock.advance(RETRY_BACKOFF),
             }
         }
     }
 
     #[tokio::test]
-    async fn only_a_refused_connection_is_certain() {
-        assert!(look(&[Found::Refused]).await);
-        assert!(look(&[Found::HangsUp, Found::Resets, Found::HangsUp, Found::Refused]).await);
-        assert!(!look(&[Found::Resets]).await);
-        assert!(!look(&[Found::HangsUp]).await);
-        assert!(!look(&[Found::Silent]).await);
-        assert!(!look(&[Found::Unreachable]).await);
+    async fn only_refused_connection_proves_process_exit() {
+        assert!(probe_with_outcomes(&[ConnectOutcome::Refused]).await);
+        assert!(
+            probe_with_outcomes(&[
+                ConnectOutcome::HangsUp,
+                ConnectOutcome::Resets,
+                ConnectOutcome::HangsUp,
+                ConnectOutcome::Refused
+            ])
+            .await
+        );
+        assert!(!probe_with_outcomes(&[ConnectOutcome::Resets]).await);
+        assert!(!probe_with_outcomes(&[ConnectOutcome::HangsUp]).await);
+        assert!(!probe_with_outcomes(&[ConnectOutcome::Silent]).await);
+        assert!(!probe_with_outcomes(&[ConnectOutcome::Unreachable]).await);
     }
 }

@@ -12,7 +12,7 @@ use strandline_replica::{FetchError, Partition};
 use super::SchemaRegistry;
 
 /// How many bytes of the topic are read at a time.
-const LOAD: usize = 4 << 20;
+const READ_CHUNK_BYTES: usize = 4 << 20;
 /// The maximum decompressed size of a batch.
 const MAX_BATCH: usize = 64 << 20;
 
@@ -69,7 +69,7 @@ impl SchemaRegistryState {
         }
         let reader = partition.log_reader();
         while state.next < end {
-            let records = reader.read(state.next, LOAD, end, true).map_err(FetchError::from)?.records;
+            let records = reader.read(state.next, READ_CHUNK_BYTES, end, true).map_err(FetchError::from)?.records;
             if records.is_empty() {
                 break;
             }

@@ -36,7 +36,7 @@ fn has_registry(values: &ConfigValues) -> bool {
 }
 
 /// A mark that a new leader writes, as Confluent's registry does: once it is committed, so is everything before it.
-const MARK: &[u8] = br#"{"keytype":"NOOP","magic":0}"#;
+const NOOP_KEY: &[u8] = br#"{"keytype":"NOOP","magic":0}"#;
 
 type SchemaTopicRecords = Vec<(Vec<u8>, Option<Vec<u8>>)>;
 
@@ -59,7 +59,7 @@ impl SchemaRegistry {
             let (epoch, end) = (partition.leader_epoch(), partition.log_end_offset());
             let refusal = partition.mirror_refusal();
             if partition.high_watermark() < end && refusal.is_none() {
-                self.append(&partition, vec![(MARK.to_vec(), None)]).await?;
+                self.append(&partition, vec![(NOOP_KEY.to_vec(), None)]).await?;
             }
             self.catch_up(&partition).await?;
             let (content, operation, end) = (self.content.clone(), operation.clone(), partition.log_end_offset());
@@ -99,10 +99,10 @@ impl SchemaRegistry {
         let batch = batch(&pairs, now)?;
         let appended = partition.append_acks_all(batch, now).map_err(|error| error.code())?;
         let (_, Some(replication)) = appended else { return Ok(()) };
-        let within = (SCHEMAS.write_timeout)(&self.node.values());
+        let timeout = (SCHEMAS.write_timeout)(&self.node.values());
         tokio::select! {
             replicated = partition.await_replication(replication) => replicated,
-            () = self.node.socket_clock.sleep(within) => Err(ErrorCode::REQUEST_TIMED_OUT),
+            () = self.node.socket_clock.sleep(timeout) => Err(ErrorCode::REQUEST_TIMED_OUT),
         }
     }
 }

@@ -57,8 +57,8 @@ pub struct SchemaRegistryHttpResponse {
 }
 
 impl From<Result<RegistryResponse, RegistryApiError>> for SchemaRegistryHttpResponse {
-    fn from(answer: Result<RegistryResponse, RegistryApiError>) -> SchemaRegistryHttpResponse {
-        let (status, body) = match answer {
+    fn from(result: Result<RegistryResponse, RegistryApiError>) -> SchemaRegistryHttpResponse {
+        let (status, body) = match result {
             Ok(RegistryResponse::Json(value)) => (200, value.to_string()),
             Ok(RegistryResponse::Text(text)) => (200, text),
             Ok(RegistryResponse::Nothing) => (204, String::new()),
@@ -150,11 +150,11 @@ impl SchemaRegistry {
             Ok(None) | Err(ErrorCode::NOT_LEADER_OR_FOLLOWER) => {}
             Err(code) => return Err(unavailable(code)),
         }
-        let within = self.node.request_timeout();
+        let timeout = self.node.request_timeout();
         tokio::select! {
             response = self.on_leader(request, operation) => response,
-            () = self.node.socket_clock.sleep(within) => {
-                Err(RegistryApiError::new(50002, format!("no broker could change _schemas within {} s", within.as_secs())))
+            () = self.node.socket_clock.sleep(timeout) => {
+                Err(RegistryApiError::new(50002, format!("no broker could change _schemas within {} s", timeout.as_secs())))
             }
             () = self.node.shutdown.begun() => Err(RegistryApiError::new(50004, "this broker is stopping")),
         }
@@ -219,12 +219,11 @@ impl SchemaRegistry {
         } else {
             self.content.clear();
         }
-        let surroundings = RegistryEnvironment { cluster_id: self.node.cluster_id.to_string() };
+        let environment = RegistryEnvironment { cluster_id: self.node.cluster_id.to_string() };
         let (content, operation) = (self.content.clone(), operation.clone());
         // Comparing schemas may take a moment.
-        let answering =
-            self.node.shutdown.blocking(move || content.read(|image| image.read(&operation, &surroundings)));
-        answering.await.ok_or(ErrorCode::KAFKA_STORAGE_ERROR)
+        let reading = self.node.shutdown.blocking(move || content.read(|image| image.read(&operation, &environment)));
+        reading.await.ok_or(ErrorCode::KAFKA_STORAGE_ERROR)
     }
 
     /// Returns the leader of the topic.

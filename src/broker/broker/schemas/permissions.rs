@@ -37,7 +37,7 @@ enum SchemaRegistryPermission<'a> {
     OfGuid(String),
 }
 
-fn needed(operation: &Operation) -> SchemaRegistryPermission<'_> {
+fn required_permission(operation: &Operation) -> SchemaRegistryPermission<'_> {
     match operation {
         Operation::Lookup(subject, _)
         | Operation::Check(subject, ..)
@@ -152,7 +152,7 @@ impl SchemaRegistry {
         operation: &Operation,
         client: (&Principal, IpAddr),
     ) -> Result<(), RegistryApiError> {
-        let (permission, name) = match needed(operation) {
+        let (permission, name) = match required_permission(operation) {
             SchemaRegistryPermission::Nothing => return Ok(()),
             SchemaRegistryPermission::On(permission, subject) if self.may(client, permission, subject) => return Ok(()),
             SchemaRegistryPermission::On(permission, subject) => (permission, protected_by(subject)),
@@ -174,9 +174,9 @@ impl SchemaRegistry {
             }
             SchemaRegistryPermission::OfGuid(guid) => {
                 let ids = self.ask(format!("/schemas/guids/{guid}/ids")).await?;
-                for one in &ids {
-                    let context = one.get("context").and_then(Value::as_str).unwrap_or_default();
-                    let id = one.get("id").and_then(Value::as_i64).and_then(|id| i32::try_from(id).ok());
+                for entry in &ids {
+                    let context = entry.get("context").and_then(Value::as_str).unwrap_or_default();
+                    let id = entry.get("id").and_then(Value::as_i64).and_then(|id| i32::try_from(id).ok());
                     if self.may_see(client, context, id.unwrap_or_default()).await? {
                         return Ok(());
                     }
@@ -259,7 +259,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn subjects_of_keys_and_values_belong_to_their_topic() {
+    fn key_and_value_subjects_map_to_their_topic() {
         for (name, expected) in [
             ("orders-value", "orders"),
             ("a-key-key", "a-key"),

@@ -27,10 +27,10 @@ use super::leader::SharePartitionLeader;
 use crate::tiered::RemoteFetch;
 
 /// The first and the longest delay between two attempts.
-const REST: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(10));
+const RETRY_BACKOFF: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(10));
 /// The maximum number of records in a batch, and the size from which on it is sent.
-const MOST: Offset = 500;
-const FULL: usize = 256 << 10;
+const MAX_BATCH_RECORDS: Offset = 500;
+const FULL_BATCH_BYTES: usize = 256 << 10;
 
 /// The reason why a dead letter cannot be written now.
 #[derive(Debug, PartialEq, thiserror::Error)]
@@ -55,27 +55,28 @@ struct DeadLetterPartition {
 
 impl SharePartitionManager {
     /// Writes the dead letters of records, and repeats this until they are replicated or no longer wanted.
-    pub(super) async fn bury(&self, led: &SharePartitionLeader, letters: DeadLetterRange) {
-        let (mut rest, most) = REST;
+    pub(super) async fn bury(&self, leader: &SharePartitionLeader, letters: DeadLetterRange) {
+        let (mut backoff, max_backoff) = RETRY_BACKOFF;
         let (mut next, mut reported) = (letters.first, None);
         // How many dead letters a batch has at most, and whether the next one is too large with its copy.
-        let (mut count, mut is_too_large) = (MOST, false);
+        let (mut count, mut is_too_large) = (MAX_BATCH_RECORDS, false);
         while next <= letters.last {
-            let values = self.group_values(&led.key.group_id);
+            let values = self.group_values(&leader.key.group_id);
             let Some(name) = self.dead_letter_topic(&values) else { return };
             let copies = !is_too_large && values.get(share::DEAD_LETTER_COPY);
             let mut after = next + 1;
-            let buried = async {
-                let grave = self.grave(&name, led.key.partition).await?;
+            let written = async {
+                let target = self.dead_letter_partition(&name, leader.key.partition).await?;
                 let letters = DeadLetterRange { first: next, last: letters.last.min(next + count - 1), ..letters };
-                let originals = if copies { Some(self.originals(led, next).await?) } else { None };
+                let originals = if copies { Some(self.originals(leader, next).await?) } else { None };
                 let batch;
-                (batch, after) = self.letters(led, letters, originals)?;
-                self.produce(&grave, batch).await.map_err(DeadLetterError::Failed)
+                (batch, after) = self.letters(leader, letters, originals)?;
+                self.produce(&target, batch).await.map_err(DeadLetterError::Failed)
             };
-            match buried.await {
+            match written.await {
                 Ok(()) => {
-                    (next, count, is_too_large, rest) = (after, MOST.min(2 * count), false, REST.0);
+                    (next, count, is_too_large, backoff) =
+                        (after, MAX_BATCH_RECORDS.min(2 * count), false, RETRY_BACKOFF.0);
                     continue;
                 }
                 // Only the topic's leader knows what fits, because it may compress the batch.
@@ -85,26 +86,26 @@ impl SharePartitionManager {
                     is_too_large = after == next + 1;
                     count = ((after - next) / 2).max(1);
                     if is_too_large {
-                        let (group, partition) = (&led.key.group_id, led.partition.id());
+                        let (group, partition) = (&leader.key.group_id, leader.partition.id());
                         tracing::warn!(group, %partition, offset = next, topic = name, "a dead-letter record lacks the key and value of the original: they exceed max.message.bytes");
                     }
                     continue;
                 }
                 Err(obstacle) => {
                     if reported.as_ref() != Some(&obstacle) {
-                        let (group, partition) = (&led.key.group_id, led.partition.id());
+                        let (group, partition) = (&leader.key.group_id, leader.partition.id());
                         tracing::warn!(group, %partition, offset = next, topic = name, %obstacle, "a dead-letter record could not be written yet");
                     }
                     reported = Some(obstacle);
                 }
             }
-            self.node.clock.sleep(rest).await;
-            rest = (2 * rest).min(most);
+            self.node.clock.sleep(backoff).await;
+            backoff = (2 * backoff).min(max_backoff);
         }
     }
 
     /// Returns the partition for the dead letters of a partition. Creates the topic if the broker may do so.
-    async fn grave(&self, name: &str, partition: i32) -> Result<DeadLetterPartition, DeadLetterError> {
+    async fn dead_letter_partition(&self, name: &str, partition: i32) -> Result<DeadLetterPartition, DeadLetterError> {
         let broker = self.node.values();
         let prefix = broker.get(share::DEAD_LETTER_PREFIX);
         if !name.starts_with(&prefix) {
@@ -142,18 +143,21 @@ impl SharePartitionManager {
     }
 
     /// Returns batches from the record `first` on, from the log or from the object store; none if it was deleted.
-    async fn originals(&self, led: &SharePartitionLeader, first: Offset) -> Result<Bytes, DeadLetterError> {
-        let Some(remote_segments) = self.partitions.remote_segments.as_ref().filter(|_| led.partition.is_remote(first))
+    async fn originals(&self, leader: &SharePartitionLeader, first: Offset) -> Result<Bytes, DeadLetterError> {
+        let Some(remote_segments) =
+            self.partitions.remote_segments.as_ref().filter(|_| leader.partition.is_remote(first))
         else {
             // The batch of the last record may continue after it.
-            return match led.partition.log_reader().read(first, FULL, Offset::MAX, true) {
+            return match leader.partition.log_reader().read(first, FULL_BATCH_BYTES, Offset::MAX, true) {
                 Ok(read) => Ok(read.records),
-                Err(ReadError::OffsetOutOfRange { .. }) if first < led.partition.log_start_offset() => Ok(Bytes::new()),
+                Err(ReadError::OffsetOutOfRange { .. }) if first < leader.partition.log_start_offset() => {
+                    Ok(Bytes::new())
+                }
                 Err(_) => Err(DeadLetterError::Failed(ErrorCode::KAFKA_STORAGE_ERROR)),
             };
         };
-        let wanted = RemoteFetch { offset: first, max_bytes: FULL, read_committed: false };
-        let found = remote_segments.fetch(&led.partition, wanted).await.map_err(DeadLetterError::Failed)?;
+        let wanted = RemoteFetch { offset: first, max_bytes: FULL_BATCH_BYTES, read_committed: false };
+        let found = remote_segments.fetch(&leader.partition, wanted).await.map_err(DeadLetterError::Failed)?;
         // There are none if the store is slow.
         Some(found.records)
             .filter(|records| !records.is_empty())
@@ -164,7 +168,7 @@ impl SharePartitionManager {
     /// from the `originals`.
     fn letters(
         &self,
-        led: &SharePartitionLeader,
+        leader: &SharePartitionLeader,
         letters: DeadLetterRange,
         originals: Option<Bytes>,
     ) -> Result<(Bytes, Offset), DeadLetterError> {
@@ -173,7 +177,7 @@ impl SharePartitionManager {
             true => "Offset rejected by client.",
             false => "Offset delivery count exceeded the threshold.",
         };
-        let (now, id) = (self.node.clock.now(), led.partition.id());
+        let (now, id) = (self.node.clock.now(), leader.partition.id());
         let (partition, count) = (id.partition.to_string(), count.to_string());
         let mut builder = BatchBuilder::new(BatchOptions::default());
         let mut next = first;
@@ -183,14 +187,14 @@ impl SharePartitionManager {
                 ("__dlq.errors.topic", &id.topic),
                 ("__dlq.errors.partition", &partition),
                 ("__dlq.errors.offset", &text),
-                ("__dlq.errors.group", &led.key.group_id),
+                ("__dlq.errors.group", &leader.key.group_id),
                 ("__dlq.errors.delivery.count", &count),
                 ("__dlq.errors.message", message),
             ];
             let headers =
                 headers.iter().map(|(key, value)| Header { key: key.as_bytes(), value: Some(value.as_bytes()) });
             builder.append(now, key, value, headers);
-            builder.estimated_size() >= FULL
+            builder.estimated_size() >= FULL_BATCH_BYTES
         };
         if let Some(originals) = &originals {
             'read: for batch in batches(originals).map_while(Result::ok) {
@@ -219,9 +223,9 @@ impl SharePartitionManager {
     }
 
     /// Writes a batch to the leader of a partition, and waits until all in-sync replicas have it.
-    async fn produce(&self, grave: &DeadLetterPartition, batch: Bytes) -> Result<(), ErrorCode> {
-        if grave.leader == self.node.id {
-            let partition = self.partitions.find(&grave.topic, grave.partition).await?;
+    async fn produce(&self, target: &DeadLetterPartition, batch: Bytes) -> Result<(), ErrorCode> {
+        if target.leader == self.node.id {
+            let partition = self.partitions.find(&target.topic, target.partition).await?;
             let appended = partition.append_acks_all(batch, self.node.clock.now());
             return match appended.map_err(|error| error.code())? {
                 (_, None) => Ok(()),
@@ -232,13 +236,13 @@ impl SharePartitionManager {
             };
         }
         let data =
-            PartitionProduceData { index: grave.partition, records: Some(Records::from(batch)), ..Default::default() };
-        let name = Str::from(grave.topic.as_str());
-        let topic = TopicProduceData { name, topic_id: grave.topic_id, partition_data: vec![data] };
+            PartitionProduceData { index: target.partition, records: Some(Records::from(batch)), ..Default::default() };
+        let name = Str::from(target.topic.as_str());
+        let topic = TopicProduceData { name, topic_id: target.topic_id, partition_data: vec![data] };
         let timeout_ms = i32::try_from(self.node.request_timeout().as_millis()).unwrap_or(i32::MAX);
         let request = ProduceRequest { acks: -1, timeout_ms, topic_data: vec![topic], ..Default::default() };
         let response =
-            self.broker_channel.ask(grave.leader, &request).await.map_err(|_| ErrorCode::NETWORK_EXCEPTION)?;
+            self.broker_channel.ask(target.leader, &request).await.map_err(|_| ErrorCode::NETWORK_EXCEPTION)?;
         let result = response.responses.into_iter().flat_map(|topic| topic.partition_responses).next();
         match result.map(|result| result.error_code) {
             Some(ErrorCode::NONE) => Ok(()),

@@ -44,7 +44,7 @@ struct QueuedShareFetch {
 
 impl Drop for QueuedShareFetch {
     fn drop(&mut self) {
-        self.queues.iter().for_each(|led| led.leave(&self.waiter));
+        self.queues.iter().for_each(|leader| leader.leave(&self.waiter));
     }
 }
 
@@ -67,7 +67,7 @@ impl SharePartitionManager {
         if fetch.epoch == 0 {
             self.begin(fetch.group_id, &fetch.member).await;
         }
-        let mut place = QueuedShareFetch { waiter: PartitionWaiter::new(), queues: Vec::new() };
+        let mut queued = QueuedShareFetch { waiter: PartitionWaiter::new(), queues: Vec::new() };
         let mut is_late = fetch.max_wait.is_zero() || fetch.min_bytes == 0;
         loop {
             let (deliveries, led) = self.look(fetch, if is_late { 0 } else { fetch.min_bytes }).await;
@@ -79,18 +79,18 @@ impl SharePartitionManager {
             if !deliveries.is_empty() || is_late {
                 return deliveries;
             }
-            let is_new = place.queues.is_empty();
-            led.iter().for_each(|led| led.wait(&place.waiter));
-            place.queues = led;
+            let is_new = queued.queues.is_empty();
+            led.iter().for_each(|led| led.wait(&queued.waiter));
+            queued.queues = led;
             if is_new {
                 // A record may have arrived before the fetch was in the queues.
                 continue;
             }
-            if self.sessions.is_overtaken(fetch.group_id, &fetch.member, fetch.epoch, &place.waiter) {
+            if self.sessions.is_overtaken(fetch.group_id, &fetch.member, fetch.epoch, &queued.waiter) {
                 return Vec::new();
             }
             tokio::select! {
-                () = place.waiter.woken() => {}
+                () = queued.waiter.woken() => {}
                 () = &mut timeout => is_late = true,
                 () = self.node.shutdown.begun() => return Vec::new(),
             }
@@ -103,7 +103,7 @@ impl SharePartitionManager {
         fetch: &ShareFetch<'_>,
         min_bytes: usize,
     ) -> (Vec<ShareFetchPartitionResult>, Vec<Arc<SharePartitionLeader>>) {
-        let (mut deliveries, mut led) = (Vec::new(), Vec::with_capacity(fetch.partitions.len()));
+        let (mut deliveries, mut leaders) = (Vec::new(), Vec::with_capacity(fetch.partitions.len()));
         let (mut records, mut bytes) = (fetch.wanted.records, fetch.max_bytes);
         let clock = &self.node.socket_clock;
         let deadline = clock.monotonic() + WAIT_WITH_OTHERS;
@@ -122,28 +122,28 @@ impl SharePartitionManager {
             };
             if records > 0 && bytes > 0 {
                 let wanted = ShareAcquireLimit { records, ..fetch.wanted };
-                let old = match &self.partitions.remote_segments {
+                let remote = match &self.partitions.remote_segments {
                     Some(remote_segments) => tokio::select! {
                         biased;
-                        old = share.read_remote(remote_segments, bytes) => old,
+                        remote = share.read_remote(remote_segments, bytes) => remote,
                         // A slow store must not hold up the other partitions.
                         () = clock.sleep_until(deadline), if fetch.partitions.len() > 1 => Ok(None),
                     },
                     None => Ok(None),
                 };
-                match old.and_then(|old| share.acquire(&fetch.member, wanted, (min_bytes, bytes), old)) {
+                match remote.and_then(|remote| share.acquire(&fetch.member, wanted, (min_bytes, bytes), remote)) {
                     Ok(None) => {}
-                    Ok(Some(haul)) => {
-                        records -= haul.ranges.iter().map(|range| range.last - range.first + 1).sum::<i64>();
-                        bytes = bytes.saturating_sub(haul.records.len());
-                        deliveries.push(ShareFetchPartitionResult { partition: *partition, found: Ok(haul) });
+                    Ok(Some(acquired)) => {
+                        records -= acquired.ranges.iter().map(|range| range.last - range.first + 1).sum::<i64>();
+                        bytes = bytes.saturating_sub(acquired.records.len());
+                        deliveries.push(ShareFetchPartitionResult { partition: *partition, found: Ok(acquired) });
                     }
                     Err(code) => deliveries.extend(failed(*partition, code)),
                 }
             }
-            led.push(share);
+            leaders.push(share);
         }
-        (deliveries, led)
+        (deliveries, leaders)
     }
 
     /// Ends the session of a member after its last request.

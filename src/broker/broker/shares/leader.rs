@@ -37,11 +37,11 @@ use crate::coordinators::LoadedShareState;
 use crate::tiered::{RemoteFetch, RemoteRecords, RemoteSegments};
 
 /// How often a change is sent to the share coordinator before its members get an error.
-const ATTEMPTS: usize = 8;
+const MAX_ATTEMPTS: usize = 8;
 /// The pause after a change could not be stored.
-const FAILED_WRITE_REST: Duration = Duration::from_secs(1);
+const FAILED_WRITE_BACKOFF: Duration = Duration::from_secs(1);
 /// How often the log is read again if it has only batches that no member gets.
-const READS: usize = 16;
+const MAX_READS: usize = 16;
 
 /// A share partition that this broker leads.
 #[derive(Debug)]
@@ -61,7 +61,7 @@ pub(crate) struct SharePartitionLeader {
     has_ended: AtomicBool,
     ended: Notify,
     /// Held while dead letters are written, so that they stay in order.
-    pub(super) burying: tokio::sync::Mutex<()>,
+    pub(super) dead_letter_lock: tokio::sync::Mutex<()>,
 }
 
 #[derive(Debug)]
@@ -98,7 +98,7 @@ impl SharePartitionLeader {
     ) -> Result<Arc<SharePartitionLeader>, ErrorCode> {
         let states = &shares.states;
         let LoadedShareState { state_epoch, start, batches } =
-            states.until_done(ATTEMPTS, || states.read(key, leader_epoch)).await?;
+            states.until_done(MAX_ATTEMPTS, || states.read(key, leader_epoch)).await?;
         let is_decided = start >= 0;
         let start = match is_decided {
             true => start,
@@ -107,11 +107,11 @@ impl SharePartitionLeader {
         };
         let configs = shares.states.config_version();
         let values = shares.group_values(&key.group_id);
-        let (machine, step) =
+        let (machine, effects) =
             SharePartition::load(shares.rules(&values), start.max(partition.log_start_offset()), is_decided, batches);
         let state =
             ShareLeaderState { machine, waiting: HashMap::new(), read_committed: reads_committed(&values), configs };
-        let led = Arc::new(SharePartitionLeader {
+        let leader = Arc::new(SharePartitionLeader {
             key: key.clone(),
             partition,
             leader_epoch,
@@ -124,11 +124,11 @@ impl SharePartitionLeader {
             is_retired: AtomicBool::new(false),
             has_ended: AtomicBool::new(false),
             ended: Notify::new(),
-            burying: tokio::sync::Mutex::default(),
+            dead_letter_lock: tokio::sync::Mutex::default(),
         });
-        shares.node.shutdown.spawn(led.clone().keep_time(shares.clone()));
-        led.follow(step);
-        Ok(led)
+        shares.node.shutdown.spawn(leader.clone().expire_locks(shares.clone()));
+        leader.follow(effects);
+        Ok(leader)
     }
 
     pub(super) fn has_ended(&self) -> bool {
@@ -206,13 +206,13 @@ impl SharePartitionLeader {
         Ok(Some(RemoteRecordReader { offset, found }))
     }
 
-    /// Locks records for a member: of `old` if they are next. `None` if there are none, or fewer than `min_bytes`.
+    /// Locks records for a member: of `remote` if they are next. `None` if there are none, or fewer than `min_bytes`.
     pub(crate) fn acquire(
         self: &Arc<Self>,
         member: &MemberId,
         wanted: ShareAcquireLimit,
         (min_bytes, max_bytes): (usize, usize),
-        old: Option<RemoteRecordReader>,
+        remote: Option<RemoteRecordReader>,
     ) -> Result<Option<AcquiredBatches>, ErrorCode> {
         self.partition.check_leader().map_err(|error| error.code())?;
         if self.has_ended() || self.partition.leader_epoch() != self.leader_epoch {
@@ -227,8 +227,8 @@ impl SharePartitionLeader {
         let Some(shares) = self.shares.upgrade() else { return Ok(None) };
         let (now, mut state) = (shares.node.clock.now(), self.state.lock());
         let before = state.machine.next_deadline();
-        let mut haul = None;
-        for _ in 0..READS {
+        let mut acquired = None;
+        for _ in 0..MAX_READS {
             let Some(offset) = state.machine.next_offset() else { break };
             let from = PartitionReadParams {
                 offset,
@@ -238,8 +238,8 @@ impl SharePartitionLeader {
                 min_one: true,
                 read_committed: state.read_committed,
             };
-            let (records, has_more, aborted) = match old.as_ref().filter(|old| old.offset == offset) {
-                Some(old) => (old.found.records.clone(), true, old.found.aborted.clone()),
+            let (records, has_more, aborted) = match remote.as_ref().filter(|remote| remote.offset == offset) {
+                Some(remote) => (remote.found.records.clone(), true, remote.found.aborted.clone()),
                 None => {
                     let fetched = self.partition.fetch(from).map_err(|error| error.code())?;
                     (fetched.records, fetched.has_more, fetched.aborted)
@@ -251,14 +251,14 @@ impl SharePartitionLeader {
             let mut reading = ShareFetchBatchIter::new(&records, aborted);
             let ranges = state.machine.acquire(member, wanted, offset, &mut reading, now);
             if let (Some(first), Some(last)) = (ranges.first(), ranges.last()) {
-                haul = Some(AcquiredBatches { records: reading.slice(first.first, last.last), ranges });
+                acquired = Some(AcquiredBatches { records: reading.slice(first.first, last.last), ranges });
                 break;
             }
         }
         if state.machine.next_deadline() != before {
             self.deadline.notify_one();
         }
-        Ok(haul)
+        Ok(acquired)
     }
 
     /// Follows changed configs of the group.
@@ -277,14 +277,14 @@ impl SharePartitionLeader {
     /// Adds a fetch to the queue, if it is not there yet. The first one in it watches the log.
     pub(super) fn wait(&self, waiter: &Arc<PartitionWaiter>) {
         let mut queue = self.queue.lock();
-        let is_it = |known: &Weak<PartitionWaiter>| known.as_ptr() == Arc::as_ptr(waiter);
-        while queue.front().is_some_and(|first| !is_it(first) && first.strong_count() == 0) {
+        let is_this_waiter = |known: &Weak<PartitionWaiter>| known.as_ptr() == Arc::as_ptr(waiter);
+        while queue.front().is_some_and(|first| !is_this_waiter(first) && first.strong_count() == 0) {
             queue.pop_front();
         }
-        if !queue.iter().any(is_it) {
+        if !queue.iter().any(is_this_waiter) {
             queue.push_back(Arc::downgrade(waiter));
         }
-        if queue.front().is_some_and(is_it) {
+        if queue.front().is_some_and(is_this_waiter) {
             self.partition.wait_with(waiter);
         }
     }
@@ -314,49 +314,49 @@ impl SharePartitionLeader {
     pub(super) fn run(self: &Arc<Self>, work: impl FnOnce(&mut SharePartition, Timestamp) -> SharePartitionEffects) {
         let Some(shares) = self.shares.upgrade() else { return };
         let now = shares.node.clock.now();
-        let step = {
+        let effects = {
             let mut state = self.state.lock();
             let before = state.machine.next_deadline();
-            let step = work(&mut state.machine, now);
+            let effects = work(&mut state.machine, now);
             shares.given_up.add(&self.key, state.machine.take_given_up());
             if state.machine.next_deadline() != before {
                 self.deadline.notify_one();
             }
-            step
+            effects
         };
-        self.follow(step);
+        self.follow(effects);
     }
 
     /// Carries out a step, and all that follow from it.
-    fn follow(self: &Arc<Self>, mut step: SharePartitionEffects) {
+    fn follow(self: &Arc<Self>, mut effects: SharePartitionEffects) {
         loop {
             if self.has_ended() {
                 return;
             }
             {
                 let mut state = self.state.lock();
-                for (token, reply) in step.replies {
+                for (token, reply) in effects.replies {
                     if let Some(sender) = state.waiting.remove(&token) {
                         // The request may have been dropped.
                         let _ = sender.send(reply);
                     }
                 }
             }
-            if !step.dead_letters.is_empty() {
-                self.bury(step.dead_letters);
+            if !effects.dead_letters.is_empty() {
+                self.bury(effects.dead_letters);
             }
-            let Some(change) = step.write else { break };
+            let Some(change) = effects.write else { break };
             let mut writing = Box::pin(self.clone().store(change));
             // The result is often there at once.
             match writing.as_mut().poll(&mut Context::from_waker(noop_waker_ref())) {
-                Poll::Ready(result) => step = self.written(result),
+                Poll::Ready(result) => effects = self.written(result),
                 Poll::Pending => {
-                    let led = self.clone();
+                    let leader = self.clone();
                     if let Some(shares) = self.shares.upgrade() {
                         shares.node.shutdown.spawn(async move {
                             let result = writing.await;
-                            let step = led.written(result);
-                            led.follow(step);
+                            let effects = leader.written(result);
+                            leader.follow(effects);
                         });
                     }
                     return;
@@ -377,7 +377,7 @@ impl SharePartitionLeader {
         let ShareStateChange { start, done, batches } = change;
         let update = ShareUpdate { leader_epoch: self.leader_epoch, start, done, batches };
         let states = &shares.states;
-        let written = states.until_done(ATTEMPTS, || states.write(&self.key, self.state_epoch, &update)).await;
+        let written = states.until_done(MAX_ATTEMPTS, || states.write(&self.key, self.state_epoch, &update)).await;
         match written {
             Ok(()) => Ok(()),
             // The state was replaced or deleted, or another broker leads the partition. The next fetch loads it again.
@@ -394,7 +394,12 @@ impl SharePartitionLeader {
             Err(code) => {
                 tracing::warn!(%code, group = self.key.group_id, partition = %self.partition.id(), "could not store the state of a share partition");
                 // The next write follows at once, and may fail at once. The next leader continues from the stored state.
-                if shares.node.shutdown.unless_begun(shares.node.socket_clock.sleep(FAILED_WRITE_REST)).await.is_none()
+                if shares
+                    .node
+                    .shutdown
+                    .unless_begun(shares.node.socket_clock.sleep(FAILED_WRITE_BACKOFF))
+                    .await
+                    .is_none()
                 {
                     self.end();
                 }
@@ -405,12 +410,12 @@ impl SharePartitionLeader {
 
     fn bury(self: &Arc<Self>, letters: Vec<DeadLetterRange>) {
         let Some(shares) = self.shares.upgrade() else { return };
-        let led = self.clone();
+        let leader = self.clone();
         shares.node.shutdown.clone().spawn(async move {
-            let _order = led.burying.lock().await;
+            let _order = leader.dead_letter_lock.lock().await;
             for letters in letters {
                 tokio::select! {
-                    () = shares.bury(&led, letters) => led.run(|machine, _| machine.on_buried(letters)),
+                    () = shares.bury(&leader, letters) => leader.run(|machine, _| machine.on_buried(letters)),
                     () = shares.node.shutdown.begun() => return,
                 }
             }
@@ -418,7 +423,7 @@ impl SharePartitionLeader {
     }
 
     /// Ends locks whose time is up.
-    async fn keep_time(self: Arc<Self>, shares: Arc<SharePartitionManager>) {
+    async fn expire_locks(self: Arc<Self>, shares: Arc<SharePartitionManager>) {
         let (clock, shutdown) = (shares.node.clock.clone(), shares.node.shutdown.clone());
         drop(shares);
         let mut turn = None;

@@ -16,9 +16,9 @@ use super::SharePartitionManager;
 use crate::coordinators::topics::OFFSETS;
 
 /// How long an answer of another broker is used.
-const FRESH: Duration = Duration::from_secs(3);
+const CACHE_TTL: Duration = Duration::from_secs(3);
 /// How long it is used if it does not name the member, which may just have joined.
-const BRIEF: Duration = Duration::from_millis(100);
+const NEGATIVE_CACHE_TTL: Duration = Duration::from_millis(100);
 
 /// The members of groups that other brokers coordinate, with the time of the answer.
 #[derive(Debug, Default)]
@@ -46,7 +46,7 @@ impl SharePartitionManager {
             known.get(group_id).map(|(since, members)| (now.saturating_sub(*since), members.contains(member_id)))
         };
         if let Some((age, is_member)) = known
-            && age < if is_member { FRESH } else { BRIEF }
+            && age < if is_member { CACHE_TTL } else { NEGATIVE_CACHE_TTL }
         {
             return is_member;
         }
@@ -58,7 +58,7 @@ impl SharePartitionManager {
         let members: HashSet<String> = group.members.into_iter().map(|member| member.member_id.into()).collect();
         let is_member = members.contains(member_id);
         let mut known = self.members.known.lock();
-        known.retain(|_, (since, _)| now.saturating_sub(*since) < FRESH);
+        known.retain(|_, (since, _)| now.saturating_sub(*since) < CACHE_TTL);
         known.insert(group_id.to_owned(), (now, members));
         is_member
     }

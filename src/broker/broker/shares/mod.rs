@@ -143,7 +143,7 @@ impl SharePartitionManager {
     /// Releases the records of a member whose session has ended. Without any session, the group's share partitions are
     /// dropped.
     pub(super) fn release(&self, group_id: &str, member_id: &str) {
-        self.of_group(group_id).iter().for_each(|led| led.release(member_id));
+        self.of_group(group_id).iter().for_each(|leader| leader.release(member_id));
         if !self.sessions.has_group(group_id) {
             self.retire(group_id);
         }
@@ -151,9 +151,9 @@ impl SharePartitionManager {
 
     /// Drops the share partitions of a group as soon as their state is stored, unless a member reads them before.
     fn retire(&self, group_id: &str) {
-        self.of_group(group_id).iter().for_each(|led| led.retire());
+        self.of_group(group_id).iter().for_each(|leader| leader.retire());
         let mut slots = self.led.lock();
-        slots.retain(|key, slot| key.group_id != group_id || slot.led.get().is_none_or(|led| !led.has_ended()));
+        slots.retain(|key, slot| key.group_id != group_id || slot.led.get().is_none_or(|leader| !leader.has_ended()));
     }
 
     /// Ends the sessions of members that have left the group, but not closed their connection. If no other member reads from

@@ -63,7 +63,7 @@ impl ShareSessions {
         (group_id, member_id): (&str, &str),
         epoch: i32,
         changes: ShareSessionChanges,
-        (connection, most): (u64, usize),
+        (connection, max_sessions): (u64, usize),
     ) -> Result<ShareFetchContext, ErrorCode> {
         let mut sessions = self.sessions.lock();
         if epoch == 0 {
@@ -72,7 +72,7 @@ impl ShareSessions {
             }
             let count: usize = sessions.values().map(HashMap::len).sum();
             let is_known = sessions.get(group_id).is_some_and(|members| members.contains_key(member_id));
-            if count >= most && !is_known {
+            if count >= max_sessions && !is_known {
                 return Err(ErrorCode::SHARE_SESSION_LIMIT_REACHED);
             }
             let member = MemberId::from(member_id);
@@ -210,7 +210,7 @@ mod tests {
     }
 
     #[test]
-    fn fetches_and_acknowledgements_share_one_count() {
+    fn fetches_and_acknowledgements_share_one_epoch_counter() {
         let sessions = ShareSessions::default();
         let fetch =
             |epoch, changes| sessions.fetch(("g", "a"), epoch, changes, (7, 2)).map(|accepted| accepted.partitions);
@@ -229,7 +229,7 @@ mod tests {
     }
 
     #[test]
-    fn a_session_ends_with_its_connection_and_frees_its_place() {
+    fn closing_connection_ends_session_and_frees_its_slot() {
         let sessions = ShareSessions::default();
         let open = |member, connection| sessions.fetch(("g", member), 0, added(&[0]), (connection, 2)).map(drop);
         assert_eq!((open("a", 7), open("b", 8), open("a", 7)), (Ok(()), Ok(()), Ok(())));

@@ -8,7 +8,7 @@
 //! after the last push      INVALID_REQUEST
 //! ```
 //! A client is forgotten when its connection ends, or after three intervals without a request, but not within
-//! [`LEAST_AGE`]. At most [`MOST`] clients are known, and at most [`MAX_VALUES`] values.
+//! [`MIN_IDLE_TIMEOUT`]. At most [`MAX_CLIENTS`] clients are known, and at most [`MAX_VALUES`] values.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::time::Duration;
@@ -20,15 +20,15 @@ use super::otlp::OtlpDataPoint;
 use super::subscriptions::{ClientMetricsSubscriptions, RequestedClientMetrics, TelemetryClientAttributes};
 
 /// The shortest time after which a client is forgotten.
-const LEAST_AGE: Duration = Duration::from_secs(60);
+const MIN_IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 /// How many clients are known at most. Those that would be forgotten first make room for others.
-const MOST: usize = 16_384;
+const MAX_CLIENTS: usize = 16_384;
 /// How many values are kept at most for all clients.
 pub(super) const MAX_VALUES: usize = 20_000;
 /// How many values are kept at most for one client.
 pub(super) const MAX_VALUES_OF_ONE: usize = 1_000;
 /// The longest name of a metric with its attributes, in bytes.
-const LONGEST_NAME: usize = 500;
+const MAX_NAME_BYTES: usize = 500;
 
 /// A push without its metrics.
 #[derive(Debug, Clone, Copy)]
@@ -120,10 +120,10 @@ impl TelemetryClients {
         now: Duration,
     ) -> Result<(), ErrorCode> {
         let client = self.client(push.instance, sender, subscriptions, now);
-        let judged = client.judge(push, now);
-        client.last_error = judged.err().unwrap_or(ErrorCode::NONE);
+        let result = client.judge(push, now);
+        client.last_error = result.err().unwrap_or(ErrorCode::NONE);
         client.has_ended = push.is_last;
-        judged
+        result
     }
 
     /// Records why the metrics of a client could not be read.
@@ -137,7 +137,7 @@ impl TelemetryClients {
     pub(super) fn store(&mut self, instance: Uuid, attributes: String, points: Vec<OtlpDataPoint<'_>>) -> usize {
         let Some(client) = self.clients.get_mut(&instance) else { return 0 };
         client.attributes = attributes;
-        let mut left_out = 0;
+        let mut dropped = 0;
         for point in points {
             let OtlpDataPoint { metric, attributes, value, is_delta, is_counter } = point;
             let attributes = joined(attributes);
@@ -152,14 +152,14 @@ impl TelemetryClients {
                     let number = if is_delta { known.number + value } else { value };
                     *known = ClientMetricValue { number, is_counter };
                 }
-                None if has_room && key.0.len() + key.1.len() <= LONGEST_NAME => {
+                None if has_room && key.0.len() + key.1.len() <= MAX_NAME_BYTES => {
                     client.values.insert(key, ClientMetricValue { number: value, is_counter });
                     self.values += 1;
                 }
-                None => left_out += 1,
+                None => dropped += 1,
             }
         }
-        left_out
+        dropped
     }
 
     /// Forgets the client of a connection that has ended.
@@ -185,7 +185,7 @@ impl TelemetryClients {
         now: Duration,
     ) -> &mut TelemetryClient {
         self.forget_old(now);
-        while self.clients.len() >= MOST && !self.clients.contains_key(&instance) {
+        while self.clients.len() >= MAX_CLIENTS && !self.clients.contains_key(&instance) {
             let Some((_, oldest)) = self.by_age.first().copied() else { break };
             self.forget(oldest);
         }
@@ -213,7 +213,7 @@ impl TelemetryClients {
         }
         self.connections.insert(sender.connection, instance);
         self.by_age.remove(&(client.forgotten_at, instance));
-        client.forgotten_at = now + LEAST_AGE.max(3 * client.requested.interval());
+        client.forgotten_at = now + MIN_IDLE_TIMEOUT.max(3 * client.requested.interval());
         self.by_age.insert((client.forgotten_at, instance));
         client
     }
@@ -282,7 +282,7 @@ mod tests {
             is_delta: false,
             is_counter: false,
         };
-        for number in 0..MOST + 10 {
+        for number in 0..MAX_CLIENTS + 10 {
             let instance = Uuid((number as u128).to_be_bytes());
             let sender = TelemetryClientAttributes {
                 client_id: String::new(),
@@ -292,11 +292,11 @@ mod tests {
             };
             clients.get(instance, &sender, &subscriptions, Duration::ZERO).unwrap();
             let dropped = clients.store(instance, String::new(), vec![point("a"), point("b")]);
-            let is_full = (MAX_VALUES / 2..MOST).contains(&number);
+            let is_full = (MAX_VALUES / 2..MAX_CLIENTS).contains(&number);
             assert_eq!(dropped, if is_full { 2 } else { 0 }, "client {number}");
         }
 
-        assert_eq!([clients.clients.len(), clients.by_age.len(), clients.connections.len()], [MOST; 3]);
+        assert_eq!([clients.clients.len(), clients.by_age.len(), clients.connections.len()], [MAX_CLIENTS; 3]);
         assert_eq!(clients.values, MAX_VALUES);
     }
 }

@@ -31,7 +31,7 @@ use subscriptions::ClientMetricsSubscriptions;
 pub(super) use subscriptions::{RequestedClientMetrics, TelemetryClientAttributes};
 
 /// How many times larger than `telemetry.max.bytes` the metrics may be when they are decompressed.
-const EXPANSION: usize = 10;
+const MAX_EXPANSION_FACTOR: usize = 10;
 
 /// The clients of this broker that push metrics.
 #[derive(Debug)]
@@ -108,7 +108,7 @@ impl ClientMetricsManager {
         if metrics.is_empty() {
             return Ok(());
         }
-        self.store(instance, codec.unwrap_or_default(), metrics, limit * EXPANSION).map_err(|problem| {
+        self.store(instance, codec.unwrap_or_default(), metrics, limit * MAX_EXPANSION_FACTOR).map_err(|problem| {
             tracing::warn!(client_id = sender.client_id, %instance, problem, "rejected client metrics");
             self.clients.lock().refused(instance, ErrorCode::INVALID_RECORD);
             ErrorCode::INVALID_RECORD

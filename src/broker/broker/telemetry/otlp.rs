@@ -195,7 +195,7 @@ pub(super) mod tests {
 
     proptest! {
         #[test]
-        fn any_bytes_are_read_or_refused(bytes in proptest::collection::vec(any::<u8>(), 0..200), cut in 0..60usize) {
+        fn arbitrary_or_truncated_bytes_do_not_panic(bytes in proptest::collection::vec(any::<u8>(), 0..200), cut in 0..60usize) {
             let _ = read(&bytes, &mut |_| {});
             let whole = message("metric", "1", 0.5, true);
             let _ = read(&whole[..whole.len().min(cut)], &mut |_| {});

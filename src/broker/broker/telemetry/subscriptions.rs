@@ -33,8 +33,8 @@ impl TelemetryClientAttributes {
         TelemetryClientAttributes { client_id, software, address: connection.peer, connection: connection.id }
     }
 
-    fn value(&self, of: ClientMatchAttribute, instance: Uuid) -> String {
-        match of {
+    fn value(&self, attribute: ClientMatchAttribute, instance: Uuid) -> String {
+        match attribute {
             ClientMatchAttribute::InstanceId => instance.to_string(),
             ClientMatchAttribute::ClientId => self.client_id.clone(),
             ClientMatchAttribute::SoftwareName => self.software.0.clone(),
@@ -107,7 +107,10 @@ impl ClientMetricsSubscriptions {
     /// Returns what a client must push.
     pub(super) fn of(&self, instance: Uuid, sender: &TelemetryClientAttributes) -> RequestedClientMetrics {
         let matches = |subscription: &&ClientMetricsSubscription| {
-            subscription.patterns.iter().all(|(of, pattern)| pattern.is_match(&sender.value(*of, instance)))
+            subscription
+                .patterns
+                .iter()
+                .all(|(attribute, pattern)| pattern.is_match(&sender.value(*attribute, instance)))
         };
         let (mut metrics, mut interval_ms) = (Vec::new(), self.default_interval_ms);
         for subscription in self.all.iter().filter(matches) {

@@ -10,7 +10,7 @@ use super::clients::{ClientMetricValue, MAX_VALUES_OF_ONE};
 use super::otlp::tests::message;
 use super::*;
 
-const ONE: Uuid = Uuid([1; 16]);
+const INSTANCE_ID: Uuid = Uuid([1; 16]);
 
 fn subscriptions(version: u64, configs: &[(&str, &str, &str)]) -> ClientMetricsSubscriptions {
     let mut image = MetadataImage::default();
@@ -38,7 +38,7 @@ fn sender(client_id: &str, connection: u64) -> TelemetryClientAttributes {
 }
 
 fn push(subscription_id: i32) -> PushTelemetryHeader {
-    PushTelemetryHeader { instance: ONE, subscription_id, is_last: false, is_readable: true, is_small: true }
+    PushTelemetryHeader { instance: INSTANCE_ID, subscription_id, is_last: false, is_readable: true, is_small: true }
 }
 
 fn points(bytes: &[u8]) -> Vec<otlp::OtlpDataPoint<'_>> {
@@ -48,7 +48,7 @@ fn points(bytes: &[u8]) -> Vec<otlp::OtlpDataPoint<'_>> {
 }
 
 #[test]
-fn a_client_pushes_what_its_subscriptions_name() {
+fn requested_metrics_merge_all_matching_subscriptions() {
     let subscriptions = subscriptions(
         1,
         &[
@@ -61,7 +61,7 @@ fn a_client_pushes_what_its_subscriptions_name() {
             ("java", "interval.ms", "100"),
         ],
     );
-    let requested = |client_id| subscriptions.of(ONE, &sender(client_id, 1));
+    let requested = |client_id| subscriptions.of(INSTANCE_ID, &sender(client_id, 1));
     assert_eq!(
         (requested("billing").metrics, requested("billing").interval_ms),
         (vec!["a.".into(), "b.".into(), "c.".into()], 60_000)
@@ -72,19 +72,22 @@ fn a_client_pushes_what_its_subscriptions_name() {
 }
 
 #[test]
-fn a_client_pushes_once_in_each_interval() {
+fn client_may_push_once_per_interval() {
     let seconds = Duration::from_secs;
     let subscriptions = subscriptions(1, &[("all", "metrics", "*"), ("all", "interval.ms", "10000")]);
     let (mut clients, sender) = (TelemetryClients::default(), sender("a", 1));
-    let requested = clients.get(ONE, &sender, &subscriptions, seconds(1)).unwrap();
+    let requested = clients.get(INSTANCE_ID, &sender, &subscriptions, seconds(1)).unwrap();
     let id = requested.subscription_id;
     let mut send = |push, at| clients.push(push, &sender, &subscriptions, seconds(at));
     assert_eq!(send(push(id), 2), Ok(()), "the first one may be early");
     assert_eq!(send(push(id), 3), Err(ErrorCode::THROTTLING_QUOTA_EXCEEDED));
     assert_eq!(send(push(id), 12), Ok(()));
     assert_eq!(send(push(id + 1), 22), Err(ErrorCode::UNKNOWN_SUBSCRIPTION_ID));
-    assert_eq!(clients.get(ONE, &sender, &subscriptions, seconds(22)), Ok(requested), "it asks again at once");
-    assert_eq!(clients.get(ONE, &sender, &subscriptions, seconds(23)), Err(ErrorCode::THROTTLING_QUOTA_EXCEEDED));
+    assert_eq!(clients.get(INSTANCE_ID, &sender, &subscriptions, seconds(22)), Ok(requested), "it asks again at once");
+    assert_eq!(
+        clients.get(INSTANCE_ID, &sender, &subscriptions, seconds(23)),
+        Err(ErrorCode::THROTTLING_QUOTA_EXCEEDED)
+    );
     let mut send = |push, at| clients.push(push, &sender, &subscriptions, seconds(at));
     assert_eq!(send(PushTelemetryHeader { is_small: false, ..push(id) }, 32), Err(ErrorCode::TELEMETRY_TOO_LARGE));
     assert_eq!(send(PushTelemetryHeader { is_last: true, ..push(id) }, 33), Ok(()), "the last one is never too early");
@@ -92,27 +95,27 @@ fn a_client_pushes_once_in_each_interval() {
 }
 
 #[test]
-fn new_subscriptions_apply_at_once() {
+fn changed_subscriptions_apply_immediately() {
     let (mut clients, sender, now) = (TelemetryClients::default(), sender("a", 1), Duration::from_secs(1));
-    let before = clients.get(ONE, &sender, &subscriptions(1, &[]), now).unwrap();
+    let before = clients.get(INSTANCE_ID, &sender, &subscriptions(1, &[]), now).unwrap();
     assert_eq!((before.metrics.len(), before.interval_ms), (0, 300_000));
     let changed = subscriptions(2, &[("all", "metrics", "*")]);
     assert_eq!(
         clients.push(push(before.subscription_id), &sender, &changed, now),
         Err(ErrorCode::UNKNOWN_SUBSCRIPTION_ID)
     );
-    assert_eq!(clients.get(ONE, &sender, &changed, now).unwrap().metrics, ["*"]);
+    assert_eq!(clients.get(INSTANCE_ID, &sender, &changed, now).unwrap().metrics, ["*"]);
 }
 
 #[test]
-fn changes_of_counters_are_added_until_the_client_is_gone() {
+fn counter_deltas_accumulate_until_client_is_evicted() {
     let (mut clients, now) = (TelemetryClients::default(), Duration::from_secs(1));
     let subscriptions = subscriptions(1, &[]);
-    clients.get(ONE, &sender("a", 1), &subscriptions, now).unwrap();
+    clients.get(INSTANCE_ID, &sender("a", 1), &subscriptions, now).unwrap();
     let bytes =
         [message("sent", "1", 3.0, true), message("size", "1", 3.0, false), message("none", "1", f64::NAN, false)];
     for _ in 0..2 {
-        assert_eq!(clients.store(ONE, "group_id=billing".to_owned(), points(&bytes.concat())), 0);
+        assert_eq!(clients.store(INSTANCE_ID, "group_id=billing".to_owned(), points(&bytes.concat())), 0);
     }
     let values = |clients: &mut TelemetryClients, at| -> Vec<(String, ClientMetricValue)> {
         let all = clients.all(at).flat_map(|(_, client)| &client.values);
@@ -127,19 +130,19 @@ fn changes_of_counters_are_added_until_the_client_is_gone() {
     assert_eq!(values(&mut clients, now).len(), 2);
     clients.disconnected(2);
     assert_eq!(values(&mut clients, now), []);
-    clients.get(ONE, &sender("a", 3), &subscriptions, now).unwrap();
+    clients.get(INSTANCE_ID, &sender("a", 3), &subscriptions, now).unwrap();
     assert_eq!(clients.all(now + Duration::from_secs(1_000)).count(), 0, "it was silent for three intervals");
 }
 
 #[test]
-fn a_client_cannot_fill_the_memory() {
+fn values_beyond_per_client_limits_are_dropped() {
     let (mut clients, now) = (TelemetryClients::default(), Duration::from_secs(1));
-    clients.get(ONE, &sender("a", 1), &subscriptions(1, &[]), now).unwrap();
+    clients.get(INSTANCE_ID, &sender("a", 1), &subscriptions(1, &[]), now).unwrap();
     let many: Vec<u8> =
         (0..MAX_VALUES_OF_ONE + 5).flat_map(|node| message("m", &node.to_string(), 1.0, true)).collect();
-    assert_eq!(clients.store(ONE, String::new(), points(&many)), 5);
-    assert_eq!(clients.store(ONE, String::new(), points(&many)), 5, "the known ones go on");
+    assert_eq!(clients.store(INSTANCE_ID, String::new(), points(&many)), 5);
+    assert_eq!(clients.store(INSTANCE_ID, String::new(), points(&many)), 5, "the known ones go on");
     clients.disconnected(1);
-    clients.get(ONE, &sender("a", 1), &subscriptions(1, &[]), now).unwrap();
-    assert_eq!(clients.store(ONE, String::new(), points(&message(&"m".repeat(600), "1", 1.0, true))), 1);
+    clients.get(INSTANCE_ID, &sender("a", 1), &subscriptions(1, &[]), now).unwrap();
+    assert_eq!(clients.store(INSTANCE_ID, String::new(), points(&message(&"m".repeat(600), "1", 1.0, true))), 1);
 }

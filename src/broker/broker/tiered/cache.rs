@@ -38,9 +38,9 @@ use read_ahead::RemoteSegmentPrefetcher;
 /// The size of a chunk.
 const CHUNK: u64 = 8 << 20;
 /// How many chunks are loaded before they are needed.
-const AHEAD: u64 = 3;
+const PREFETCH_CHUNKS: u64 = 3;
 /// How many reads before the end of a segment the next one is loaded.
-const READS_BEFORE: Offset = 8;
+const NEXT_SEGMENT_PREFETCH_READS: Offset = 8;
 
 /// The cache.
 #[derive(Clone)]
@@ -114,27 +114,27 @@ impl RemoteSegmentCache {
     /// Returns the bytes of an object, from the cache or from the store.
     fn load(&self, object: &str, range: Range<u64>) -> SharedRemoteReadFuture<Arc<OnDiskSegmentChunk>> {
         let key = (object.to_owned(), range.start);
-        let mut kept = self.shared.kept.lock();
-        kept.tick += 1;
-        let now = kept.tick;
-        if let Some(chunk) = kept.chunks.get_mut(&key) {
+        let mut cached = self.shared.kept.lock();
+        cached.tick += 1;
+        let now = cached.tick;
+        if let Some(chunk) = cached.chunks.get_mut(&key) {
             chunk.used = now;
             return chunk.loading.clone();
         }
-        let (shared, bytes, of_task) = (self.shared.clone(), range.end - range.start, key.clone());
+        let (shared, bytes, task_key) = (self.shared.clone(), range.end - range.start, key.clone());
         let loading = loading::spawn(&self.shared.shutdown, async move {
-            let loaded = shared.fetch(&of_task.0, range).await;
+            let loaded = shared.fetch(&task_key.0, range).await;
             if loaded.is_err() {
-                let mut kept = shared.kept.lock();
-                if let Some(chunk) = kept.chunks.remove(&of_task) {
-                    kept.bytes -= chunk.bytes;
+                let mut cached = shared.kept.lock();
+                if let Some(chunk) = cached.chunks.remove(&task_key) {
+                    cached.bytes -= chunk.bytes;
                 }
             }
             loaded
         });
-        kept.chunks.insert(key, CachedSegmentChunk { loading: loading.clone(), bytes, used: now });
-        kept.bytes += bytes;
-        kept.make_room(self.shared.limit);
+        cached.chunks.insert(key, CachedSegmentChunk { loading: loading.clone(), bytes, used: now });
+        cached.bytes += bytes;
+        cached.make_room(self.shared.limit);
         loading
     }
 
@@ -151,7 +151,7 @@ impl RemoteSegmentCache {
                 _ => {}
             }
         } else if let Some(next) = later.first()
-            && segment.end - read.end <= READS_BEFORE * (read.end - read.start)
+            && segment.end - read.end <= NEXT_SEGMENT_PREFETCH_READS * (read.end - read.start)
         {
             self.load_around(next, 0);
         }
@@ -213,7 +213,8 @@ impl SegmentReader for RemoteSegmentCache {
             let is_sequence = range.start - start > CHUNK / 4 || (start > 0 && self.has(object, start - CHUNK));
             let loading = self.load(object, chunk(start));
             if is_sequence {
-                let next = (1..=AHEAD).map(|index| start + index * CHUNK).take_while(|at| *at < segment.bytes);
+                let next =
+                    (1..=PREFETCH_CHUNKS).map(|index| start + index * CHUNK).take_while(|at| *at < segment.bytes);
                 next.for_each(|at| drop(self.load(object, chunk(at))));
             }
             Ok(loading.await.map_err(RemoteStorageError::Shared)?.read(range.start - start..range.end - start)?)

@@ -35,21 +35,21 @@ enum TieringTrigger {
 
 /// Starts the periodic work, if there is a store.
 pub(crate) fn start(partitions: &Arc<LocalPartitions>) {
-    let Some(old) = partitions.remote_segments.clone() else { return };
+    let Some(remote_segments) = partitions.remote_segments.clone() else { return };
     let partitions = partitions.clone();
-    let (clock, shutdown) = (old.node.clock.clone(), old.node.shutdown.clone());
+    let (clock, shutdown) = (remote_segments.node.clock.clone(), remote_segments.node.shutdown.clone());
     let mut turn = clock.busy();
     shutdown.clone().spawn(async move {
         loop {
-            let interval = old.node.values().get(key::REMOTE_LOG_MANAGER_TASK_INTERVAL_MS);
+            let interval = remote_segments.node.values().get(key::REMOTE_LOG_MANAGER_TASK_INTERVAL_MS);
             let next = clock.turn(Duration::from_millis(u64::try_from(interval).unwrap_or(1)));
             drop(turn);
             turn = tokio::select! {
                 turn = next => turn,
                 () = shutdown.begun() => return,
             };
-            old.examine(&partitions);
-            let (deleting, busy) = (old.clone(), clock.busy());
+            remote_segments.examine(&partitions);
+            let (deleting, busy) = (remote_segments.clone(), clock.busy());
             shutdown.spawn(async move {
                 tokio::select! {
                     () = deleting.delete_topics() => {}
@@ -132,28 +132,30 @@ impl RemoteSegments {
     /// Starts the work on all partitions that need it.
     fn examine(self: &Arc<Self>, partitions: &Arc<LocalPartitions>) {
         for id in self.unopened(partitions) {
-            let (old, partitions, turn) = (self.clone(), partitions.clone(), Mutex::new(Some(self.node.clock.busy())));
+            let (remote_segments, partitions, turn) =
+                (self.clone(), partitions.clone(), Mutex::new(Some(self.node.clock.busy())));
             self.node.shutdown.spawn(async move {
                 let work = async {
                     // The reason of a failure is in the log, and the next round tries again.
                     if let Ok(partition) = partitions.find(&id.topic, id.partition).await {
-                        old.work_on(&partitions, &partition, &turn, TieringTrigger::Periodic).await;
+                        remote_segments.work_on(&partitions, &partition, &turn, TieringTrigger::Periodic).await;
                     }
                 };
-                old.node.shutdown.unless_begun(work).await;
+                remote_segments.node.shutdown.unless_begun(work).await;
             });
         }
         for partition in partitions.replicas.all_open() {
             let is_tiered = partition.with_log(|log| log.config().tiered.is_some());
-            let must_go = partition.is_leader() && self.is_to_be_deleted(&partition);
-            if !is_tiered && !must_go {
+            let must_delete = partition.is_leader() && self.is_to_be_deleted(&partition);
+            if !is_tiered && !must_delete {
                 continue;
             }
-            let (old, partitions, turn) = (self.clone(), partitions.clone(), Mutex::new(Some(self.node.clock.busy())));
+            let (remote_segments, partitions, turn) =
+                (self.clone(), partitions.clone(), Mutex::new(Some(self.node.clock.busy())));
             self.node.shutdown.spawn(async move {
                 tokio::select! {
-                    () = old.work_on(&partitions, &partition, &turn, TieringTrigger::Periodic) => {}
-                    () = old.node.shutdown.begun() => {}
+                    () = remote_segments.work_on(&partitions, &partition, &turn, TieringTrigger::Periodic) => {}
+                    () = remote_segments.node.shutdown.begun() => {}
                 }
             });
         }
@@ -163,12 +165,12 @@ impl RemoteSegments {
     fn unopened(&self, partitions: &LocalPartitions) -> Vec<TopicPartition> {
         let led: Vec<(TopicPartition, bool)> = self.metadata.read(|image| {
             let tiered = image.configured(ResourceType::Topic).filter(|topic| is_tiered(image, topic));
-            let of_topic = |topic: &TopicImage| {
+            let led_partitions = |topic: &TopicImage| {
                 let has_origin = image.origin_of(&topic.name).is_some();
                 let led = (0..).zip(&topic.partitions).filter(|(_, partition)| partition.leader == self.node.id);
                 led.map(|(index, _)| (TopicPartition::new(&*topic.name, index), has_origin)).collect::<Vec<_>>()
             };
-            tiered.filter_map(|topic| image.topic(topic)).flat_map(of_topic).collect()
+            tiered.filter_map(|topic| image.topic(topic)).flat_map(led_partitions).collect()
         });
         let replicas = &partitions.replicas;
         let unopened = led.into_iter().filter(|(id, _)| replicas.get(&id.topic, id.partition).is_none());
@@ -192,7 +194,7 @@ impl RemoteSegments {
         pass: TieringTrigger,
     ) {
         if !partition.is_leader() {
-            return self.learn_copied(partition).await;
+            return self.refresh_uploaded_offset(partition).await;
         }
         let manager = {
             let mut managers = self.managers.lock();
@@ -265,7 +267,7 @@ impl RemoteSegments {
     }
 
     /// Reads from the store how much of a follower's log is copied, if its oldest segment could be deleted then.
-    async fn learn_copied(&self, partition: &Arc<Partition>) {
+    async fn refresh_uploaded_offset(&self, partition: &Arc<Partition>) {
         let now = self.node.clock.now();
         let Some(needed) = partition.with_log(|log| log.needs_copied_to(now)) else { return };
         let enough = |state: &RemoteLogState| state.end().is_some_and(|end| end >= needed);

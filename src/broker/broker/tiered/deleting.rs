@@ -34,14 +34,14 @@ impl RemoteTopicDeletions {
         let text = read_file(fs.as_ref(), &path, MAX_LEN).ok().flatten().unwrap_or_default();
         let lines = String::from_utf8_lossy(&text);
         let is_topic = |line: &&str| line.split_once('/').is_some_and(|(_, topic)| names::topic_of(topic).is_some());
-        let folders = lines.lines().filter(is_topic).map(str::to_owned).collect();
-        RemoteTopicDeletions { fs, path, folders: Mutex::new(folders) }
+        let directories = lines.lines().filter(is_topic).map(str::to_owned).collect();
+        RemoteTopicDeletions { fs, path, folders: Mutex::new(directories) }
     }
 
     fn change(&self, change: impl FnOnce(&mut BTreeSet<String>)) {
-        let mut folders = self.folders.lock();
-        change(&mut folders);
-        let text: String = folders.iter().map(|folder| format!("{folder}\n")).collect();
+        let mut directories = self.folders.lock();
+        change(&mut directories);
+        let text: String = directories.iter().map(|directory| format!("{directory}\n")).collect();
         if let Err(error) = replace_file(self.fs.as_ref(), &self.path, text.as_bytes(), FsyncMode::Synced) {
             tracing::warn!(path = %self.path.display(), %error, "could not save the names of deleted topics");
         }
@@ -51,11 +51,11 @@ impl RemoteTopicDeletions {
 impl RemoteSegments {
     /// Notes that topics were deleted. Blocks on the disk.
     pub(crate) fn topics_deleted(&self, topics: Vec<(String, Uuid)>) {
-        let folder = |(topic, topic_id): (String, Uuid)| {
+        let directory = |(topic, topic_id): (String, Uuid)| {
             RemotePartitionDir { cluster_id: self.node.cluster_id.to_string(), topic, topic_id, partition: 0 }
                 .topic_folder()
         };
-        self.deleted.change(|folders| folders.extend(topics.iter().cloned().map(folder)));
+        self.deleted.change(|directories| directories.extend(topics.iter().cloned().map(directory)));
         for (_, topic_id) in topics {
             self.managers.lock().retain(|(id, _), _| *id != topic_id);
             self.states.remove(topic_id);

@@ -54,8 +54,8 @@ impl RemoteSegments {
     pub(crate) async fn fill(self: &Arc<Self>, partition: &Arc<Partition>) -> Result<(), ErrorCode> {
         let epoch = partition.leader_epoch();
         let is_empty = partition.log_end_offset() == 0;
-        let may_lack = is_empty && !self.is_new(partition.topic_id(), epoch) && partition.is_leader();
-        if !may_lack || partition.with_log(|log| log.config().tiered.is_none()) {
+        let may_be_missing_records = is_empty && !self.is_new(partition.topic_id(), epoch) && partition.is_leader();
+        if !may_be_missing_records || partition.with_log(|log| log.config().tiered.is_none()) {
             return Ok(());
         }
         let Some(start) = self.start(partition.id(), partition.topic_id(), epoch).await? else { return Ok(()) };
@@ -69,8 +69,8 @@ impl RemoteSegments {
 
     /// Returns how the log of a follower without records begins, if the leader's first record on disk is `offset`.
     pub(crate) async fn start_behind(&self, partition: &Partition, offset: Offset) -> Result<TieredLogStart, String> {
-        let has = |state: &RemoteLogState| state.end().is_some_and(|end| end >= offset);
-        let state = self.states.get(partition, has).await.map_err(|error| error.to_string())?;
+        let reaches_offset = |state: &RemoteLogState| state.end().is_some_and(|end| end >= offset);
+        let state = self.states.get(partition, reaches_offset).await.map_err(|error| error.to_string())?;
         let name = self.states.name(partition.id(), partition.topic_id());
         let start = RemoteLog { state: &state, reader: &self.cache }.start_behind(&name, offset, None).await;
         start.map_err(|error| error.to_string())?.ok_or_else(|| format!("the object store ends before offset {offset}"))

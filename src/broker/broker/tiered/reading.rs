@@ -83,9 +83,9 @@ impl RemoteSegments {
     /// # Errors
     /// [`RemoteStorageError::Behind`] if the store lacks them. A client must not take that for a deletion, and skip them.
     async fn state_up_to(&self, partition: &Partition, end: Offset) -> Result<Arc<RemoteLogState>, RemoteStorageError> {
-        let has = |state: &RemoteLogState| state.reach().max(partition.log_start_offset()) >= end;
-        let state = self.states.get(partition, has).await?;
-        match has(&state) {
+        let covers_end = |state: &RemoteLogState| state.reach().max(partition.log_start_offset()) >= end;
+        let state = self.states.get(partition, covers_end).await?;
+        match covers_end(&state) {
             true => Ok(state),
             false => Err(RemoteStorageError::Behind(format!("{} ends at offset {}", self.files.url(), state.reach()))),
         }
@@ -140,11 +140,11 @@ impl RemoteSegments {
         &self,
         partition: &Partition,
         deadline: Duration,
-        look: impl AsyncFnOnce(RemoteLog<'_>) -> Result<T, RemoteStorageError>,
+        lookup: impl AsyncFnOnce(RemoteLog<'_>) -> Result<T, RemoteStorageError>,
     ) -> Result<T, ErrorCode> {
         let found = async {
             let state = self.state_up_to(partition, partition.local_log_start_offset()).await?;
-            look(RemoteLog { state: &state, reader: &self.cache }).await
+            lookup(RemoteLog { state: &state, reader: &self.cache }).await
         };
         tokio::select! {
             biased;

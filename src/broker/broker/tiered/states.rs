@@ -114,8 +114,8 @@ impl RemoteLogStateCache {
         &self,
         name: &RemotePartitionDir,
     ) -> Result<Option<(u64, RemoteLogState)>, RemoteStorageError> {
-        let folder = name.states();
-        if let Some(found) = self.checkpoint.checked(name.topic_id, &folder, self.files.newest_state(name)).await? {
+        let directory = name.states();
+        if let Some(found) = self.checkpoint.checked(name.topic_id, &directory, self.files.newest_state(name)).await? {
             return Ok(Some(found));
         }
         let origin = |image: &MetadataImage| image.origin_of(&image.topic_by_id(name.topic_id)?.name);
@@ -135,7 +135,7 @@ impl RemoteLogStateCache {
             )));
         }
         let (number, state) = self.files.adopt(name, &origin, false).await?;
-        self.checkpoint.note(name.topic_id, &folder, number);
+        self.checkpoint.note(name.topic_id, &directory, number);
         Ok(Some((number, state)))
     }
 }

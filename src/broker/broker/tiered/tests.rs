@@ -218,7 +218,7 @@ async fn open(
 }
 
 #[tokio::test]
-async fn a_broker_that_is_killed_at_any_request_to_the_store_loses_nothing() {
+async fn broker_killed_at_any_store_request_loses_no_records() {
     for lost in [InjectedStoreFault::Refused, InjectedStoreFault::AnswerLost] {
         for killed_at in 0.. {
             let mut world = World::new().await;
@@ -253,7 +253,7 @@ async fn a_broker_that_is_killed_at_any_request_to_the_store_loses_nothing() {
 }
 
 #[tokio::test]
-async fn an_absent_store_costs_no_record_and_delays_only_old_ones() {
+async fn store_outage_loses_no_records_and_delays_only_remote_reads() {
     let mut world = World::with(&[IMPATIENT]).await;
     world.produce(8).await;
     world.work().await;
@@ -278,36 +278,36 @@ async fn an_absent_store_costs_no_record_and_delays_only_old_ones() {
 }
 
 #[tokio::test]
-async fn a_single_broker_that_lost_a_log_continues_behind_the_store() {
-    for keeps_folder in [false, true] {
+async fn single_broker_with_lost_log_resumes_after_remote_records() {
+    for keeps_directory in [false, true] {
         let mut world = World::new().await;
         world.produce(8).await;
         world.work().await;
         world.broker.take().unwrap().stop(false).await.unwrap();
-        let folder = Path::new("/data/flights-0");
-        for entry in world.fs.list(folder).unwrap().iter().filter(|entry| entry.name != "partition.metadata") {
-            world.fs.remove_file(&folder.join(&entry.name)).unwrap();
+        let directory = Path::new("/data/flights-0");
+        for entry in world.fs.list(directory).unwrap().iter().filter(|entry| entry.name != "partition.metadata") {
+            world.fs.remove_file(&directory.join(&entry.name)).unwrap();
         }
-        if !keeps_folder {
-            world.fs.remove_dir_all(folder).unwrap();
+        if !keeps_directory {
+            world.fs.remove_dir_all(directory).unwrap();
         }
         world.broker = Some(open(&world.fs, &world.clock, &world.store, &[]).await);
         // The last two records were in the open segment.
         world.next = 6;
         world.produce(1).await;
-        assert_eq!(world.read(0).await, (0..7).collect::<Vec<_>>(), "keeps its folder: {keeps_folder}");
+        assert_eq!(world.read(0).await, (0..7).collect::<Vec<_>>(), "keeps its folder: {keeps_directory}");
     }
 }
 
 #[tokio::test]
-async fn a_folder_that_is_too_slow_for_a_consumer_is_read_through_the_cache() {
+async fn slow_directory_store_is_read_through_the_cache() {
     let mut world = World::with(&[("object.store.url", "file:///store"), IMPATIENT]).await;
     world.produce(20).await;
     world.work().await;
     assert_eq!(world.read(0).await, (0..20).collect::<Vec<_>>());
     // The second request is that of the cache. A third one would fail.
-    let mut fates = [InjectedStoreFault::Hangs, InjectedStoreFault::Works].into_iter();
-    world.store.set(move |_, _| fates.next().unwrap_or(InjectedStoreFault::Refused));
+    let mut faults = [InjectedStoreFault::Hangs, InjectedStoreFault::Works].into_iter();
+    world.store.set(move |_, _| faults.next().unwrap_or(InjectedStoreFault::Refused));
     assert!(world.fetch(0).await.records.unwrap().is_empty());
     // The first segment has three records.
     world.next = 3;
@@ -317,7 +317,7 @@ async fn a_folder_that_is_too_slow_for_a_consumer_is_read_through_the_cache() {
 }
 
 #[tokio::test]
-async fn a_limit_below_a_batch_gets_single_batches_without_failed_reads() {
+async fn fetch_limit_below_batch_size_returns_single_batches() {
     for properties in [&[("object.store.url", "file:///store")][..], &[]] {
         let mut world = World::with(properties).await;
         world.produce(20).await;
@@ -330,14 +330,14 @@ async fn a_limit_below_a_batch_gets_single_batches_without_failed_reads() {
                 assert_eq!(found, [offset], "limit {limit}, {properties:?}");
             }
         }
-        let old = world.broker().partitions.remote_segments.clone().unwrap();
-        let counts = old.traffic().counts();
+        let remote_segments = world.broker().partitions.remote_segments.clone().unwrap();
+        let counts = remote_segments.traffic().counts();
         assert_eq!(counts["flights"][RemoteTransferDirection::Read as usize].errors, 0, "{properties:?}");
     }
 }
 
 #[tokio::test]
-async fn a_deleted_topic_leaves_the_store_even_if_that_is_away_at_first() {
+async fn deleted_topic_is_removed_from_store_after_an_outage() {
     let mut world = World::new().await;
     world.produce(8).await;
     world.work().await;
@@ -354,7 +354,7 @@ async fn a_deleted_topic_leaves_the_store_even_if_that_is_away_at_first() {
 }
 
 #[tokio::test]
-async fn retention_deletes_in_the_store_and_an_offset_before_it_is_out_of_range() {
+async fn retention_deletes_remote_segments_and_their_offsets() {
     let mut world = World::new().await;
     world.produce(20).await;
     world.work().await;
@@ -369,7 +369,7 @@ async fn retention_deletes_in_the_store_and_an_offset_before_it_is_out_of_range(
 }
 
 #[tokio::test]
-async fn a_limit_slows_copies_down() {
+async fn copy_quota_throttles_uploads() {
     let mut world = World::with(&[("remote.log.manager.copy.max.bytes.per.second", "100000")]).await;
     world.produce(8).await;
     world.clock.advance(Duration::from_secs(31));
@@ -381,7 +381,7 @@ async fn a_limit_slows_copies_down() {
 }
 
 #[tokio::test]
-async fn a_limit_slows_reads_down() {
+async fn fetch_quota_throttles_only_remote_reads() {
     let mut world = World::with(&[("remote.log.manager.fetch.max.bytes.per.second", "10000")]).await;
     world.produce(8).await;
     world.work().await;
@@ -393,7 +393,7 @@ async fn a_limit_slows_reads_down() {
 }
 
 #[tokio::test]
-async fn the_largest_timestamp_may_be_in_the_store() {
+async fn max_timestamp_lookup_includes_remote_records() {
     let mut world = World::new().await;
     world.produce(4).await;
     world.next = world.append("flights", NOW + 1_000).await + 1;

@@ -97,7 +97,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_file_is_deleted_only_after_its_last_reader_and_none_remains() {
+    fn chunk_file_is_deleted_after_its_last_reader() {
         let dir = tempfile::tempdir().unwrap();
         let count = || std::fs::read_dir(dir.path()).unwrap().count();
         std::fs::write(dir.path().join(format!("{PREFIX}0")), "left by a crash").unwrap();
@@ -115,7 +115,7 @@ mod tests {
     }
 
     #[test]
-    fn the_bytes_of_a_released_file_never_change() {
+    fn released_chunk_file_is_never_overwritten() {
         let dir = tempfile::tempdir().unwrap();
         let files = SegmentChunkFiles::new(Arc::new(RealFs), dir.path().to_owned());
         let first = files.store(&vec![1; CHUNK as usize]).unwrap();

@@ -14,9 +14,9 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use super::{CHUNK, RemoteSegmentCache, RemoteSegmentCacheInner};
 
 /// How many bytes are in memory at most.
-const MOST: usize = 64 << 20;
+const MAX_MEMORY_BYTES: usize = 64 << 20;
 /// How many bytes are read at once. A buffer of this size is used again.
-const AT_ONCE: u64 = 8 << 20;
+const MAX_READ_BYTES: u64 = 8 << 20;
 
 /// The memory for records from a folder.
 #[derive(Debug)]
@@ -26,7 +26,7 @@ pub(super) struct RemoteReadMemoryBudget {
 
 impl Default for RemoteReadMemoryBudget {
     fn default() -> RemoteReadMemoryBudget {
-        RemoteReadMemoryBudget { free: Arc::new(Semaphore::new(MOST)) }
+        RemoteReadMemoryBudget { free: Arc::new(Semaphore::new(MAX_MEMORY_BYTES)) }
     }
 }
 
@@ -72,27 +72,27 @@ impl RemoteSegmentCache {
         segment: &RemoteSegment,
         range: Range<u64>,
     ) -> Result<Option<Bytes>, RemoteStorageError> {
-        let len = AT_ONCE.min(range.end - range.start);
-        let mut begun = ResumableRemoteRead { cache: self, segment, position: range.start, is_done: false };
-        let ahead = match self.shared.ahead.take(&segment.object, range.start) {
+        let len = MAX_READ_BYTES.min(range.end - range.start);
+        let mut guard = ResumableRemoteRead { cache: self, segment, position: range.start, is_done: false };
+        let prefetched = match self.shared.ahead.take(&segment.object, range.start) {
             // If it has failed, it is repeated.
             Some(result) => result.await.ok(),
             None => None,
         };
-        let read = match ahead {
+        let read = match prefetched {
             Some(mut bytes) => {
                 bytes.truncate(len as usize);
                 Ok(Some(bytes))
             }
             None => self.shared.read_to_memory(&segment.object, range.start, len).await,
         };
-        begun.is_done = true;
+        guard.is_done = true;
         read
     }
 
     /// Begins to read what a reader of a sequence needs next.
     pub(super) fn read_ahead(&self, segment: &RemoteSegment, position: u64, max_bytes: usize) {
-        let len = AT_ONCE.min(max_bytes as u64).min(segment.bytes - position);
+        let len = MAX_READ_BYTES.min(max_bytes as u64).min(segment.bytes - position);
         // A consumer may allow no bytes, and gets single batches. What the cache has is not read again.
         if len == 0 || self.has(&segment.object, position - position % CHUNK) {
             return;
@@ -115,9 +115,9 @@ impl RemoteSegmentCache {
 impl RemoteSegmentCacheInner {
     /// Reads bytes of an object; `None` if there is no room for them.
     async fn read_to_memory(&self, object: &str, position: u64, len: u64) -> Result<Option<Bytes>, RemoteStorageError> {
-        let Some(room) = self.memory.take(len) else { return Ok(None) };
+        let Some(permit) = self.memory.take(len) else { return Ok(None) };
         let bytes = self.request(object, position..position + len).await?;
-        Ok(Some(Bytes::from_owner(BytesWithMemoryPermit { bytes, _room: room })))
+        Ok(Some(Bytes::from_owner(BytesWithMemoryPermit { bytes, _room: permit })))
     }
 }
 
@@ -126,10 +126,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn room_is_free_again_when_the_last_slice_is_dropped() {
+    fn budget_is_released_when_last_slice_is_dropped() {
         let memory = RemoteReadMemoryBudget::default();
         let bytes = Bytes::from_static(b"records");
-        let held = Bytes::from_owner(BytesWithMemoryPermit { bytes, _room: memory.take(MOST as u64).unwrap() });
+        let held =
+            Bytes::from_owner(BytesWithMemoryPermit { bytes, _room: memory.take(MAX_MEMORY_BYTES as u64).unwrap() });
         let slice = held.slice(3..);
         drop(held);
         assert!(memory.take(1).is_none());
@@ -141,12 +142,12 @@ mod tests {
     fn concurrent_readers_cannot_exceed_the_memory_budget() {
         let memory = RemoteReadMemoryBudget::default();
         let permits = std::thread::scope(|scope| {
-            let readers = [(); 4].map(|()| scope.spawn(|| memory.take(MOST as u64 / 2)));
+            let readers = [(); 4].map(|()| scope.spawn(|| memory.take(MAX_MEMORY_BYTES as u64 / 2)));
             readers.map(|reader| reader.join().unwrap())
         });
         assert_eq!(permits.iter().flatten().count(), 2);
 
         drop(permits);
-        assert_eq!(memory.free.available_permits(), MOST);
+        assert_eq!(memory.free.available_permits(), MAX_MEMORY_BYTES);
     }
 }

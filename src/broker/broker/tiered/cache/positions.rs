@@ -9,7 +9,7 @@ use parking_lot::Mutex;
 use strandline_common::ids::Offset;
 
 /// How many positions are kept.
-const KEPT: usize = 256;
+const MAX_POSITIONS: usize = 256;
 
 /// The newest positions.
 #[derive(Debug, Default)]
@@ -30,7 +30,7 @@ impl RemoteReadPositionCache {
     /// Records that the batch with `offset` begins at a position in an object.
     pub(super) fn add(&self, object: &str, offset: Offset, position: u64) {
         let mut known = self.known.lock();
-        if known.len() == KEPT {
+        if known.len() == MAX_POSITIONS {
             known.pop_front();
         }
         known.push_back(RemoteSegmentPosition { object: object.to_owned(), offset, position });
@@ -63,7 +63,7 @@ mod tests {
             for reader in 0..4_u64 {
                 scope.spawn(move || {
                     let object = reader.to_string();
-                    for offset in 0..KEPT as Offset {
+                    for offset in 0..MAX_POSITIONS as Offset {
                         positions.add(&object, offset, reader);
                         assert!(positions.find(&object, offset).is_none_or(|position| position == reader));
                     }
@@ -71,6 +71,6 @@ mod tests {
             }
         });
 
-        assert_eq!(positions.known.lock().len(), KEPT);
+        assert_eq!(positions.known.lock().len(), MAX_POSITIONS);
     }
 }

@@ -9,7 +9,7 @@ use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
 /// How many bytes are read ahead at most, for all readers together.
-const MOST: u64 = 32 << 20;
+const MAX_PREFETCH_BYTES: u64 = 32 << 20;
 
 /// The reads that no reader has requested yet.
 #[derive(Debug, Default)]
@@ -42,7 +42,7 @@ impl RemoteSegmentPrefetcher {
         let (sender, result) = oneshot::channel();
         begun.reads.push_back(PendingSegmentPrefetch { object: object.to_owned(), position, len, result });
         begun.bytes += len;
-        while begun.bytes > MOST
+        while begun.bytes > MAX_PREFETCH_BYTES
             && let Some(oldest) = begun.reads.pop_front()
         {
             begun.bytes -= oldest.len;
@@ -65,7 +65,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_read_is_taken_once() {
+    fn prefetch_can_be_claimed_only_once() {
         let ahead = RemoteSegmentPrefetcher::default();
         let sender = ahead.begin("a", 8, 4).unwrap();
         assert!(ahead.begin("a", 8, 4).is_none());
@@ -76,11 +76,12 @@ mod tests {
     }
 
     #[test]
-    fn the_oldest_reads_are_dropped() {
+    fn oldest_prefetches_are_evicted_beyond_the_limit() {
         let ahead = RemoteSegmentPrefetcher::default();
-        let senders: Vec<_> = (0..5).map(|n| ahead.begin("a", n * MOST / 4, MOST / 4).unwrap()).collect();
+        let senders: Vec<_> =
+            (0..5).map(|n| ahead.begin("a", n * MAX_PREFETCH_BYTES / 4, MAX_PREFETCH_BYTES / 4).unwrap()).collect();
         assert!(senders[0].is_closed() && !senders[1].is_closed());
-        assert!(ahead.take("a", 0).is_none() && ahead.take("a", MOST).is_some());
+        assert!(ahead.take("a", 0).is_none() && ahead.take("a", MAX_PREFETCH_BYTES).is_some());
     }
 
     #[test]
@@ -91,7 +92,7 @@ mod tests {
                 scope.spawn(move || {
                     let object = reader.to_string();
                     for position in 0..100 {
-                        drop(ahead.begin(&object, position, MOST / 4).unwrap());
+                        drop(ahead.begin(&object, position, MAX_PREFETCH_BYTES / 4).unwrap());
                         if position < 50 {
                             drop(ahead.take(&object, position));
                         }
@@ -102,6 +103,6 @@ mod tests {
 
         let queue = ahead.begun.lock();
         assert_eq!(queue.reads.len(), 4);
-        assert_eq!(queue.bytes, MOST);
+        assert_eq!(queue.bytes, MAX_PREFETCH_BYTES);
     }
 }

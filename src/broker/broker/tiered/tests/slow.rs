@@ -27,7 +27,7 @@ async fn soon<T>(work: impl Future<Output = T>) -> T {
 }
 
 /// Returns a world in which the first records of `flights` are only in the store, and `live` is not tiered.
-async fn with_old_records(properties: &'static [(&'static str, &'static str)]) -> World {
+async fn with_remote_records(properties: &'static [(&'static str, &'static str)]) -> World {
     let mut world = World::with(properties).await;
     world.create_with("live", &[]).await;
     world.produce(8).await;
@@ -62,8 +62,8 @@ const EMPTY: (ErrorCode, bool) = (ErrorCode::NONE, false);
 const RECORDS: (ErrorCode, bool) = (ErrorCode::NONE, true);
 
 #[tokio::test]
-async fn new_records_in_the_same_fetch_do_not_wait_for_old_ones() {
-    let world = with_old_records(&[]).await;
+async fn local_records_do_not_wait_for_remote_records_in_same_fetch() {
+    let world = with_remote_records(&[]).await;
     world.append("live", NOW).await;
     world.store.set(|_, _| InjectedStoreFault::Hangs);
     // With the smaller limit, the remote records could fill the response.
@@ -74,8 +74,8 @@ async fn new_records_in_the_same_fetch_do_not_wait_for_old_ones() {
 }
 
 #[tokio::test]
-async fn a_new_record_ends_the_wait_for_old_ones() {
-    let world = with_old_records(&[]).await;
+async fn local_append_ends_wait_for_remote_records() {
+    let world = with_remote_records(&[]).await;
     let (requested, mut requests) = mpsc::unbounded_channel();
     world.store.set(move |_, _| {
         requested.send(()).unwrap();
@@ -89,8 +89,8 @@ async fn a_new_record_ends_the_wait_for_old_ones() {
 }
 
 #[tokio::test]
-async fn a_fetch_without_other_records_waits_for_old_ones() {
-    let world = with_old_records(&[]).await;
+async fn fetch_without_local_records_waits_for_remote_records() {
+    let world = with_remote_records(&[]).await;
     world.store.set(|_, _| InjectedStoreFault::Waits);
     let mut fetching = std::pin::pin!(fetch(&world, &["flights", "live"], 50 << 20));
     assert_eq!(within(4 * WAIT_WITH_OTHERS, &mut fetching).await, None);
@@ -99,8 +99,8 @@ async fn a_fetch_without_other_records_waits_for_old_ones() {
 }
 
 #[tokio::test]
-async fn old_records_that_were_read_do_not_wait_for_others() {
-    let world = with_old_records(&[]).await;
+async fn completed_remote_read_does_not_wait_for_slow_remote_read() {
+    let world = with_remote_records(&[]).await;
     world.create("trains").await;
     for _ in 0..8 {
         world.append("trains", NOW).await;
@@ -113,8 +113,8 @@ async fn old_records_that_were_read_do_not_wait_for_others() {
 }
 
 #[tokio::test]
-async fn the_state_of_a_partition_is_read_although_no_fetch_waits_for_it() {
-    let mut world = with_old_records(&[IMPATIENT]).await;
+async fn remote_state_load_continues_after_fetch_times_out() {
+    let mut world = with_remote_records(&[IMPATIENT]).await;
     world.restart().await;
     let mut lists = [InjectedStoreFault::Waits].into_iter();
     world.store.set(move |what, _| {
@@ -126,7 +126,7 @@ async fn the_state_of_a_partition_is_read_although_no_fetch_waits_for_it() {
 }
 
 #[tokio::test]
-async fn a_leader_without_records_waits_for_the_store_alone() {
+async fn empty_leader_waiting_for_store_does_not_block_other_topics() {
     let mut world = World::with(&[IMPATIENT]).await;
     world.create_with("live", &[]).await;
     world.append("live", NOW).await;
@@ -141,8 +141,8 @@ async fn a_leader_without_records_waits_for_the_store_alone() {
 }
 
 #[tokio::test]
-async fn a_search_by_time_waits_once_for_all_its_partitions() {
-    let world = with_old_records(&[]).await;
+async fn list_offsets_shares_one_timeout_across_partitions() {
+    let world = with_remote_records(&[]).await;
     world.append("live", NOW).await;
     world.store.set(|_, _| InjectedStoreFault::Hangs);
     let topics = [&["flights"; 1_000][..], &["live"]].concat();
