@@ -1,24 +1,23 @@
-//! The duties of the active controller besides requests: it fences brokers that are gone, and moves leadership back to
-//! preferred leaders.
+//! The active controller's background tasks: fencing dead brokers, and restoring preferred leaders.
 //!
 //! ```text
-//! a heartbeat arrives       the broker's session starts again
-//! no heartbeat in time      the broker is fenced, and its partitions get other leaders. The controller first reads the
-//!                           heartbeats that wait in its sockets. Time in which it was suspended itself does not count
-//! its connection breaks     a hint only: the controller tries to connect to the broker's port. If the machine refuses
-//!                           the connection, the process has ended (a clean stop or kill -9), and the broker is fenced
-//!                           at once. If the port is open, or there is no answer at all, the network may have failed:
-//!                           the controller tries again until a heartbeat arrives or the session expires
-//! its name may be stale     a refused connection counts only after the broker has also missed a heartbeat
+//! a heartbeat arrives       the broker's session is renewed
+//! the session times out     the broker is fenced, and its partitions get new leaders. The controller first reads any
+//!                           heartbeats queued in its sockets, and ignores time during which it was itself suspended
+//! the connection breaks     only a hint: the controller probes the broker's port. If the host refuses the
+//!                           connection, the process has exited (a clean stop or kill -9), and the broker is fenced
+//!                           immediately. If the port is open or the probe gets no response, the network may have
+//!                           failed: the controller retries until a heartbeat arrives or the session expires
+//! the address may be stale  a refused connection counts only after the broker has also missed a heartbeat
 //! no broker gets through    the controller resigns if the other voters report that brokers are alive
 //! ```
-//! Every `leader.imbalance.check.interval.seconds`, partitions whose preferred leader (the first replica) is in sync
-//! but does not lead go back to it (`auto.leader.rebalance.enable`). If no in-sync replica of a partition is available
-//! and `unclean.leader.election.enable` of its topic allows it, any available replica becomes the leader, with the
-//! records that it has.
+//! Every `leader.imbalance.check.interval.seconds`, leadership moves back to each partition's preferred leader (the
+//! first replica) if that replica is in sync (`auto.leader.rebalance.enable`). If a partition has no available in-sync
+//! replica and its topic sets `unclean.leader.election.enable`, any available replica becomes the leader, even if it is
+//! missing records.
 //!
-//! All of this runs only while this node is the active controller. It needs no heartbeat of itself: a leap of its own
-//! clock does not fence it.
+//! These tasks run only while this node is the active controller. The controller does not track its own heartbeats, so
+//! a jump of its clock cannot fence it.
 
 use std::collections::HashMap;
 use std::net::IpAddr;
@@ -44,26 +43,26 @@ use super::node::LocalNode;
 use super::peers::broker_channel::InterBrokerChannel;
 use super::peers::probe;
 
-/// How many leaders change at once at most, as in Apache Kafka, because clients must learn of each change.
+/// The maximum number of leader changes in one batch, as in Apache Kafka. Clients must discover every change.
 const MAX_ELECTIONS_PER_BATCH: usize = 1_000;
 
-/// How long the controller waits before it tries again to fence a broker.
+/// The backoff between attempts to fence a broker.
 const FENCING_BACKOFF: Duration = Duration::from_millis(100);
 
-/// The interval between probes of a broker that may be gone, until a heartbeat arrives.
+/// The interval between probes of a broker that may be dead. Probing stops when a heartbeat arrives.
 const PROBE_INTERVAL: Duration = Duration::from_millis(100);
 
-/// If the controller wakes up this much too late, it was suspended itself (SIGSTOP, a debugger, a host that swaps), and
-/// heartbeats wait in its sockets.
+/// A wakeup this late means that the controller itself was suspended (SIGSTOP, a debugger, swapping), so heartbeats may
+/// be queued in its sockets.
 const SUSPENSION_THRESHOLD: Duration = Duration::from_millis(50);
 
 /// A suspension that is at least this long is logged.
 const MIN_LOGGED_SUSPENSION: Duration = Duration::from_secs(1);
 
-/// How long the controller reads its sockets before it lets a session expire.
+/// How long the controller keeps reading queued heartbeats before it expires a session.
 const EXPIRY_GRACE_PERIOD: Duration = Duration::from_millis(100);
 
-/// The duties of the active controller, and the sessions of the brokers while this node is it.
+/// The active controller's background tasks, and the broker sessions that it tracks while this node is active.
 #[derive(Debug)]
 pub(super) struct ActiveController {
     pub(super) node: Arc<LocalNode>,
@@ -72,11 +71,11 @@ pub(super) struct ActiveController {
     sessions: Mutex<BrokerSessions>,
     /// The address from which each broker sent its last heartbeat.
     heartbeat_sources: Mutex<HashMap<NodeId, IpAddr>>,
-    /// Notified when the first deadline may have become earlier.
+    /// Notified when the earliest session deadline may have moved earlier.
     deadline: Notify,
-    /// Where the logs of partitions without a leader end. Lock this after the image, never before it.
+    /// The reported log ends of leaderless partitions. Lock this after the metadata image, never before it.
     pub(super) log_ends: Arc<Mutex<ReportedReplicaLogEnds>>,
-    /// The damaged replicas. Lock this after the image, never before it.
+    /// The reported corrupt replicas. Lock this after the metadata image, never before it.
     damage: Arc<Mutex<CorruptReplicaReports>>,
     pub(super) clocks: Mutex<ClockSkewTracker>,
 }
@@ -119,7 +118,7 @@ impl ActiveController {
         }
     }
 
-    /// Runs the duties of the active controller. It ends only when it is dropped.
+    /// Runs the active controller's background tasks until the future is dropped.
     async fn run_while_active(self: &Arc<Self>) {
         *self.damage.lock() = CorruptReplicaReports::default();
         self.heartbeat_sources.lock().clear();
@@ -136,12 +135,12 @@ impl ActiveController {
         );
     }
 
-    /// Returns after how much silence a broker has missed a heartbeat.
+    /// Returns how long a broker must be silent to count as having missed a heartbeat.
     fn missed_heartbeat_time(&self) -> Duration {
         Duration::from_millis(self.node.values().get(key::BROKER_HEARTBEAT_INTERVAL_MS).unsigned_abs()) * 3 / 2
     }
 
-    /// Elects leaders that may lack records if the topic allows it, as soon as a partition has no other candidate.
+    /// Runs an unclean election as soon as a partition has no clean candidate, if its topic allows that.
     async fn elect_unclean_leaders(&self) {
         let mut updates = self.metadata.controller.subscribe();
         while let Some(applied) = updates.recv().await {
@@ -153,7 +152,7 @@ impl ActiveController {
         }
     }
 
-    /// Elects some unclean leaders. Returns whether there may be more.
+    /// Runs one batch of unclean elections. Returns whether more may be needed.
     async fn elect_unclean(&self) -> bool {
         let values = self.node.values();
         let decide = move |image: &MetadataImage| {
@@ -182,8 +181,8 @@ impl ActiveController {
         }
     }
 
-    /// Records the log ends in a broker's heartbeat, and elects the longest logs of partitions that need recovery. A
-    /// broker of an earlier release reports `None`.
+    /// Records the log ends from a broker's heartbeat, and elects the replica with the longest log for each partition
+    /// that needs recovery. `ends` is `None` if the broker runs an older release.
     pub(super) async fn recover_partitions(&self, broker: (NodeId, i64), ends: Option<Vec<ReportedReplicaLogEnd>>) {
         let (now, log_ends) = (self.node.socket_clock.monotonic(), self.log_ends.clone());
         self.metadata.read(|image| log_ends.lock().report(image, broker, ends.as_deref().unwrap_or_default(), now));
@@ -209,7 +208,7 @@ impl ActiveController {
         }
     }
 
-    /// Records a broker's damaged replicas, moves their leadership, and returns what the broker must do with each.
+    /// Records a broker's corrupt replicas, moves leadership away from them, and returns a repair action for each.
     pub(super) async fn plan_repairs(
         &self,
         id: NodeId,
@@ -231,7 +230,7 @@ impl ActiveController {
         })
     }
 
-    /// Records whether a broker's disk is full, and if it is, moves its partitions to replicas that have room.
+    /// Records whether a broker's disk is full. If so, moves its partitions to replicas that have free space.
     pub(super) async fn note_room(&self, id: NodeId, is_full: bool) {
         // The first step records the state, and the second moves the partitions.
         for _ in 0..2 {
@@ -260,7 +259,7 @@ impl ActiveController {
         }
     }
 
-    /// Moves leadership back to some preferred leaders. Returns whether there may be more.
+    /// Runs one batch of preferred leader elections. Returns whether more may be needed.
     async fn prefer_leaders(&self) -> bool {
         let decide = |image: &MetadataImage| {
             let records = plan::prefer_leaders(image, MAX_ELECTIONS_PER_BATCH);
@@ -293,7 +292,7 @@ impl ActiveController {
                 sessions.silent_for(id, silent);
             }
         }
-        // Some brokers may have gone together with the previous controller.
+        // Some brokers may have died together with the previous controller.
         for id in live {
             self.probe_soon(id, predecessor.is_some_and(|(predecessor, _)| predecessor == id));
         }
@@ -320,15 +319,14 @@ impl ActiveController {
             for id in expired {
                 tracing::warn!(broker = id, "fencing a broker: no heartbeat within broker.session.timeout.ms");
                 let controller = self.clone();
-                // This runs in a task of its own: otherwise the time that it takes would count as a suspension of this
-                // loop.
+                // Fence in a separate task. Otherwise, the delay would look like a suspension of this loop.
                 self.node.shutdown.spawn(async move { controller.fence(id).await });
             }
         }
     }
 
-    /// Returns the current time after a sleep until `due`. If it is much later than that, the time in between does not
-    /// count for any session.
+    /// Returns the current time after a sleep until `due`. If the wakeup is very late, the delay is not counted against
+    /// any session.
     fn record_wakeup(&self, due: Option<Duration>) -> Duration {
         let now = self.node.socket_clock.monotonic();
         let late = due.map_or(Duration::ZERO, |due| now.saturating_sub(due));
@@ -348,7 +346,7 @@ impl ActiveController {
         }
     }
 
-    /// Records a heartbeat of a broker, and the connection on which it arrived.
+    /// Records a broker's heartbeat, and the connection on which it arrived.
     pub(super) fn note_heartbeat(&self, id: NodeId, connection: &Connection) {
         if id == self.node.id {
             return;
@@ -367,7 +365,7 @@ impl ActiveController {
         clocks.median(now)
     }
 
-    /// Returns whether a new registration of a broker must wait until its current session ends.
+    /// Returns whether a broker must wait for its current session to end before it registers again.
     pub(super) fn holds_session(&self, id: NodeId) -> bool {
         self.sessions.lock().holds(id, self.node.socket_clock.monotonic())
     }
@@ -377,7 +375,7 @@ impl ActiveController {
         self.sessions.lock().end(id);
     }
 
-    /// Handles the end of a connection. If it was a broker's, the broker may be gone.
+    /// Handles a closed connection. If it carried a broker's heartbeats, probes whether that broker is dead.
     pub(super) fn disconnected(self: &Arc<Self>, connection: &Connection) {
         let id = connection.broker.load(std::sync::atomic::Ordering::Relaxed);
         if id >= 0 && id != self.node.id && self.metadata.is_active_controller() && !self.node.shutdown.has_begun() {
@@ -386,8 +384,9 @@ impl ActiveController {
         }
     }
 
-    /// Starts a task that probes a broker until it is certainly gone or a heartbeat arrives. A process that is about to
-    /// end may take some time. The previous active controller has already missed its heartbeats to the voters.
+    /// Spawns a task that probes a broker until it is confirmed dead or a heartbeat arrives. An exiting process may
+    /// take some time to close its port. The previous active controller counts as overdue from the start, because it
+    /// has already missed its heartbeats to the voters.
     fn probe_soon(self: &Arc<Self>, id: NodeId, is_predecessor: bool) {
         let controller = self.clone();
         let begun = self.node.socket_clock.monotonic();
@@ -412,7 +411,8 @@ impl ActiveController {
         });
     }
 
-    /// Returns whether a broker's port is closed. Until its heartbeat is overdue, the address must be known to be its own.
+    /// Returns whether a broker's port is closed. Until its heartbeat is overdue, the address must also be verified as
+    /// the broker's current address.
     async fn is_gone(&self, id: NodeId, overdue_at: Duration) -> bool {
         let Some((host, port)) = self.broker_channel.address_of(id) else { return false };
         let dialer = self.broker_channel.dialer();
@@ -426,8 +426,7 @@ impl ActiveController {
         self.node.shutdown.unless_begun(probing).await.unwrap_or(false)
     }
 
-    /// Fences a broker whose session is over. It retries until it succeeds, because nothing else would fence the broker
-    /// later.
+    /// Fences a broker whose session has ended. Retries on failure, because nothing else would fence the broker later.
     async fn fence(&self, id: NodeId) {
         let fence = move |image: &MetadataImage| Ok(((), plan::fence_broker(image, id)));
         let mut is_logged = false;
@@ -448,8 +447,7 @@ impl ActiveController {
     }
 }
 
-/// Returns whether these records may leave a partition without a leader, or allow an election that was not possible
-/// before.
+/// Returns whether this update may leave a partition leaderless, or make a new election possible.
 fn may_need_elections(applied: &MetadataUpdate) -> bool {
     let is_relevant = |record: &MetadataRecord| match record {
         MetadataRecord::PartitionChange(change) => change.leader == plan::NO_LEADER,

@@ -30,14 +30,14 @@ impl NodeWallClockSample {
         (time != 0).then_some(NodeWallClockSample { time, received_at })
     }
 
-    /// Returns what the clock shows `now`.
+    /// Returns the sampled clock's time, extrapolated to `now`.
     pub(crate) fn at(self, now: Duration) -> Timestamp {
         let elapsed_ms = now.saturating_sub(self.received_at).as_millis();
         self.time.saturating_add(i64::try_from(elapsed_ms).unwrap_or(i64::MAX))
     }
 }
 
-/// The cluster's median time, as one node knows it.
+/// One node's view of the cluster's median time.
 #[derive(Debug, Default)]
 pub(crate) struct ClusterTime {
     reading: Option<NodeWallClockSample>,
@@ -68,7 +68,7 @@ impl ClusterTime {
     }
 }
 
-/// The clocks of the nodes, as the active controller knows them.
+/// The active controller's latest clock reading from each node.
 #[derive(Debug, Default)]
 pub(crate) struct ClockSkewTracker {
     readings: HashMap<NodeId, NodeWallClockSample>,
@@ -95,8 +95,8 @@ mod tests {
     const INTERVAL: Duration = Duration::from_secs(2);
     const JUMP_MS: Timestamp = 14 * 3_600_000;
 
-    /// Runs ten rounds of heartbeats of three nodes, of which the first `jumping` jump in the third round. Returns which
-    /// nodes have confirmed a skew at any time.
+    /// Runs ten heartbeat rounds on three nodes. The clocks of the first `jumping` nodes jump in the third round.
+    /// Returns whether each node ever confirmed a skew.
     fn confirmed_skews(jumping: usize) -> [bool; 3] {
         let mut controller = ClockSkewTracker::default();
         let mut nodes: [ClusterTime; 3] = Default::default();

@@ -23,7 +23,7 @@ const MAX_BATCHES: usize = 64;
 /// A batch's response, and the replication to await before sending it.
 pub(super) type AppendOutcome = (PartitionProduceResponse, Option<(Arc<Partition>, PendingProduceAck)>);
 
-/// The batches of a request, with its version and its `acks`.
+/// A produce request's batches, version and `acks`.
 pub(super) struct CoalescibleProduceRequest {
     pub(super) version_and_acks: (i16, i16),
     pub(super) batches: Vec<(ProducePartitionKey, Bytes)>,
@@ -53,7 +53,7 @@ pub(super) enum CoalescedAppendAction {
 }
 
 impl ProduceCoalescer {
-    /// Returns the step for a partition's next batch. Results are matched by position, so this must be called exactly
+    /// Returns the action for a partition's next batch. Results are matched by position, so this must be called exactly
     /// once per batch, in request order.
     pub(super) fn next_step(&mut self, partition: &ProducePartitionKey) -> CoalescedAppendAction {
         let Some(queue) = self.partitions.get_mut(partition) else { return CoalescedAppendAction::AppendAlone };
@@ -111,13 +111,13 @@ impl Connection {
         ProduceCoalescingGuard(self)
     }
 
-    /// Waits until the produce requests that have begun have appended their batches.
+    /// Waits until all produce requests in progress have appended their batches.
     pub async fn wait_for_appends(&self) {
         drop(self.append_lock.lock().await);
     }
 
-    /// Adds a request to the open burst, yields until the burst closes, and returns it. Returns `None` if no burst is
-    /// open or the request cannot be coalesced with it.
+    /// Adds a request to the open burst, yields until the burst closes, and returns the burst. Returns `None` if no
+    /// burst is open or the request cannot be coalesced with it.
     pub(super) async fn join_burst(
         &self,
         collect_batches: impl FnOnce() -> Option<CoalescibleProduceRequest>,

@@ -1,4 +1,4 @@
-//! A client's connection, and what happens in response to its requests.
+//! Per-connection state, and the actions that can result from a request.
 
 use std::net::SocketAddr;
 use std::pin::Pin;
@@ -19,25 +19,25 @@ use super::rejected_batches::RejectedProduceBatches;
 use crate::fetching::config::FetchConfigCache;
 use crate::fetching::queued_lookups::QueuedLookups;
 
-/// What happens in response to a request.
+/// What the server must do after handling a request.
 #[derive(Debug)]
 pub enum ResponseAction {
-    /// Sends these bytes.
+    /// Sends the frame.
     Send(Frame),
-    /// Sends these bytes, if there are any, and then reads nothing from the connection for this long.
+    /// Sends the frame, if any, and then stops reading from the connection for the given time.
     Mute(Option<Frame>, Duration),
     /// Sends nothing. The connection stays open.
     Nothing,
-    /// Closes the connection, for this reason.
+    /// Closes the connection, with the given reason.
     Close(String),
-    /// Sends these bytes, and then closes the connection, for this reason.
+    /// Sends the frame, and then closes the connection with the given reason.
     Last(Frame, String),
-    /// Sends nothing, because only the active controller can answer, and this node is not it. Requests of clients are
+    /// Sends nothing, because the request needs the active controller and this node is not active. Client requests are
     /// then forwarded, so [`Broker::handle`](super::Broker::handle) never returns this.
     NotController,
 }
 
-/// The future of a response.
+/// A future that resolves to a request's [`ResponseAction`].
 pub type ResponseActionFuture = Pin<Box<dyn Future<Output = ResponseAction> + Send>>;
 
 /// The broker's view of one client connection.
@@ -47,41 +47,41 @@ pub struct Connection {
     pub id: u64,
     /// The client's address.
     pub peer: SocketAddr,
-    /// The kind of listener that accepted it.
+    /// The kind of listener that accepted the connection.
     pub listener: Listener,
-    /// The name of that listener. Responses give the addresses that other brokers have under the same name. Empty if
-    /// the connection came from no listener.
+    /// The listener's name. Responses advertise each broker's address for the listener of the same name. Empty if the
+    /// connection did not come from a listener.
     pub listener_name: Str,
     /// The login, if the listener requires one.
     pub login: Option<SaslSession>,
-    /// When it was opened, on the socket clock.
+    /// When the connection was opened, on the socket clock.
     pub(super) since: Duration,
-    /// The client's principal; `None` for the anonymous one.
+    /// The client's principal, or `None` if the client is anonymous.
     pub(super) principal: RwLock<Option<Arc<Principal>>>,
     /// Whether the client logged in with a delegation token.
     pub(super) is_delegated: AtomicBool,
-    /// Whether this broker sends requests to itself on it.
+    /// Whether this is the broker's internal connection to itself.
     pub(super) is_own: bool,
-    /// The name and the version of the client's library, if it has sent them.
+    /// The name and version of the client library, if the client has sent them.
     pub(super) software: OnceLock<(Str, Str)>,
-    /// The broker that sends its heartbeats on this connection; -1 for none.
+    /// The id of the broker that sends heartbeats on this connection, or -1.
     pub(super) broker: AtomicI32,
-    /// How long the request that begins next has waited for earlier ones, in microseconds. Only counted for metrics.
+    /// How long the next request has been queued behind earlier requests, in microseconds. Used only for metrics.
     pub(super) waited: AtomicU64,
-    /// Counts it as open.
+    /// Keeps this connection in the count of open connections.
     pub(super) _counted: Option<ConnectionCountGuard>,
-    /// The burst that is being gathered.
+    /// The open burst of produce requests, if any.
     pub(super) burst: Mutex<Option<Arc<Mutex<ProduceCoalescer>>>>,
-    /// Held by the request that may write now. Requests start in their order and this lock is fair, so the writes of
-    /// one connection are appended in the order in which they were sent, even if the first of them must open a log.
+    /// Held by the request that is appending. Requests start in order and this lock is fair, so a connection's writes
+    /// are appended in the order sent, even if the first write must open a log.
     pub(super) append_lock: tokio::sync::Mutex<RejectedProduceBatches>,
-    /// Held by the fetch that may read now, until it has its response. So a later fetch never shows an older state.
+    /// Held by a fetch until its response is ready, so that a later fetch never returns an older state.
     pub(super) reading: tokio::sync::Mutex<()>,
     pub(super) fetch_config: FetchConfigCache,
     pub(super) queued_lookups: QueuedLookups,
-    /// Whether an injected fault has held or delayed one of its requests. Later requests then wait for `held`.
+    /// Whether an injected fault has held or delayed a request on this connection. Later requests then wait for `held`.
     pub(super) was_held: AtomicBool,
-    /// Locked by the request that is held or delayed, so that no later one overtakes it.
+    /// Locked by a held or delayed request, so that later requests cannot overtake it.
     pub(super) held: tokio::sync::Mutex<()>,
 }
 
@@ -107,11 +107,11 @@ impl Connection {
     }
 }
 
-/// How a client has identified itself, and must do so.
+/// A client's certificate identity, and the SASL login that its listener requires.
 #[derive(Debug, Default)]
 pub struct ClientIdentity {
-    /// The user of its certificate.
+    /// The user name from the client's certificate.
     pub user: Option<String>,
-    /// The logins of the listener, if it requires one.
+    /// The listener's SASL settings, if it requires a login.
     pub logins: Option<Arc<SaslSettings>>,
 }

@@ -1,20 +1,22 @@
-//! What a broker does when its disk fails.
+//! Handling of full, failed and stalled disks.
 //!
-//! A disk that is full has not failed. The broker refuses records ([`DiskSpace`]), frees what it can, and reports it to the
-//! controller, which moves its partitions to replicas that have room ([`watch_room`]).
+//! A full disk is not a failure. The broker rejects records ([`DiskSpace`]), frees what it can, and notifies the
+//! controller, which moves the broker's partitions to replicas with free space ([`monitor_disk_space`]).
 //!
-//! Apache Kafka halts a broker when the last of its log dirs fails. This broker has a single log dir. So:
+//! Apache Kafka halts a broker when its last log directory fails. This broker has only one log directory, so a failure
+//! is handled as follows:
 //!
 //! | other brokers | what this broker does |
 //! |---|---|
-//! | there are others that may lead | it ends at once, as if it were killed: they take over its partitions, and it never acknowledged what it had not written |
-//! | there are none | it continues, and refuses requests that it cannot write or read for (KAFKA_STORAGE_ERROR) until the disk works again: its end would help no client |
+//! | other brokers can lead | exits immediately, as if killed. The others take over its partitions. It never acknowledged an unwritten record |
+//! | none | keeps running, and rejects requests whose I/O fails (KAFKA_STORAGE_ERROR) until the disk recovers. Exiting would help no client |
 //!
-//! Any other failed write counts, whether of a partition's log, the metadata log or a checkpoint. So does any read that
-//! returns an error ([`ErrorReportingFs`](strandline_log::fs::watched::ErrorReportingFs)).
+//! Every other write error counts as a failure, whether in a partition's log, the metadata log or a checkpoint. So does
+//! every read error ([`ErrorReportingFs`](strandline_log::fs::watched::ErrorReportingFs)).
 //!
-//! A disk that hangs returns no error. So a broker that has others regularly syncs a small file ([`DiskLatencyProbe`]), unless the
-//! disk is visibly taking its records. It asks to be fenced while that sync or an append takes too long (`lifecycle`).
+//! A stalled disk returns no error. A broker with peers therefore syncs a small file periodically
+//! ([`DiskLatencyProbe`]), unless other writes are making progress. The broker asks to be fenced while that sync or an
+//! append takes too long (`lifecycle`).
 
 use std::io::{self, IoSlice};
 use std::sync::Arc;
@@ -32,25 +34,25 @@ use super::lifecycle::BrokerLifecycle;
 use super::node::LocalNode;
 use super::partitions::LocalPartitions;
 
-/// The file that the probe writes. Its content means nothing.
+/// The file that the probe writes. Its content is irrelevant.
 const PROBE_FILE: &str = ".disk-probe";
-/// After this time in one write, the disk counts as hanging.
+/// The disk counts as stalled once a single write has taken this long.
 pub(super) const HANGING: Duration = Duration::from_secs(10);
-/// The pause between two probes.
+/// The interval between disk probes.
 const PROBE_INTERVAL: Duration = Duration::from_secs(5);
-/// The pause between two measurements of the free space.
+/// The interval between free space measurements.
 const MEASUREMENT_INTERVAL: Duration = Duration::from_secs(1);
-/// How long a broker waits before it reports a full disk. Its followers copy its last records meanwhile, so that it need not
-/// truncate them as a follower, which takes space.
+/// How long a broker waits before it reports a full disk. This lets its followers replicate the last records. Otherwise
+/// the broker would have to truncate them after becoming a follower, which needs disk space.
 const FULL_DISK_REPORT_DELAY: Duration = Duration::from_millis(300);
 
-/// Returns the reserve in a broker's configs.
+/// Returns the configured disk space reserve.
 pub(super) fn reserve(values: &ConfigValues) -> DiskSpaceReserve {
     let bytes = u64::try_from(values.get(key::LOG_DIR_RESERVE_BYTES)).unwrap_or(0);
     DiskSpaceReserve { bytes, is_default: !values.is_set(key::LOG_DIR_RESERVE_BYTES) }
 }
 
-/// Measures the free space until the broker stops. While the disk is full, it frees what is deleted or due for retention.
+/// Measures free space until the broker stops. While the disk is full, frees data that is deleted or past retention.
 pub(super) async fn watch_room(
     partitions: Arc<LocalPartitions>,
     lifecycle: Arc<BrokerLifecycle>,
@@ -92,7 +94,7 @@ impl DiskLatencyProbe {
         DiskLatencyProbe { partitions, fs }
     }
 
-    /// Probes the log dir until the broker stops, whenever another broker could take over its partitions.
+    /// Probes the log directory until the broker stops, but only while another broker could take over its partitions.
     pub(super) async fn run(self) {
         let LocalPartitions { node, metadata, .. } = &*self.partitions;
         loop {
@@ -101,7 +103,8 @@ impl DiskLatencyProbe {
                 () = node.socket_clock.sleep(PROBE_INTERVAL) => {}
                 () = node.shutdown.begun() => return,
             }
-            // A sync empties the drive's cache. Under a load of 150 MB/s, appends would wait up to a second for that.
+            // Skip the probe under load: a sync flushes the drive's cache, which blocks appends for up to a second at
+            // 150 MB/s.
             let is_working = self.fs.progress() != progress;
             if !is_working && metadata.read(|image| image.live_brokers().any(|broker| broker.id != node.id)) {
                 self.probe().await;
@@ -119,23 +122,24 @@ impl DiskLatencyProbe {
             file.write_at(0, &mut [IoSlice::new(b"\n")])?;
             file.sync()
         };
-        // An error is an answer too. The writes of records decide whether the disk has failed.
+        // An error still shows that the disk responds, so ignore it. Record writes determine whether the disk has
+        // failed.
         let _ = self.partitions.node.shutdown.blocking(move || replicas.time_write(write)).await;
     }
 }
 
-/// Returns whether an append or a probe has been waiting for the disk for [`HANGING`].
+/// Returns whether an append or a probe has been waiting for the disk for at least [`STALL_THRESHOLD`].
 pub(super) fn has_hung_write(node: &LocalNode, replicas: &ReplicaManager) -> bool {
-    // With a data dir in an object store, the append may be waiting for the network.
+    // If the data directory is in an object store, the append may be waiting for the network.
     node.bucket.is_none() && replicas.longest_pending_write() >= HANGING
 }
 
-/// The description of the last write or read that failed.
+/// Publishes a description of the most recent failed read or write.
 #[derive(Debug, Clone, Default)]
 pub(super) struct LogDirFailureChannel(Arc<watch::Sender<Option<String>>>);
 
 impl LogDirFailureChannel {
-    /// Wraps a file system, so that its failures are recorded here, and the reserve of `room` is kept.
+    /// Wraps a file system so that it reports its failures to this channel and respects the disk space reserve.
     pub(super) fn watch(&self, inner: SharedFs, room: Arc<DiskSpace>) -> SharedFs {
         let failures = self.clone();
         ErrorReportingFs::with_room(inner, room, move |path, error| {
@@ -145,7 +149,7 @@ impl LogDirFailureChannel {
 }
 
 impl Broker {
-    /// Waits until a write or a read has failed while other brokers may take over the partitions of this one. Returns
+    /// Waits for a failed read or write at a time when other brokers can take over this broker's partitions. Returns
     /// the failure, or `None` if this broker stops first.
     pub fn disk_failed(&self) -> impl Future<Output = Option<String>> + Send + use<> {
         let mut failures = self.disk_failures.0.subscribe();

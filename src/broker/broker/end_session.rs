@@ -1,5 +1,5 @@
-//! Ends the session of one member at once, for tests. The member leaves as if it had sent the request itself, so the
-//! group rebalances as after a timeout, and no clock has to move.
+//! Ends a group member's session immediately, for tests. The member leaves as if it had sent the request itself, so the
+//! group rebalances as it would after a timeout, without advancing a clock.
 
 use futures_util::future::BoxFuture;
 use strandline_coordinator::GroupCoordinatorShard;
@@ -11,12 +11,13 @@ use strandline_protocol::ErrorCode;
 use crate::Broker;
 use crate::coordinators::GroupCoordinator;
 
-/// The epoch of the heartbeat with which a member leaves.
+/// The member epoch of a heartbeat that leaves the group.
 const LEAVE_GROUP_EPOCH: i32 = -1;
 
 impl Broker {
     /// Removes a member from its group if this broker is the coordinator, and releases the records that the member has
-    /// locked here. Returns NONE, NOT_COORDINATOR, UNKNOWN_MEMBER_ID, or why the coordinator is not available.
+    /// acquired on this broker. Returns NONE, NOT_COORDINATOR, UNKNOWN_MEMBER_ID, or the reason why the coordinator is
+    /// unavailable.
     pub fn end_session<'a>(&'a self, group_id: &'a str, member_id: &'a str) -> BoxFuture<'a, ErrorCode> {
         Box::pin(async move {
             let removed = remove(&self.coordinators.groups, group_id, member_id).await;

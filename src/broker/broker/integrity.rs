@@ -1,4 +1,4 @@
-//! The background tasks that keep a broker's logs intact: scrubbing them, and reporting and repairing their damage.
+//! Background tasks that scrub a broker's logs, and report and repair corruption.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,7 +15,7 @@ use super::partitions::LocalPartitions;
 const TICK: Duration = Duration::from_secs(1);
 /// The delay before the first scrub, so that it does not compete with startup.
 const FIRST_SCRUB_DELAY: Duration = Duration::from_secs(60);
-/// The most bytes that the scrub reads in a second, so that a step does not delay a shutdown.
+/// The maximum number of bytes scrubbed per second, so that one step cannot delay a shutdown.
 const MAX_SCRUB_STEP_BYTES: u64 = 1 << 30;
 
 /// Starts the tasks.
@@ -28,7 +28,7 @@ pub(super) fn start(partitions: &Arc<LocalPartitions>, lifecycle: &Arc<BrokerLif
     }
 }
 
-/// Expires the trust in recently verified bytes, reports damage promptly, and completes repairs.
+/// Expires cached checksum verifications, reports corruption promptly, and completes repairs.
 async fn watch_for_damage(partitions: Arc<LocalPartitions>, lifecycle: Arc<BrokerLifecycle>) {
     let LocalPartitions { node, metadata, replicas, .. } = &*partitions;
     let finishing = Arc::new(tokio::sync::Mutex::new(()));
@@ -82,7 +82,7 @@ async fn scrub(partitions: Arc<LocalPartitions>) {
 }
 
 impl LocalPartitions {
-    /// Continues a pass, or starts one. Returns it unless it is complete.
+    /// Continues a scrub pass or starts a new pass. Returns its progress, or `None` once it is complete.
     fn scrub_step(&self, pass: Option<LogScrubProgress>, budget: u64) -> Option<LogScrubProgress> {
         let mut pass = pass.unwrap_or_else(|| {
             let spec = |id: &TopicPartition| self.metadata.read(|image| self.spec(image, &id.topic, id.partition));
@@ -94,8 +94,8 @@ impl LocalPartitions {
         (!pass.is_complete()).then_some(pass)
     }
 
-    /// Carries out the controller's decisions, which are in the order of `damaged`. A controller of an earlier release sends
-    /// none.
+    /// Applies the controller's repair decisions, which are in the same order as `damaged`. Controllers of older
+    /// releases send no decisions.
     pub(super) fn repair(&self, damaged: &[CorruptReplica], repairs: &[ReplicaRepair]) {
         for (index, CorruptReplica { partition, .. }) in damaged.iter().enumerate() {
             let id = partition.id();

@@ -1,33 +1,34 @@
-//! One broker: it connects the other crates of its group, and answers each API.
+//! The Kafka broker, which combines the other crates in `src/broker/` and serves each API.
 //!
-//! [`Broker::open`] creates a [`Broker`] from a data dir. Once it has its address, it accepts request frames
-//! ([`Broker::handle`]) until its shutdown begins. It does not depend on sockets. A broker consists of these parts, each
-//! in the file of its name. Handlers, coordinators and background jobs get the parts that they use, not the broker:
+//! [`Broker::open`] creates a [`Broker`] from a data directory. Once its address is known, the broker accepts request
+//! frames ([`Broker::handle`]) until shutdown starts. It does not depend on sockets. A broker consists of the following
+//! components. Handlers, coordinators and background jobs receive only the components that they use, not the whole
+//! broker:
 //!
-//! | part | what it does | where |
+//! | component | responsibility | module |
 //! |---|---|---|
-//! | [`LocalNode`] | has the identity, configs and clocks of this node, and the signal that ends its tasks | `node` |
+//! | [`LocalNode`] | holds this node's identity, configs, clocks and shutdown signal | `node` |
 //! | `ClusterMetadata` | reads the metadata, and changes it as the active controller | `metadata/` |
-//! | `LocalPartitions` | finds and opens the partitions of this broker, and copies them from their leaders | `partitions/` |
-//! | `RemoteSegments` | copies remote segments to the object store, and reads them there | `tiered/` |
-//! | [`ObjectStoreCheckpoint`] | notices an object store that has less than this broker has seen there | `store_checkpoint` |
-//! | `FetchSessions`, `FollowerFetchSessions` | answer the fetch requests of consumers and followers | `fetching/` |
+//! | `LocalPartitions` | finds and opens this broker's partitions, and replicates them from their leaders | `partitions/` |
+//! | `RemoteSegments` | uploads segments to the object store, and reads them from there | `tiered/` |
+//! | [`ObjectStoreCheckpoint`] | detects an object store that is missing data this broker has seen there | `store_checkpoint` |
+//! | `FetchSessions`, `FollowerFetchSessions` | track the fetch sessions of consumers and followers | `fetching/` |
 //! | `GroupCoordinator`, `TransactionCoordinator`, `ShareStatePersister` | run the state machines over internal topics | `coordinators/` |
-//! | `SharePartitionManager` | deliver records to the members of share groups | `shares/` |
-//! | `AccessControl` | decides what clients may do, and how much | `access/` |
+//! | `SharePartitionManager` | delivers records to share group members | `shares/` |
+//! | `AccessControl` | enforces authentication, authorization and quotas | `access/` |
 //! | `ControllerChannel`, `InterBrokerChannel` | send requests to the active controller and to other brokers | `peers/` |
-//! | `SchemaRegistry` | has the schemas of the cluster, in the topic `_schemas` | `schemas/` |
+//! | `SchemaRegistry` | stores the cluster's schemas in the topic `_schemas` | `schemas/` |
 //! | [`IcebergSinkService`] | writes topics as Iceberg tables; another crate provides it | `tables` |
-//! | `BrokerLifecycle` | joins the cluster, stays in it and leaves it | `lifecycle` |
-//! | `LeaderLease` | knows when this broker may have been replaced as a leader | `leadership/` |
-//! | `HealthMonitor` | knows what this node can do now, for `/readyz`, the metrics and clients | `health/` |
-//! | `ActiveController` | has the duties of the active controller, such as fencing brokers that are gone | `active_controller` |
+//! | `BrokerLifecycle` | handles registration, heartbeats and controlled shutdown | `lifecycle` |
+//! | `LeaderLease` | detects when this broker may have been replaced as a leader | `leadership/` |
+//! | `HealthMonitor` | reports this node's health to `/readyz`, the metrics and clients | `health/` |
+//! | `ActiveController` | runs the active controller's tasks, such as fencing dead brokers | `active_controller` |
 //!
-//! `handlers/` has one file per API, and the signature of a handler names its part. `start` creates the parts and stops
-//! them. `snapshot` notes their state for a copy of the cluster. `publisher` applies metadata changes to this broker.
-//! `remote_store` opens the object store, and replaces its keys. `telemetry/` collects the metrics of clients, `metrics/`
-//! returns the state of all this as numbers, `disk` decides what happens if the disk fails or is full, and `request_faults`,
-//! `request_log`, `releases` and `end_session` are for tests of clients.
+//! `handlers/` contains one file per API, and each handler's signature names the component it uses. `start` creates and
+//! stops the components. `snapshot` captures their state for a cluster snapshot. `publisher` applies metadata changes
+//! to this broker. `remote_store` opens the object store and rotates its credentials. `telemetry/` collects client
+//! metrics, and `metrics/` exports the broker's own metrics. `disk` handles failed and full disks. `request_faults`,
+//! `request_log`, `releases` and `end_session` support testing clients.
 
 #![cfg_attr(not(test), deny(clippy::disallowed_methods))]
 
@@ -120,12 +121,12 @@ pub use strandline_config::listener::ListenerRole as Listener;
 pub use tables::{BrokerHandle, IcebergSinkService, IcebergSinkServiceFactory};
 pub use tiered::is_tiered;
 
-/// Returns the APIs that a broker serves to clients, and so advertises.
+/// Returns the APIs that a broker serves and advertises to clients.
 pub fn served_apis() -> impl Iterator<Item = ApiKey> {
     ApiKey::ALL.iter().copied().filter(|key| !key.is_internal())
 }
 
-/// One broker.
+/// A Kafka broker.
 #[derive(Debug)]
 pub struct Broker {
     node: Arc<LocalNode>,
@@ -143,10 +144,10 @@ pub struct Broker {
     active_controller: Arc<ActiveController>,
     fetch_sessions: FetchSessions,
     follower_sessions: FollowerFetchSessions,
-    /// How far groups were behind when the metrics were last read.
+    /// The consumer group lags from the last metrics collection.
     lags: tokio::sync::Mutex<Arc<GroupLags>>,
     disk_failures: LogDirFailureChannel,
-    /// `None` if the data dir is temporary or in an object store.
+    /// `None` if the data directory is temporary or in an object store.
     disk_probe: Option<DiskLatencyProbe>,
     request_faults: RequestFaults,
     request_log: RequestLog,
@@ -163,7 +164,7 @@ impl Broker {
         self.open_connection(peer, listener, listener_name, None, false)
     }
 
-    /// Registers a new connection of a client that has a certificate, or must log in.
+    /// Registers a new connection from a client that has a certificate or must log in.
     pub fn connect_as(
         &self,
         identity: ClientIdentity,
@@ -173,7 +174,7 @@ impl Broker {
     ) -> Arc<Connection> {
         let login = identity.logins.map(SaslSession::new);
         let connection = self.open_connection(peer, listener, listener_name, login, false);
-        // With a login, the login says who the client is.
+        // A SASL login takes precedence over the certificate's identity.
         if let Some(user) = identity.user.filter(|_| connection.login.is_none()) {
             connection.authenticate(Principal::user(user));
         }
@@ -190,7 +191,7 @@ impl Broker {
     ) -> Arc<Connection> {
         let id = self.connections.fetch_add(1, Ordering::Relaxed);
         let since = self.node.socket_clock.monotonic();
-        // A forwarded request comes from no listener.
+        // Forwarded requests have no listener, so they are not counted.
         let counters = self.node.metrics.counters().filter(|_| !listener_name.is_empty());
         let counted = counters.map(|counters| counters.connections.open(&listener_name));
         Arc::new(Connection {
@@ -228,8 +229,8 @@ impl Broker {
         self.begin(connection, frame, Duration::ZERO)
     }
 
-    /// Accepts a request that must wait for earlier ones. It begins when the returned future is first polled.
-    /// `arrived` is its arrival time on the socket clock.
+    /// Accepts a request that must wait for earlier requests. Handling starts when the returned future is first polled.
+    /// `arrived` is the request's arrival time on the socket clock.
     pub fn handle_deferred(
         self: &Arc<Self>,
         connection: &Arc<Connection>,
@@ -262,18 +263,18 @@ impl Broker {
         &self.node
     }
 
-    /// Returns the controller, which has the cluster's metadata.
+    /// Returns the controller, which holds the cluster's metadata.
     pub fn controller(&self) -> &Controller {
         &self.metadata.controller
     }
 
-    /// Waits until this broker has carried out all changes in its current metadata: its partitions answer accordingly.
+    /// Waits until this broker has applied all changes in its current metadata to its partitions.
     pub async fn published(&self) {
         self.metadata.published().await;
     }
 
-    /// Returns how many bytes of deleted segments are still in use, by tables that were read from them, or briefly by a
-    /// response that is being sent. The disk space is free when those are dropped.
+    /// Returns how many bytes of deleted segments are still referenced, either by tables read from them or by responses
+    /// in flight. The disk space is released when those references are dropped.
     pub fn held_bytes(&self) -> u64 {
         self.partitions.held_bytes()
     }
@@ -281,12 +282,12 @@ impl Broker {
     /// Checks that the certificates and keys for connections to other brokers could be read.
     ///
     /// # Errors
-    /// A sentence with the config key.
+    /// A message that names the config key.
     pub fn check_certificates(&self) -> Result<(), SecurityConfigError> {
         nodes::check(&self.other_brokers.connector().security)
     }
 
-    /// Returns the principal of an HTTP request by its `Authorization`; `None` if the login is refused.
+    /// Authenticates an HTTP request from its `Authorization` header. Returns `None` if the login fails.
     pub async fn log_in_over_http(&self, logins: &Arc<SaslSettings>, header: &str) -> Option<Principal> {
         self.access.log_in_over_http(logins, header).await
     }
@@ -306,17 +307,17 @@ impl Broker {
         &self.request_faults
     }
 
-    /// Returns the list of the requests of clients, for tests.
+    /// Returns the log of client requests, for tests.
     pub fn request_log(&self) -> &RequestLog {
         &self.request_log
     }
 
-    /// Returns the release of Apache Kafka whose API versions clients get, for tests.
+    /// Returns the Apache Kafka release whose API versions are advertised to clients, for tests.
     pub fn advertised_release(&self) -> &AdvertisedKafkaRelease {
         &self.release
     }
 
-    /// Returns the partition `index` of `topic`, of which this broker has a replica, and opens it if needed.
+    /// Returns this broker's replica of partition `index` of `topic`, opening it if necessary.
     ///
     /// # Errors
     /// UNKNOWN_TOPIC_OR_PARTITION if there is no such partition, NOT_LEADER_OR_FOLLOWER if this broker has no replica
@@ -325,12 +326,12 @@ impl Broker {
         self.partitions.find(topic, index).await
     }
 
-    /// Returns the rules for clients.
+    /// Returns the component that enforces authentication, authorization and quotas.
     pub fn access(&self) -> &AccessControl {
         &self.access
     }
 
-    /// Handles the end of a connection. If it was a broker's, the broker may be gone.
+    /// Handles a closed connection. If it belonged to another broker, that broker may be dead.
     pub fn disconnected(&self, connection: &Connection) {
         self.active_controller.disconnected(connection);
         self.telemetry.disconnected(connection.id);

@@ -1,14 +1,14 @@
-//! How a broker joins its cluster, stays in it, and leaves.
+//! The broker lifecycle: registration, heartbeats and controlled shutdown.
 //!
 //! ```text
-//! registers      at each start, and receives a new broker epoch
-//! is fenced      until it has applied the metadata up to its own registration: before, it may not know its partitions
-//! serves         and sends a heartbeat to the controller every broker.heartbeat.interval.ms
-//! stops          after a controlled shutdown: it waits until other brokers lead its partitions
+//! register  at every startup, and receive a new broker epoch
+//! fenced    until the broker has applied the metadata up to its own registration, and so knows its partitions
+//! serving   with a heartbeat to the controller every broker.heartbeat.interval.ms
+//! stopping  a controlled shutdown, which waits until other brokers lead this broker's partitions
 //! ```
 //! If the controller rejects the broker's epoch because the registration is outdated or missing, the broker registers
-//! again. A broker whose disk hangs requests to be fenced: it cannot learn of new partitions, or of other leaders. So does
-//! one whose disk is so full that its metadata falls behind.
+//! again. A broker whose disk is stalled asks to be fenced, because it cannot apply metadata about new partitions or
+//! leaders. So does a broker whose metadata falls behind because its disk is full.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -41,21 +41,21 @@ use super::partitions::LocalPartitions;
 use super::peers::controller_channel::ControllerChannel;
 use super::{health, integrity};
 
-/// How long the broker waits before it registers again, if its previous start may still count as alive.
+/// The backoff between registration attempts, for example while the previous incarnation's session is still alive.
 const REGISTRATION_BACKOFF: Duration = Duration::from_millis(100);
-/// How often a broker that is still fenced sends a heartbeat.
+/// The heartbeat interval while the broker is fenced or shutting down.
 const FAST_HEARTBEAT_INTERVAL: Duration = Duration::from_millis(20);
 /// How long a broker waits for its own registration to appear in its metadata, before it asks to be fenced.
 const METADATA_WAIT: Duration = Duration::from_millis(500);
-/// How often a broker sends a heartbeat at least while one of its partitions needs recovery.
+/// The maximum heartbeat interval while one of the broker's partitions needs recovery.
 const RECOVERY_HEARTBEAT_INTERVAL: Duration = Duration::from_millis(200);
-/// How long a stopping broker waits for a response of a controller. A new controller is elected within half a second.
-/// If the whole cluster stops at once, there is none.
+/// How long a stopping broker waits for a controller to respond. An election takes up to half a second, but no
+/// controller remains if the whole cluster stops at the same time.
 const ELECTION_TIMEOUT: Duration = Duration::from_millis(1500);
-/// How long a stopping broker waits until others lead its partitions.
+/// How long a stopping broker waits for other brokers to take over its partitions.
 const HANDOVER_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The registration of this start of the broker.
+/// The registration and heartbeat state of this broker incarnation.
 #[derive(Debug)]
 pub(super) struct BrokerLifecycle {
     node: Arc<LocalNode>,
@@ -63,18 +63,18 @@ pub(super) struct BrokerLifecycle {
     to_controller: Arc<ControllerChannel>,
     replicas: Arc<ReplicaManager>,
     partitions: LocalPartitions,
-    /// Held while the decisions about damaged replicas are carried out.
+    /// Held while repair decisions for damaged replicas are being applied.
     repairing: Arc<tokio::sync::Mutex<()>>,
     incarnation_id: Uuid,
-    /// Notified when the next heartbeat must be sent at once.
+    /// Notified when the next heartbeat must be sent immediately.
     hurry: Notify,
-    /// Whether this broker is stopping. Each heartbeat says so from then on.
+    /// Whether this broker is stopping. Once set, every heartbeat requests a controlled shutdown.
     is_leaving: AtomicBool,
     /// Whether heartbeats report that the disk is full.
     is_full: AtomicBool,
     /// Whether a partition needed recovery at the last heartbeat.
     is_recovering: AtomicBool,
-    /// The write that the metadata log waited for at the last heartbeat, and when a heartbeat first saw it.
+    /// The metadata log write that was pending at the last heartbeat, and when a heartbeat first saw it.
     awaited_write: Mutex<Option<(u64, Duration)>>,
 }
 
@@ -83,16 +83,16 @@ impl Broker {
     /// partitions.
     ///
     /// # Errors
-    /// The controller's refusal, or REQUEST_TIMED_OUT if no controller answers within
+    /// The controller's error, or REQUEST_TIMED_OUT if no controller responds within
     /// `initial.broker.registration.timeout.ms`.
     pub fn join(&self, endpoints: Vec<BrokerEndpoint>) -> BoxFuture<'_, Result<(), ApiError>> {
         Box::pin(async move {
             self.lifecycle.join(endpoints).await?;
-            // The image is now at least as new as this start's registration.
+            // The image is now at least as new as this incarnation's registration.
             self.partitions.detect_lost_records();
             self.partitions.set_strays_aside().await;
             self.metadata.joined();
-            // This also removes partitions that were moved away before this start.
+            // This also removes partitions that were reassigned before this startup.
             self.metadata.published().await;
             self.partitions.recreate_lost_logs().await;
             self.health.count_strays().await;
@@ -124,7 +124,7 @@ impl BrokerLifecycle {
 
     /// Registers the broker and waits until it is unfenced.
     async fn join(&self, endpoints: Vec<BrokerEndpoint>) -> Result<(), ApiError> {
-        // A broker joins only once, so the first endpoints stay.
+        // A broker joins only once, so the endpoints are never replaced.
         let _ = self.node.endpoints.set(endpoints);
         let millis = self.node.values().get(key::INITIAL_BROKER_REGISTRATION_TIMEOUT_MS);
         let within = Duration::from_millis(u64::try_from(millis).unwrap_or(0));
@@ -192,7 +192,7 @@ impl BrokerLifecycle {
                         self.replicas.registered(response.broker_epoch);
                         return Ok(());
                     }
-                    // The controller may not know yet that the previous start of this broker has ended.
+                    // The controller may not know yet that this broker's previous incarnation has exited.
                     ErrorCode::DUPLICATE_BROKER_REGISTRATION => {
                         if !std::mem::replace(&mut is_logged, true) {
                             tracing::warn!(
@@ -233,7 +233,7 @@ impl BrokerLifecycle {
     async fn until_unfenced(&self) -> Result<(), ApiError> {
         let id = self.node.id;
         let first_heartbeat_at = self.node.socket_clock.monotonic() + METADATA_WAIT.min(self.session_timeout() / 4);
-        // The controller's last response is newer than this node's image.
+        // Track the controller's last response, which is newer than this node's image.
         let mut is_fenced = false;
         loop {
             let known = self.metadata.read(|image| image.broker(id).map(|broker| (broker.epoch, broker.fenced)));
@@ -299,7 +299,7 @@ impl BrokerLifecycle {
         }
     }
 
-    /// Carries out the controller's decisions in another task, so that a slow disk does not delay the heartbeats.
+    /// Applies the controller's repair decisions in a separate task, so that a slow disk does not delay heartbeats.
     fn start_repairs(&self, damaged: Vec<CorruptReplica>, repairs: &[ReplicaRepair]) {
         if damaged.is_empty() {
             return;
@@ -319,7 +319,8 @@ impl BrokerLifecycle {
         Duration::from_millis(u64::try_from(self.node.values().get(key::BROKER_SESSION_TIMEOUT_MS)).unwrap_or(0))
     }
 
-    /// `is_local` is set if this node sent the heartbeat to itself.
+    /// Renews or revokes the lease after a heartbeat response. `is_local` is set if this node sent the heartbeat to
+    /// itself.
     fn update_lease(&self, response: &BrokerHeartbeatResponse, sent_at: Duration, is_local: bool) {
         // After a controlled shutdown, the metadata already names the new leaders.
         if response.should_shut_down {
@@ -344,7 +345,7 @@ impl BrokerLifecycle {
     }
 
     fn update_cluster_time(&self, response: &BrokerHeartbeatResponse) {
-        // The last reading stays in use while the peers are down, or a new controller has not heard from them.
+        // Keep the last reading while the peers are down, or until a new controller has heard from them.
         let has_peers = self.metadata.read(|image| image.brokers().any(|broker| broker.id != self.node.id));
         if response.cluster_time_ms != 0 || !has_peers {
             self.node.update_cluster_time(response.cluster_time_ms);
@@ -356,20 +357,21 @@ impl BrokerLifecycle {
         self.is_full.load(Ordering::Relaxed)
     }
 
-    /// Sets whether the disk is full, and reports a change at once.
+    /// Sets whether the disk is full, and reports any change immediately.
     pub(super) fn report_full(&self, is_full: bool) {
         if self.is_full.swap(is_full, Ordering::Relaxed) != is_full {
             self.hurry_heartbeat();
         }
     }
 
-    /// Returns whether this node hears from the quorum, and has not applied its changes for too long.
+    /// Returns whether this node is in contact with the quorum but has fallen too far behind in applying metadata.
     fn is_behind(&self) -> bool {
         let contact = self.metadata.controller.contact();
         contact.lag > 0 && contact.metadata_age.saturating_sub(contact.age) > health::max_age(&self.node.values())
     }
 
-    /// Returns whether one write has taken too long. The active controller cannot fence itself while its metadata log waits.
+    /// Returns whether a disk write has stalled. A stalled metadata log write is ignored on the active controller,
+    /// which could not record its own fencing.
     fn disk_hangs(&self) -> bool {
         let now = self.node.socket_clock.monotonic();
         let write = self.metadata.controller.awaited_write();
@@ -387,7 +389,7 @@ impl BrokerLifecycle {
         hangs
     }
 
-    /// Returns where the logs of this broker's partitions without a leader end.
+    /// Returns the log ends of this broker's leaderless partitions.
     fn log_ends(&self) -> Vec<ReplicaLogEnd> {
         let leaderless = self.metadata.read(|image| plan::leaderless(image, self.node.id));
         self.is_recovering.store(leaderless.iter().any(|partition| partition.needs_recovery), Ordering::Relaxed);
@@ -405,7 +407,7 @@ impl BrokerLifecycle {
     async fn run_heartbeats(self: Arc<Self>) {
         loop {
             let millis = u64::try_from(self.node.values().get(key::BROKER_HEARTBEAT_INTERVAL_MS)).unwrap_or(0);
-            // A live broker that was fenced sends heartbeats faster, to be unfenced soon.
+            // A fenced broker sends heartbeats faster, so that it is unfenced sooner.
             let fenced = self.metadata.read(|image| image.broker(self.node.id).is_none_or(|broker| broker.fenced));
             let interval = if fenced { FAST_HEARTBEAT_INTERVAL } else { Duration::from_millis(millis.max(1)) };
             let interval = if self.is_recovering.load(Ordering::Relaxed) {
@@ -418,7 +420,8 @@ impl BrokerLifecycle {
             tokio::select! {
                 () = self.node.socket_clock.sleep(interval) => {}
                 () = self.hurry.notified() => {}
-                // A new controller gets a heartbeat at once. It also needs a connection whose end it can notice.
+                // Send a heartbeat to a new controller immediately. This also gives it a connection whose loss it can
+                // detect.
                 changed = leader.changed() => if changed.is_err() { return },
                 () = self.node.shutdown.begun() => return,
             }
@@ -428,14 +431,14 @@ impl BrokerLifecycle {
         }
     }
 
-    /// Sends the next heartbeat at once, because it has news for the controller.
+    /// Triggers the next heartbeat immediately, to report a change to the controller.
     pub(super) fn hurry_heartbeat(&self) {
         self.hurry.notify_one();
     }
 
-    /// Performs a controlled shutdown: asks the controller to move this broker's leaderships, and returns when other
-    /// brokers lead those partitions. Gives up after ten seconds, if no controller answers for longer than an election
-    /// takes, or if there is no other broker.
+    /// Performs a controlled shutdown: asks the controller to move this broker's leaderships, and waits until other
+    /// brokers lead those partitions. Gives up after ten seconds, or if no controller responds within the time that an
+    /// election takes. Does nothing if there is no other broker.
     pub(super) async fn hand_over(&self) {
         let id = self.node.id;
         let has_others = self.metadata.read(|image| image.live_brokers().any(|broker| broker.id != id));

@@ -1,6 +1,6 @@
-//! This node: its identity in the cluster, its configs, its clocks, and the signal that ends its tasks.
+//! This node's identity, configs, clocks and shutdown signal.
 //!
-//! Every part of a broker uses some of these. Nothing here depends on the cluster's metadata.
+//! Every broker component uses some of these. Nothing here depends on the cluster's metadata.
 
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicI64, Ordering};
@@ -24,24 +24,24 @@ use super::clock_skew::{ClusterTime, NodeWallClockSample};
 use super::leadership::{LeaderLease, LeaderRedirects};
 use super::{IcebergSinkServiceFactory, Listener};
 
-/// This node of the cluster.
+/// The local node's identity, configs and clocks.
 #[derive(Debug)]
 pub struct LocalNode {
     /// `node.id`.
     pub id: NodeId,
     /// The cluster's id, from meta.properties.
     pub cluster_id: Str,
-    /// The data dir's id.
+    /// The data directory's id.
     pub directory_id: Uuid,
-    /// How the volume of the data dir treats the names of folders.
+    /// The file name rules of the data directory's volume.
     pub(super) name_rules: FileNameRules,
     /// The file system and path of the data directory.
     pub(super) data_dir: (SharedFs, PathBuf),
     /// `broker.rack`.
     pub rack: Option<Str>,
-    /// The epoch of this broker's registration; -1 before it is registered.
+    /// The epoch of this broker's registration, or -1 before it is registered.
     pub(super) epoch: AtomicI64,
-    /// Whether the disk hung at the last heartbeat.
+    /// Whether the disk was stalled at the last heartbeat.
     pub(super) disk_hangs: watch::Sender<bool>,
     pub(super) lease: LeaderLease,
     pub(super) referrals: Mutex<LeaderRedirects>,
@@ -51,19 +51,19 @@ pub struct LocalNode {
     pub(super) endpoints: OnceLock<Vec<BrokerEndpoint>>,
     /// The listener for connections between brokers.
     pub(super) inter_broker: String,
-    /// The properties with which it was started.
+    /// The static properties that the node was started with.
     pub(super) properties: Arc<ConfigValues>,
     /// The same properties with the dynamic configs applied on top.
     pub(super) values: watch::Sender<Arc<ConfigValues>>,
-    /// The clock of records and of periodic jobs.
+    /// The clock for record timestamps and periodic jobs.
     pub clock: SharedClock,
-    /// The clock of connections and of requests between nodes.
+    /// The clock for connections and requests between nodes.
     pub(super) socket_clock: SharedClock,
     pub(super) metrics: Metrics,
-    /// The signal that ends its tasks.
+    /// The signal that stops this node's tasks.
     pub shutdown: Shutdown,
     pub(super) tables: Option<IcebergSinkServiceFactory>,
-    /// The data dir, if it is in an object store.
+    /// The data directory's file system, if it is in an object store.
     pub bucket: Option<Arc<ObjectStoreFs>>,
 }
 
@@ -88,12 +88,13 @@ impl LocalNode {
         self.epoch.load(Ordering::Acquire)
     }
 
-    /// Returns whether the controller cannot have replaced this broker as a leader.
+    /// Returns whether this broker holds a valid lease, which means that the controller cannot have replaced it as a
+    /// leader.
     pub(super) fn has_lease(&self) -> bool {
         self.lease.is_valid(self.socket_clock.monotonic())
     }
 
-    /// Waits until this broker has asked to be fenced because its disk hangs.
+    /// Waits until this broker has asked to be fenced because its disk is stalled.
     pub async fn wait_for_hung_disk(&self) {
         // This cannot fail, because the node owns the sender.
         let _ = self.disk_hangs.subscribe().wait_for(|hangs| *hangs).await;
@@ -114,7 +115,7 @@ impl LocalNode {
         self.cluster_time.lock().update(reading, clock.now(), interval);
     }
 
-    /// Returns whether clients use a listener: not only other nodes, for which there may be a listener of their own.
+    /// Returns whether a listener serves clients, rather than being dedicated to traffic between nodes.
     pub fn is_for_clients(&self, listener: Listener, name: &str) -> bool {
         let has_others = || self.endpoints.get().is_some_and(|endpoints| endpoints.len() > 1);
         listener == Listener::Client && !(name.eq_ignore_ascii_case(&self.inter_broker) && has_others())

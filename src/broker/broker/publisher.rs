@@ -1,8 +1,7 @@
-//! Applies changes of the metadata image to this broker: it leads, follows or removes partitions, and configs take
-//! effect.
+//! Applies metadata changes to this broker: it leads, follows or removes partitions, and updates configs.
 //!
-//! One task processes what the controller has applied, in that order. Readers of the image see a change at once; this
-//! module performs the work that follows from it. The author of a change waits until this broker has done that work
+//! A single task processes the controller's updates in order. Readers of the image see a change immediately, and this
+//! module then applies its effects. The caller that made a change waits until that work is done
 //! ([`ClusterMetadata::published`]).
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -29,17 +28,17 @@ use super::peers::broker_channel::InterBrokerChannel;
 use super::telemetry::ClientMetricsManager;
 use super::{disk, remote_store};
 
-/// What a sequence of records affects.
+/// The parts of the metadata that a sequence of records changes.
 #[derive(Debug, Default)]
 struct MetadataDelta {
     topics: BTreeSet<Uuid>,
-    /// By topic and index.
+    /// Topic ids and partition indexes.
     partitions: BTreeSet<(Uuid, i32)>,
     removed: BTreeSet<Uuid>,
     configs: BTreeSet<(i8, String)>,
     brokers: bool,
     features: bool,
-    /// Users, tokens, ACLs and quotas. Readers of the image see them at once.
+    /// Whether users, tokens, ACLs or quotas changed. These take effect as soon as they are in the image.
     access: bool,
 }
 
@@ -77,17 +76,17 @@ impl MetadataDelta {
         touched
     }
 
-    /// Returns whether a client may have made the change. It waits until all brokers have applied it.
+    /// Returns whether a client may have made the change. Such a client waits until all brokers have applied it.
     fn may_be_from_a_client(&self) -> bool {
         let topics = !self.topics.is_empty() || !self.removed.is_empty();
         topics || !self.configs.is_empty() || self.features || self.access
     }
 }
 
-/// The topics that were carried out so far. A record that deletes a topic does not contain its name.
+/// The name and partition count of each topic applied so far, because a topic deletion record contains only the id.
 type AppliedTopicMetadata = BTreeMap<Uuid, (String, usize)>;
 
-/// Carries out the changes on this broker.
+/// Applies metadata changes to this broker.
 pub(super) struct MetadataPublisher {
     pub(super) node: Arc<LocalNode>,
     pub(super) metadata: Arc<ClusterMetadata>,
@@ -100,7 +99,7 @@ pub(super) struct MetadataPublisher {
 }
 
 impl MetadataPublisher {
-    /// Starts the task that carries out changes.
+    /// Starts the task that applies metadata changes.
     pub(super) fn start(self) {
         let (sender, waiting) = mpsc::unbounded_channel();
         *self.metadata.published.waiting.lock() = Some(sender);
@@ -124,7 +123,7 @@ impl MetadataPublisher {
                     Some(update) => self.publish(update, &mut known).await,
                     None => return,
                 },
-                // Changes that were applied before this request are in the other queue, which comes first.
+                // Changes made before this request are in `applied`, which this biased select drains first.
                 waiter = waiting.recv() => match waiter {
                     Some(waiter) => {
                         if !has_reconciled && self.metadata.has_joined() {
@@ -141,7 +140,7 @@ impl MetadataPublisher {
         }
     }
 
-    /// Removes replicas that were moved to other brokers while this broker was down.
+    /// Removes replicas that were reassigned to other brokers while this broker was down.
     async fn remove_reassigned_replicas(&self) {
         let gone = self.metadata.read(|image| {
             let partitions = |topic: &TopicImage| {
@@ -154,7 +153,8 @@ impl MetadataPublisher {
         self.publish_partitions(gone).await;
     }
 
-    /// Applies the state of the partitions whose folders could not be judged by an outdated image.
+    /// Applies the state of partitions that were deferred because their directories could not be validated against a
+    /// stale image.
     async fn open_deferred(&self) {
         let deferred = self.partitions.replicas.end_deferring();
         let partitions = self
@@ -202,7 +202,7 @@ impl MetadataPublisher {
         }
     }
 
-    /// Carries out the whole image: at the start, and after a snapshot replaced the image.
+    /// Applies the entire image, at startup and after a snapshot has replaced the image.
     async fn publish_all(&self, known: &mut AppliedTopicMetadata) {
         self.note_full_disks();
         self.partitions.until_opened().await;
@@ -222,8 +222,8 @@ impl MetadataPublisher {
         self.telemetry.subscriptions_changed();
     }
 
-    /// Applies the configs of the topics that have stopped mirroring. A replica must have them before it becomes the leader,
-    /// or a mirror could append after the end that a failover has read from the last leader.
+    /// Applies the configs of topics that have stopped mirroring. This must happen before a replica becomes the leader.
+    /// Otherwise, a mirror could append beyond the end offset that a failover read from the previous leader.
     async fn configure_mirror_topics(&self) {
         let has_left = |image: &MetadataImage, name: &str| {
             let state = image.topic_config(name, topic::MIRROR_STATE.name());
@@ -251,12 +251,12 @@ impl MetadataPublisher {
                     coordinated.entry(internal.name).or_default().push(index);
                 }
                 let is_affected = if !partition.replicas.contains(&self.node.id) {
-                    // The replica was moved away, but may still be on this disk.
+                    // The replica was reassigned, but may still be on this disk.
                     has_joined && self.partitions.replicas.has(&TopicPartition::new(topic.name.as_str(), index))
                 } else {
                     // A partition that this broker leads is opened by the first request for it.
                     let follows = partition.leader >= 0 && partition.leader != self.node.id;
-                    // The controller needs the end of the log for an election.
+                    // The controller needs the log end offset for an election.
                     needs_heartbeat |= partition.needs_recovery();
                     let id = || TopicPartition::new(topic.name.as_str(), index);
                     let is_compared = partition.needs_recovery() && self.partitions.replicas.has(&id());
@@ -293,8 +293,8 @@ impl MetadataPublisher {
         }
     }
 
-    /// Cleans up after deleted topics. Requests read the image ahead of this task, so they may have opened partitions
-    /// that it never knew.
+    /// Cleans up after deleted topics. Requests see the image before this task does, so they may have opened partitions
+    /// that are not in `known`.
     async fn topics_removed(&self, removed: BTreeSet<Uuid>, known: &mut AppliedTopicMetadata) {
         let mut gone: AppliedTopicMetadata = removed.iter().filter_map(|id| known.remove_entry(id)).collect();
         for open in self.partitions.replicas.all_open().iter().filter(|open| removed.contains(&open.topic_id())) {
@@ -329,7 +329,7 @@ impl MetadataPublisher {
         }
     }
 
-    /// Applies changed configs to the open partitions, or to the coordinators of groups.
+    /// Applies changed configs to the open partitions or the group coordinators.
     async fn configs_changed(&self, kind: ResourceType, name: &str) {
         let partitions = match kind {
             ResourceType::Topic => self.partitions.replicas.open_of(name),
@@ -364,7 +364,7 @@ impl MetadataPublisher {
             }
         });
         let mut throttled_some = false;
-        // The partitions of one topic are next to each other.
+        // Each topic's partitions are contiguous.
         for topic_partitions in partitions.chunk_by(|a, b| a.id().topic == b.id().topic) {
             let topic = &topic_partitions[0].id().topic;
             let (values, _) = self.metadata.read(|image| plan::topic_values(image, &self.node.values(), topic));
@@ -381,7 +381,7 @@ impl MetadataPublisher {
     }
 }
 
-/// Records the current state of a topic.
+/// Records a topic's name and partition count in `known`.
 fn record_topic(image: &MetadataImage, id: Uuid, known: &mut AppliedTopicMetadata) {
     if let Some(topic) = image.topic_by_id(id) {
         known.insert(id, (topic.name.clone(), topic.partitions.len()));

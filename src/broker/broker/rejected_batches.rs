@@ -87,7 +87,7 @@ mod tests {
 
     const NOT_LEADER: ErrorCode = ErrorCode::NOT_LEADER_OR_FOLLOWER;
 
-    /// Returns the error of a batch with one record. The log would answer it with `code`.
+    /// Simulates sending a one-record batch for which the log would return `code`. Returns the resulting error.
     fn send(
         refused: &mut RejectedProduceBatches,
         index: i32,

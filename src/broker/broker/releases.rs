@@ -1,7 +1,7 @@
-//! The API versions of older releases of Apache Kafka, which a broker advertises if a test of a client needs them.
+//! The API versions of older Apache Kafka releases, which a broker can advertise to test client compatibility.
 //!
-//! The numbers are those that brokers of each release report, as the project kafka-python has recorded them. Releases
-//! before 4.0 ran with ZooKeeper there.
+//! The versions are those that real brokers report, as recorded by the kafka-python project. Releases before 4.0 were
+//! recorded in ZooKeeper mode.
 
 use std::fmt;
 use std::sync::atomic::{AtomicU16, Ordering};
@@ -10,11 +10,11 @@ use serde::{Deserialize, Serialize};
 use strandline_protocol::ApiKey::{self, *};
 use strandline_protocol::messages::api_versions::ApiVersionsResponse;
 
-/// A release of Apache Kafka: its major and minor number.
+/// An Apache Kafka release, identified by its major and minor version.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct KafkaRelease(u8, u8);
 
-/// Each release, with the highest version of the APIs that it has added or changed.
+/// Each release, with the new maximum version of every API that it added or changed.
 #[rustfmt::skip]
 const RELEASES: &[(KafkaRelease, &[(ApiKey, i16)])] = &[
     (KafkaRelease(2, 1), &[
@@ -118,7 +118,7 @@ const RELEASES: &[(KafkaRelease, &[(ApiKey, i16)])] = &[
 ];
 
 impl KafkaRelease {
-    /// Returns all known releases, the oldest first.
+    /// Returns all known releases, oldest first.
     pub fn all() -> impl Iterator<Item = KafkaRelease> {
         RELEASES.iter().map(|(release, _)| *release)
     }
@@ -131,20 +131,21 @@ impl KafkaRelease {
         })
     }
 
-    /// Returns the highest version of an API; `None` if the release lacks the API.
+    /// Returns the maximum version of an API, or `None` if the release does not support the API.
     pub(crate) fn highest(self, api: ApiKey) -> Option<i16> {
         let changes = RELEASES.iter().rev().filter(|(release, _)| *release <= self);
         changes.flat_map(|(_, apis)| apis.iter()).find(|(known, _)| *known == api).map(|(_, version)| *version)
     }
 
-    /// Removes from a response what this release lacks.
+    /// Restricts an ApiVersions response to what this release supports.
     pub(crate) fn limit(self, response: &mut ApiVersionsResponse) {
         response.api_keys.retain_mut(|api| {
             let highest = ApiKey::from_i16(api.api_key).and_then(|key| self.highest(key));
             api.max_version = api.max_version.min(highest.unwrap_or(-1));
             api.min_version <= api.max_version
         });
-        // Clients choose the protocol of transactions by a feature, and the newer one needs the versions of 4.0.
+        // Clients select the transaction protocol by feature level, and the newer protocol needs the API versions of
+        // 4.0.
         if self < KafkaRelease(4, 0) {
             response.supported_features.clear();
             response.finalized_features.clear();
@@ -163,7 +164,7 @@ impl fmt::Display for KafkaRelease {
 pub struct AdvertisedKafkaRelease(AtomicU16);
 
 impl AdvertisedKafkaRelease {
-    /// Sets the release; `None` for the broker's own versions.
+    /// Sets the release. `None` advertises the broker's own versions.
     pub fn set(&self, release: Option<KafkaRelease>) {
         self.0.store(
             release.map_or(0, |KafkaRelease(major, minor)| u16::from_be_bytes([major, minor])),

@@ -1,20 +1,20 @@
-//! The one object store of a broker (`object.store.url`), for remote segments and for tables.
+//! The broker's object store (`object.store.url`), shared by tiered storage and Iceberg tables.
 //!
-//! Keys expire, so `object.store.options` is a dynamic config. Its stored value applies after a restart too, when the
-//! broker's properties still have the expired keys.
+//! Credentials expire, so `object.store.options` is a dynamic config. Its stored value also applies after a restart,
+//! when the static properties may still contain the expired credentials.
 
 use strandline_config::{ConfigValues, broker as key};
 use strandline_store::{self as store, ObjectStoreOptions, OpenStoreError, Store};
 
 use crate::LocalNode;
 
-/// Opens the store, if there is one. `values` are the `properties` with the dynamic configs applied on top.
+/// Opens the store, if one is configured. `values` are the `properties` with the dynamic configs applied on top.
 ///
 /// # Errors
-/// A sentence with the config key.
+/// A message that names the config key.
 pub(super) fn open(properties: &ConfigValues, values: &ConfigValues) -> Result<Option<Store>, String> {
     open_with(values).or_else(|error| {
-        // Only a running broker can take a request that corrects a dynamic config.
+        // Fall back to the static configs, because a dynamic config can only be corrected on a running broker.
         let store = open_with(properties)?;
         tracing::error!(error, "the dynamic object store options are invalid: using the static configuration");
         Ok(store)
@@ -24,7 +24,7 @@ pub(super) fn open(properties: &ConfigValues, values: &ConfigValues) -> Result<O
 /// Checks that the store can be opened with these configs. Sends no request.
 ///
 /// # Errors
-/// A sentence with the config key.
+/// A message that names the config key.
 pub(super) fn check(values: &ConfigValues) -> Result<(), String> {
     open_with(values).map(drop)
 }
@@ -54,7 +54,7 @@ fn options(values: &ConfigValues) -> Result<ObjectStoreOptions, OpenStoreError> 
     store::parse(&values.get(key::OBJECT_STORE_OPTIONS).unwrap_or_default())
 }
 
-/// Returns an error with the name of the config that causes it.
+/// Formats an error, prefixed with the config key that caused it.
 fn sentence(error: &OpenStoreError) -> String {
     match error {
         OpenStoreError::Url(_) | OpenStoreError::Folder { .. } => format!("{}: {error}", key::OBJECT_STORE_URL.name()),

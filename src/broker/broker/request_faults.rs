@@ -1,5 +1,5 @@
-//! Injected request faults, for tests: a given number of requests of an API are refused, held, delayed, or lose their
-//! response. A fault can be limited to one client or to one topic.
+//! Fault injection for tests: rejects, holds or delays a given number of requests to an API, or drops their responses.
+//! A fault can be limited to one client or one topic.
 //!
 //! Each broker has one table of faults, which it checks before it handles a client's request. While the table is empty,
 //! the check is one relaxed load. `handlers/refusals.rs` builds the error response of each API, and
@@ -18,9 +18,9 @@ use crate::request_log::RequestLogPartitionEntry;
 /// What a fault does to a request.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum RequestFaultEffect {
-    /// Refuses it with this error code.
+    /// Rejects the request with this error code.
     Refuse(i16),
-    /// Interrupts it, if it is selected.
+    /// Applies a transport fault to the request, if it matches the filter.
     Interrupt(TransportFault, RequestFaultFilter),
 }
 
@@ -38,7 +38,7 @@ pub enum TransportFault {
 }
 
 impl TransportFault {
-    /// Returns its name in the list of requests.
+    /// Returns the fault's name in the request log.
     pub fn name(self) -> &'static str {
         match self {
             TransportFault::HoldRequest => "held",
@@ -49,14 +49,14 @@ impl TransportFault {
     }
 }
 
-/// Selects among the requests of a fault's API, client and topic.
+/// Further restricts the requests that match a fault's API, client and topic.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RequestFaultFilter {
-    /// Only requests that name this partition.
+    /// Matches only requests that include this partition.
     pub partition: Option<i32>,
-    /// Only requests that name this offset or a later one.
+    /// Matches only requests that include this offset or a later offset.
     pub min_offset: Option<i64>,
-    /// How many of these requests pass before the first one is interrupted.
+    /// How many matching requests to let through before the fault applies.
     pub skip: u64,
 }
 
@@ -78,14 +78,14 @@ pub struct RequestFault {
     pub id: u64,
     /// The API key.
     pub api: i16,
-    /// What it does.
+    /// What the fault does to a request.
     pub effect: RequestFaultEffect,
-    /// How many more requests are affected; `None` for all.
+    /// How many more requests the fault affects, or `None` for no limit.
     pub left: Option<u64>,
-    /// If set, only the part of a request about this topic is refused, and only requests that name it are
-    /// interrupted.
+    /// If set, a rejection applies only to this topic's part of a request, and a transport fault applies only to
+    /// requests that include this topic.
     pub topic: Option<String>,
-    /// If set, only requests with this `client.id` are affected; `None` for any client.
+    /// If set, only requests with this `client.id` are affected.
     pub client_id: Option<String>,
 }
 
@@ -95,7 +95,7 @@ impl RequestFault {
         self.api == api as i16 && self.left != Some(0) && matches_client
     }
 
-    /// Returns the error of a fault that refuses requests.
+    /// Returns the error code, if this fault rejects requests.
     fn code(&self) -> Option<ErrorCode> {
         match self.effect {
             RequestFaultEffect::Refuse(code) => Some(ErrorCode::from_code(code)),
@@ -109,14 +109,14 @@ impl RequestFault {
 pub struct RequestFaults {
     any: AtomicBool,
     faults: Mutex<Vec<RequestFault>>,
-    /// The fault of each request that is counted, and is not yet held, delayed or without its response.
+    /// One fault id for each request that has been counted, but on which the fault has not taken effect yet.
     in_progress: Mutex<Vec<u64>>,
     news: watch::Sender<()>,
 }
 
 impl RequestFaults {
-    /// Adds a fault. Of two faults for the same API, the older one is used up first. Faults for one topic apply after
-    /// those for whole requests.
+    /// Adds a fault. If two faults target the same API, the older fault is exhausted first. Topic faults apply after
+    /// whole-request faults.
     pub fn add(&self, fault: RequestFault) {
         self.change(|faults| faults.push(fault));
     }
@@ -126,12 +126,12 @@ impl RequestFaults {
         self.change(|faults| faults.retain(|fault| fault.id != id));
     }
 
-    /// Returns how many more requests a fault refuses (`Some(None)` for all); `None` if there is no such fault.
+    /// Returns how many more requests a fault affects (`Some(None)` for no limit), or `None` if there is no such fault.
     pub fn left(&self, id: u64) -> Option<Option<u64>> {
         self.faults.lock().iter().find(|fault| fault.id == id).map(|fault| fault.left)
     }
 
-    /// Waits until a fault is used up and has taken effect; `false` if it is removed first.
+    /// Waits until a fault is exhausted and has taken effect. Returns `false` if it is removed first.
     pub async fn until_used(&self, id: u64) -> bool {
         let mut changes = self.news.subscribe();
         loop {
@@ -153,8 +153,8 @@ impl RequestFaults {
         }
     }
 
-    /// Returns the fault that interrupts a request with these parts, and counts the request. Call
-    /// [`RequestFaults::applied`] when the fault has taken effect.
+    /// Returns the transport fault that matches a request with these parts, and counts the request against it. Call
+    /// [`RequestFaults::applied`] once the fault has taken effect.
     pub(super) fn interrupt(
         &self,
         api: ApiKey,
@@ -195,8 +195,8 @@ impl RequestFaults {
         });
     }
 
-    /// Returns the error for a request of `api` if the whole request must be refused. This counts the request as
-    /// refused.
+    /// Returns the fault id and error code if the whole request must be rejected, and counts the request against that
+    /// fault.
     pub(super) fn take(&self, api: ApiKey, client_id: &str) -> Option<(u64, ErrorCode)> {
         if !self.is_any() {
             return None;
@@ -212,15 +212,15 @@ impl RequestFaults {
         taken
     }
 
-    /// Returns the topics whose part of a request of `api` must be refused, each with its fault and error. This does
-    /// not count the request yet.
+    /// Returns the fault id, topic and error code for each topic to reject in a request to `api`. Does not count the
+    /// request yet.
     pub(super) fn topics(&self, api: ApiKey, client_id: &str) -> Vec<(u64, String, ErrorCode)> {
         let faults = self.faults.lock();
         let due = faults.iter().filter(|fault| fault.is_due(api, client_id));
         due.filter_map(|fault| Some((fault.id, fault.topic.clone()?, fault.code()?))).collect()
     }
 
-    /// Counts one request as refused by this fault; `false` if the fault was used up or removed meanwhile.
+    /// Counts one rejected request against a fault. Returns `false` if the fault has since been exhausted or removed.
     pub(super) fn take_one(&self, id: u64) -> bool {
         let mut is_taken = false;
         self.change(|faults| {
@@ -232,7 +232,7 @@ impl RequestFaults {
         is_taken
     }
 
-    /// Takes back the count of a request that could not be refused.
+    /// Undoes the count for a request that could not be rejected.
     pub(super) fn give_back(&self, id: u64) {
         self.change(|faults| {
             if let Some(fault) = faults.iter_mut().find(|fault| fault.id == id) {
@@ -241,7 +241,7 @@ impl RequestFaults {
         });
     }
 
-    /// Returns whether there are any faults.
+    /// Returns whether any fault is active.
     #[inline]
     pub(super) fn is_any(&self) -> bool {
         self.any.load(Ordering::Relaxed)

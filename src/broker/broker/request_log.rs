@@ -1,7 +1,7 @@
-//! The requests that clients have sent to a broker, for tests. Nothing is recorded until a test turns it on.
+//! A log of client requests, for tests. Nothing is recorded until a test enables it.
 //!
-//! A request is listed when it arrives, and completed when it is answered. Its topics, partitions and offsets are found
-//! by the names of the fields in the message tables, so every API has them without code of its own.
+//! An entry is added when a request arrives, and completed with the response. Topics, partitions and offsets are
+//! extracted by field name from the message definitions, so every API is supported without API-specific code.
 
 use std::any::Any;
 use std::collections::VecDeque;
@@ -16,58 +16,58 @@ use strandline_protocol::messages::produce::ProduceRequest;
 use strandline_protocol::{AnyMessage, Records};
 use strandline_record::batches;
 
-/// How many requests are kept. Older ones are dropped.
+/// The maximum number of entries. The oldest entries are evicted first.
 const MAX_ENTRIES: usize = 100_000;
 
-/// What a request and its response contain about one topic or partition.
+/// The data for one topic or partition in a request and its response.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RequestLogPartitionEntry {
-    /// The topic.
+    /// The topic name.
     pub topic: Option<String>,
-    /// The partition.
+    /// The partition index.
     pub partition: Option<i32>,
-    /// The offset that is committed, fetched or acknowledged, or that the first produced record got.
+    /// The offset that was committed, fetched or acknowledged, or assigned to the first produced record.
     pub offset: Option<i64>,
-    /// The number of records that are produced, fetched or acknowledged.
+    /// The number of records produced, fetched or acknowledged.
     pub records: Option<i64>,
-    /// The error code of the response, if it has an error.
+    /// The error code in the response, if any.
     pub error: Option<i16>,
 }
 
-/// A request of a client.
+/// A recorded client request.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RequestLogEntry {
-    /// Its position among the recorded requests, from 0.
+    /// The zero-based position in the recording.
     pub number: u64,
-    /// When it arrived, by the system clock.
+    /// The arrival time, on the system clock.
     pub time: Timestamp,
-    /// The id of its connection.
+    /// The connection id.
     pub connection: u64,
-    /// Its `client.id`.
+    /// The request's `client.id`.
     pub client_id: String,
     /// The API key.
     pub api: i16,
-    /// The version of the API.
+    /// The API version.
     pub version: i16,
-    /// The first group that it names.
+    /// The first group id in the request.
     pub group_id: Option<String>,
-    /// The first transactional id that it names.
+    /// The first transactional id in the request.
     pub transactional_id: Option<String>,
-    /// Its topics and partitions.
+    /// The topics and partitions in the request.
     pub parts: Vec<RequestLogPartitionEntry>,
-    /// The error code of the whole response, if it has an error.
+    /// The response's top-level error code, if any.
     pub error: Option<i16>,
-    /// The name of the fault that interrupted it.
+    /// The name of the transport fault that was applied, if any.
     pub fault: Option<String>,
-    /// Whether the broker has finished it.
+    /// Whether the broker has finished handling the request.
     pub is_done: bool,
 }
 
-/// Returns the name of the topic with an id.
+/// Resolves a topic id to its name.
 type TopicNameLookup<'a> = &'a dyn Fn(Uuid) -> Option<String>;
 
 impl RequestLogEntry {
-    /// Returns what a request or a response names.
+    /// Extracts the ids, topics and partitions from a request or response.
     pub(crate) fn of(message: &mut dyn AnyMessage, version: i16, names: TopicNameLookup<'_>) -> RequestLogEntry {
         let mut found = RequestLogEntry { version, ..Default::default() };
         found.read(message, "", RequestLogPartitionEntry::default(), names);
@@ -86,7 +86,8 @@ impl RequestLogEntry {
         found
     }
 
-    /// Adds the parts in a struct, which is an item of the list `list` and belongs to `outer`.
+    /// Recursively collects topic and partition entries from a struct. The struct is an item of the field named `list`,
+    /// and inherits values from its parent `outer`.
     fn read(
         &mut self,
         fields: &mut dyn VisitMessageFields,
@@ -145,7 +146,7 @@ impl RequestLogEntry {
         }
     }
 
-    /// Adds what the response contains.
+    /// Merges the response's data into this entry.
     fn complete(&mut self, response: RequestLogEntry) {
         self.error = response.error;
         let named = self.parts.len();
@@ -161,14 +162,14 @@ impl RequestLogEntry {
                 None => self.parts.push(part),
             }
         }
-        // A request may name only a topic, and its response the partitions.
+        // A request may list only a topic, while the response lists its partitions.
         let mut added = self.parts.split_off(named);
         self.parts.retain(|own| own.partition.is_some() || !added.iter().any(|part| part.topic == own.topic));
         self.parts.append(&mut added);
     }
 }
 
-/// Returns the number of records in batches, without the markers of transactions.
+/// Returns the number of records in the batches, excluding transaction markers.
 fn count(records: &Records) -> i64 {
     let valid = batches(records).map_while(Result::ok);
     valid.filter(|batch| !batch.is_control()).map(|batch| i64::from(batch.record_count())).sum()
@@ -183,23 +184,23 @@ pub struct RequestLog {
 
 #[derive(Debug, Default)]
 struct RequestLogBuffer {
-    /// How many recordings have begun.
+    /// How many recordings have been started.
     count: u64,
     requests: VecDeque<RequestLogEntry>,
 }
 
 impl RequestLogBuffer {
-    /// Returns the position of a request, or of the oldest one if it was dropped.
+    /// Returns the index of a request, or of the oldest entry if the request was evicted.
     fn position(&self, number: u64) -> usize {
         self.requests.partition_point(|request| request.number < number)
     }
 }
 
-/// Identifies a request in the log: its recording and its number.
+/// Identifies a request in the log by recording number and request number.
 pub(crate) type RequestLogEntryId = (u64, u64);
 
 impl RequestLog {
-    /// Begins an empty list, or stops adding to the list.
+    /// Starts a new, empty recording, or stops recording.
     pub fn record(&self, is_on: bool) {
         let mut recording = self.recording.lock();
         if is_on {
@@ -208,7 +209,7 @@ impl RequestLog {
         self.is_on.store(is_on, Ordering::Relaxed);
     }
 
-    /// Returns the requests from the number `start` on; `None` if no recording has begun.
+    /// Returns the requests numbered `start` or higher, or `None` if no recording has been started.
     pub fn since(&self, start: u64) -> Option<Vec<RequestLogEntry>> {
         let recording = self.recording.lock();
         (recording.count > 0).then(|| recording.requests.range(recording.position(start)..).cloned().collect())
@@ -219,7 +220,7 @@ impl RequestLog {
         self.is_on.load(Ordering::Relaxed)
     }
 
-    /// Appends a request, if requests are recorded.
+    /// Appends a request, if recording is enabled.
     pub(crate) fn add(&self, request: RequestLogEntry) -> Option<RequestLogEntryId> {
         let mut recording = self.is_on().then(|| self.recording.lock())?;
         let number = recording.requests.back().map_or(0, |last| last.number + 1);
@@ -230,7 +231,7 @@ impl RequestLog {
         Some((recording.count, number))
     }
 
-    /// Marks a request as done, with the content of its response.
+    /// Marks a request as done, and merges in its response.
     pub(crate) fn finish(&self, (count, number): RequestLogEntryId, response: Option<RequestLogEntry>) {
         let mut recording = self.recording.lock();
         let (is_current, at) = (recording.count == count, recording.position(number));

@@ -1,10 +1,10 @@
-//! This broker's part of a copy of its cluster: the partitions that it leads, as of one moment.
+//! This broker's share of a cluster snapshot: a point-in-time copy of the partitions that it leads.
 //!
 //! ```text
-//! prepare_cut      opens the partitions that were not used yet, and closes large active segments, so that the copy can
-//!                  share them
-//! replicas().cut   notes the state of the logs, while all brokers of the cluster have locked theirs
-//! BrokerCut::write writes the copy
+//! prepare_cut            opens unopened partitions, and rolls large active segments so that the snapshot can share
+//! them
+//! replicas().cut         captures the state of the logs while all brokers in the cluster hold their log locks
+//! BrokerSnapshot::write  writes the snapshot
 //! ```
 
 use std::path::Path;
@@ -20,43 +20,43 @@ use super::Broker;
 use super::coordinators::topics::InternalTopic;
 use super::schemas::SCHEMAS;
 
-/// An active segment with more bytes is closed before a cut, so that it is shared and not copied.
+/// An active segment larger than this is rolled before a snapshot, so that its file can be shared instead of copied.
 const MAX_COPIED_BYTES: u64 = 128 << 10;
-/// How often to try to close the segment of a compacted log that has new records each time. Then it is copied.
+/// How many times to try rolling a compacted log's segment while new records keep arriving. After that, it is copied.
 const MAX_ROLL_ATTEMPTS: usize = 3;
 
-/// A partition in a copy.
+/// A partition in a snapshot.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BrokerSnapshotPartition {
-    /// Its topic.
+    /// The topic name.
     pub topic: String,
-    /// Its index.
+    /// The partition index.
     pub partition: i32,
-    /// The leader epoch in which the broker led it.
+    /// The leader epoch at the time of the snapshot.
     pub leader_epoch: LeaderEpoch,
     /// The first offset that can be read.
     pub log_start: Offset,
     /// The offset after the last record.
     pub log_end: Offset,
-    /// It is compacted up to this offset.
+    /// The offset up to which the log is compacted.
     pub cleaned_to: Offset,
     /// Whether a transaction was open.
     pub has_open_transaction: bool,
 }
 
 impl BrokerSnapshotPartition {
-    /// Returns its topic and partition index.
+    /// Returns the topic name and partition index.
     pub fn id(&self) -> TopicPartition {
         TopicPartition::new(self.topic.as_str(), self.partition)
     }
 }
 
-/// The partitions of a broker at the moment of a cut.
+/// A broker's partitions at the time of a snapshot.
 #[derive(Debug, Default)]
 pub struct BrokerSnapshot(ReplicaManagerSnapshot);
 
 impl BrokerSnapshot {
-    /// Returns the state of the logs of several brokers at the same moment. Blocks until all are locked.
+    /// Captures the logs of several brokers at the same point in time. Blocks until all logs are locked.
     pub fn of_all(brokers: &[Arc<ReplicaManager>]) -> Vec<BrokerSnapshot> {
         let Some((first, others)) = brokers.split_first() else { return Vec::new() };
         let (cut, mut cuts) = BrokerSnapshot::of(first, || BrokerSnapshot::of_all(others));
@@ -64,7 +64,7 @@ impl BrokerSnapshot {
         cuts
     }
 
-    /// Returns the state of a broker's logs. They are locked while `locked` runs.
+    /// Captures a broker's logs, keeping them locked while `locked` runs.
     pub fn of<R>(broker: &ReplicaManager, locked: impl FnOnce() -> R) -> (BrokerSnapshot, R) {
         let (partitions, result) = broker.cut(locked);
         (BrokerSnapshot(partitions), result)
@@ -73,16 +73,16 @@ impl BrokerSnapshot {
     /// Verifies every batch of the partitions that [`BrokerSnapshot::write`] would copy.
     ///
     /// # Errors
-    /// File system errors, and damage.
+    /// A file system error, or a corrupt batch.
     pub fn verify(&self, topics: Option<&[String]>) -> Result<(), StorageError> {
         self.0.led.iter().filter(|cut| is_copied(&cut.id.topic, topics)).try_for_each(|cut| cut.log.verify())
     }
 
-    /// Writes the partitions of these topics into the folder `dir`, and the internal ones; without a list all topics.
-    /// `earlier` is an earlier copy, whose files are shared if those of the broker cannot be.
+    /// Writes the partitions of `topics` and of the internal topics to `dir`. If `topics` is `None`, writes all topics.
+    /// `earlier` is a previous snapshot, whose files are shared if the broker's own files cannot be.
     ///
     /// # Errors
-    /// File system errors. The copy is then incomplete.
+    /// A file system error, which leaves the snapshot incomplete.
     pub fn write(
         &self,
         fs: &dyn FileSystem,
@@ -108,25 +108,25 @@ impl BrokerSnapshot {
         self.0.led.iter().filter(is_wanted).map(write).collect()
     }
 
-    /// Returns the partitions with records that the broker did not lead.
+    /// Returns the non-empty partitions that the broker did not lead.
     pub fn followed(&self) -> &[TopicPartition] {
         &self.0.followed
     }
 }
 
-/// Returns whether a copy of these topics contains `topic`. It always contains the internal ones.
+/// Returns whether a snapshot of `topics` includes `topic`. Internal topics are always included.
 pub fn is_copied(topic: &str, topics: Option<&[String]>) -> bool {
     let is_internal = || InternalTopic::named(topic).is_some() || topic == SCHEMAS.name;
     topics.is_none_or(|topics| topics.iter().any(|wanted| wanted == topic) || is_internal())
 }
 
 impl Broker {
-    /// Returns the partitions of this broker.
+    /// Returns this broker's replica manager.
     pub fn replicas(&self) -> &Arc<ReplicaManager> {
         &self.partitions.replicas
     }
 
-    /// Prepares a cut: opens the partitions that were not used since the start, and closes large active segments.
+    /// Prepares for a snapshot: opens the partitions not used since startup, and rolls large active segments.
     pub async fn prepare_cut(&self) {
         let (partitions, now) = (self.partitions.clone(), self.node.clock.now());
         let preparing = self.node.shutdown.blocking(move || {
@@ -143,7 +143,7 @@ impl Broker {
     }
 }
 
-/// Closes the active segment if it is large. Appends do not wait for the disk meanwhile.
+/// Rolls the active segment if it is large, without blocking appends on disk I/O.
 fn close_large_segment(partition: &Partition, now: Timestamp) -> Result<(), StorageError> {
     for _ in 0..MAX_ROLL_ATTEMPTS {
         let Some(job) = partition.with_log(|log| log.prepare_roll(MAX_COPIED_BYTES))? else { return Ok(()) };

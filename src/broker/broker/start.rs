@@ -1,4 +1,4 @@
-//! Starting a broker from its data dir, and stopping it.
+//! Broker startup and shutdown.
 
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
@@ -55,64 +55,62 @@ use super::telemetry::ClientMetricsManager;
 use super::tiered::{self, RemoteSegments};
 use super::{Broker, LocalNode, active_controller, disk, remote_store, takeover};
 
-/// How often a slow stop logs what it waits for.
+/// How often a slow shutdown logs what it is waiting for.
 const SLOW_SHUTDOWN_LOG_INTERVAL: Duration = Duration::from_secs(5);
-/// How long a stopping broker waits for its tasks, and for those and the disk together. With the handover of its
-/// partitions, a stop takes at most 55 seconds.
+/// How long a stopping broker waits for its tasks. `CLOSE_TIMEOUT` covers both the tasks and the disk. Including the
+/// partition handover, a shutdown takes at most 55 seconds.
 const TASK_SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(10);
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(45);
-/// How long the last broker of a cluster writes pending output, in place of the handover.
+/// How long a cluster's last broker may spend writing pending output. This takes the place of the handover.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The options for starting a broker.
 #[derive(Debug, Clone)]
 pub struct BrokerOptions {
-    /// Its properties.
+    /// The broker's static properties.
     pub properties: Arc<ConfigValues>,
-    /// The clock.
+    /// The clock for record timestamps and periodic jobs.
     pub clock: SharedClock,
-    /// The clock on which a fetch waits for records. It follows the client's time, even if a test controls the other
-    /// clock.
+    /// The clock for connections and fetch waits. It follows the client's time even if a test controls `clock`.
     pub socket_clock: SharedClock,
     /// The transport to other nodes.
     pub transport: SharedTransport,
-    /// Counts the events of this broker.
+    /// The broker's metric counters.
     pub metrics: Metrics,
     /// The file system.
     pub file_system: Arc<dyn FileSystem>,
-    /// The id of its cluster; `None` for the id in its data dir, or for a new cluster.
+    /// The cluster id. If `None`, it is read from the data directory, or generated for a new cluster.
     pub cluster_id: Option<String>,
-    /// The address of its listener for other controllers and brokers, if it has one.
+    /// The address of this node's controller listener, if it has one.
     pub controller_listener: Option<(String, u16)>,
-    /// The first voters of its cluster, if `controller.quorum.voters` or the caller gives them. Otherwise they are the
-    /// voters with which the log dir was formatted, or those found through the bootstrap servers. If there are none of
-    /// these, the node is the only voter.
+    /// The cluster's initial voters, from `controller.quorum.voters` or the caller. If empty, the voters come from the
+    /// formatted log directory or the bootstrap servers. Failing that, this node is the only voter.
     pub voters: Vec<QuorumNode>,
-    /// Whether metadata changes are synced to disk before they take effect. Not needed for data that is deleted with
-    /// the broker.
+    /// Whether metadata changes are synced to disk before they take effect. This is unnecessary if the data is deleted
+    /// when the broker stops.
     pub durable: bool,
-    /// The store of remote segments and tables, instead of `object.store.url`.
+    /// Overrides `object.store.url` as the store for remote segments and tables.
     pub object_store: Option<Store>,
-    /// Creates the service that writes Iceberg tables. Without one, no table is written.
+    /// The factory for the service that writes Iceberg tables. If `None`, no tables are written.
     pub tables: Option<IcebergSinkServiceFactory>,
 }
 
-/// The reason why a broker cannot start.
+/// Why a broker could not start or stop.
 #[derive(Debug, thiserror::Error)]
 pub enum BrokerStartError {
-    /// A config is wrong.
+    /// A config is invalid.
     #[error(transparent)]
     Config(#[from] ConfigError),
     /// The configs require something that this broker does not support.
     #[error("{0}")]
     Unsupported(String),
-    /// The data dir cannot be opened.
+    /// The data directory cannot be opened.
     #[error(transparent)]
     Log(#[from] StorageError),
     /// The data directory was moved, replaced or deleted.
     #[error(transparent)]
     DirectoryLost(#[from] DirectoryLost),
-    /// The data dir is in an object store, and cannot be used.
+    /// The data directory is in an object store, and cannot be used.
     #[error(transparent)]
     Bucket(#[from] BucketError),
     /// The metadata cannot be read.
@@ -121,14 +119,14 @@ pub enum BrokerStartError {
     /// A task has panicked.
     #[error("{0}")]
     Panicked(String),
-    /// A stop took too long.
+    /// The shutdown timed out.
     #[error("unclean shutdown: gave up waiting for {0} after {CLOSE_TIMEOUT:?}; check the disk or the object store")]
     StopTimedOut(&'static str),
 }
 
 impl Broker {
-    /// Opens the data dir given by the properties, or creates it, and starts the periodic jobs. The broker is not part
-    /// of its cluster before [`Broker::join`].
+    /// Opens or creates the configured data directory, and starts the periodic jobs. The broker is not part of its
+    /// cluster until [`Broker::join`] completes.
     pub fn open(options: BrokerOptions) -> BoxFuture<'static, Result<Arc<Broker>, BrokerStartError>> {
         Box::pin(async move {
             let Some(url) = bucket::url(&options.properties) else { return Broker::open_in(options, None).await };
@@ -146,7 +144,7 @@ impl Broker {
         })
     }
 
-    /// As [`Broker::open`], after a data dir in an object store was claimed.
+    /// The rest of [`Broker::open`], once any data directory in an object store has been claimed.
     fn open_in(
         options: BrokerOptions,
         bucket: Option<Arc<ObjectStoreFs>>,
@@ -197,13 +195,13 @@ impl Broker {
             let (dir, meta) = opening.await?;
             let dialer = NodeDialer::new(connector, Some(meta.cluster_id.as_str()));
             let fetches = options.controller_listener.is_none() && !listener::has_role(&properties, "controller");
-            // A voter has the address that the other voters know. Its own listener may be bound to all addresses.
+            // Prefer the address that the other voters know, because the listener may be bound to a wildcard address.
             let configured = options.voters.iter().find(|voter| voter.id == node_id);
             let configured = configured.map(|voter| (voter.host.clone(), voter.port));
             let (host, port) = configured.or(options.controller_listener).unwrap_or_default();
             let node = QuorumNode { id: node_id, directory_id: meta.directory_id, host, port };
             let other_voters = options.voters.iter().filter(|voter| voter.id != node_id).cloned();
-            // Their ids are not known yet, so each gets a different placeholder.
+            // The bootstrap servers' ids are not known yet, so each gets a distinct placeholder.
             let unknown = (2..).zip(&servers).map(|(id, (host, port))| QuorumNode {
                 id: -id,
                 host: host.clone(),
@@ -287,7 +285,7 @@ impl Broker {
             replicas.follow_rounds();
             replicas.set_clock_check({
                 let metadata = metadata.clone();
-                // A broker learns its peers' time when it joins them.
+                // A broker does not know its peers' time until it has joined the cluster.
                 move || (alone || metadata.has_joined()) && metadata.node.clock_skew_ms() <= MAX_SKEW_MS
             });
             let for_segments =
@@ -387,8 +385,8 @@ impl Broker {
         })
     }
 
-    /// Ends all tasks and closes every log, so that the next start needs no recovery. With `hand_over`, other brokers
-    /// first take over its partitions if `controlled.shutdown.enable` is set.
+    /// Stops all tasks and closes every log, so that the next startup needs no recovery. If `hand_over` and
+    /// `controlled.shutdown.enable` are both set, other brokers first take over this broker's partitions.
     ///
     /// # Errors
     /// A log cannot be closed.
@@ -432,7 +430,7 @@ impl Broker {
 
     fn close(&self, hand_over: bool) -> BoxFuture<'_, Result<(), BrokerStartError>> {
         Box::pin(async move {
-            // Otherwise the next leaders write the output.
+            // Only the last broker drains. Otherwise, the next leaders write the pending output.
             if self.metadata.read(|image| image.live_brokers().all(|broker| broker.id == self.node.id)) {
                 self.drain().await;
             }
@@ -441,14 +439,14 @@ impl Broker {
             }
             let deadline = self.node.socket_clock.monotonic() + CLOSE_TIMEOUT;
             let tasks = self.node.socket_clock.monotonic() + TASK_SHUTDOWN_TIMEOUT;
-            // Tasks that do not end are aborted when the future is dropped. The logs can be closed all the same.
+            // Tasks that do not stop in time are aborted when the future is dropped. The logs can still be closed.
             let _ = self.step("running tasks", tasks, self.node.shutdown.finish()).await;
             // The state in memory cannot be trusted after a panic, so the next startup must recover the logs.
             if let Some(cause) = self.node.shutdown.supervisor().failure() {
                 self.metadata.controller.kill().await;
                 return Err(BrokerStartError::Panicked(cause));
             }
-            // The metadata closes first: a stop is only clean if this succeeds.
+            // Close the metadata first, because the shutdown is clean only if that succeeds.
             self.step("the quorum", deadline, self.metadata.controller.close()).await??;
             let partitions = self.partitions.clone();
             let closing = blocking(move || {
@@ -463,7 +461,7 @@ impl Broker {
         })
     }
 
-    /// Waits for one step of a stop until `deadline`, and logs what it waits for if it takes long.
+    /// Waits until `deadline` for one shutdown step, logging a warning while it is slow.
     async fn step<T>(
         &self,
         what: &'static str,
@@ -485,7 +483,7 @@ impl Broker {
         }
     }
 
-    /// Ends all tasks at once, and closes nothing.
+    /// Aborts all tasks immediately, without closing anything.
     pub fn kill(&self) -> BoxFuture<'_, ()> {
         Box::pin(async move {
             self.node.bucket.iter().for_each(|bucket| bucket.kill());
@@ -495,7 +493,7 @@ impl Broker {
     }
 }
 
-/// The parameters for opening a data dir.
+/// The parameters for opening a data directory.
 struct DataDirOpenParams {
     node_id: NodeId,
     cluster_id: Option<String>,
@@ -503,14 +501,14 @@ struct DataDirOpenParams {
     alone: bool,
     /// Whether this node may be a voter of the metadata quorum.
     may_vote: bool,
-    /// This node's own address, if it is its only bootstrap server.
+    /// This node's own address, if it is the only configured bootstrap server.
     itself: Option<(String, u16)>,
     cache_budget: Option<u64>,
     now: Timestamp,
 }
 
 impl DataDirOpenParams {
-    /// Opens and locks the data dir given by the properties. Returns it with its meta.properties.
+    /// Opens and locks the configured data directory, and returns it with its meta.properties.
     fn open_dir(
         self,
         dirs: &[String],
@@ -522,7 +520,7 @@ impl DataDirOpenParams {
         let root = PathBuf::from(dir);
         let is_new = MetaProperties::read(file_cache.fs().as_ref(), &root)?.is_none();
         if is_new && !alone && itself.is_none() && cluster_id.is_none() {
-            // Otherwise each node would create a cluster id of its own.
+            // Otherwise, each node would generate a different cluster id.
             let sentence = format!(
                 "{} is not formatted, which a multi-node cluster requires: run strandline format --cluster-id ID",
                 root.display()
@@ -532,7 +530,7 @@ impl DataDirOpenParams {
         ownership::check_unformatted(file_cache.fs().as_ref(), &root)?;
         let dir = LogDir::open(file_cache, &root, &std::process::id().to_string())?;
         if let Some((host, port)) = itself.filter(|_| is_new) {
-            // There is no other node to find, so the dir is formatted for a single node.
+            // There is no other node to discover, so format the directory for a single node.
             let directory_id = Uuid::random();
             let cluster_id = cluster_id.clone().unwrap_or_else(|| Uuid::random().to_string());
             let fs = dir.file_cache().fs().as_ref();
@@ -552,7 +550,8 @@ impl DataDirOpenParams {
             return Err(ControllerError::Unrecoverable(message).into());
         }
         if may_vote && !alone && !is_new && controller::has_lost_metadata(fs, &root)? {
-            // The quorum knows a voter by this id. With the old one, the node would help to elect an outdated leader.
+            // The quorum identifies a voter by this id. With the old id, the node could help to elect an outdated
+            // leader.
             let old = std::mem::replace(&mut meta.directory_id, Uuid::random());
             meta.write(fs, &root)?;
             tracing::error!(
@@ -572,13 +571,13 @@ pub(super) fn only_data_dir(dirs: &[String]) -> Result<&str, String> {
     }
 }
 
-/// Returns whether a node was started with these properties' data dir before. Then stored configs may name other
-/// certificates and keys than the properties, whose files may be gone.
+/// Returns whether a node has already been started with the configured data directory. If so, stored configs may
+/// override the certificates and keys in the properties, whose files may have been removed.
 pub fn has_started_before(properties: &ConfigValues, file_system: &dyn FileSystem) -> bool {
     rules::data_dirs(properties).iter().any(|dir| MetaProperties::is_in(file_system, Path::new(dir)))
 }
 
-/// Runs work that waits for the disk on a blocking thread.
+/// Runs disk I/O on a blocking thread.
 #[allow(clippy::disallowed_methods, reason = "the caller receives a panic as an error")]
 async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, BrokerStartError> + Send + 'static,

@@ -1,16 +1,16 @@
-//! What this broker has seen in the object store, so that it notices a store that has less: a volume that is not mounted, a
-//! wrong URL, or an older copy. Such a store counts as away.
+//! Records what this broker has seen in the object store, to detect a store that is missing data: an unmounted volume,
+//! a wrong URL, or an older copy. Such a store is treated as unavailable.
 //!
-//! The state files of a partition and the versions of a table have numbers that only rise. The file `object-store-checkpoint`
-//! in the log dir has the highest number of each folder. The folder that changed last is in the last line:
+//! A partition's state files and a table's versions have increasing numbers. The file `object-store-checkpoint` in the
+//! log directory stores the highest number for each store directory, with the most recently changed directory last:
 //!
 //! ```text
-//! MkU3OEVBNTcwNTJENDM2Qg 17 c/flights-MkU3OEVBNTcwNTJENDM2Qg/0/state      topic id, number, folder
+//! MkU3OEVBNTcwNTJENDM2Qg 17 c/flights-MkU3OEVBNTcwNTJENDM2Qg/0/state      topic id, number, directory
 //! ```
-//! An older store lacks the latest change, whatever else it has. So that folder is checked before any other is used.
+//! Any older copy of the store is missing the latest change, so that directory is checked before any other is used.
 //!
-//! Crash: the file is replaced as a whole, within a second of a change. With earlier numbers it accepts more stores, and
-//! refuses no right one.
+//! Crash: the file is replaced atomically, within a second of a change. An outdated checkpoint accepts more stores, but
+//! never rejects the correct store.
 
 use std::collections::HashMap;
 use std::path::{Path, PathBuf};
@@ -29,7 +29,7 @@ use crate::metadata::ClusterMetadata;
 
 const MAX_LEN: usize = 256 << 20;
 
-/// The checkpoint; see the module.
+/// The highest file numbers that this broker has seen in the object store, used to detect missing data.
 #[derive(Debug)]
 pub struct ObjectStoreCheckpoint {
     fs: SharedFs,
@@ -37,9 +37,9 @@ pub struct ObjectStoreCheckpoint {
     files: RemoteSegmentStore,
     metadata: Arc<ClusterMetadata>,
     seen: Mutex<RemoteDirChangeTracker>,
-    /// The count of changes that the file has. It is locked while the file is written.
+    /// The change count at the last save. Locked while the file is written.
     saved: Mutex<u64>,
-    /// Whether the store had the latest change, and has lacked nothing since.
+    /// Whether the store was verified to contain the latest change, with no missing data detected since.
     is_confirmed: AtomicBool,
 }
 
@@ -49,12 +49,12 @@ struct RemoteDirChangeTracker {
     changes: u64,
 }
 
-/// The newest file of a folder.
+/// The newest file in a store directory.
 #[derive(Debug, Clone, Copy)]
 struct LatestRemoteFileVersion {
     topic_id: Uuid,
     number: u64,
-    /// The count of changes when it was seen.
+    /// The tracker's change count when the file was seen.
     change: u64,
 }
 
@@ -74,14 +74,14 @@ fn parse_line(line: &str) -> Option<(Uuid, &str, u64)> {
     Some((topic_id.parse().ok()?, directory, number.parse().ok()?))
 }
 
-/// Returns the number of a state file, or of a table's version; `None` for other objects.
+/// Parses the number of a state file or table version. Returns `None` for other objects.
 fn parse_file_number(object: &str) -> Option<u64> {
     let name = object.rsplit('/').next()?;
     name.strip_prefix('v').and_then(|name| name.strip_suffix(".metadata.json")).unwrap_or(name).parse().ok()
 }
 
 impl ObjectStoreCheckpoint {
-    /// Reads the file in the log dir `root`.
+    /// Loads the checkpoint from the log directory `root`.
     pub(crate) fn read(
         fs: SharedFs,
         root: &Path,
@@ -110,22 +110,23 @@ impl ObjectStoreCheckpoint {
         }
     }
 
-    /// Notes that a folder of a topic has a file with this number.
+    /// Records that a topic's directory contains a file with this number.
     pub fn note(&self, topic_id: Uuid, directory: &str, number: u64) {
         self.seen.lock().note(topic_id, directory, number);
     }
 
-    /// Returns the result of `read`, which finds the newest file of a folder with its number, and notes that number.
+    /// Runs `read`, which returns a directory's newest file and its number. Validates that number against the
+    /// checkpoint, and records it.
     ///
     /// # Errors
-    /// Those of `read`; [`RemoteStorageError::Behind`] if the store has less than this broker has seen.
+    /// Any error from `read`, or [`RemoteStorageError::Behind`] if the store is missing data that this broker has seen.
     pub async fn checked<T, E: From<RemoteStorageError>>(
         &self,
         topic_id: Uuid,
         directory: &str,
         read: impl Future<Output = Result<Option<(u64, T)>, E>>,
     ) -> Result<Option<(u64, T)>, E> {
-        // A number that is noted during the read may be higher than the result.
+        // Look up the known number first, because a number recorded during the read may be higher than the result.
         let known = self.seen.lock().folders.get(directory).map(|known| known.number);
         let found = read.await?;
         let number = found.as_ref().map(|(number, _)| *number);
@@ -137,15 +138,16 @@ impl ObjectStoreCheckpoint {
         Ok(found)
     }
 
-    /// Checks that the store has the latest change that this broker has seen of an existing topic.
+    /// Checks that the store contains the latest change that this broker has seen for any existing topic.
     ///
     /// # Errors
-    /// [`RemoteStorageError`]: [`RemoteStorageError::Behind`] if it lacks that change.
+    /// [`RemoteStorageError::Behind`] if that change is missing, or any error from listing the store.
     pub fn confirm(&self) -> BoxFuture<'_, Result<(), RemoteStorageError>> {
         self.confirm_besides(None)
     }
 
-    /// Like [`ObjectStoreCheckpoint::confirm`], without a request for a folder that was just compared.
+    /// Like [`ObjectStoreCheckpoint::confirm`], but skips the request if it would list the directory that was just
+    /// `compared`.
     fn confirm_besides<'a>(&'a self, compared: Option<&'a str>) -> BoxFuture<'a, Result<(), RemoteStorageError>> {
         Box::pin(async move {
             let latest = self.metadata.read(|image| {
@@ -177,7 +179,7 @@ impl ObjectStoreCheckpoint {
         )))
     }
 
-    /// Writes the file if a number has changed, without the folders of deleted topics. Blocks on the disk.
+    /// Writes the checkpoint if it has changed, omitting the directories of deleted topics. Blocks on disk I/O.
     pub(crate) fn save(&self) {
         let mut saved = self.saved.lock();
         if self.seen.lock().changes == *saved {

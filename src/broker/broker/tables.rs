@@ -1,7 +1,8 @@
-//! The boundary between a broker and the service that writes its topics as Iceberg tables.
+//! The interface between a broker and the service that writes its topics as Iceberg tables.
 //!
-//! The service needs Arrow, Parquet and a client, which the broker does not. So the code that starts a broker passes a
-//! [`IcebergSinkServiceFactory`], and the service sees the broker only through a [`BrokerHandle`].
+//! The service depends on Arrow, Parquet and a client, which the broker does not. The code that starts a broker
+//! therefore passes in an [`IcebergSinkServiceFactory`], and the service accesses the broker only through a
+//! [`BrokerHandle`].
 
 use std::any::Any;
 use std::fmt::Debug;
@@ -26,25 +27,25 @@ use crate::partitions::LocalPartitions;
 use crate::peers::broker_channel::InterBrokerChannel;
 use crate::{LocalNode, ObjectStoreCheckpoint};
 
-/// The service that writes tables, as a broker uses it.
+/// The broker's interface to the service that writes Iceberg tables.
 pub trait IcebergSinkService: Any + Debug + Send + Sync {
-    /// Starts its tasks, which end with the broker.
+    /// Starts the service's tasks, which stop with the broker.
     fn start(self: Arc<Self>);
 
-    /// Commits the records that the tables lack, and then stops committing.
+    /// Commits all pending records to the tables, and then stops committing.
     fn drain(self: Arc<Self>) -> BoxFuture<'static, ()>;
 
-    /// Returns the lag of a topic's table in milliseconds; `None` if this broker does not commit it.
+    /// Returns the lag of a topic's table in milliseconds, or `None` if this broker does not commit that table.
     fn lag_ms(&self, topic: Uuid) -> Option<i64>;
 
-    /// Adds the lags of the tables.
+    /// Adds the table lag metrics.
     fn add_metrics(&self, samples: &mut MetricSamples);
 }
 
-/// Creates the [`IcebergSinkService`] of a broker. The error of each function is a sentence with the config key.
+/// Creates a broker's [`IcebergSinkService`]. Each function's error is a message that names the config key.
 #[derive(Debug, Clone, Copy)]
 pub struct IcebergSinkServiceFactory {
-    /// Checks the configs of catalogs, at the start and before they change.
+    /// Validates the catalog configs, at startup and before each change.
     pub check: fn(&ConfigValues) -> Result<(), String>,
     /// Creates the service, before the log cleaner and retention run for the first time.
     pub create: fn(BrokerHandle, Option<Store>) -> Result<SharedIcebergSinkService, String>,
@@ -52,7 +53,7 @@ pub struct IcebergSinkServiceFactory {
 
 type SharedIcebergSinkService = Arc<dyn IcebergSinkService>;
 
-/// What an [`IcebergSinkService`] may use of its broker.
+/// The broker functionality available to an [`IcebergSinkService`].
 #[derive(Debug)]
 pub struct BrokerHandle {
     pub(crate) partitions: Arc<LocalPartitions>,
@@ -66,7 +67,7 @@ impl BrokerHandle {
         &self.partitions.node
     }
 
-    /// Waits until the broker has joined its cluster. Returns false if it stops before.
+    /// Waits until the broker has joined its cluster. Returns `false` if it stops first.
     pub async fn until_joined(&self) -> bool {
         self.partitions.metadata.until_joined().await.is_ok()
     }
@@ -79,33 +80,33 @@ impl BrokerHandle {
     /// Returns this broker's replica of a partition.
     ///
     /// # Errors
-    /// Those of [`Broker::open_partition`](crate::Broker::open_partition).
+    /// The same as for [`Broker::open_partition`](crate::Broker::open_partition).
     pub async fn partition(&self, topic: &str, index: i32) -> Result<Arc<Partition>, ErrorCode> {
         self.partitions.find(topic, index).await
     }
 
-    /// Makes compaction and `retention.ms` remove records of each partition only below the offset that `limit` returns for it.
+    /// Restricts compaction and `retention.ms` to records below the offset that `limit` returns for each partition.
     pub fn limit_removal(&self, limit: impl Fn(&Partition) -> Offset + Send + Sync + 'static) {
         self.partitions.replicas.limit_removal(Box::new(limit));
     }
 
-    /// Returns what this broker has seen in the object store, if there is one.
+    /// Returns the object store checkpoint, if an object store is configured.
     pub fn store_checkpoint(&self) -> Option<&ObjectStoreCheckpoint> {
         self.partitions.store_checkpoint.as_deref()
     }
 
-    /// Returns whether the ACLs allow a client an operation on a topic.
+    /// Returns whether the ACLs allow a client to perform an operation on a topic.
     pub fn allows(&self, client: (&Principal, IpAddr), operation: Operation, topic: &str) -> bool {
         let authorizer = self.access.authorizer.as_ref();
         authorizer.is_none_or(|authorizer| authorizer.allows(client, operation, AuthorizerResource::topic(topic)))
     }
 
-    /// Returns what opens connections to the other brokers.
+    /// Returns the factory for connections to other brokers.
     pub fn connector(&self) -> &ConnectionFactory {
         self.broker_channel.connector()
     }
 
-    /// Returns the address of this broker's listener for other brokers.
+    /// Returns the address of this broker's inter-broker listener.
     pub fn address(&self) -> Option<(String, u16)> {
         self.broker_channel.address_of(self.node().id)
     }

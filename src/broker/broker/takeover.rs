@@ -1,7 +1,7 @@
 //! Claims a data directory in an object store.
 //!
-//! A claim stops the broker that is running there. So the new broker first checks its settings against a read-only view of
-//! the directory: a typo must not leave the cluster without any broker.
+//! A claim stops the broker that is currently using the directory. The new broker therefore first validates its
+//! settings against a read-only view of the directory, so that a typo cannot leave the cluster without a broker.
 
 use std::sync::Arc;
 
@@ -20,7 +20,8 @@ use crate::{BrokerOptions, BrokerStartError, remote_store, tiered};
 /// The checks open only the metadata log.
 const MAX_OPEN_FILES: usize = 16;
 
-/// Validates the settings, and then claims the data directory at `url`. Blocks until it is writable, or `cancel` begins.
+/// Validates the settings, and then claims the data directory at `url`. Blocks until it is writable or `cancel` is
+/// triggered.
 pub(super) fn claim(
     url: &str,
     options: &BrokerOptions,

@@ -1,8 +1,8 @@
-//! The pipeline of a broker whose data directory is in an object store.
+//! The request pipeline for a broker whose data directory is in an object store.
 //!
-//! Every write waits for a round of the store, so throughput depends on how many writes share one. Produce requests and
-//! offset commits therefore overlap, and are limited by their bytes instead of their number. Thousands may be waiting, so
-//! no operation scans the queue: each request has its own waker.
+//! Every write waits for an upload round to the store, so throughput depends on how many writes share a round. Produce
+//! requests and offset commits therefore run concurrently, and are limited by total size instead of count. Thousands
+//! may be waiting, so no operation scans the queue: each request has its own waker.
 //!
 //! Writes keep their order because they are first polled in order, and then queue for the connection's fair lock.
 
@@ -20,24 +20,24 @@ use super::pipeline::{
     InFlightRequest, MAX_BUFFERED_BYTES, MAX_IN_FLIGHT_REQUESTS, RequestConcurrencyClass, RequestPipeline,
 };
 
-/// How many bytes the writes that wait for a round may hold.
+/// The maximum number of bytes held by writes that are waiting for an upload round.
 const MAX_WRITE_BYTES: usize = 32 << 20;
-/// The approximate memory of a waiting write, in addition to its frame.
+/// The approximate memory overhead of a waiting write, in addition to its frame.
 const WRITE_OVERHEAD: usize = 4 << 10;
 
 fn shares_round(overlap: RequestConcurrencyClass) -> bool {
     matches!(overlap, RequestConcurrencyClass::Produce | RequestConcurrencyClass::Group)
 }
 
-/// The pipeline; see the module.
+/// A connection's in-flight requests, queued so that many writes can share one upload round.
 #[derive(Default)]
 pub(super) struct ObjectStoreRequestPipeline {
     entries: VecDeque<QueuedRequest>,
     /// The sequence number of the first entry.
     first: u64,
-    /// How many entries at the end have not begun.
+    /// How many entries at the back of the queue have not started.
     deferred: usize,
-    /// How many requests of each kind have begun and are not complete.
+    /// How many requests of each class have started and not yet completed.
     running: BTreeMap<RequestConcurrencyClass, usize>,
     held: InFlightRequestBytes,
     wakeups: Arc<Mutex<WokenRequestSet>>,
@@ -49,7 +49,7 @@ struct QueuedRequest {
     held: InFlightRequestBytes,
 }
 
-/// The bytes that count towards each limit.
+/// The bytes that count towards the write limit and towards the limit for other requests.
 #[derive(Default, Clone, Copy)]
 struct InFlightRequestBytes {
     by_writes: usize,
@@ -67,7 +67,7 @@ impl InFlightRequestBytes {
         }
     }
 
-    /// Changes one entry's share of this total.
+    /// Replaces one entry's `share` of this total with `new`.
     fn update(&mut self, share: &mut InFlightRequestBytes, new: InFlightRequestBytes) {
         self.by_writes = self.by_writes - share.by_writes + new.by_writes;
         self.by_others = self.by_others - share.by_others + new.by_others;
@@ -100,7 +100,7 @@ impl Wake for RequestWaker {
 }
 
 impl ObjectStoreRequestPipeline {
-    /// Returns whether a request may overlap with all running ones.
+    /// Returns whether a request may run concurrently with all running requests.
     fn allows(&self, next: RequestConcurrencyClass) -> bool {
         let allows =
             |running: RequestConcurrencyClass| running.allows(next) || shares_round(running) && shares_round(next);
@@ -111,7 +111,8 @@ impl ObjectStoreRequestPipeline {
         let Some(entry) = self.entries.get_mut(index) else { return };
         let InFlightRequest::Working(work) = &mut entry.slot else { return };
         let overlap = work.overlap;
-        // A request that ran out of the task's budget would not queue for the lock, and a later one could overtake it.
+        // Bypass tokio's task budget. A request that exhausted it would not queue for the lock, and a later request
+        // could overtake it.
         let polled = pin!(unconstrained(work.reply.as_mut())).poll(&mut Context::from_waker(&entry.waker));
         if let Poll::Ready(reply) = polled {
             entry.slot = InFlightRequest::Done(reply);
@@ -154,16 +155,16 @@ impl RequestPipeline for ObjectStoreRequestPipeline {
         let is_write = match &slot {
             InFlightRequest::Working(work) if work.has_begun => {
                 *self.running.entry(work.overlap).or_default() += 1;
-                // The next poll registers its own waker.
+                // Schedule a poll, which registers the request's own waker.
                 self.wakeups.lock().requests.insert(sequence);
                 shares_round(work.overlap)
             }
             InFlightRequest::Working(work) => {
                 self.deferred += 1;
-                // A commit that is about to begin must not stop the connection from reading.
+                // A commit that is about to start must not stop the connection from reading.
                 self.deferred == 1 && shares_round(work.overlap) && self.allows(work.overlap)
             }
-            // Only a write can have begun behind waiting writes.
+            // If writes are waiting, this completed request must be a write, because nothing else could have started.
             InFlightRequest::Done(_) => {
                 self.running.iter().any(|(overlap, count)| *count > 0 && shares_round(*overlap))
             }

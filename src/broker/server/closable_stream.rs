@@ -19,8 +19,8 @@ pub(super) struct ClosableStream(Arc<Mutex<Option<BoxStream>>>);
 pub(super) struct StreamHandle(Weak<Mutex<Option<BoxStream>>>);
 
 impl StreamHandle {
-    /// Closes the stream, and returns whether it did. It neither wakes the stream's task nor waits for a write in progress,
-    /// which may be reading mapped records from the disk.
+    /// Closes the stream, and returns whether that succeeded. This neither wakes the stream's task nor waits for a
+    /// write in progress, which may be blocked reading memory-mapped records from the disk.
     pub(super) fn close(&self) -> bool {
         self.0.upgrade().and_then(|stream| stream.try_lock()?.take()).is_some()
     }

@@ -1,4 +1,4 @@
-//! One connection: requests are read in sequence, handled concurrently if possible, and answered in order.
+//! Serves one connection: reads requests sequentially, handles them concurrently where possible, and responds in order.
 //!
 //! Clients pipeline requests but expect Kafka's sequential semantics. A request therefore begins only after the earlier
 //! ones complete, unless the difference is unobservable ([`RequestConcurrencyClass`]). In-flight requests are still polled while a
@@ -129,7 +129,7 @@ pub(super) async fn serve(mut session: ConnectionContext, stream: BoxStream, pee
     let _ = stream.shutdown().await;
 }
 
-/// Returns whether an error only means that the client has gone, as opposed to a problem such as a lack of memory.
+/// Returns whether an error only means that the client disconnected, rather than a local problem such as low memory.
 fn is_disconnect(error: &io::Error) -> bool {
     use io::ErrorKind::*;
     matches!(
@@ -179,7 +179,7 @@ async fn accept_tls(
     None
 }
 
-/// Reads, dispatches and answers requests until the connection closes or the broker shuts down.
+/// Reads requests, dispatches them and writes responses until the connection closes or the broker shuts down.
 async fn process_requests<P: RequestPipeline>(
     session: &mut ConnectionContext,
     connection: &Arc<Connection>,
@@ -193,7 +193,7 @@ async fn process_requests<P: RequestPipeline>(
     let mut idle_timer = max_idle.map(|idle| clock.sleep(idle));
     let mut stopping = pin!(shutdown.begun());
     let mut must_close = pin!(permit.must_close());
-    // While the client is over its quota, no request is read.
+    // While the client is throttled, no requests are read.
     let mut throttle = None;
     // The burst that still accepts requests, and its size in bytes. The pipeline must not be polled while it is open.
     let mut open_burst: Option<(ProduceCoalescingGuard<'_>, usize)> = None;
@@ -234,7 +234,7 @@ async fn process_requests<P: RequestPipeline>(
                 let has_more = overlap == RequestConcurrencyClass::Produce && reader.has_more();
                 let burst = burst.or_else(|| has_more.then(|| (connection.begin_burst(), 0)));
                 let mut work = RunningRequest::new(broker.handle(connection, frame), request_bytes, overlap, pipeline.is_empty());
-                // The request is polled once here, so that appends happen in the order of the requests.
+                // Poll the request once here, so that appends happen in request order.
                 let first_poll = match burst {
                     Some(_) => work.poll_without_waker(),
                     None => poll_fn(|context| Poll::Ready(work.poll(context))).await,
@@ -300,7 +300,7 @@ async fn finish_appends(connection: &Connection, pipeline: &mut impl RequestPipe
     }
 }
 
-/// Polls the requests in progress until the first one has its response.
+/// Polls the in-flight requests until the oldest has its response.
 async fn next_reply(pipeline: &mut impl RequestPipeline) -> ResponseAction {
     poll_fn(|context| {
         pipeline.advance(context);

@@ -1,12 +1,12 @@
-//! Limits the number of connections, and chooses which ones to close when a limit is lowered.
+//! Limits the number of connections, and chooses which to close when a limit is lowered.
 //!
 //! | limit | effect |
 //! |---|---|
-//! | `max.connections` | at this number, the listener accepts no more connections: new ones wait in the system's backlog |
-//! | `max.connections.per.ip`, `max.connections.per.ip.overrides` | a further connection from the same address is accepted and closed at once |
+//! | `max.connections` | at the limit, the listener stops accepting, and new connections wait in the kernel's backlog |
+//! | `max.connections.per.ip`, `max.connections.per.ip.overrides` | further connections from the same address are accepted and closed immediately |
 //!
-//! They may change while the broker runs. If `max.connections` is set below the current number, the connections that
-//! were idle longest are closed. Apache Kafka does the same. Nothing in this module reads a socket or a clock.
+//! The limits can change at run time. If `max.connections` drops below the current count, the least recently used
+//! connections are closed, as in Apache Kafka. Nothing in this module reads a socket or a clock.
 
 use std::collections::HashMap;
 use std::net::IpAddr;
@@ -41,13 +41,13 @@ struct OpenConnections {
 #[derive(Debug)]
 struct TrackedConnection {
     address: IpAddr,
-    /// The last activity, in nanoseconds of the broker's clock.
+    /// The time of the last activity, in nanoseconds on the broker's clock.
     active_at: AtomicU64,
     must_close: Notify,
     closer: OnceLock<StreamHandle>,
 }
 
-/// A connection's slot, which is released when this is dropped.
+/// A connection's slot, which is released on drop.
 #[derive(Debug)]
 pub(super) struct ConnectionPermit {
     id: u64,
@@ -61,8 +61,8 @@ impl ConnectionLimiter {
         self.inner.here.lock().members.len()
     }
 
-    /// Returns a slot for a connection from `address`, which may have at most `limit`. Otherwise returns its number of
-    /// connections.
+    /// Admits a connection from `address`. If the address already has `limit` connections, returns its connection count
+    /// as the error.
     pub(super) fn enter(&self, address: IpAddr, limit: usize, now: Duration) -> Result<ConnectionPermit, usize> {
         let mut connections = self.inner.here.lock();
         let count = connections.by_address.get(&address).copied().unwrap_or(0);
@@ -82,7 +82,7 @@ impl ConnectionLimiter {
         Ok(ConnectionPermit { id, member, gate: self.clone() })
     }
 
-    /// Closes the connections that were idle longest until at most `limit` are left.
+    /// Closes the least recently used connections until at most `limit` remain.
     pub(super) fn shrink(&self, limit: usize) {
         let connections = self.inner.here.lock();
         let excess = connections.members.len().saturating_sub(limit);
@@ -94,7 +94,8 @@ impl ConnectionLimiter {
         members[..excess].iter().for_each(|member| member.must_close.notify_one());
     }
 
-    /// Closes the connections without activity since `since`, even if their tasks are blocked. Returns their number.
+    /// Closes the connections that have been inactive since `since`, even if their tasks are blocked. Returns how many
+    /// were closed.
     pub(super) fn close_inactive(&self, since: Duration) -> usize {
         let mut count = 0;
         for member in self.inner.here.lock().members.values() {
@@ -107,7 +108,7 @@ impl ConnectionLimiter {
         count
     }
 
-    /// Waits until a connection has ended since the last call.
+    /// Waits until a connection has closed since the last call.
     pub(super) async fn left(&self) {
         self.inner.left.notified().await;
     }

@@ -1,4 +1,4 @@
-//! Reads frames from a socket: a length of four bytes, then a request of that many bytes.
+//! Reads length-prefixed frames from a socket: a four-byte length, followed by a request of that size.
 //!
 //! ```text
 //! 0        4                      4+n
@@ -7,17 +7,18 @@
 //! +--------+------ - - - ---------+--------+--- - -
 //! ```
 //!
-//! The first read of a frame goes to a page on the stack, because most requests are small and many may wait in the
-//! socket at once. When the length is known and allowed, a buffer of exactly that size is allocated, and the rest of a
-//! large frame is read directly into it. So an idle connection holds no buffer, and a hostile length costs nothing. A frame
-//! below [`LARGE_FRAME_BYTES`] is read together with the length of the next one, so that a busy connection needs one read for each.
+//! A frame's first read goes into a page on the stack, because most requests are small and many may be queued in the
+//! socket. Once the length is known and within the limit, a buffer of that size is allocated, and the rest of the frame
+//! is read directly into it. An idle connection therefore holds no buffer, and an oversized length allocates nothing. A
+//! frame smaller than [`LARGE_FRAME_BYTES`] is read together with the next frame's length, so that a busy connection
+//! needs only one read per frame.
 //!
-//! If `queued.max.request.bytes` limits the memory for the requests of all connections, a frame first waits for its
-//! share of that, in the order in which the frames arrived. Its connection is not read meanwhile. The share is released
-//! when the last slice of the frame is dropped, at the latest with the response.
+//! If `queued.max.request.bytes` limits the total request memory, each frame first waits for a memory permit, in
+//! arrival order. Its connection is not read during that wait. The permit is released when the last slice of the frame
+//! is dropped, at the latest when the response is sent.
 //!
-//! Client writes hold their share while they wait for followers. All other requests therefore have a second budget of the
-//! same size, so that the fetches and heartbeats that complete those writes never queue behind them.
+//! Client writes hold their permits while they wait for followers. All other requests therefore use a second budget of
+//! the same size, so that the fetches and heartbeats that complete those writes never queue behind them.
 
 use std::fmt;
 use std::future::{Future, poll_fn};
@@ -37,17 +38,17 @@ use super::low_watermark::ReceiveLowWatermark;
 
 /// The maximum size of the first read of a frame: one page.
 const SCRATCH_BYTES: usize = 4096;
-/// Frames from this size on get a buffer of the pool.
+/// Frames of at least this size use a pooled buffer.
 const LARGE_FRAME_BYTES: usize = 64 << 10;
 /// The size of the length field before each request.
 const PREFIX: usize = 4;
-/// The size of the API key, with which a request begins.
+/// The size of the API key at the start of a request.
 const API_KEY_LEN: usize = 2;
 /// The requests that can be large and wait for replication.
 const CLIENT_WRITES: [ApiKey; 5] =
     [ApiKey::Produce, ApiKey::OffsetCommit, ApiKey::TxnOffsetCommit, ApiKey::JoinGroup, ApiKey::SyncGroup];
 
-/// The reason why the next frame of a connection cannot be read.
+/// Why a connection's next frame could not be read.
 #[derive(Debug, thiserror::Error)]
 pub enum FrameError {
     /// The client closed the connection, or the network failed.
@@ -89,8 +90,8 @@ struct RequestMemoryBudgets {
 }
 
 impl RequestMemoryPool {
-    /// Creates an intake that refuses frames of more than `limit` bytes, takes buffers from `pool`, and limits all
-    /// frames together to `budget` bytes.
+    /// Creates a pool that rejects frames larger than `limit` bytes and allocates buffers from `pool`. `budget` limits
+    /// the total bytes of client writes, and separately of all other requests.
     pub fn new(pool: BufferPool, limit: usize, budget: Option<usize>) -> RequestMemoryPool {
         let budget = budget.map(|bytes| bytes.min(Semaphore::MAX_PERMITS));
         let semaphore = |bytes| Arc::new(Semaphore::new(bytes));
@@ -102,19 +103,20 @@ impl RequestMemoryPool {
         RequestMemoryPool { pool, limit, budgets }
     }
 
-    /// Returns the wait for the share of a request of `length` bytes that begins with `head`; `None` if there is no limit.
+    /// Starts acquiring the memory permit for a request of `length` bytes that starts with `head`. Returns `None` if
+    /// there is no budget.
     fn share(&self, length: usize, head: &[u8]) -> Option<MemoryPermitFuture> {
         let budgets = self.budgets.as_ref()?;
         let is_write = CLIENT_WRITES.iter().any(|api| head.starts_with(&(*api as i16).to_be_bytes()));
         let budget = if is_write { &budgets.client_writes } else { &budgets.other_requests };
 
-        // A frame that is larger than the whole budget gets the whole budget, because otherwise it would wait forever.
+        // Cap the permit at the budget, because a larger frame would otherwise wait forever.
         let bytes = u32::try_from(length.min(budgets.bytes)).unwrap_or(u32::MAX);
         Some(MemoryPermitFuture(Box::pin(budget.clone().acquire_many_owned(bytes))))
     }
 }
 
-/// A pending share of the budget.
+/// A future that resolves to a memory permit.
 struct MemoryPermitFuture(Pin<Box<dyn Future<Output = Result<OwnedSemaphorePermit, AcquireError>> + Send>>);
 
 impl fmt::Debug for MemoryPermitFuture {
@@ -123,7 +125,7 @@ impl fmt::Debug for MemoryPermitFuture {
     }
 }
 
-/// A frame with its share of the budget.
+/// A frame that holds its memory permit until dropped.
 struct FrameWithMemoryPermit {
     frame: Bytes,
     _share: OwnedSemaphorePermit,
@@ -139,16 +141,16 @@ impl AsRef<[u8]> for FrameWithMemoryPermit {
 #[derive(Debug)]
 struct PartialFrame {
     memory: FrameBuffer,
-    /// Its size with the length field.
+    /// The frame's total size, including the length prefix.
     whole: usize,
     share: Option<OwnedSemaphorePermit>,
 }
 
 #[derive(Debug)]
 enum FrameBuffer {
-    /// It has capacity for the length of the next frame too.
+    /// A heap buffer, with spare capacity for the next frame's length prefix.
     Small(Vec<u8>),
-    /// With the number of bytes that are filled.
+    /// A pooled buffer, and the number of bytes filled so far.
     Large(PoolableBytesMut, usize),
 }
 
@@ -160,7 +162,7 @@ impl FrameBuffer {
         }
     }
 
-    /// Reads once, and returns the number of bytes.
+    /// Performs one read, and returns the number of bytes read.
     fn poll_read(&mut self, mut stream: impl AsyncRead + Unpin, context: &mut Context<'_>) -> Poll<io::Result<usize>> {
         match self {
             FrameBuffer::Small(bytes) => pin!(stream.read_buf(bytes)).poll(context),
@@ -173,16 +175,16 @@ impl FrameBuffer {
     }
 }
 
-/// Splits the data of a connection into frames. If a [`FrameReader::next`] is dropped before it is done, no data is
-/// lost.
+/// Splits a connection's byte stream into frames. [`FrameReader::next`] is cancel safe: dropping its future loses no
+/// data.
 #[derive(Debug)]
 pub struct FrameReader {
     memory_pool: RequestMemoryPool,
-    /// Bytes that were read and do not belong to a frame yet.
+    /// Bytes that have been read but not yet assigned to a frame.
     stash: BytesMut,
-    /// The largest frame, if it is smaller than usual.
+    /// An optional frame size limit that applies in addition to the pool's limit.
     most: Option<usize>,
-    /// The share that the next frame waits for.
+    /// The memory permit that the next frame is waiting for.
     share: Option<MemoryPermitFuture>,
     body: Option<PartialFrame>,
     low_watermark: Option<ReceiveLowWatermark>,
@@ -194,23 +196,23 @@ impl FrameReader {
         FrameReader { memory_pool, stash: BytesMut::new(), most: None, share: None, body: None, low_watermark: None }
     }
 
-    /// Uses this watermark while it waits for the rest of a large frame.
+    /// Sets the watermark to use while waiting for the rest of a large frame.
     pub(super) fn set_low_watermark(&mut self, watermark: ReceiveLowWatermark) {
         self.low_watermark = Some(watermark);
     }
 
-    /// Refuses frames of more than `max_bytes` bytes from now on; `None`: only those over the usual limit.
+    /// Rejects subsequent frames larger than `max_bytes`. With `None`, only the pool's limit applies.
     pub fn limit(&mut self, max_bytes: Option<usize>) {
         self.most = max_bytes;
     }
 
-    /// Returns whether the next request has begun to arrive, as far as that is known without a read.
+    /// Returns whether bytes of the next request are already buffered.
     pub fn has_more(&self) -> bool {
         !self.stash.is_empty()
     }
 
-    /// Returns the next complete request without its length field; `None` if the client closed the connection between
-    /// two frames.
+    /// Returns the next complete request without its length prefix, or `None` if the client closed the connection
+    /// between frames.
     pub async fn next<S: AsyncRead + Unpin + ?Sized>(&mut self, stream: &mut S) -> Result<Option<Bytes>, FrameError> {
         poll_fn(|context| {
             // Before Linux 4.18, lowering the watermark does not report bytes that have already arrived. So it is
@@ -243,7 +245,8 @@ impl FrameReader {
             if let Some(PartialFrame { memory, whole, share }) = self.body.take() {
                 let frame = match memory {
                     FrameBuffer::Small(mut bytes) => {
-                        // If there are such bytes, the frame had taken all of the stash.
+                        // Any extra bytes belong to the next frame. If there are any, the stash is empty, so the order
+                        // is preserved.
                         self.stash.extend_from_slice(&bytes[whole..]);
                         bytes.truncate(whole);
                         Bytes::from(bytes)
@@ -274,7 +277,7 @@ impl FrameReader {
         }
     }
 
-    /// Allocates a buffer for the frame whose length is in the stash, and moves the bytes read so far there.
+    /// Allocates a buffer for the frame whose length is in the stash, and moves the stashed bytes into it.
     fn poll_begin(&mut self, context: &mut Context<'_>) -> Poll<Result<bool, FrameError>> {
         let Some(prefix) = self.stash.first_chunk::<PREFIX>() else {
             return Poll::Ready(Ok(false));
@@ -419,7 +422,7 @@ mod tests {
             // The bytes that were read before the wait are not lost.
             drop(second.next(&mut stream).await.unwrap().unwrap());
         }
-        // A frame that is larger than the whole budget is read alone.
+        // A frame larger than the budget takes the whole budget.
         let large = readers[2].next(&mut &bytes[2][..]).await.unwrap().unwrap();
         assert_eq!(large.len(), 1000);
         assert!(readers[0].next(&mut &bytes[0][..]).now_or_never().is_none());

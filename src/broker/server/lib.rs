@@ -1,9 +1,9 @@
-//! Listeners and connections: they read requests and write responses.
+//! The broker's network layer: listeners, and connections that read requests and write responses.
 //!
-//! A [`Server`] binds one of the broker's listeners, accepts connections within the limits (`connection_limiter`), and serves each in
-//! its own task (`connection`), which splits the incoming data into frames ([`frame`]). Only the broker interprets the
-//! requests. When the broker's shutdown begins, no more connections are accepted, and the existing ones send their last
-//! responses.
+//! A [`Server`] binds one of the broker's listeners, and accepts connections within the limits (`connection_limiter`).
+//! It serves each connection in a separate task (`connection`), which splits the incoming data into frames ([`frame`]).
+//! Only the broker interprets the requests. Once shutdown starts, no more connections are accepted, and existing
+//! connections send their final responses.
 
 #![cfg_attr(not(test), deny(clippy::disallowed_methods))]
 
@@ -43,9 +43,9 @@ use frame::{FrameReader, RequestMemoryPool};
 
 /// How many bytes of request buffers are kept for reuse.
 const POOLED_BUFFER_BYTES: usize = 16 << 20;
-/// How long the listener waits if the system has no more files or memory for connections.
+/// The backoff after a failed accept, for example when the system is out of file descriptors or memory.
 const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
-/// How long a client connection may be inactive while the broker is fenced because its disk hangs.
+/// How long a client connection may be inactive while the broker is fenced because its disk is stalled.
 const HUNG_DISK_MAX_IDLE: Duration = Duration::from_secs(2);
 
 /// Returns the TCP transport for a broker. On Linux, it serves large plaintext fetches with `sendfile`.
@@ -74,12 +74,12 @@ impl ConnectionLimits {
         ConnectionLimits {
             connections: count(values.get(key::MAX_CONNECTIONS)),
             per_address: count(values.get(key::MAX_CONNECTIONS_PER_IP)),
-            // The text was checked when it was set.
+            // The value was validated when it was set.
             by_address: rules::connections_by_address(values).unwrap_or_default(),
         }
     }
 
-    /// Returns how many connections an address may have.
+    /// Returns the connection limit for an address.
     fn limit_for(&self, address: IpAddr) -> usize {
         self.by_address.get(&address.to_canonical()).copied().unwrap_or(self.per_address)
     }
@@ -96,7 +96,7 @@ pub struct Server {
 }
 
 impl Server {
-    /// Binds a listener with this protection. Port 0 chooses any free port.
+    /// Binds a listener with the given security settings. Port 0 selects any free port.
     pub async fn bind(
         transport: &SharedTransport,
         spec: ListenerSpec,
@@ -117,15 +117,15 @@ impl Server {
         self.address
     }
 
-    /// Checks that its certificates and keys could be read.
+    /// Checks that the listener's certificates and keys could be read.
     ///
     /// # Errors
-    /// A sentence with the config key.
+    /// A message that names the config key.
     pub fn check(&self) -> Result<(), SecurityConfigError> {
         self.security.check(&self.spec)
     }
 
-    /// Uses the certificates and keys of changed configs for new connections.
+    /// Reloads the certificates and keys for new connections after a config change.
     pub fn follow(&self, values: &ConfigValues) {
         match self.security.follow(values, &self.spec) {
             Ok(true) => {
@@ -154,7 +154,8 @@ impl Server {
         }
 
         let values = broker.node().values();
-        // A fixed size turns off the kernel's tuning, and limits a distant reader to one buffer per round trip.
+        // Set the size only if configured. A fixed size disables the kernel's autotuning, and limits a distant reader
+        // to one buffer per round trip.
         if values.is_set(key::SOCKET_SEND_BUFFER_BYTES)
             && let Ok(bytes) = usize::try_from(values.get(key::SOCKET_SEND_BUFFER_BYTES))
             && let Err(reason) = self.listener.limit_send_buffer(bytes)
@@ -251,8 +252,8 @@ impl Server {
     }
 }
 
-/// Closes inactive connections while the broker is fenced because its disk hangs. A client whose request is stuck on the disk
-/// would otherwise wait for its own timeout before it looks for the new leader.
+/// Closes inactive connections while the broker is fenced because its disk is stalled. Otherwise, a client whose
+/// request is stuck on the disk would wait for its own timeout before looking for the new leader.
 async fn release_clients_of_hung_disk(broker: Arc<Broker>, connections: ConnectionLimiter, clock: SharedClock) {
     let node = broker.node();
     while node.shutdown.unless_begun(node.wait_for_hung_disk()).await.is_some() {
@@ -266,7 +267,7 @@ async fn release_clients_of_hung_disk(broker: Arc<Broker>, connections: Connecti
     }
 }
 
-/// Keeps a connection open without service, and then closes it.
+/// Holds a connection open for `time` without serving it, and then closes it.
 async fn hold(stream: BoxStream, permit: ConnectionPermit, clock: SharedClock, shutdown: Shutdown, time: Duration) {
     tokio::select! {
         () = clock.sleep(time) => {}

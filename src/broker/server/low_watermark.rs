@@ -10,9 +10,9 @@ use super::closable_stream::StreamHandle;
 
 /// The largest encrypted record. This much of a request may wait in the TLS layer, outside the socket.
 const MAX_TLS_RECORD_BYTES: usize = 5 + (16 << 10) + 2048;
-/// A lower watermark saves less than its system calls cost.
+/// The minimum useful watermark. Below this, the extra system calls cost more than they save.
 const MIN_WATERMARK: usize = 32 << 10;
-/// The kernel enlarges the receive buffer to hold the watermark.
+/// The maximum watermark, because the kernel enlarges the receive buffer to fit it.
 const MAX_WATERMARK: usize = 128 << 10;
 const DEFAULT_WATERMARK: usize = 1;
 
@@ -28,7 +28,7 @@ impl ReceiveLowWatermark {
         ReceiveLowWatermark { stream, bytes: DEFAULT_WATERMARK }
     }
 
-    /// Adjusts the watermark to the bytes that the current request still lacks.
+    /// Adjusts the watermark to the number of bytes still missing from the current request.
     pub(super) fn update(&mut self, missing_bytes: usize) -> io::Result<()> {
         let bytes = match missing_bytes.saturating_sub(MAX_TLS_RECORD_BYTES) {
             ..MIN_WATERMARK => DEFAULT_WATERMARK,
@@ -40,7 +40,7 @@ impl ReceiveLowWatermark {
 
         match self.stream.with_stream(|stream| set_socket_option(stream, bytes)) {
             Ok(()) => self.bytes = bytes,
-            // Some sandboxes lack the option. A watermark that stays too low only costs wakeups.
+            // Some sandboxes do not support the option. A watermark that stays too low only causes extra wakeups.
             Err(error) if bytes > self.bytes => tracing::trace!(%error, "could not raise SO_RCVLOWAT"),
             Err(error) => return Err(error),
         }

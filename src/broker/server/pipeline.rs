@@ -20,9 +20,9 @@ const MAX_PRODUCE_BYTES: usize = 5 << 20;
 /// older state than its predecessor, so reads overlap only with requests that enforce their own ordering.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum RequestConcurrencyClass {
-    /// Brokers and controllers share a connection for independent requests.
+    /// Requests on the controller listener. They are independent, even though they share a connection.
     BetweenNodes,
-    /// Records are appended in the order of the requests, and only the replication is awaited.
+    /// Records are appended in request order, and only the waits for replication overlap.
     Produce,
     /// Fetches read in request order, and a session's next fetch ends the previous long poll.
     Fetch,
@@ -49,7 +49,7 @@ impl RequestConcurrencyClass {
         }
     }
 
-    /// Returns whether `next` may begin while a request of this kind is in progress.
+    /// Returns whether `next` may start while a request of this class is in flight.
     #[inline]
     pub(super) fn allows(self, next: RequestConcurrencyClass) -> bool {
         match self {
@@ -134,7 +134,7 @@ impl InFlightRequest {
     }
 }
 
-/// A queue of requests, in the order of their arrival.
+/// A queue of requests in arrival order.
 pub(super) trait RequestPipeline: Default {
     /// Classifies a request.
     fn classify(listener: Listener, frame: &[u8]) -> RequestConcurrencyClass;
@@ -152,7 +152,7 @@ pub(super) trait RequestPipeline: Default {
 
     fn push(&mut self, slot: InFlightRequest);
 
-    /// Polls the requests that have begun, and begins those that may.
+    /// Polls the running requests, and starts any deferred requests that are allowed to run.
     fn advance(&mut self, context: &mut Context<'_>);
 
     /// Removes the first request if it is complete, and returns its reply.
@@ -164,7 +164,7 @@ pub(super) trait RequestPipeline: Default {
     fn discard_first(&mut self);
 }
 
-/// The pipeline of a broker with a local disk. Few requests are in progress, so scanning them is cheapest.
+/// The pipeline for a broker with a local disk. Few requests are in flight, so a linear scan is cheapest.
 impl RequestPipeline for VecDeque<InFlightRequest> {
     #[inline]
     fn classify(listener: Listener, frame: &[u8]) -> RequestConcurrencyClass {

@@ -1,7 +1,7 @@
 //! Polls a request only if it was woken.
 //!
-//! All requests of a connection share one task. If each event polled all of them, the work for a request would grow with
-//! the number of those that wait for their replicas.
+//! All of a connection's requests share one task. If every event polled all of them, the cost per request would grow
+//! with the number of requests waiting for replication.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -9,7 +9,7 @@ use std::task::{Context, Poll, Wake, Waker};
 
 use strandline_broker::{ResponseAction, ResponseActionFuture};
 
-/// Knows whether one request was woken since its last poll.
+/// Tracks whether a request has been woken since its last poll.
 #[derive(Default)]
 pub(super) struct RequestWakeTracker(Option<Arc<RequestWakeFlag>>);
 
@@ -30,7 +30,7 @@ impl Wake for RequestWakeFlag {
 }
 
 impl RequestWakeTracker {
-    /// Polls `reply`, unless it is still waiting.
+    /// Polls `reply`, unless it has not been woken since the last poll.
     pub(super) fn poll(&mut self, reply: &mut ResponseActionFuture, context: &Context<'_>) -> Poll<ResponseAction> {
         let flag = match &mut self.0 {
             Some(flag) if flag.task.will_wake(context.waker()) => flag,
@@ -41,8 +41,8 @@ impl RequestWakeTracker {
             return Poll::Pending;
         }
         let polled = reply.as_mut().poll(&mut Context::from_waker(&Waker::from(flag.clone())));
-        // If the task has used up its budget, the runtime turns the request away from the connection's lock, and wakes it
-        // only later. It must be polled again before any later request, which would otherwise be appended first.
+        // If the task has exhausted its cooperative budget, the request did not queue for the connection's lock, and
+        // its wakeup is deferred. Poll it again before any later request, which would otherwise be appended first.
         if !tokio::task::coop::has_budget_remaining() {
             flag.is_woken.store(true, Ordering::SeqCst);
         }
@@ -85,7 +85,7 @@ mod tests {
             drop(tokio::sync::Mutex::new(()).lock().await);
             ResponseAction::Nothing
         });
-        // The runtime delivers no deferred wake before this test ends, because it never yields.
+        // This test never yields, so the runtime cannot deliver the deferred wakeup.
         while coop::has_budget_remaining() {
             coop::consume_budget().await;
         }

@@ -1,9 +1,9 @@
-//! Decides whether a client may carry out an operation (`authorizer.class.name`).
+//! Decides whether a client may perform an operation (`authorizer.class.name`).
 //!
-//! Without an authorizer everything is allowed, and a check costs nothing. With one, `super.users` may do everything,
-//! the access control lists of the metadata decide about all others, and `allow.everyone.if.no.acl.found` decides if
-//! there is no entry for a resource. Requests that this broker sends to itself are always allowed. Those of other
-//! brokers are not: they belong in `super.users`.
+//! Without an authorizer, everything is allowed at no cost. With an authorizer, `super.users` may do everything, and
+//! all other principals are checked against the ACLs in the metadata. `allow.everyone.if.no.acl.found` applies to
+//! resources without any ACL. Requests that this broker sends to itself are always allowed. Other brokers get no such
+//! exemption, so list them in `super.users`.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -15,7 +15,7 @@ use strandline_metadata::MetadataImage;
 use strandline_metadata::acls::AclDecision;
 use strandline_protocol::acl::{Operation, ResourceKind};
 
-/// A resource with its name.
+/// The type and name of a resource that ACLs apply to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct AuthorizerResource<'a> {
     pub(crate) kind: ResourceKind,
@@ -23,21 +23,21 @@ pub(crate) struct AuthorizerResource<'a> {
 }
 
 impl<'a> AuthorizerResource<'a> {
-    /// The cluster.
+    /// The cluster resource.
     pub(crate) const CLUSTER: AuthorizerResource<'static> =
         AuthorizerResource { kind: ResourceKind::Cluster, name: ResourceKind::CLUSTER_NAME };
 
-    /// Returns a topic.
+    /// Returns the resource for a topic.
     pub(crate) fn topic(name: &'a str) -> AuthorizerResource<'a> {
         AuthorizerResource { kind: ResourceKind::Topic, name }
     }
 
-    /// Returns a group.
+    /// Returns the resource for a group.
     pub(crate) fn group(name: &'a str) -> AuthorizerResource<'a> {
         AuthorizerResource { kind: ResourceKind::Group, name }
     }
 
-    /// Returns a transactional id.
+    /// Returns the resource for a transactional id.
     pub(crate) fn transactional_id(name: &'a str) -> AuthorizerResource<'a> {
         AuthorizerResource { kind: ResourceKind::TransactionalId, name }
     }
@@ -50,7 +50,7 @@ pub(crate) fn super_users(properties: &ConfigValues) -> Result<Vec<Principal>, S
     names.map(|name| name.parse::<Principal>().map_err(|error| format!("super.users: {error}"))).collect()
 }
 
-/// The authorizer of a broker.
+/// Checks operations against `super.users` and the cluster's ACLs.
 #[derive(Debug)]
 pub(crate) struct Authorizer {
     controller: Arc<Controller>,
@@ -59,10 +59,10 @@ pub(crate) struct Authorizer {
 }
 
 impl Authorizer {
-    /// Returns the authorizer that the properties ask for; `None` if there is none.
+    /// Creates the authorizer, or returns `None` if `authorizer.class.name` is empty.
     ///
     /// # Errors
-    /// A name in `super.users` is not a principal.
+    /// A name in `super.users` is not a valid principal.
     pub(crate) fn of(
         properties: &ConfigValues,
         controller: &Arc<Controller>,
@@ -77,7 +77,7 @@ impl Authorizer {
         })))
     }
 
-    /// Returns whether a client may carry out an operation on a resource.
+    /// Returns whether a client may perform an operation on a resource.
     pub(crate) fn allows(
         &self,
         client: (&Principal, IpAddr),
@@ -87,7 +87,7 @@ impl Authorizer {
         self.controller.read(|image| self.allows_in(image, client, operation, resource))
     }
 
-    /// Does the same for a caller that reads the metadata already.
+    /// Like [`Authorizer::allows`], for a caller that already holds the metadata image.
     pub(crate) fn allows_in(
         &self,
         image: &MetadataImage,
@@ -99,7 +99,7 @@ impl Authorizer {
         self.super_users.contains(client.0) || self.is_allowed(decide())
     }
 
-    /// Returns whether there may be a resource of this type on which the client may carry out an operation.
+    /// Returns whether the client may be allowed to perform an operation on any resource of this type.
     pub(crate) fn allows_any(&self, client: (&Principal, IpAddr), operation: Operation, kind: ResourceKind) -> bool {
         let decide = || self.controller.read(|image| image.acls().decide_for_any(client, operation, kind));
         self.super_users.contains(client.0) || self.is_allowed(decide())

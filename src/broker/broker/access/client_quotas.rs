@@ -1,9 +1,10 @@
-//! Counts what clients use against their quotas, and decides for how long their connections are muted.
+//! Tracks client usage against quotas, and computes how long to throttle each connection.
 //!
-//! A request is served even if it exceeds a quota. The response then says for how long the client must pause
-//! (`throttle_time_ms`), and the connection is not read until then. There are two exceptions: a fetch gets its records
-//! only when the quota allows them, and requests that create or delete partitions may be refused ([`ControllerMutationQuota`]).
-//! Clients that share an entity share its limit. While there are no quotas, nothing is counted.
+//! A request is served even if it exceeds a quota. The response tells the client how long to pause
+//! (`throttle_time_ms`), and the connection is muted for that time. There are two exceptions: a fetch returns records
+//! only when the quota allows, and requests that create or delete partitions may be rejected
+//! ([`ControllerMutationQuota`]). Clients that match the same quota entity share its limit. Usage is not tracked while
+//! no quotas are configured.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,16 +20,15 @@ use crate::access::AccessControl;
 use crate::access::quota_buckets::QuotaBuckets;
 use crate::{Connection, Listener};
 
-/// The clients that share a bucket: the key of the quota, and the user and client id if the entity has them.
+/// Identifies a token bucket: the quota key, plus the user and client id if the quota entity includes them.
 type QuotaBucketKey = (&'static str, Option<String>, Option<String>);
 
-/// How many seconds' worth of its limit a client may use at once after a quiet time: as long as Apache Kafka measures
-/// a rate.
+/// Token bucket capacities, in seconds at the quota's rate. They match Apache Kafka's rate measurement windows.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct QuotaBurstWindows {
     /// For bytes, connections and thread time (`quota.window.*`).
     pub(crate) traffic: f64,
-    /// For partitions that are created or deleted (`controller.quota.window.*`).
+    /// For partition creation and deletion (`controller.quota.window.*`).
     mutations: f64,
 }
 
@@ -36,7 +36,7 @@ impl QuotaBurstWindows {
     pub(crate) fn of(values: &ConfigValues) -> QuotaBurstWindows {
         let seconds = |number: i32, size: i32| f64::from(number.max(1)) * f64::from(size);
         QuotaBurstWindows {
-            // Kafka's window that is being filled does not count here.
+            // Kafka's current, partly filled window is excluded.
             traffic: seconds(values.get(key::QUOTA_WINDOW_NUM) - 1, values.get(key::QUOTA_WINDOW_SIZE_SECONDS)),
             mutations: seconds(
                 values.get(key::CONTROLLER_QUOTA_WINDOW_NUM),
@@ -46,34 +46,34 @@ impl QuotaBurstWindows {
     }
 }
 
-/// The longest pause because of a client's use of threads, as in Apache Kafka.
+/// The maximum throttle time for exceeding the thread time quota, as in Apache Kafka.
 const MAX_THROTTLE_TIME: Duration = Duration::from_secs(1);
 
-/// The limit of a client, in bytes, partitions or percent of a thread per second.
+/// A client's rate limit, in bytes, partitions or percent of a thread per second.
 #[derive(Debug, Clone)]
 pub(crate) struct ClientQuotaLimit {
     bucket_key: QuotaBucketKey,
     rate: f64,
-    /// How many seconds' worth may be used at once.
+    /// The token bucket capacity, in seconds at `rate`.
     burst: f64,
 }
 
 impl ClientQuotaLimit {
-    /// Returns how many bytes may be sent at once after a quiet time.
+    /// Returns the token bucket capacity: the largest burst, in bytes, after an idle period.
     pub(crate) fn burst(&self) -> usize {
-        // Larger numbers become the largest one.
+        // The cast saturates.
         (self.rate * self.burst) as usize
     }
 }
 
-/// What the clients with a quota have used.
+/// The token buckets of all clients that have a quota.
 #[derive(Debug, Default)]
 pub(crate) struct ClientQuotas {
     buckets: Mutex<QuotaBuckets<QuotaBucketKey>>,
 }
 
 impl ClientQuotas {
-    /// Gives `action` the bucket of a limit.
+    /// Calls `action` with the token bucket for `limit`.
     fn with<T>(&self, limit: &ClientQuotaLimit, now: Duration, action: impl FnOnce(&mut TokenBucket) -> T) -> T {
         let ClientQuotaLimit { bucket_key, rate, burst } = limit;
         let mut buckets = self.buckets.lock();
@@ -86,9 +86,9 @@ impl ClientQuotas {
 #[derive(Debug, Default)]
 pub(crate) struct ControllerMutationQuota {
     limit: Option<ControllerMutationLimit>,
-    /// Whether topics are refused while the client is over its quota. Otherwise it only has to pause.
+    /// Whether to reject topics while the client is over its quota. Otherwise, the client is only throttled.
     is_strict: bool,
-    /// For how long the client must pause.
+    /// The throttle time for the response.
     pause: Mutex<Duration>,
 }
 
@@ -96,15 +96,15 @@ pub(crate) struct ControllerMutationQuota {
 struct ControllerMutationLimit {
     quotas: Arc<ClientQuotas>,
     client: ClientQuotaLimit,
-    /// When the request began.
+    /// When the request started.
     now: Duration,
 }
 
 impl ControllerMutationQuota {
-    /// Counts partitions that are about to be created or deleted. One topic may exceed the quota by any number.
+    /// Charges the quota for partitions about to be created or deleted. A single topic may exceed it by any amount.
     ///
     /// # Errors
-    /// THROTTLING_QUOTA_EXCEEDED if the quota is strict and was exceeded before.
+    /// THROTTLING_QUOTA_EXCEEDED if the quota is strict and already exceeded.
     pub(crate) fn take(&self, partitions: usize) -> Result<(), ApiError> {
         let Some(ControllerMutationLimit { quotas, client, now }) = &self.limit else { return Ok(()) };
         let counted = quotas.with(client, *now, |bucket| {
@@ -125,7 +125,7 @@ impl ControllerMutationQuota {
         })
     }
 
-    /// Returns for how long the client must pause after the response.
+    /// Returns the throttle time for the response.
     pub(crate) fn pause(&self) -> Duration {
         *self.pause.lock()
     }
@@ -157,7 +157,7 @@ impl AccessControl {
         })
     }
 
-    /// Counts `bytes` against the quota `key` of a client. Returns for how long it must pause.
+    /// Charges `bytes` to the client's quota `key`, and returns the throttle time.
     pub(crate) fn count_bytes(
         &self,
         key: &'static str,
@@ -173,23 +173,23 @@ impl AccessControl {
         self.client_quotas.with(&limit, now, |bucket| bucket.spend(bytes as f64, now))
     }
 
-    /// Counts the records of a fetch response if the limit allows them.
+    /// Charges the record bytes of a fetch response to the quota, if the limit allows them.
     ///
     /// # Errors
-    /// For how long the client must pause before it may have them.
+    /// Returns the throttle time if the bytes exceed the limit.
     pub(crate) fn allow_bytes(&self, limit: &ClientQuotaLimit, bytes: usize) -> Result<(), Duration> {
         let now = self.node.socket_clock.monotonic();
         self.client_quotas.with(limit, now, |bucket| bucket.try_spend(bytes as f64, now))
     }
 
-    /// Counts the time for which a request kept a thread busy. Returns for how long its client must pause.
+    /// Charges a request's thread time to the quota, and returns the throttle time.
     pub(crate) fn count_time(&self, limit: &ClientQuotaLimit, time: Duration) -> Duration {
         let now = self.node.socket_clock.monotonic();
         let percent = time.as_secs_f64() * 100.0;
         self.client_quotas.with(limit, now, |bucket| bucket.spend_and_forget(percent, now)).min(MAX_THROTTLE_TIME)
     }
 
-    /// Returns the quota for the partitions that a request creates or deletes. Brokers have none.
+    /// Returns the partition creation and deletion quota for a request. The controller listener is exempt.
     pub(crate) fn mutation_quota(
         &self,
         connection: &Connection,
@@ -224,7 +224,7 @@ mod tests {
         assert_eq!(bursts(&[("quota.window.num", "1"), ("controller.quota.window.size.seconds", "2")]), (1.0, 22.0));
     }
 
-    /// Returns the quota of a request that begins so many milliseconds after the first one.
+    /// Returns the quota for a request that starts `millis` milliseconds after the first request.
     fn quota(quotas: &Arc<ClientQuotas>, is_strict: bool, millis: u64) -> ControllerMutationQuota {
         let now = Duration::from_secs(500) + Duration::from_millis(millis);
         let client = ClientQuotaLimit { bucket_key: (CONTROLLER_MUTATION_RATE, None, None), rate: 2.0, burst: 11.0 };

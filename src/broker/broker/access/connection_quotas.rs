@@ -3,9 +3,9 @@
 //! | limit | effect |
 //! |---|---|
 //! | `max.connection.creation.rate` | the listener pauses before it accepts the next connection |
-//! | `connection_creation_rate` of an address | a further connection from it is closed, after a pause without service |
+//! | `connection_creation_rate` of an address | further connections from the address are held unserved, then closed |
 //!
-//! Each pause is at most [`MAX_CONNECTION_DELAY`], as in Apache Kafka. The listeners for other nodes have no such limits.
+//! Each pause is at most [`MAX_CONNECTION_DELAY`], as in Apache Kafka. Listeners for other nodes are exempt.
 
 use std::net::IpAddr;
 use std::time::Duration;
@@ -17,10 +17,10 @@ use strandline_config::broker as key;
 use crate::access::AccessControl;
 use crate::access::quota_buckets::QuotaBuckets;
 
-/// The longest pause because of a connection.
+/// The maximum time for which a connection quota delays a listener or a connection.
 const MAX_CONNECTION_DELAY: Duration = Duration::from_secs(1);
 
-/// The connections that were opened.
+/// Token buckets for the broker-wide and per-address connection rates.
 #[derive(Debug, Default)]
 pub(crate) struct ConnectionQuotas {
     all: Mutex<Option<TokenBucket>>,
@@ -28,7 +28,7 @@ pub(crate) struct ConnectionQuotas {
 }
 
 impl AccessControl {
-    /// Counts a new connection of a client. Returns for how long its listener must pause before it accepts the next one.
+    /// Counts a new client connection. Returns how long the listener must pause before accepting the next connection.
     pub fn count_connection(&self) -> Duration {
         let rate = self.node.values().get(key::MAX_CONNECTION_CREATION_RATE);
         if rate == i32::MAX {
@@ -41,8 +41,8 @@ impl AccessControl {
         bucket.spend(1.0, now).min(MAX_CONNECTION_DELAY)
     }
 
-    /// Counts a new connection from `address`. If the address opens too many, returns for how long the connection must
-    /// be held until it is closed.
+    /// Counts a new connection from `address`. If the address is over its quota, returns how long to hold the
+    /// connection before closing it.
     pub fn refuse_connection(&self, address: IpAddr) -> Option<Duration> {
         let rate = self.metadata.read(|image| image.quotas().connection_rate(address))?;
         let now = self.node.socket_clock.monotonic();

@@ -1,7 +1,7 @@
-//! The delegation tokens of the cluster: their configuration, their logins, and the changes of the active controller.
+//! Delegation tokens: configuration, login, and the changes that the active controller applies.
 //!
-//! The rules are in `metadata/plan/delegation_tokens.rs`. The metadata has the tokens of the whole cluster without their
-//! HMACs. Each broker derives those with `delegation.token.secret.key`, which is the same on every node.
+//! The rules are in `metadata/plan/delegation_tokens.rs`. The metadata stores all tokens without their HMACs. Each
+//! broker derives the HMACs from `delegation.token.secret.key`, which is the same on every node.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -40,7 +40,7 @@ impl ClusterMetadata {
         })
     }
 
-    /// Returns a token for a login; `None` if there is no such token, or it has expired.
+    /// Returns the login credential for a token, or `None` if the token is unknown or has expired.
     pub(crate) fn token_for_login(
         &self,
         hash: ScramHashAlgorithm,
@@ -69,7 +69,7 @@ impl ClusterMetadata {
         Ok(written.map(|()| (token, hmac)))
     }
 
-    /// Renews a token, and returns when it expires.
+    /// Renews a token, and returns its new expiry time.
     pub(crate) async fn renew_token(
         &self,
         hmac: Bytes,
@@ -81,7 +81,7 @@ impl ClusterMetadata {
         self.change_for_client(decide, false).await
     }
 
-    /// Lets a token expire, or deletes it, and returns when it expires.
+    /// Changes a token's expiry time or deletes the token, and returns the expiry time.
     pub(crate) async fn expire_token(
         &self,
         hmac: Bytes,
@@ -93,7 +93,7 @@ impl ClusterMetadata {
         self.change_for_client(decide, false).await
     }
 
-    /// Deletes expired tokens periodically, as a duty of the active controller.
+    /// Periodically deletes expired tokens. Runs on the active controller.
     pub(crate) async fn remove_expired_tokens(&self) {
         if self.token_rules().is_err() {
             return;

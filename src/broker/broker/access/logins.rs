@@ -1,7 +1,7 @@
-//! The logins of clients: the requests that a listener with SASL accepts before them, and their messages.
+//! SASL authentication: filters requests before a login, and handles the login messages.
 //!
-//! The state of each login is in [`SaslSession`]. A refused login is answered after
-//! `connection.failed.authentication.delay.ms`, and its connection is closed.
+//! [`SaslSession`] holds the state of each login. After a failed login, the broker waits for
+//! `connection.failed.authentication.delay.ms`, responds, and closes the connection.
 
 use std::sync::Arc;
 
@@ -42,7 +42,7 @@ impl ScramCredentialLookup for AccessControl {
 }
 
 impl ClusterMetadata {
-    /// Changes the credentials of users for SCRAM, and returns the result for each user.
+    /// Changes SCRAM credentials, and returns the result for each user.
     pub(crate) async fn alter_scram(
         &self,
         changes: Vec<ScramCredentialChange>,
@@ -52,7 +52,7 @@ impl ClusterMetadata {
 }
 
 impl AccessControl {
-    /// Returns the answer to a frame that is not a request that the client may send now.
+    /// Handles a raw SASL message or a request that the login state forbids. Returns `None` for a permitted request.
     pub(crate) fn before_login(
         self: &Arc<Self>,
         login: &SaslSession,
@@ -71,7 +71,7 @@ impl AccessControl {
                         Some(login) => access.log_in(login, &connection, &message).await,
                         None => SaslLoginProgress::NoHandshake,
                     };
-                    // This old form of the login has no message for an error: the connection ends without one.
+                    // This legacy form of SASL cannot report an error, so the connection is simply closed.
                     match progress {
                         SaslLoginProgress::Continue(message) | SaslLoginProgress::LoggedIn { message, .. } => {
                             ResponseAction::Send(Frame::sized(message.into()))
@@ -88,8 +88,8 @@ impl AccessControl {
         }
     }
 
-    /// Returns the principal of an HTTP request by its `Authorization`; `None` if it is refused, which is returned only
-    /// after the delay that slows down guessing.
+    /// Authenticates an HTTP request from its `Authorization` header. On failure, returns `None` after a delay that
+    /// slows down password guessing.
     pub(crate) async fn log_in_over_http(&self, logins: &Arc<SaslSettings>, header: &str) -> Option<Principal> {
         match authorization::log_in(logins, header, self, self.node.clock.now()) {
             Ok(user) => Some(Principal::user(user)),
@@ -101,7 +101,7 @@ impl AccessControl {
         }
     }
 
-    /// Handles a message of a login. Returns a refusal only after the delay that slows down guessing.
+    /// Handles one SASL message. A failure is returned only after a delay that slows down password guessing.
     pub(crate) async fn log_in(
         &self,
         login: &SaslSession,

@@ -1,4 +1,4 @@
-//! What clients may do, and how much: the authorizer, the logins and the quotas.
+//! Authentication, authorization and quotas.
 
 pub(super) mod authorizer;
 pub(super) mod client_quotas;
@@ -15,8 +15,8 @@ use authorizer::Authorizer;
 use client_quotas::{ClientQuotas, QuotaBurstWindows};
 use connection_quotas::ConnectionQuotas;
 
-/// The rules for clients. `authorizer` decides about operations, `logins` checks who a client is, `client_quotas`
-/// limits what clients use, and `connection_quotas` how fast they connect.
+/// Access control for clients. `logins` authenticates them, `authorizer` authorizes their operations, `client_quotas`
+/// limits their usage, and `connection_quotas` limits their connection rate.
 #[derive(Debug)]
 pub struct AccessControl {
     pub(super) node: Arc<LocalNode>,

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use strandline_common::token_bucket::TokenBucket;
 
-/// The minimum number of buckets at which the full ones are evicted.
+/// The minimum number of buckets that triggers a sweep, which evicts the full buckets.
 const MIN_SWEEP_LEN: usize = 1000;
 
 /// Token buckets by key.

@@ -16,7 +16,7 @@ pub(crate) struct FetchConfig {
     pub(crate) follower_grace: Duration,
 }
 
-/// A [`FetchConfig`], and the configuration that it was read from.
+/// A cached [`FetchConfig`], with a weak reference to the configuration it was read from.
 #[derive(Debug, Default)]
 pub(crate) struct FetchConfigCache(Mutex<(Weak<ConfigValues>, FetchConfig)>);
 

@@ -4,15 +4,15 @@
 //!
 //! | id | epoch | meaning |
 //! |---|---|---|
-//! | any | -1 | no session; the session with this id ends |
-//! | any | 0 | a full request: a new session if there is space; the session with this id ends |
-//! | n | e | the next request of session n: listed partitions are added or changed, forgotten ones are removed |
+//! | any | -1 | no session; closes the session with this id |
+//! | any | 0 | a full request; closes the session with this id, and opens a new session if there is space |
+//! | n | e | the next request of session n; adds or updates the listed partitions, and removes the forgotten partitions |
 //!
-//! The response to an incremental request contains only partitions with news: records, an error, or a watermark that
-//! moved since the last response. For this, a session remembers the offsets of its last response. Partitions whose
-//! records were sent move to the end of the order, so that none starves. The cache has a fixed number of slots
-//! (`max.incremental.fetch.session.cache.slots`). A new session takes the slot of one that was idle for two minutes. If
-//! there is none, the consumer gets no session and sends full requests.
+//! An incremental response contains only partitions that have records, an error, or a watermark that has moved. To
+//! detect this, a session stores the offsets from its last response. Partitions that returned records move to the end
+//! of the read order, so that no partition starves. The cache has a fixed number of slots
+//! (`max.incremental.fetch.session.cache.slots`). A new session may evict a session that has been idle for two minutes.
+//! If no slot is available, the consumer gets no session and sends full requests.
 //!
 //! A client may send its next request while the previous one still waits for records. The previous request then stops
 //! waiting.
@@ -36,20 +36,20 @@ use strandline_replica::PartitionWaiter;
 /// A session that was idle this long may be evicted (as in Apache Kafka).
 const EVICTABLE_AFTER: Duration = Duration::from_secs(120);
 
-/// How many partitions all sessions together may hold at most.
+/// The maximum number of partitions across all sessions.
 const MAX_PARTITIONS: usize = 1_000_000;
 
-/// A topic as a fetch request identifies it: by id from version 13 on, by name before.
+/// How a fetch request identifies a topic: by id since version 13, and by name in earlier versions.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub(crate) enum FetchTopicKey {
-    /// By its id.
+    /// The topic id.
     Id(Uuid),
-    /// By its name.
+    /// The topic name.
     Name(Str),
 }
 
 impl FetchTopicKey {
-    /// Returns a copy that does not keep the frame alive whose slice its name is.
+    /// Returns a copy that owns its name, so that it does not keep the request frame alive.
     fn owned(&self) -> FetchTopicKey {
         match self {
             FetchTopicKey::Id(id) => FetchTopicKey::Id(*id),
@@ -58,7 +58,7 @@ impl FetchTopicKey {
     }
 }
 
-/// A partition of a fetch request.
+/// One partition in a fetch request.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct PartitionFetchTarget {
     pub(crate) topic: FetchTopicKey,
@@ -67,16 +67,16 @@ pub(crate) struct PartitionFetchTarget {
     pub(crate) fetch_offset: Offset,
     pub(crate) last_fetched_epoch: LeaderEpoch,
     pub(crate) max_bytes: i32,
-    /// The log start offset of a follower; -1 from a consumer.
+    /// The follower's log start offset, or -1 for a consumer.
     pub(crate) log_start_offset: Offset,
-    /// The high watermark that a follower knows; the largest number if it does not send one.
+    /// The follower's high watermark, or `Offset::MAX` if the request does not include it.
     pub(crate) high_watermark: Offset,
     /// The offsets in the session's last response for this partition.
     pub(crate) sent: Option<LastFetchResponseOffsets>,
 }
 
 impl PartitionFetchTarget {
-    /// Returns whether a follower's high watermark or log start offset is last `leader`, the leader's.
+    /// Returns whether the follower's high watermark or log start offset is behind the leader's offsets.
     pub(crate) fn is_behind(&self, leader: LastFetchResponseOffsets) -> bool {
         let reported =
             LastFetchResponseOffsets { high_watermark: self.high_watermark, log_start_offset: self.log_start_offset };
@@ -103,7 +103,7 @@ impl FetchSessionPartition {
         FetchSessionPartition { target: PartitionFetchTarget { topic: target.topic.owned(), ..target }, sent: None }
     }
 
-    /// Returns the partition with what is to be read from it.
+    /// Returns the fetch target, including the offsets sent in the last response.
     fn wanted(&self) -> PartitionFetchTarget {
         PartitionFetchTarget { sent: self.sent, ..self.target.clone() }
     }
@@ -121,7 +121,7 @@ struct FetchSession {
     /// The partitions in the order in which they are read.
     order: Vec<FetchSessionPartition>,
     last_used: Duration,
-    /// The waiter of the last request, if it still waits.
+    /// The previous request's waiter, if that request is still waiting.
     waiter: Weak<PartitionWaiter>,
     /// [`FetchSessionCache::partition_count`], which includes this session's partitions until it is dropped.
     partition_count: Arc<AtomicUsize>,
@@ -157,8 +157,8 @@ impl FetchSession {
         }
     }
 
-    /// Does the same as [`FetchSession::put`] for many partitions: for a large session it builds a map instead of searching
-    /// the list for each.
+    /// Like [`FetchSession::put`], for many partitions. A large update builds an index instead of searching the list
+    /// for each partition.
     fn put_all(&mut self, targets: Vec<PartitionFetchTarget>) {
         if targets.len() < 8 || self.order.is_empty() {
             let fresh = self.order.is_empty();
@@ -190,7 +190,7 @@ impl FetchSession {
 /// The result of accepting a request.
 #[derive(Debug)]
 pub(crate) struct FetchContext {
-    /// The session's id, 0 for none.
+    /// The session id, or 0 if there is no session.
     pub(crate) session_id: i32,
     /// The epoch of the next request.
     next_epoch: i32,
@@ -204,12 +204,12 @@ pub(crate) struct FetchContext {
 struct FetchSessionCache {
     sessions: HashMap<i32, Arc<Mutex<FetchSession>>>,
     partition_count: Arc<AtomicUsize>,
-    /// No session can be evicted before this time, so a full cache need not lock them all for each request.
+    /// No session can be evicted before this time, so a full cache need not lock every session on each request.
     next_eviction: Duration,
 }
 
 impl FetchSessionCache {
-    /// Returns how many partitions all sessions hold.
+    /// Returns the total number of partitions in all sessions.
     fn partitions(&self) -> usize {
         self.partition_count.load(Ordering::Relaxed)
     }
@@ -259,8 +259,8 @@ impl FetchSessions {
         }
         let mut cache = self.cache.lock();
         if !targets.is_empty() && cache.partitions() + targets.len() > self.max_partitions {
-            // Most of these partitions may be in the session already. Its client starts a new session all the same, and
-            // gets none if the cache is still too full.
+            // Most of these partitions may already be in the session. Drop it anyway: the client then requests a new
+            // session, which fails if the cache is still too full.
             cache.sessions.remove(&session_id);
         }
         let session = cache.sessions.get(&session_id).cloned();
@@ -280,8 +280,8 @@ impl FetchSessions {
         Ok(FetchContext { session_id, next_epoch: session.epoch, incremental: true, targets })
     }
 
-    /// Returns whether the client has already sent its next request, and so no longer waits for the response to this
-    /// one. Otherwise `waiter` is woken when the client sends it.
+    /// Returns whether the client has already sent its next request, which supersedes this request. If not, `waiter` is
+    /// woken when the next request arrives.
     pub(crate) fn is_overtaken(&self, fetch_context: &FetchContext, waiter: &Arc<PartitionWaiter>) -> bool {
         if fetch_context.session_id == 0 {
             return false;
@@ -293,8 +293,9 @@ impl FetchSessions {
         session.epoch != fetch_context.next_epoch
     }
 
-    /// Records the offsets of a response. Returns for each partition, in the order of [`FetchContext::targets`], whether the
-    /// response includes it. `sent` is `None` for an error; `data` is whether there are records.
+    /// Records the offsets of a response. Returns whether to include each partition, in the order of
+    /// [`FetchContext::targets`]. Each reply contains the partition's offsets (`None` after an error) and whether it
+    /// has records.
     pub(crate) fn reply(
         &self,
         fetch_context: &FetchContext,
@@ -304,8 +305,8 @@ impl FetchSessions {
         let Some(session) = session else { return vec![true; replies.len()] };
         let mut session = session.lock();
         if session.epoch != fetch_context.next_epoch || session.order.len() != replies.len() {
-            // The client has changed the session meanwhile. The offsets of this response are not recorded, so they are
-            // sent again.
+            // The client has changed the session since this request started. The offsets are not recorded, so they will
+            // be sent again.
             return replies.iter().map(|(sent, data)| !fetch_context.incremental || *data || sent.is_none()).collect();
         }
         let mut included = Vec::with_capacity(replies.len());
@@ -313,7 +314,7 @@ impl FetchSessions {
             included.push(!fetch_context.incremental || *data || sent.is_none() || entry.sent != *sent);
             entry.sent = *sent;
         }
-        // A stable partition of the order: entries with records move after those without.
+        // Move entries with records to the end, preserving their relative order.
         let mut with_data = replies.iter().map(|(_, data)| *data);
         let (last, mut order): (Vec<FetchSessionPartition>, Vec<FetchSessionPartition>) =
             std::mem::take(&mut session.order).into_iter().partition(|_| with_data.next().unwrap_or(false));
@@ -322,9 +323,9 @@ impl FetchSessions {
         included
     }
 
-    /// Returns the session id for a response without any partition, because the client is over its quota. A session
-    /// stays as it was. One that this request has opened is closed: its client needs a response with all partitions
-    /// first, and so sends the full request again.
+    /// Returns the session id for an empty response to a throttled client. An existing session is left unchanged. A
+    /// session that this request opened is closed, because the client first needs a response with all partitions. The
+    /// client then repeats the full request.
     pub(crate) fn withhold(&self, fetch_context: &FetchContext) -> i32 {
         if fetch_context.incremental {
             return fetch_context.session_id;

@@ -1,13 +1,14 @@
-//! The fetch sessions of followers (KIP-227). Each has thousands of partitions, few of which have news.
+//! Follower fetch sessions (KIP-227), optimized for thousands of partitions of which few change.
 //!
-//! A session works as a consumer's does (see [`fetch_session`](crate::fetching::fetch_session)), but it keeps its partitions open
-//! and watches them. The cost of a request therefore depends on what is new and not on the number of partitions. A
-//! request examines only the *due* partitions: those that it lists, those that have changed since they were last
-//! examined ([`ChangedSessionPartitions`]), those whose records were in the last response, and those whose follower is not in sync. The
-//! position of the latter is recorded with each request until the follower is in sync.
+//! A session works like a consumer's (see [`fetch_session`](crate::fetching::fetch_session)), but it keeps its
+//! partitions open and watches them, so a request's cost depends on the number of changes rather than the number of
+//! partitions. A request examines only the *due* partitions. A partition is due if the request lists it, if it has
+//! changed since it was last examined ([`ChangedSessionPartitions`]), if the last response contained its records, or if
+//! the follower is out of sync. In the last case, every request records the follower's position until it is back in
+//! sync.
 //!
-//! Sessions identify topics by id. A follower that does not send ids, or finds no space here, is served as a consumer
-//! is, with all its partitions in each request.
+//! Sessions identify topics by id. A follower that sends no ids, or for which this cache has no space, is served like a
+//! consumer: every request examines all its partitions.
 //!
 //! Nothing in this module waits or depends on a request type.
 
@@ -26,7 +27,7 @@ use crate::fetching::fetch_session::{LastFetchResponseOffsets, PartitionFetchTar
 
 /// A session that was idle this long may be evicted.
 const EVICTABLE_AFTER: Duration = Duration::from_secs(120);
-/// How many partitions all sessions together may hold at most.
+/// The maximum number of partitions across all sessions.
 const MAX_PARTITIONS: usize = if cfg!(test) { 1_000 } else { 1_000_000 };
 
 /// The key of a partition in a session.
@@ -37,15 +38,15 @@ pub(crate) type PartitionKey = (Uuid, i32);
 pub(crate) struct FollowerSessionPartition {
     pub(crate) key: PartitionKey,
     pub(crate) target: PartitionFetchTarget,
-    /// The open partition, or the error that explains why it is not available.
+    /// The open partition, or the reason why it is unavailable.
     pub(crate) found: Result<Arc<Partition>, ErrorCode>,
     watch: Arc<FetchSessionPartitionWatch>,
-    /// Whether it is in the session's list of due partitions.
+    /// Whether this entry is in the session's list of due partitions.
     is_due: bool,
 }
 
 impl FollowerSessionPartition {
-    /// Starts to watch for changes from now on.
+    /// Starts watching for subsequent changes.
     pub(crate) fn begin(&self) {
         self.watch.begin();
     }
@@ -65,7 +66,7 @@ pub(crate) struct FollowerFetchSession {
     last_used: Duration,
 }
 
-/// A session and the epoch of one of its requests.
+/// A request's handle to its session, with the epoch expected of the next request.
 #[derive(Debug, Clone)]
 pub(crate) struct FollowerFetchContext {
     pub(crate) session_id: i32,
@@ -75,7 +76,7 @@ pub(crate) struct FollowerFetchContext {
     next_epoch: i32,
 }
 
-/// The partitions that a request lists because they are new or changed, each with the result of finding it.
+/// The new or changed partitions that a request lists, each with its lookup result.
 pub(crate) type FollowerFetchPartitions = Vec<(PartitionKey, PartitionFetchTarget, Result<Arc<Partition>, ErrorCode>)>;
 
 /// When an entry is examined next.
@@ -85,8 +86,8 @@ pub(crate) enum PartitionFetchPriority {
     Idle,
     /// With the next request.
     Due,
-    /// With the next request, but after the others: its records were sent, and there may not be space for all
-    /// partitions.
+    /// With the next request, but after the other entries. Its records were just sent, and the response may not have
+    /// space for all partitions.
     DueLast,
 }
 
@@ -118,7 +119,7 @@ impl FollowerFetchSession {
                         let sent = entry.target.sent;
                         entry.target = PartitionFetchTarget { sent, ..target };
                         if !is_same_partition(&entry.found, &found) {
-                            // The topic was deleted and created again, or the partition could not be opened before.
+                            // The topic was deleted and recreated, or the partition could not be opened earlier.
                             (entry.found, entry.target.sent) = (found, None);
                             entry.watch = start_watch(&self.marks, slot, &entry.found);
                         }
@@ -147,7 +148,7 @@ impl FollowerFetchSession {
         }
     }
 
-    /// Adds the marked partitions to the due ones.
+    /// Marks the changed partitions as due.
     fn take_marked(&mut self) {
         for slot in self.marks.take() {
             self.put(slot);
@@ -172,7 +173,7 @@ fn is_same_partition(a: &Result<Arc<Partition>, ErrorCode>, b: &Result<Arc<Parti
 }
 
 impl FollowerFetchContext {
-    /// Returns whether the follower has already sent its next request, and so no longer waits for this one.
+    /// Returns whether the follower has already sent its next request, which supersedes this request.
     pub(crate) fn is_overtaken(&self) -> bool {
         self.session.lock().epoch != self.next_epoch
     }
@@ -191,15 +192,15 @@ impl FollowerFetchContext {
         }
     }
 
-    /// Records the content of the response, and which partitions are due with the next request. For each examined
-    /// partition, `replies` contains the offsets that were sent (`None` for an error) and when it is due next.
+    /// Records what the response contained, and which partitions are due with the next request. For each examined
+    /// partition, `replies` contains the offsets sent (`None` after an error) and when the partition is due next.
     pub(crate) fn replied(
         &self,
         replies: &HashMap<PartitionKey, (Option<LastFetchResponseOffsets>, PartitionFetchPriority), impl BuildHasher>,
     ) {
         let mut session = self.session.lock();
         if session.epoch != self.next_epoch {
-            // The next request examines all of them again.
+            // The next request will examine all these partitions again.
             return;
         }
         let examined = std::mem::take(&mut session.due);
@@ -237,7 +238,7 @@ impl FollowerFetchSessions {
         FollowerFetchSessions { slots, sessions: Mutex::default() }
     }
 
-    /// Opens a session; `None` if there is no space.
+    /// Opens a session, or returns `None` if the cache is full.
     pub(crate) fn open(&self, listed: FollowerFetchPartitions, now: Duration) -> Option<FollowerFetchContext> {
         let mut sessions = self.sessions.lock();
         let is_full = |sessions: &HashMap<i32, Arc<Mutex<FollowerFetchSession>>>| {
@@ -293,7 +294,7 @@ impl FollowerFetchSessions {
         }
         session.epoch = epoch.checked_add(1).unwrap_or(1);
         session.last_used = now;
-        // Wakes the previous request if it still waits.
+        // Wake the previous request if it is still waiting.
         session.marks.wake();
         session.take(listed, forgotten);
         let (marks, next_epoch) = (session.marks.clone(), session.epoch);
@@ -410,7 +411,7 @@ mod tests {
         let first = sessions.open(named(&partitions, 0), NOW).unwrap();
         let mut replies = HashMap::new();
         first.examine_partitions(|entry| {
-            // There was space for one partition.
+            // The response had space for only one partition.
             let next = if entry.key.1 == 0 { PartitionFetchPriority::DueLast } else { PartitionFetchPriority::Due };
             replies.insert(entry.key, (None, next));
         });

@@ -1,7 +1,7 @@
-//! The wait of a fetch that found too few records, the same for consumers and followers.
+//! Long polling for consumer and follower fetches that found too few records.
 //!
-//! A response waits until it has `min.bytes`, or is due for another reason, or `max.wait` has passed. If a follower only
-//! lacks a new high watermark or log start offset, it waits for a moment, because records often follow.
+//! A fetch waits until it has `min.bytes`, must respond for another reason, or reaches `max.wait`. A follower that only
+//! needs a new high watermark or log start offset still waits briefly, because records often follow.
 
 use std::time::Duration;
 
@@ -11,26 +11,26 @@ use crate::partitions::LocalPartitions;
 /// How long a response waits if only the high watermark or the log start offset is new.
 const OFFSET_UPDATE_WAIT: Duration = Duration::from_millis(5);
 
-/// What the last pass over the partitions of a fetch found.
+/// The result of the last pass over a fetch's partitions.
 pub(crate) trait DelayedFetchProgress {
-    /// Returns the number of bytes of records.
+    /// Returns the total size of the records found, in bytes.
     fn bytes(&self) -> usize;
-    /// Returns whether the response must be sent now, however few records there are.
+    /// Returns whether the response must be sent immediately, regardless of its size.
     fn is_due(&self) -> bool;
     /// Returns whether a follower needs a new high watermark or log start offset.
     fn has_news(&self) -> bool;
-    /// Returns which records were left out because of a quota.
+    /// Returns the throttling state, which tracks records withheld by a quota.
     fn throttling(&self) -> &FetchThrottle;
 }
 
-/// A fetch that can wait.
+/// A fetch that can be delayed until more records arrive.
 pub(crate) trait DelayedFetch {
     /// The result of a pass over the partitions.
     type Found: DelayedFetchProgress;
 
-    /// Returns what the last pass found.
+    /// Returns the result of the last pass.
     fn found(&self) -> &Self::Found;
-    /// Begins to watch the partitions for changes, and examines them once more if they were not watched before.
+    /// Starts watching the partitions for changes, and rereads any that were not already watched.
     fn watch(&mut self);
     /// Examines the partitions that may have changed.
     fn reread_partitions(&mut self);
@@ -40,7 +40,7 @@ pub(crate) trait DelayedFetch {
     fn is_overtaken(&self) -> bool;
 }
 
-/// Waits until `poll` has found `min_bytes`, for `max_wait` at most.
+/// Waits until `poll` has found `min_bytes`, for at most `max_wait` milliseconds.
 pub(crate) async fn wait(partitions: &LocalPartitions, poll: &mut impl DelayedFetch, min_bytes: i32, max_wait: i32) {
     let min_bytes = usize::try_from(min_bytes).unwrap_or(0);
     let max_wait = Duration::from_millis(u64::try_from(max_wait).unwrap_or(0));

@@ -1,7 +1,7 @@
-//! Fetch requests of consumers and followers.
+//! Support for consumer and follower fetch requests.
 //!
-//! [`fetch_session`] keeps the fetch sessions of consumers, [`follower_sessions`] those of followers. [`long_poll`] is
-//! the wait of both, and [`throttling`] delays the records of throttled partitions.
+//! [`fetch_session`] stores consumer sessions, and [`follower_sessions`] stores follower sessions. [`long_poll`]
+//! implements waiting for both, and [`throttling`] delays records of throttled partitions.
 
 pub(super) mod config;
 pub(super) mod fetch_session;

@@ -12,7 +12,7 @@ use tokio::sync::Notify;
 
 use crate::Connection;
 
-/// A connection's coordinator lookups that have arrived but not begun.
+/// A connection's coordinator lookups that have arrived but not yet started.
 #[derive(Debug, Default)]
 pub(crate) struct QueuedLookups {
     count: AtomicUsize,

@@ -1,9 +1,9 @@
-//! Replication quotas of a leader (KIP-73): which records of throttled partitions a response to a follower leaves out,
-//! and which bytes count.
+//! Leader-side replication quotas (KIP-73): withholds records of throttled partitions from followers, and counts the
+//! bytes sent.
 //!
-//! The quota is checked for each throttled partition before its records go into a response. The bytes are counted when
-//! the response is sent. One response may therefore exceed the quota by its own size, as in Apache Kafka. A fetch
-//! without any records waits on the broker's clock until the quota allows more, or until its own timeout.
+//! The quota is checked for each throttled partition before its records are added to a response. The bytes are counted
+//! when the response is sent, so one response may exceed the quota by its own size, as in Apache Kafka. A fetch without
+//! records waits on the broker's clock until the quota allows more, or until the fetch times out.
 
 use std::future::pending;
 use std::time::Duration;
@@ -19,15 +19,14 @@ use crate::partitions::LocalPartitions;
 /// The throttling state of one pass over the partitions of a fetch.
 #[derive(Debug, Default)]
 pub(crate) struct FetchThrottle {
-    /// The bytes of throttled partitions in the response.
+    /// The number of response bytes that come from throttled partitions.
     bytes: usize,
-    /// When the quota allows more records, even if no partition changes; `None` if no records were left out.
+    /// When the quota will allow more records, or `None` if no records were withheld.
     free_at: Option<Duration>,
 }
 
 impl FetchThrottle {
-    /// Removes the records from a partition's response data if the quota does not allow them now. Returns whether it
-    /// did.
+    /// Removes a partition's records from the response if they exceed the quota. Returns whether they were removed.
     pub(crate) fn withhold(
         &mut self,
         partition: &Partition,
@@ -52,7 +51,7 @@ impl FetchThrottle {
         }
     }
 
-    /// Waits until the quota allows more records. Never returns if no records were left out.
+    /// Waits until the quota allows more records. Never returns if no records were withheld.
     pub(crate) async fn free(&self, node: &LocalNode) {
         match self.free_at {
             Some(at) => node.clock.sleep_until(at).await,
@@ -60,7 +59,7 @@ impl FetchThrottle {
         }
     }
 
-    /// Counts the bytes of the response when it is sent.
+    /// Charges the response's throttled bytes to the quota. Called when the response is sent.
     pub(crate) fn sent(&self, partitions: &LocalPartitions) {
         if self.bytes > 0 {
             partitions.replicas.gave_throttled(self.bytes, partitions.node.clock.monotonic());

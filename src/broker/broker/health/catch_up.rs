@@ -12,7 +12,7 @@ use strandline_metadata::MetadataImage;
 use strandline_metadata::image::{BrokerImage, PartitionImage};
 use strandline_metadata::plan::NO_LEADER;
 
-/// What a node is catching up with.
+/// What a node still has to catch up with.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Backlog {
     Metadata,
@@ -31,7 +31,7 @@ impl fmt::Display for Backlog {
     }
 }
 
-/// The progress of one node: a state machine without I/O.
+/// A node's catch-up progress, as a state machine without I/O.
 #[derive(Debug, Default)]
 pub(super) enum CatchUpState {
     #[default]
@@ -41,7 +41,7 @@ pub(super) enum CatchUpState {
 }
 
 impl CatchUpState {
-    /// Returns what `node` is still waiting for. `has_joined` is whether it is an active member with current metadata.
+    /// Returns what `node` is still waiting for. `has_joined` means that it is an active member with current metadata.
     pub(super) fn advance(&mut self, node: NodeId, has_joined: bool, image: &MetadataImage) -> Option<Backlog> {
         let candidates = match self {
             CatchUpState::Starting if !has_joined => return Some(Backlog::Metadata),
@@ -76,7 +76,8 @@ fn all_partitions(image: &MetadataImage) -> Vec<(Uuid, i32)> {
     partitions
 }
 
-/// A replica that a reassignment is adding does not count, because the partition does not depend on it yet.
+/// Returns whether `node` must rejoin the partition's ISR. A replica being added by a reassignment is exempt, because
+/// the partition does not depend on it yet.
 fn must_rejoin(node: NodeId, partition: &PartitionImage) -> bool {
     partition.replicas.contains(&node) && !partition.adding.contains(&node) && !partition.isr.contains(&node)
 }

@@ -1,4 +1,5 @@
-//! The clocks and disks of controller-only nodes, which do not register as brokers and which clients cannot reach.
+//! Monitors the clocks and disks of controller-only nodes, which are not registered as brokers and are unreachable for
+//! clients.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,7 +23,7 @@ const RELAYED_CAUSES: [HealthProblemCause; 3] =
     [HealthProblemCause::DiskHangs, HealthProblemCause::DiskSlow, HealthProblemCause::ClockSkew];
 
 impl Broker {
-    /// Starts comparing a controller-only node's clock with the cluster's. [`Broker::join`] does that for a broker.
+    /// Starts comparing a controller-only node's clock with the cluster's. Brokers do this through [`Broker::join`].
     pub fn start_clock_checks(&self) {
         self.node.shutdown.spawn(check_clock(self.to_controller.clone()));
     }
@@ -42,7 +43,7 @@ async fn check_clock(channel: Arc<ControllerChannel>) {
             ..Default::default()
         };
         let is_not_controller = |response: &BrokerHeartbeatResponse| response.error_code == ErrorCode::NOT_CONTROLLER;
-        // Without a quorum, which is reported separately, the last reading stays in use.
+        // Without a quorum, keep using the last reading. The missing quorum is reported separately.
         if let Ok(response) = channel.ask(&request, is_not_controller).await {
             node.update_cluster_time(response.cluster_time_ms);
         }

@@ -6,9 +6,10 @@ use strandline_replica::RecordLoss;
 use crate::partitions::LocalPartitions;
 
 impl LocalPartitions {
-    /// After a start with a new data directory, reports the partitions that no other replica is known to restore.
+    /// After startup with a new data directory, reports partitions for which no other replica is known to be complete.
     ///
-    /// Call it once the image contains this broker's registration, and before a heartbeat triggers their elections.
+    /// Call this once the image contains this broker's registration, and before a heartbeat triggers elections for
+    /// those partitions.
     pub(crate) fn detect_lost_records(&self) {
         if self.metadata.has_joined() || !self.metadata.controller.started_empty() || !self.replicas.has_lost_logs() {
             return;
@@ -28,7 +29,7 @@ impl LocalPartitions {
     }
 }
 
-/// Describes the most informative loss: one with known offsets, and in a user's topic if possible.
+/// Describes the most informative loss, preferring losses with known offsets, and then user topics.
 pub(super) fn describe(node: NodeId, losses: &[(TopicPartition, RecordLoss)]) -> Option<String> {
     let (partition, loss) = losses
         .iter()

@@ -1,10 +1,10 @@
-//! The health of this node: one set of facts, and the problems that follow from them ([`problems`]).
+//! Node health: collects the node's status, and derives its problems from that status ([`problems`]).
 //!
-//! `/readyz`, the metrics and the log use them directly. `strandline cluster status`, the console and the doctor get them from
-//! each node in its response to DescribeCluster.
+//! `/readyz`, the metrics and the log read both directly. `strandline cluster status`, the console and the doctor get
+//! them from each node's DescribeCluster response.
 //!
-//! The ages of the quorum's facts are computed when they are read. The facts about files are collected once a second, so that
-//! no reader waits for a disk. While the disk hangs, its free space is reported as unknown.
+//! Quorum-related ages are computed on demand. File status is collected in the background once a second, so that
+//! readers never wait for a disk. While the disk is stalled, its free space is reported as unknown.
 
 mod catch_up;
 mod controllers;
@@ -36,21 +36,22 @@ pub(crate) use controllers::of_controllers;
 use problems::{ClusterMembershipStatus, HealthCheckContext, HealthProblemCause};
 use strays::StrayDirectories;
 
-/// The pause between two looks at the files.
+/// The interval between background health checks.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
-/// Every how many looks the log dir is listed: if it has no stray folder, and if it has one that an operator may remove.
+/// The number of checks between listings of the log directory: without stray directories, and with strays that an
+/// operator may remove.
 const CHECKS_PER_LISTING: (u32, u32) = (60, 3);
-/// The least age at which facts are outdated. It leaves time for an election.
+/// The lower bound for [`max_age`]. It leaves time for an election.
 const MAX_AGE_FLOOR: Duration = Duration::from_secs(3);
 
-/// Returns the age at which facts about the quorum are outdated: half of a session, so that a node says so before the others
-/// fence it.
+/// Returns the age at which quorum information counts as stale. This is half the session timeout, so that a node
+/// reports the problem before it is fenced.
 pub(crate) fn max_age(values: &ConfigValues) -> Duration {
     let session = Duration::from_millis(u64::try_from(values.get(key::BROKER_SESSION_TIMEOUT_MS)).unwrap_or(0));
     MAX_AGE_FLOOR.max(session / 2)
 }
 
-/// Collects the facts of this node.
+/// Collects this node's health status.
 #[derive(Debug)]
 pub(crate) struct HealthMonitor {
     partitions: Arc<LocalPartitions>,
@@ -61,17 +62,17 @@ pub(crate) struct HealthMonitor {
     catch_up: Mutex<CatchUpState>,
 }
 
-/// The certificates at the last look.
+/// The certificates found by the last check.
 #[derive(Debug, Clone, Default)]
 struct CertificateHealthState {
     presented: Vec<(Str, ServerCertificates)>,
-    /// Why clients or other nodes may refuse them.
+    /// Reasons why clients or other nodes may reject the certificates.
     refusals: Vec<String>,
     hosts: CertificateHostnameMonitor,
 }
 
 impl Broker {
-    /// Returns what this node can do now. It does not wait for a disk or for another node.
+    /// Returns this node's current health, without waiting for a disk or another node.
     pub fn health(&self) -> NodeHealth {
         self.health.current()
     }
@@ -81,7 +82,8 @@ impl Broker {
         self.health.catching_up()
     }
 
-    /// Returns why a rolling restart must wait for this node. Once it has caught up, only its own faults count.
+    /// Returns the reasons why a rolling restart must wait for this node. Once the node has caught up, problems caused
+    /// by its peers are ignored.
     pub fn out_of_sync_reasons(&self) -> Vec<String> {
         let id = self.node.id;
         let catching_up = self.catching_up();
@@ -97,7 +99,7 @@ impl Broker {
         problems.iter().map(|problem| problem.text.to_string()).chain(catching_up).collect()
     }
 
-    /// Adds the certificates of a listener to the facts.
+    /// Adds a listener's certificates to the health checks.
     pub fn watch_certificates(&self, listener: &str, security: &Arc<ListenerSecurity>) {
         if security.tls.is_some() {
             self.health.listeners.lock().push((Str::from(listener), security.clone()));
@@ -112,7 +114,7 @@ impl HealthMonitor {
         HealthMonitor { partitions, listeners, certificates, strays, catch_up: Mutex::default() }
     }
 
-    /// Returns the facts and the problems.
+    /// Returns the node's current status and problems.
     pub(crate) fn current(&self) -> NodeHealth {
         let LocalPartitions { node, metadata, room, replicas, .. } = &*self.partitions;
         let (contact, max_age) = (metadata.controller.contact(), max_age(&node.values()));
@@ -196,7 +198,8 @@ impl HealthMonitor {
         }
     }
 
-    /// Returns the leaders that have not answered this broker for longer than a session, and that the controller still hears.
+    /// Returns the active leaders that have not responded to this broker for longer than a session timeout, each with
+    /// the duration in milliseconds.
     fn silent_leaders(&self) -> Vec<(NodeId, i64)> {
         let LocalPartitions { node, metadata, replicas, .. } = &*self.partitions;
         let values = node.values();
@@ -232,7 +235,8 @@ impl HealthMonitor {
         }
     }
 
-    /// Looks at the files until the broker stops, and logs each problem when it begins and when it ends.
+    /// Runs the background checks until the broker stops, and logs each problem when it appears and when it is
+    /// resolved.
     pub(crate) async fn watch(self: Arc<Self>) {
         let node = &self.partitions.node;
         let (mut logged, mut unlisted) = (BTreeSet::new(), 0);
@@ -249,7 +253,7 @@ impl HealthMonitor {
             // The node must notice that it has caught up even if nothing probes it.
             self.catching_up();
             let mut problems = self.current().problems;
-            // The broker's joining, fencing and stopping have lines of their own.
+            // Joining, fencing and stopping are logged elsewhere.
             problems.retain(|problem| *problem.cause != *HealthProblemCause::NotServing.name());
             for problem in problems.iter().filter(|problem| !logged.contains(&problem.cause)) {
                 tracing::warn!(cause = &*problem.cause, "{}", problem.text);
@@ -262,10 +266,10 @@ impl HealthMonitor {
         }
     }
 
-    /// Counts the folders that were set aside.
+    /// Refreshes the list of stray directories.
     pub(crate) async fn count_strays(&self) {
         let replicas = self.partitions.replicas.clone();
-        // A log dir that cannot be listed is a failure of the disk, which is reported as such.
+        // Failing to list the log directory is a disk failure, which is reported separately.
         if let Some(Ok(strays)) =
             self.partitions.node.shutdown.blocking(move || StrayDirectories::find(&replicas)).await
         {
@@ -273,7 +277,7 @@ impl HealthMonitor {
         }
     }
 
-    /// Reads changed certificates, and checks them as a start does.
+    /// Reloads changed certificates, and validates them with the same checks as at startup.
     fn refresh_certificates(&self) {
         let (node, listeners) = (&self.partitions.node, self.listeners.lock().clone());
         let presented =
@@ -291,7 +295,7 @@ impl HealthMonitor {
     }
 }
 
-/// Adds the facts and the problems of a node to its metrics.
+/// Adds a node's health status and problems to its metrics.
 pub(crate) fn add_metrics(health: &NodeHealth, samples: &mut MetricSamples) {
     let seconds = |millis: i64| millis as f64 / 1e3;
     samples.add(Metric::Ready, &[], !health.problems.iter().any(|problem| problem.is_severe));

@@ -1,6 +1,6 @@
-//! The problems that follow from the facts of a node: a function without I/O.
+//! Derives a node's problems from its health status, without I/O.
 //!
-//! A severe problem makes the node not ready. The others are warnings: the node works, and an operator should act.
+//! A severe problem makes the node not ready. Other problems are warnings: the node works, but an operator should act.
 
 use strandline_common::ids::{NodeId, Offset, TopicPartition};
 use strandline_protocol::Str;
@@ -13,7 +13,7 @@ use crate::clock_skew::MAX_SKEW_MS;
 
 /// A day, in milliseconds.
 pub(super) const DAY: i64 = 86_400_000;
-/// How long before its end a certificate is reported.
+/// How long before its expiry a certificate is reported, in milliseconds.
 const EXPIRY_WARNING_MS: i64 = 30 * DAY;
 
 /// The cause of a problem.
@@ -65,7 +65,7 @@ impl HealthProblemCause {
     pub(super) const CAUSED_BY_PEERS: [HealthProblemCause; 3] =
         [HealthProblemCause::NoQuorum, HealthProblemCause::MetadataBehind, HealthProblemCause::NotServing];
 
-    /// Returns its name, which does not change between releases.
+    /// Returns the cause's name, which is stable across releases.
     pub(super) fn name(self) -> &'static str {
         match self {
             HealthProblemCause::StoreUnreachable => "store-unreachable",
@@ -100,23 +100,23 @@ impl HealthProblemCause {
     }
 }
 
-/// The part that a node has in its cluster, according to its own metadata.
+/// A node's membership status, according to its own metadata.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum ClusterMembershipStatus {
     Joining,
     Active,
     Fenced,
-    /// It is only a controller, and does not know the quorum's leader.
+    /// A controller-only node that does not know the quorum's leader.
     WithoutLeader,
     Stopping,
 }
 
-/// What the judgement needs besides the facts that clients get.
+/// The inputs to the health checks that are not part of the status sent to clients.
 #[derive(Debug)]
 pub(super) struct HealthCheckContext {
     pub(super) standing: ClusterMembershipStatus,
     pub(super) is_controller_only: bool,
-    /// The age at which facts are outdated.
+    /// The age at which quorum information counts as stale.
     pub(super) max_age_ms: i64,
     pub(super) is_full: bool,
     pub(super) disk_hangs: bool,
@@ -124,22 +124,22 @@ pub(super) struct HealthCheckContext {
     pub(super) damaged: Vec<String>,
     /// The unreplicated partitions whose files were missing at startup, with their saved end offsets.
     pub(super) lost: Vec<(TopicPartition, Offset)>,
-    /// The partitions that have lost committed records in an election, or with a data directory.
+    /// The partitions that lost committed records through an election or the loss of a data directory.
     pub(super) record_losses: Vec<(TopicPartition, RecordLoss)>,
-    /// The replicas that are being fetched again.
+    /// The damaged replicas that are being refetched.
     pub(super) repairing: Vec<TopicPartition>,
     /// The mean duration of the recent slow writes, if the disk is slow.
     pub(super) slow_write_ms: Option<i64>,
-    /// How far its clock is ahead of the cluster's.
+    /// How far this node's clock is ahead of the cluster's.
     pub(super) clock_skew_ms: i64,
     pub(super) strays: StrayDirectories,
-    /// Why the writes to a data dir in an object store fail.
+    /// Why writes fail, if the data directory is in an object store.
     pub(super) store_error: Option<String>,
-    /// Why changed certificates could not be read,
+    /// Why changed certificates could not be read.
     pub(super) unreadable_certificate: Option<String>,
-    /// and why clients or other nodes may refuse those in use.
+    /// Why clients or other nodes may reject the certificates in use.
     pub(super) refused_certificate: Option<String>,
-    /// The active leaders that do not answer its fetches, each with the duration in milliseconds.
+    /// The active leaders that do not respond to this node's fetches, each with the duration in milliseconds.
     pub(super) silent_leaders: Vec<(NodeId, i64)>,
 }
 
@@ -229,7 +229,7 @@ fn describe(cause: HealthProblemCause, node_health: &NodeHealth, context: &Healt
                 all - silent.len()
             ))
         }
-        // With old metadata, a node cannot know whether the leaders are still active.
+        // With stale metadata, a node cannot know whether the leaders are still active.
         HealthProblemCause::LinkCut => (node_health.is_current && !context.silent_leaders.is_empty()).then(|| {
             let link = |(leader, silence_ms): &(NodeId, i64)| {
                 format!("broker {id} has had no response from broker {leader} for {} s", silence_ms / 1000)
@@ -278,10 +278,10 @@ fn clock_skew(id: NodeId, context: &HealthCheckContext) -> Option<String> {
     ))
 }
 
-/// Describes a node without contact by the voters that answer it. It cannot know why the others do not.
+/// Describes a node's loss of quorum contact, listing which voters respond. The node cannot know why the others do not.
 fn no_quorum(node_health: &NodeHealth, max_age: i64) -> String {
     let contacted = node_health.voters.iter().filter(|voter| voter.id != node_health.node_id && voter.silence_ms >= 0);
-    // The first requests are sent a moment after the last contact.
+    // The first requests are sent shortly after the last contact.
     let (silent, reached): (Vec<_>, Vec<_>) = contacted.partition(|voter| voter.silence_ms > max_age / 2);
     let (silent_names, reached_names) = (
         voters(silent.iter().map(|voter_health| voter_health.id)),

@@ -15,7 +15,7 @@ const MAX_NAMED: usize = 10;
 pub(super) struct StrayDirectories {
     /// The logs that belong to no partition.
     pub(super) removable: Vec<String>,
-    /// The directories that contain the user's files, each with its original name.
+    /// The directories that contain user files, each paired with its original name.
     renamed: Vec<(String, String)>,
     /// Whether the pattern `*-stray` also matches something that must not be deleted.
     has_other_matches: bool,

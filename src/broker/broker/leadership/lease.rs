@@ -4,8 +4,8 @@
 //! An expired lease alone proves nothing, because the controllers may be down. But followers abandon a replaced leader, so
 //! the broker keeps leading each partition whose possible successors still fetch from it, or that has no successor.
 //!
-//! Requests check the lease themselves. A periodic check would let a process that was frozen acknowledge the writes that
-//! waited in its sockets. The caller passes the time of a monotonic clock.
+//! Each request checks the lease. With only a periodic check, a process resuming from a freeze could acknowledge writes
+//! that were queued in its sockets. Callers pass in the monotonic time.
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -17,7 +17,8 @@ use strandline_metadata::image::PartitionImage;
 
 /// The expiry of a fenced broker's lease.
 const REVOKED: u64 = 0;
-/// How long a returning peer must stay in contact. Its first messages may have waited in a socket since before it left.
+/// How long a returning peer must stay in contact before it is trusted. Its first messages may have been queued in a
+/// socket since before it left.
 const PROBATION: Duration = Duration::from_secs(1);
 
 /// A period in which a follower has fetched without interruption.
@@ -28,12 +29,13 @@ struct FollowerLeaseGrant {
     is_confirmed: bool,
 }
 
-/// Why another broker may lead a partition.
+/// Why another broker may have taken over a partition.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum LeaderLeaseLossReason {
     /// This broker is fenced, or has asked to be.
     Fenced,
-    /// This broker has lost the quorum and the partition's followers. It is either cut off or the last survivor.
+    /// This broker has lost contact with the quorum and the partition's followers. It is either cut off or the last
+    /// survivor.
     Isolated,
 }
 
@@ -49,7 +51,7 @@ pub(crate) struct LeaderLease {
 }
 
 impl LeaderLease {
-    /// Creates a lease that is valid until the broker registers, before which it has no clients.
+    /// Creates a lease that stays valid until the broker registers. The broker has no clients before then.
     pub(crate) fn new(local: NodeId) -> LeaderLease {
         LeaderLease {
             local,

@@ -4,7 +4,7 @@
 //! |---|---|
 //! | [`lease`] | when a partition's leadership is in doubt |
 //! | [`referrals`] | which clients are being sent to another replica |
-//! | `handlers/stale_leader.rs` | how requests are answered meanwhile |
+//! | `handlers/stale_leader.rs` | how requests are handled while leadership is in doubt |
 
 mod lease;
 mod referrals;

@@ -1,10 +1,11 @@
-//! The clients that an isolated broker is sending to other replicas.
+//! Tracks the clients that an isolated broker is redirecting to other replicas.
 //!
-//! A client with a single connection takes NOT_LEADER_OR_FOLLOWER back to the same broker, which knows no newer leader. So
-//! after a rejection, that client's metadata names a possible successor as the partition's leader. The successor either
-//! leads or knows who does. A referral expires, so that the client can return if this broker is the last survivor.
+//! After NOT_LEADER_OR_FOLLOWER, a client with a single connection refreshes its metadata from the same broker, which
+//! knows of no newer leader. The broker therefore refers the client to a possible successor, by naming it as the
+//! partition's leader. The successor either is the leader or knows the leader. Referrals expire, so that the client can
+//! return if this broker is the last survivor.
 //!
-//! The caller passes the time of a monotonic clock.
+//! Callers pass in the monotonic time.
 
 use std::collections::HashMap;
 use std::net::IpAddr;
@@ -14,14 +15,14 @@ use strandline_common::ids::{NodeId, Uuid};
 
 /// How long a referral lasts. Clients refresh their metadata within about a second of a rejection.
 const LIFETIME: Duration = Duration::from_secs(4);
-/// How long an expired referral is remembered, so that the next one names a different successor.
+/// How long an expired referral is retained, so that the next referral names a different successor.
 const RETENTION: Duration = Duration::from_secs(60);
 
-/// How a rejected client is recognized in its next lookup.
+/// Identifies a rejected client in its next metadata lookup.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub(crate) enum RedirectedClientKey {
     Connection(u64),
-    /// By address and `client.id`, which other clients may share. For lookups that use a different connection.
+    /// The address and `client.id`, which other clients may share. Used for lookups on a different connection.
     Named(IpAddr, String),
 }
 
@@ -40,7 +41,7 @@ pub(crate) struct LeaderRedirects {
 }
 
 impl LeaderRedirects {
-    /// Starts a referral after `delay`, unless one is pending or active. Returns whether it is active.
+    /// Starts a referral after `delay`, unless a referral is already pending or active. Returns whether it is active.
     pub(crate) fn refer(
         &mut self,
         client: RedirectedClientKey,

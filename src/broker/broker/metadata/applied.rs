@@ -1,9 +1,9 @@
 //! Tracks how far each broker has applied the metadata. Only the active controller uses it.
 //!
-//! After a topic is created, its client may send the next request to any broker. The active controller therefore
-//! answers a client's change of topics or configs only when every live broker has applied it. Each broker sends a
-//! heartbeat as soon as it has applied such a change. If a broker does not report this in time, later changes do not
-//! wait for it until it has caught up.
+//! After creating a topic, a client may send its next request to any broker. The active controller therefore responds
+//! to a topic or config change only once every live broker has applied it. Each broker sends a heartbeat as soon as it
+//! has applied such a change. If a broker does not report in time, later changes do not wait for that broker until it
+//! has caught up.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -40,7 +40,7 @@ impl BrokerMetadataOffsets {
         }
     }
 
-    /// Returns the brokers of `live` that have not applied `offset`, without those that are already late.
+    /// Returns the brokers in `live` that have not applied `offset`, excluding brokers already marked as late.
     fn behind(&self, live: &BTreeSet<NodeId>, offset: Offset) -> Vec<NodeId> {
         let is_behind = |id: &&NodeId| self.offsets.get(id).is_none_or(|applied| *applied < offset);
         live.iter().filter(|id| !self.late.contains_key(id)).filter(is_behind).copied().collect()
@@ -54,8 +54,7 @@ impl ClusterMetadata {
         self.applied.moved.notify_waiters();
     }
 
-    /// Waits until every live broker has applied the metadata that this active controller has applied, but at most
-    /// [`APPLY_TIMEOUT`].
+    /// Waits up to [`APPLY_TIMEOUT`] until every live broker has caught up with this active controller's metadata.
     pub(crate) async fn applied_by_all(&self) {
         let offset = self.published_offset();
         let others = self.read(|image| {

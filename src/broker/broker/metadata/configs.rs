@@ -1,4 +1,4 @@
-//! The current configs of the broker and its topics, the features of the cluster, and how they change at run time.
+//! Reads and alters dynamic configs and cluster feature levels.
 
 use std::sync::Arc;
 
@@ -40,22 +40,22 @@ impl ClusterMetadata {
     /// Returns a group's current configs. The group need not exist.
     ///
     /// # Errors
-    /// INVALID_REQUEST without a name.
+    /// INVALID_REQUEST if the name is empty.
     pub(crate) fn group_values(&self, name: &str) -> Result<ConfigValues, ApiError> {
         check_name(name, "group")?;
         Ok(self.read(|image| plan::group_values(image, &self.node.values(), name)))
     }
 
-    /// Returns the current configs of a subscription to the metrics of clients. It need not exist.
+    /// Returns the current configs of a client metrics subscription. The subscription need not exist.
     ///
     /// # Errors
-    /// INVALID_REQUEST without a name.
+    /// INVALID_REQUEST if the name is empty.
     pub(crate) fn client_metrics_values(&self, name: &str) -> Result<ConfigValues, ApiError> {
         check_name(name, "subscription")?;
         Ok(self.read(|image| plan::client_metrics_values(image, &self.node.values(), name)))
     }
 
-    /// Changes some configs of a resource.
+    /// Incrementally alters a resource's configs.
     pub(crate) async fn alter_configs(
         &self,
         resource: (i8, &str),
@@ -80,7 +80,7 @@ impl ClusterMetadata {
         self.change_for_client(decide, validate_only).await
     }
 
-    /// Replaces all configs of a resource with these.
+    /// Replaces all of a resource's configs with `wanted`.
     pub(crate) async fn replace_configs(
         &self,
         resource: (i8, &str),
@@ -103,12 +103,12 @@ impl ClusterMetadata {
         self.change_for_client(decide, validate_only).await
     }
 
-    /// Returns whether these are the configs of this broker, or of all brokers.
+    /// Returns whether the resource is this broker or the default for all brokers.
     fn applies_here(&self, kind: ResourceType, name: &str) -> bool {
         kind == ResourceType::Broker && (name.is_empty() || name.parse() == Ok(self.node.id))
     }
 
-    /// Checks new configs against the files and the environment of this machine.
+    /// Validates new configs against this machine's files and environment.
     fn check_here(&self, name: &str, wanted: &ResourceConfigMap) -> Result<(), ApiError> {
         if !name.is_empty() {
             self.check_certificates(name, wanted)?;
@@ -117,7 +117,7 @@ impl ClusterMetadata {
         self.check_store_options(name, wanted)
     }
 
-    /// Checks that a changed `cordoned.log.dirs` names this broker's data dir.
+    /// Checks that a changed `cordoned.log.dirs` names this broker's data directory.
     fn check_cordoned(&self, name: &str, wanted: &ResourceConfigMap) -> Result<(), ApiError> {
         let key = broker::CORDONED_LOG_DIRS.name();
         let current = self.read(|image| image.configs(ResourceType::Broker, name)?.get(key).cloned());
@@ -126,7 +126,7 @@ impl ClusterMetadata {
             .map_err(|sentence| ApiError::new(ErrorCode::INVALID_REQUEST, sentence))
     }
 
-    /// Checks the changed options of the object store and of catalogs. Wrong ones would replace keys that work.
+    /// Validates changed object store and catalog options, so that invalid options cannot replace working credentials.
     fn check_store_options(&self, name: &str, wanted: &ResourceConfigMap) -> Result<(), ApiError> {
         let current = self.read(|image| image.configs(ResourceType::Broker, name).cloned().unwrap_or_default());
         let keys = [
@@ -151,8 +151,7 @@ impl ClusterMetadata {
         checked.map_err(|sentence| ApiError::new(ErrorCode::INVALID_REQUEST, sentence))
     }
 
-    /// Checks the certificates and keys that new configs of this broker name for its listeners. They are files on this
-    /// machine.
+    /// Validates the certificate and key files that this broker's new configs specify for its listeners.
     fn check_certificates(&self, name: &str, wanted: &ResourceConfigMap) -> Result<(), ApiError> {
         let listener_configs = |configs: &ResourceConfigMap| {
             let pairs = configs.iter().filter(|(key, _)| is_of_listener(ConfigScope::Broker, key));
@@ -176,7 +175,7 @@ impl ClusterMetadata {
         Ok(())
     }
 
-    /// Changes the levels of the cluster's features.
+    /// Updates the cluster's feature levels.
     pub(crate) async fn update_features(
         &self,
         updates: Vec<plan::FeatureUpdate>,
@@ -222,7 +221,7 @@ impl ClusterMetadata {
         Ok((kind, name.to_owned()))
     }
 
-    /// Returns the values that apply if the resource has no config of its own.
+    /// Returns the inherited values that apply where a resource has no override.
     fn under(&self, kind: ResourceType) -> Arc<ConfigValues> {
         match kind {
             ResourceType::Topic | ResourceType::Group | ResourceType::ClientMetrics => self.node.values(),
@@ -231,7 +230,7 @@ impl ClusterMetadata {
     }
 }
 
-/// Returns the sentence for a type of resource that has no configs.
+/// Returns the error message for a resource type that has no configs.
 pub(crate) fn unknown_type(kind: i8) -> String {
     if kind == 8 {
         return "AlterConfigs cannot change the levels of loggers: use IncrementalAlterConfigs".to_owned();
@@ -256,7 +255,7 @@ pub(crate) fn warn_of_refused(refused: &[ConfigError]) {
     }
 }
 
-/// The replicas of a topic that are throttled (`leader.replication.throttled.replicas`, `follower...`).
+/// A topic's throttled replicas (`leader.replication.throttled.replicas` and its follower equivalent).
 pub(crate) struct ThrottledReplicaLists {
     leader: ThrottledReplicas,
     follower: ThrottledReplicas,
@@ -280,9 +279,9 @@ impl ThrottledReplicaLists {
     }
 }
 
-/// Returns the limits for throttled replication.
+/// Returns the replication throttle rates.
 pub(crate) fn throttle_rates(values: &ConfigValues) -> ReplicationThrottleRates {
-    // The table of keys allows no values below 0.
+    // Config validation rejects negative values.
     let rate = |rate: i64| u64::try_from(rate).unwrap_or(0);
     ReplicationThrottleRates {
         leader: rate(values.get(broker::LEADER_REPLICATION_THROTTLED_RATE)),
@@ -290,7 +289,7 @@ pub(crate) fn throttle_rates(values: &ConfigValues) -> ReplicationThrottleRates 
     }
 }
 
-/// Returns the log settings that follow from the configs of a topic and its broker.
+/// Builds a log's settings from its topic and broker configs.
 pub(crate) fn log_config(values: &ConfigValues, broker: &ConfigValues) -> LogConfig {
     let bytes = |value: i64| u64::try_from(value).ok();
     let policy = values.get(topic::CLEANUP_POLICY);
@@ -326,7 +325,7 @@ pub(crate) fn log_config(values: &ConfigValues, broker: &ConfigValues) -> LogCon
     }
 }
 
-/// Returns the settings of a log whose remote segments are in the object store.
+/// Returns a log's tiered storage settings.
 fn tiering(values: &ConfigValues) -> TieringConfig {
     let (local_bytes, local_ms) = strandline_config::tiered::local_retention(values);
     let limit = |value: i64| (value >= 0).then_some(value);
@@ -340,12 +339,12 @@ fn tiering(values: &ConfigValues) -> TieringConfig {
     }
 }
 
-/// Returns the codec with which the broker compresses batches again; `None` if they stay as the producer sent them.
+/// Returns the codec with which the broker recompresses batches, or `None` to keep the producer's compression.
 fn compression(values: &ConfigValues) -> Option<Compression> {
     let codec = match values.get(topic::COMPRESSION_TYPE).as_str() {
         "producer" => return None,
         "uncompressed" => Codec::None,
-        // Besides these two, the table of keys allows only the names of codecs.
+        // Config validation ensures that any other value is a codec name.
         name => name.parse().ok()?,
     };
     let level = match codec {
@@ -354,7 +353,7 @@ fn compression(values: &ConfigValues) -> Option<Compression> {
         Codec::Zstd => Some(values.get(topic::COMPRESSION_ZSTD_LEVEL)),
         _ => None,
     };
-    // If the table allows a level that the codec does not support, the codec's default level applies.
+    // Fall back to the codec's default level if it does not support the configured level.
     let compression = level.and_then(|level| Compression::with_level(codec, level).ok());
     Some(compression.unwrap_or_else(|| Compression::new(codec)))
 }

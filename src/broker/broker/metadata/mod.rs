@@ -1,7 +1,8 @@
 //! The cluster's metadata: reads the image, and changes it if this node is the active controller.
 //!
-//! Readers see a change of the image at once. The work that follows from it on this broker is done by `publisher`, and
-//! [`ClusterMetadata::change`] waits for it. The changes themselves are in `topics`, `configs` and the handlers.
+//! Readers see a change to the image immediately. `publisher` then applies its effects to this broker, and
+//! [`ClusterMetadata::change`] waits for that. The individual changes are implemented in `topics`, `configs` and the
+//! handlers.
 
 pub(super) mod applied;
 pub(super) mod configs;
@@ -22,28 +23,28 @@ use tokio::sync::{mpsc, oneshot, watch};
 use crate::node::LocalNode;
 use applied::AppliedMetadataOffsets;
 
-/// How long a stopping broker waits until the controllers have committed a change.
+/// How long a stopping broker waits for the controllers to commit a change.
 const SHUTDOWN_COMMIT_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// A reference to a topic, as a request contains it.
+/// How a request identifies a topic.
 #[derive(Debug, Clone, Copy)]
 pub(super) enum TopicRef<'a> {
-    /// By its id.
+    /// The topic id.
     Id(Uuid),
-    /// By its name.
+    /// The topic name.
     Name(&'a str),
 }
 
-/// The result of a change for a client: the refusals that the client gets, or the reason why another node must make the
-/// change.
+/// The result of a change that a client requested. The inner error goes to the client. The outer error means that
+/// another node must make the change.
 pub(super) type MetadataChangeResult<T> = Result<Result<T, ApiError>, NotController>;
 
-/// A change was refused because this node is not the active controller. The client must not notice, because librdkafka
-/// would give up: its request goes to the active controller.
+/// A change was rejected because this node is not the active controller. The request is forwarded to the active
+/// controller instead of failing, because librdkafka would not retry it.
 #[derive(Debug)]
 pub(super) struct NotController(pub(super) ApiError);
 
-/// Returns the result of a change for the client that requested it.
+/// Separates NOT_CONTROLLER from the errors that the client should receive.
 ///
 /// # Errors
 /// This node is not the active controller.
@@ -54,7 +55,7 @@ pub(super) fn for_client<T>(changed: Result<T, ApiError>) -> MetadataChangeResul
     }
 }
 
-/// The metadata of the cluster.
+/// This node's view of the cluster metadata.
 #[derive(Debug)]
 pub(super) struct ClusterMetadata {
     pub(super) node: Arc<LocalNode>,
@@ -63,16 +64,16 @@ pub(super) struct ClusterMetadata {
     pub(super) applied: AppliedMetadataOffsets,
 }
 
-/// How far this broker has carried out the metadata changes.
+/// How far this broker has applied the effects of metadata changes.
 #[derive(Debug, Default)]
 pub(super) struct MetadataPublishProgress {
     pub(super) offset: AtomicI64,
-    /// Whether the image is as new as this start of the broker. An older image may lack replicas that this broker has
-    /// received since, so it must not remove partitions.
+    /// Whether the image has caught up with this incarnation's registration. An older image may be missing replicas
+    /// that were later assigned to this broker, so it must not be used to remove partitions.
     is_caught_up: watch::Sender<bool>,
     /// When the broker joined its cluster, on the socket clock.
     joined_at: OnceLock<Duration>,
-    /// Wakes the callers that wait until all changes in the current image are carried out.
+    /// Registers callers that wait until all changes in the current image have been applied.
     pub(super) waiting: Mutex<Option<mpsc::UnboundedSender<oneshot::Sender<()>>>>,
 }
 
@@ -86,7 +87,7 @@ impl ClusterMetadata {
         }
     }
 
-    /// Returns what `reader` reads from the current image.
+    /// Calls `reader` with the current image, and returns its result.
     pub(super) fn read<R>(&self, reader: impl FnOnce(&MetadataImage) -> R) -> R {
         self.controller.read(reader)
     }
@@ -96,11 +97,11 @@ impl ClusterMetadata {
         self.controller.leader().borrow().is_us
     }
 
-    /// Writes the records that `decide` returns, and waits until this broker has carried them out. With `validate_only`
-    /// it writes nothing.
+    /// Commits the records that `decide` returns, and waits until this broker has applied them. With `validate_only`,
+    /// nothing is written.
     ///
     /// # Errors
-    /// The refusal of `decide`; NOT_CONTROLLER if this node is not the active controller.
+    /// The error from `decide`, or NOT_CONTROLLER if this node is not the active controller.
     pub(super) async fn change<T: Send + 'static>(
         &self,
         decide: impl FnOnce(&MetadataImage) -> Result<(T, Vec<MetadataRecord>), ApiError> + Send + 'static,
@@ -115,7 +116,7 @@ impl ClusterMetadata {
         };
         let proposed = tokio::select! {
             proposed = self.controller.propose(decide) => proposed,
-            // The other controllers may have stopped as well. Then there is no majority to commit a change.
+            // The other controllers may also have stopped, leaving no majority to commit the change.
             () = stopped => Err(ApiError::new(ErrorCode::NOT_CONTROLLER, "the broker is stopping")),
         };
         let result = proposed?;
@@ -123,8 +124,8 @@ impl ClusterMetadata {
         Ok(result)
     }
 
-    /// Does the same as [`ClusterMetadata::change`], and waits until every live broker has applied the change. The
-    /// client may then send its next request to any broker.
+    /// Like [`ClusterMetadata::change`], but also waits until every live broker has applied the change. The client may
+    /// then send its next request to any broker.
     pub(super) async fn change_for_client<T: Send + 'static>(
         &self,
         decide: impl FnOnce(&MetadataImage) -> Result<(T, Vec<MetadataRecord>), ApiError> + Send + 'static,
@@ -137,32 +138,32 @@ impl ClusterMetadata {
         Ok(changed)
     }
 
-    /// Returns the offset up to which this broker has carried out the metadata.
+    /// Returns the offset up to which this broker has applied the metadata.
     pub(super) fn published_offset(&self) -> Offset {
         self.published.offset.load(Ordering::Acquire)
     }
 
-    /// Waits until this broker has carried out all changes in the current image.
+    /// Waits until this broker has applied all changes in the current image.
     pub(super) async fn published(&self) {
         let (sender, receiver) = oneshot::channel();
         let sent = self.published.waiting.lock().as_ref().is_some_and(|waiting| waiting.send(sender).is_ok());
         if sent {
             tokio::select! {
                 _ = receiver => {}
-                // After this, no more changes are carried out.
+                // No more changes are applied after shutdown starts.
                 () = self.node.shutdown.begun() => {}
             }
         }
     }
 
-    /// Records that the broker has joined its cluster: the image is as new as this start of the broker.
+    /// Records that the broker has joined its cluster, and that the image includes this incarnation's registration.
     pub(super) fn joined(&self) {
         // A broker joins only once.
         let _ = self.published.joined_at.set(self.node.socket_clock.monotonic());
         self.published.is_caught_up.send_replace(true);
     }
 
-    /// Returns whether the broker has joined its cluster, and so has an image that is as new as this start.
+    /// Returns whether the broker has joined its cluster, so that the image includes this incarnation's registration.
     pub(super) fn has_joined(&self) -> bool {
         *self.published.is_caught_up.borrow()
     }
@@ -179,12 +180,12 @@ impl ClusterMetadata {
         }
     }
 
-    /// Returns how long ago the broker joined its cluster; `None` before that.
+    /// Returns how long ago the broker joined its cluster, or `None` if it has not joined yet.
     pub(super) fn joined_since(&self) -> Option<Duration> {
         self.published.joined_at.get().map(|at| self.node.socket_clock.monotonic().saturating_sub(*at))
     }
 
-    /// Returns whether there is such a partition.
+    /// Returns whether the partition exists.
     pub(super) fn has_partition(&self, topic: &str, index: i32) -> bool {
         self.read(|image| image.partition(topic, index).is_some())
     }
@@ -199,7 +200,7 @@ impl ClusterMetadata {
             let partition = topic?.partitions.get(usize::try_from(index).ok()?)?;
             Some(LeaderHint { leader_id: partition.leader, leader_epoch: partition.leader_epoch })
         });
-        // A hint that names this broker would keep the clients that it is sending elsewhere.
+        // Without a lease, this broker redirects clients elsewhere. A hint that named it would keep them here.
         let found = found.filter(|hint| hint.leader_id != self.node.id || self.node.has_lease());
         found.unwrap_or(LeaderHint { leader_id: -1, leader_epoch: -1 })
     }

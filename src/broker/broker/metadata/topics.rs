@@ -1,7 +1,7 @@
-//! Creates, grows and deletes topics.
+//! Creates and deletes topics, and adds partitions.
 //!
-//! Each of these is a change that the controller writes to disk, and in a cluster to a majority of the voters.
-//! `publisher` applies the result on this broker.
+//! The controller persists each change to disk, and in a cluster replicates it to a majority of the voters. `publisher`
+//! then applies the result on this broker.
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -29,7 +29,7 @@ use crate::{Broker, LocalNode};
 /// How long to wait for a new topic to reach this broker's metadata before the client is asked to retry.
 const TOPIC_PROPAGATION_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// A created topic.
+/// The id and settings of a newly created topic.
 #[derive(Debug)]
 pub(crate) struct CreatedTopic {
     pub(crate) id: Uuid,
@@ -39,7 +39,7 @@ pub(crate) struct CreatedTopic {
 }
 
 impl ClusterMetadata {
-    /// Creates topics. Each may fail by itself, but all are one write. The results have the order of the requests.
+    /// Creates topics in a single metadata write. Each topic can fail independently. Results are in request order.
     pub(crate) async fn create_topics(
         &self,
         new_topics: Vec<CreateTopic>,
@@ -50,7 +50,7 @@ impl ClusterMetadata {
         let values = node.values();
         let decide = move |image: &MetadataImage| {
             let mut all = Vec::new();
-            // Names that the image may lack: internal topics, and earlier topics of this request.
+            // Names that are taken but may not be in the image: internal topics, and earlier topics in this request.
             let mut taken: Vec<String> = INTERNAL_TOPICS.into_iter().chain([METADATA_TOPIC]).map(Into::into).collect();
             let made = new_topics.into_iter().map(|mut new_topic| {
                 if new_topic.name == METADATA_TOPIC {
@@ -160,8 +160,8 @@ fn check_partition_dirs(node: &LocalNode, topic: &str, records: &[MetadataRecord
 }
 
 impl Broker {
-    /// Creates the topics that a broker's settings name, unless they exist. Those that need more brokers, or a controller, are
-    /// created in the background as soon as that is possible.
+    /// Creates the topics listed in the broker's settings, unless they exist. Topics that need more brokers or a
+    /// controller are created in the background as soon as possible.
     pub fn create_first_topics(&self, topics: Vec<CreateTopic>) -> BoxFuture<'_, ()> {
         Box::pin(async move {
             let to_controller = self.to_controller.clone();
@@ -186,7 +186,7 @@ impl Broker {
 }
 
 impl ControllerChannel {
-    /// Creates the topics that do not exist, and returns those that cannot be created yet.
+    /// Creates the missing topics, and returns the topics that cannot be created yet.
     async fn create_missing(&self, topics: Vec<CreateTopic>) -> Vec<CreateTopic> {
         let mut waiting = Vec::new();
         for topic in topics {
@@ -204,8 +204,8 @@ impl ControllerChannel {
 
     /// Creates one topic.
     ///
-    /// The request goes to the active controller, as a client's would. This broker may learn of the topic a moment
-    /// later.
+    /// The request goes to the active controller, like a client's request. The topic may reach this broker's metadata
+    /// slightly later.
     pub(crate) async fn create_topic(&self, new_topic: CreateTopic) -> Result<(), ApiError> {
         if self.metadata.is_active_controller() {
             let created = self.metadata.create_topics(vec![new_topic], Arc::default(), false).await;
@@ -242,7 +242,7 @@ impl ControllerChannel {
         }
     }
 
-    /// Waits until this broker's metadata contains a topic, but not for long.
+    /// Waits briefly for a topic to appear in this broker's metadata.
     async fn until_known(&self, topic: &str) {
         let mut applied = self.metadata.controller.subscribe();
         let topic_visible = async {
@@ -259,7 +259,7 @@ impl ControllerChannel {
 }
 
 impl CreatedTopic {
-    /// Reads a new topic from its records. With `validate_only` it has no id.
+    /// Summarizes a new topic from its metadata records. With `validate_only`, the id is zero.
     fn of(records: &[MetadataRecord], configs: ResourceConfigMap, validate_only: bool) -> CreatedTopic {
         let mut created = CreatedTopic { id: Uuid::ZERO, partitions: 0, replication_factor: 0, configs };
         for record in records {

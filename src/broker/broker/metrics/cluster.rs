@@ -1,4 +1,4 @@
-//! The metrics of the whole cluster: its brokers, and the elections of partition leaders.
+//! Cluster-wide metrics: brokers and partition leader elections.
 
 use strandline_metadata::MetadataRecord;
 use strandline_metadata::image::BrokerImage;
@@ -27,7 +27,7 @@ impl ClusterMetadata {
         live.iter().for_each(|(id, address)| samples.add(Metric::BrokerInfo, &[id, address], 1));
     }
 
-    /// Counts the elections in new records, if this node is the active controller.
+    /// Counts the leader elections in new metadata records, if this node is the active controller.
     pub(crate) fn count_elections(&self, records: &[MetadataRecord]) {
         let Some(counters) = self.node.metrics.counters().filter(|_| self.is_active_controller()) else { return };
         for record in records {

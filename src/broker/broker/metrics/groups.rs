@@ -14,16 +14,17 @@ use strandline_metrics::table::Metric;
 use super::GroupLags;
 use crate::Broker;
 
-/// How long the share coordinators may take to answer.
+/// How long to wait for the share coordinators to respond.
 const SHARE_STATE_TIMEOUT: Duration = Duration::from_secs(1);
-/// The number of share partitions that are requested at the same time.
+/// The maximum number of concurrent share partition state requests.
 const MAX_CONCURRENT_REQUESTS: usize = 16;
 
-/// The number of records after the start offset that are done, by share group and partition.
+/// The number of records beyond the start offset whose delivery is complete, by share group and partition.
 pub(super) type ShareDeliveryCompleteCounts = HashMap<String, HashMap<TopicPartition, i64>>;
 
 impl Broker {
-    /// Adds the start offsets of share groups to `groups`, as far as their share coordinators answer in time.
+    /// Adds the start offsets of share groups to `groups`, and returns their delivery-complete counts. Skips partitions
+    /// whose share coordinator does not respond in time.
     pub(super) async fn add_share_offsets(&self, groups: &mut [GroupMetricsSnapshot]) -> ShareDeliveryCompleteCounts {
         let mut wanted = Vec::new();
         // A share group commits no offsets.

@@ -1,12 +1,12 @@
-//! How far consumer groups are behind their partitions, in records and in time.
+//! Computes consumer group lag, in records and in time.
 //!
-//! The number of records follows from the high watermark, which the partition's leader knows: each other leader gets one
-//! ListOffsets request. The age of the next record follows from batch headers, which are read from this broker's
-//! replica, or fetched from the leader if there is none here.
+//! Record lag is derived from the high watermark, which is requested with one ListOffsets request per remote leader.
+//! Time lag is the age of the next unread record. It comes from batch headers, which are read from the local replica,
+//! or fetched from the leader if this broker has no replica.
 //!
-//! The time of a batch is kept until the group commits another offset, and the reads of one call are limited
-//! ([`LOCAL_READ_BUDGET`], [`MAX_FETCHES`], [`MAX_BYTES`]). A time that is missing then is found by one of the next calls, because
-//! each begins with another partition.
+//! A batch's timestamp is cached until the group commits another offset, and each call has a read budget
+//! ([`LOCAL_READ_BUDGET`], [`MAX_FETCHES`], [`MAX_BYTES`]). Later calls fill in the missing timestamps, because each
+//! call starts with a different partition.
 
 use std::collections::{BTreeMap, HashMap};
 use std::time::Duration;
@@ -22,20 +22,20 @@ use super::unread::{OldestUnconsumedRecord, first_unread};
 use crate::partitions::LocalPartitions;
 use crate::peers::broker_channel::InterBrokerChannel;
 
-/// For how long one call reads batches from this broker's disk.
+/// The maximum time that one call spends reading batches from the local disk.
 const LOCAL_READ_BUDGET: Duration = Duration::from_millis(250);
-/// How many batches one call fetches from each other leader,
+/// The maximum number of batches that one call fetches from each remote leader.
 const MAX_FETCHES: usize = 100;
-/// and their total size. A larger batch is only fetched if it is the first.
+/// The maximum size of one such fetch. Only the first batch may exceed it.
 const MAX_BYTES: i32 = 1 << 20;
 /// How far one call searches a local replica for the marker that ends a transaction, in bytes.
 const MARKER_SEARCH_BYTES: usize = 16 << 20;
-/// How long another leader may take to answer.
+/// How long to wait for a remote leader to respond.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(1);
 /// The timestamp for which ListOffsets returns the high watermark.
 const LATEST: i64 = -1;
 
-/// How far groups are behind.
+/// The data needed to compute consumer group lag, by partition.
 #[derive(Debug, Default)]
 pub(crate) struct GroupLags {
     partitions: HashMap<TopicPartition, PartitionCommittedOffsets>,
@@ -49,9 +49,9 @@ struct PartitionCommittedOffsets {
     leader: NodeId,
     /// Whether this broker has a replica.
     is_here: bool,
-    /// The high watermark, if the leader is known and has answered.
+    /// The high watermark, if the leader is known and has responded.
     end: Option<Offset>,
-    /// What follows each committed offset, as far as it has been searched.
+    /// The search result so far for the first unread record after each committed offset.
     unread: BTreeMap<Offset, OldestUnconsumedRecord>,
 }
 
@@ -74,7 +74,7 @@ impl GroupLags {
         }
     }
 
-    /// Returns the part of a search result that stays true for the next call.
+    /// Returns the cached search result for a committed offset, unless it may have changed since the last call.
     fn lasting(&self, id: &TopicPartition, topic_id: Uuid, committed: Offset) -> OldestUnconsumedRecord {
         let progress = self.partitions.get(id).filter(|progress| progress.topic_id == topic_id);
         match progress.and_then(|progress| progress.unread.get(&committed)) {
@@ -96,14 +96,14 @@ impl PartitionCommittedOffsets {
     }
 }
 
-/// Finds out how far groups are behind.
+/// Computes consumer group lag.
 pub(super) struct GroupLagCalculator<'a> {
     pub(super) partitions: &'a LocalPartitions,
     pub(super) broker_channel: &'a InterBrokerChannel,
 }
 
 impl GroupLagCalculator<'_> {
-    /// Returns how far `groups` are behind. `previous` is the result of the previous call.
+    /// Returns the lag of `groups`. `previous` is the result of the previous call.
     pub(super) async fn find(&self, groups: &[GroupMetricsSnapshot], previous: &GroupLags) -> GroupLags {
         let mut lags = GroupLags { partitions: self.progress(groups, previous), now: self.partitions.node.clock.now() };
         self.find_ends(&mut lags.partitions).await;
@@ -112,7 +112,7 @@ impl GroupLagCalculator<'_> {
         lags
     }
 
-    /// Returns the partitions with committed offsets, with the times that are known already.
+    /// Returns the partitions that have committed offsets, including any cached timestamps.
     fn progress(
         &self,
         groups: &[GroupMetricsSnapshot],
@@ -167,11 +167,11 @@ impl GroupLagCalculator<'_> {
         }
     }
 
-    /// Reads missing times from the replicas on this broker.
+    /// Reads missing timestamps from the local replicas.
     async fn read_times(&self, partitions: &mut HashMap<TopicPartition, PartitionCommittedOffsets>) {
         let begun = self.partitions.node.socket_clock.monotonic();
         for (id, progress) in partitions.iter_mut().filter(|(_, progress)| progress.is_here) {
-            // Retention may have removed a record whose time is known.
+            // Retention may have removed a record whose timestamp is cached.
             let start = self.partitions.replicas.offsets(id).0;
             progress
                 .unread
@@ -184,12 +184,12 @@ impl GroupLagCalculator<'_> {
             if self.partitions.node.socket_clock.monotonic().saturating_sub(begun) > LOCAL_READ_BUDGET {
                 break;
             }
-            // A failure is logged there.
+            // `find` logs its own failures.
             let Ok(partition) = self.partitions.find(&id.topic, id.partition).await else { continue };
             let (log, end) = (partition.log_reader(), progress.end.unwrap_or(0));
             for (committed, offset) in missing {
                 let offset = offset.max(partition.local_log_start_offset());
-                // Without transactions, the first batch decides.
+                // Without transactions, reading the first batch is enough.
                 for max_bytes in [0, MARKER_SEARCH_BYTES] {
                     let Ok(read) = log.read(offset, max_bytes, end, true) else { break };
                     // Records before the local log are in the object store, so an empty read proves nothing.
@@ -203,17 +203,17 @@ impl GroupLagCalculator<'_> {
                     }
                 }
             }
-            // Other tasks of this thread may run.
+            // Let other tasks on this thread run.
             tokio::task::yield_now().await;
         }
     }
 
-    /// Fetches missing times from the leaders of partitions that have no replica on this broker.
+    /// Fetches missing timestamps from the leaders of partitions that have no local replica.
     async fn fetch_times(&self, partitions: &mut HashMap<TopicPartition, PartitionCommittedOffsets>) {
         let mut wanted: BTreeMap<NodeId, Vec<(&TopicPartition, Uuid, Offset)>> = BTreeMap::new();
         for (id, progress) in partitions.iter().filter(|(_, progress)| !progress.is_here) {
             let leader_offsets = wanted.entry(progress.leader).or_default();
-            // One offset for each partition, because a fetch names a partition once.
+            // Only one offset per partition, because a fetch can list each partition only once.
             if let Some((_, offset)) = progress.missing().first().filter(|_| leader_offsets.len() < MAX_FETCHES) {
                 leader_offsets.push((id, progress.topic_id, *offset));
             }
@@ -232,7 +232,7 @@ impl GroupLagCalculator<'_> {
         }
     }
 
-    /// Returns what follows these offsets, as far as their batches fit into one response.
+    /// Returns the first unread record at each offset, for as many batches as fit in one response.
     async fn fetch_batches(
         &self,
         leader: NodeId,
@@ -253,7 +253,7 @@ impl GroupLagCalculator<'_> {
         let mut times = Vec::new();
         for topic in &response.responses {
             for partition in &topic.partitions {
-                // The response has the topic's id, or its name in old versions.
+                // The response identifies the topic by id, or by name in older versions.
                 let requested = wanted.iter().find(|(id, topic_id, _)| {
                     id.partition == partition.partition_index
                         && (*topic_id == topic.topic_id || *id.topic == *topic.topic)
@@ -266,7 +266,7 @@ impl GroupLagCalculator<'_> {
         times
     }
 
-    /// Sends a request to another leader; returns `None` if there is no answer soon.
+    /// Sends a request to another leader. Returns `None` if it fails or times out.
     async fn ask_leader<R: Request>(&self, leader: NodeId, request: R) -> Option<R::Response> {
         tokio::select! {
             answer = self.broker_channel.ask(leader, &request) => {

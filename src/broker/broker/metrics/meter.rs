@@ -1,4 +1,4 @@
-//! Measures one request: how long it waited, how long the broker worked on it, and the errors in its response.
+//! Per-request metrics: queue time, processing time and response errors.
 
 use std::future::poll_fn;
 use std::sync::Arc;
@@ -13,10 +13,10 @@ use strandline_protocol::fields::{FieldValueMut, VisitMessageFields};
 
 use crate::{Connection, LocalNode, ResponseAction, ResponseActionFuture};
 
-/// The number of the fetches of followers among the kinds of requests. The other kinds are the APIs, in their order.
+/// The request kind index for follower fetches. Lower indexes are positions in `ApiKey::ALL`.
 pub(super) const FOLLOWER_FETCH: usize = ApiKey::ALL.len();
 
-/// Measures one request.
+/// Records the metrics of one request.
 #[derive(Debug)]
 pub(crate) struct RequestMetricsRecorder {
     metrics: Metrics,
@@ -28,8 +28,8 @@ pub(crate) struct RequestMetricsRecorder {
 }
 
 impl RequestMetricsRecorder {
-    /// Returns the meter of a request that begins now; `None` if the broker has no metrics, or sends the request to
-    /// itself.
+    /// Creates a recorder for a request that starts now. Returns `None` if metrics are disabled or the broker sent the
+    /// request to itself.
     pub(crate) fn new(
         node: &LocalNode,
         connection: &Connection,
@@ -49,7 +49,7 @@ impl RequestMetricsRecorder {
         }))
     }
 
-    /// Counts the request as a fetch of a follower.
+    /// Classifies the request as a follower fetch.
     pub(crate) fn is_of_follower(&self) {
         self.is_of_follower.store(true, Ordering::Relaxed);
     }
@@ -72,7 +72,7 @@ impl RequestMetricsRecorder {
         }
     }
 
-    /// Counts the request when its reply is ready. The time in which `reply` works is the broker's own.
+    /// Records the request once its reply is ready. Time spent polling `reply` counts as local processing time.
     pub(crate) fn measure(self: Arc<RequestMetricsRecorder>, mut reply: ResponseActionFuture) -> ResponseActionFuture {
         Box::pin(async move {
             let (mut begun, mut ended, mut local) = (None, Duration::ZERO, Duration::ZERO);
@@ -90,7 +90,7 @@ impl RequestMetricsRecorder {
             })
             .await;
             if let ResponseAction::NotController = &reply {
-                // Another node answers the request, and counts it.
+                // The node that the request is forwarded to will count it.
                 return reply;
             }
             let throttled = if let ResponseAction::Mute(_, time) = &reply { *time } else { Duration::ZERO };
@@ -114,7 +114,7 @@ impl RequestMetricsRecorder {
     fn kind(&self) -> usize {
         match self.is_of_follower.load(Ordering::Relaxed) {
             true => FOLLOWER_FETCH,
-            // The table is in the order of the keys.
+            // `ApiKey::ALL` is sorted by key.
             false => ApiKey::ALL.binary_search(&self.api).unwrap_or(usize::MAX),
         }
     }

@@ -1,17 +1,17 @@
-//! The metrics of a broker: what it has counted, and what follows from its state.
+//! Broker metrics: counters, and gauges derived from the broker's state.
 //!
 //! | file | content |
 //! |---|---|
 //! | [`meter`] | measures each request |
 //! | [`partitions`] | partitions and logs |
-//! | [`groups`], [`lag`] | consumer groups, and how far they are behind |
+//! | [`groups`], [`lag`] | consumer groups and their lag |
 //! | [`cluster`] | brokers, topics and elections |
 //! | [`tiered`] | remote segments in the object store |
 //! | [`process`] | the CPU time and memory of the process |
 //!
-//! Each value is reported by one broker, so that sums over all brokers are right: that of a partition by its leader,
-//! that of a group by its coordinator, and that of the cluster by the active controller. A node whose metadata is outdated
-//! leaves out what it would say about leaders and in-sync replicas.
+//! Each value is reported by exactly one broker, so that cluster-wide sums are correct. A partition's leader reports
+//! its metrics, a group's coordinator reports the group's, and the active controller reports the cluster's. A node with
+//! stale metadata omits the leader and in-sync replica metrics.
 
 mod cluster;
 mod groups;
@@ -44,7 +44,7 @@ pub(crate) use meter::RequestMetricsRecorder;
 /// How long a scrape waits for a disk write.
 const DISK_WAIT_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The metric of each count of a topic.
+/// Maps each per-topic counter to its metric.
 const TOPIC_COUNTER_METRICS: [(TopicCounterKind, Metric); TopicCounterKind::ALL.len()] = [
     (TopicCounterKind::RecordsIn, Metric::MessagesIn),
     (TopicCounterKind::BytesIn, Metric::BytesIn),
@@ -58,11 +58,11 @@ const TOPIC_COUNTER_METRICS: [(TopicCounterKind, Metric); TopicCounterKind::ALL.
 ];
 
 impl Broker {
-    /// Returns the values of all metrics. Those that are counted are missing if the broker was started without
+    /// Returns the values of all metrics. Counters are omitted if the broker was started without
     /// [`BrokerOptions::metrics`](super::BrokerOptions::metrics).
     pub fn metrics(&self) -> BoxFuture<'_, MetricSamples> {
         Box::pin(async move {
-            // Only one caller at a time, because the values of a large cluster need much memory.
+            // Allow only one caller at a time, because collecting a large cluster's metrics uses a lot of memory.
             let mut known = self.lags.lock().await;
             let coordinated = self.coordinators.groups.clone();
             let mut groups = self.node.shutdown.blocking(move || coordinated.progress()).await.unwrap_or_default();
@@ -89,7 +89,7 @@ impl Broker {
                 telemetry.add_metrics(&mut samples);
                 samples
             });
-            // There are none if the broker is ending.
+            // Return no samples if the broker is shutting down.
             reading.await.unwrap_or_default()
         })
     }
@@ -184,7 +184,7 @@ fn add_counters(counters: &BrokerCounters, samples: &mut MetricSamples) {
     let topics: BTreeMap<&str, &TopicTrafficCounters> =
         topics.iter().map(|(topic, traffic)| (topic.as_str(), &**traffic)).collect();
     for (flow, metric) in TOPIC_COUNTER_METRICS {
-        // The sum has no topic.
+        // The total has an empty topic label.
         samples.add(metric, &[""], sum.get(flow));
         topics.iter().for_each(|(topic, traffic)| samples.add(metric, &[topic], traffic.get(flow)));
     }

@@ -1,4 +1,4 @@
-//! The metrics of partitions and of the log dir.
+//! Partition and log directory metrics.
 
 use strandline_common::ids::{NodeId, TopicPartition};
 use strandline_config::mirror;
@@ -11,17 +11,17 @@ use strandline_metrics::table::Metric;
 
 use crate::partitions::LocalPartitions;
 
-/// A topic in the metadata.
+/// The topic metadata needed for metrics.
 struct TopicMetricsInput {
     name: String,
     /// `min.insync.replicas`
     min_isr: usize,
     partitions: Vec<PartitionMetricsInput>,
-    /// Of a mirror topic, the cluster id of its source and its state.
+    /// For a mirror topic, the source cluster id and the mirror state.
     mirror: Option<(String, String)>,
 }
 
-/// A partition in the metadata.
+/// The partition metadata needed for metrics.
 struct PartitionMetricsInput {
     leader: NodeId,
     preferred_leader: NodeId,
@@ -55,7 +55,7 @@ impl TopicMetricsInput {
     }
 }
 
-/// Numbers of partitions.
+/// Partition counts by state.
 #[derive(Default)]
 struct PartitionCountsByState {
     here: usize,
@@ -105,7 +105,7 @@ impl LocalPartitions {
                     samples.add(Metric::StartOffset, &labels, start);
                     samples.add(Metric::EndOffset, &labels, end);
                 }
-                // No broker leads an offline partition.
+                // An offline partition has no leader, so the controller reports it.
                 if state.leader == node || (state.leader < 0 && is_controller) {
                     add_state(&id, state, samples);
                 }
@@ -138,7 +138,7 @@ impl LocalPartitions {
         }
     }
 
-    /// Adds the log of a partition, if it is open.
+    /// Adds a partition's log metrics, if its log is open.
     fn add_log(&self, id: &TopicPartition, samples: &mut MetricSamples) {
         let Some(partition) = self.replicas.get(&id.topic, id.partition) else { return };
         let labels: [&str; 2] = [&id.topic, &id.partition.to_string()];

@@ -6,7 +6,7 @@ use strandline_log::fs::{OpenMode, RealFs};
 use strandline_metrics::samples::MetricSamples;
 use strandline_metrics::table::Metric;
 
-/// The unit of CPU time in `/proc`: a hundredth of a second on every architecture in use.
+/// CPU time ticks per second in `/proc`, on every architecture in use.
 const TICKS_PER_SECOND: f64 = 100.0;
 
 pub(super) fn add(samples: &mut MetricSamples) {
@@ -30,8 +30,8 @@ fn read(path: &str) -> Option<String> {
     Some(String::from_utf8_lossy(&text).into_owned())
 }
 
-/// Returns the user and system time: the fields 14 and 15. The second field is the name of the process in parentheses,
-/// which may contain spaces.
+/// Returns the sum of user and system time (fields 14 and 15). Field 2 is the process name in parentheses, which may
+/// contain spaces.
 fn cpu_seconds(stat: &str) -> Option<f64> {
     let mut fields = stat.rsplit_once(") ")?.1.split(' ').skip(11);
     let mut ticks = || fields.next()?.parse::<f64>().ok();

@@ -1,4 +1,4 @@
-//! The metrics of remote segments in the object store.
+//! Tiered storage metrics.
 
 use strandline_metrics::samples::MetricSamples;
 use strandline_metrics::table::Metric;
@@ -6,7 +6,7 @@ use strandline_metrics::table::Metric;
 use crate::partitions::LocalPartitions;
 use crate::tiered::{RemoteTransferCounts, RemoteTransferDirection};
 
-/// The metrics of what is transferred: requests, errors and bytes.
+/// The request, error and byte metrics for each transfer direction.
 const TRANSFERS: [(RemoteTransferDirection, Metric, Metric, Option<Metric>); 3] = [
     (RemoteTransferDirection::Copy, Metric::RemoteCopies, Metric::RemoteCopyErrors, Some(Metric::RemoteCopyBytes)),
     (RemoteTransferDirection::Read, Metric::RemoteFetches, Metric::RemoteFetchErrors, Some(Metric::RemoteFetchBytes)),
@@ -17,7 +17,7 @@ const TRANSFERS: [(RemoteTransferDirection, Metric, Metric, Option<Metric>); 3] 
 pub(super) fn add(partitions: &LocalPartitions, samples: &mut MetricSamples) {
     let Some(remote_segments) = &partitions.remote_segments else { return };
     let mut counts = remote_segments.traffic().counts();
-    // The sum has no topic.
+    // The total has an empty topic label.
     let mut sum = [RemoteTransferCounts::default(); TRANSFERS.len()];
     for counts in counts.values() {
         sum.iter_mut().zip(counts).for_each(|(sum, counts)| sum.add(counts));
@@ -40,7 +40,7 @@ pub(super) fn add(partitions: &LocalPartitions, samples: &mut MetricSamples) {
         let state = remote_segments.known_state(partition);
         let copied = state.as_ref().and_then(|state| state.end()).unwrap_or(0);
         let end = partition.log_end_offset();
-        // The last segment still grows.
+        // Exclude the active segment.
         let lag = segments.iter().filter(|segment| segment.end > copied && segment.end < end);
         let labels: [&str; 2] = [&partition.id().topic, &partition.id().partition.to_string()];
         samples.add(Metric::RemoteCopyLag, &labels, lag.map(|segment| segment.bytes).sum::<u64>());

@@ -3,7 +3,7 @@
 use strandline_common::ids::{Offset, Timestamp};
 use strandline_record::{Batch, EndTxnMarker, batches};
 
-/// What follows a committed offset.
+/// The result of searching for the first unread record after a committed offset.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum OldestUnconsumedRecord {
     /// A record with this timestamp.
@@ -14,7 +14,7 @@ pub(super) enum OldestUnconsumedRecord {
     NothingBefore(Offset),
 }
 
-/// Returns what follows `offset` in these batches.
+/// Searches the batches in `bytes` for the first unread record at or after `offset`.
 pub(super) fn first_unread(bytes: &[u8], offset: Offset) -> OldestUnconsumedRecord {
     // The first batch of each transaction, in log order, and whether it is known to be committed.
     let mut candidates: Vec<(Batch<'_>, bool)> = Vec::new();

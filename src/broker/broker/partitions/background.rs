@@ -1,8 +1,8 @@
 //! The periodic jobs of a broker: retention, compaction, syncing, checkpoints and metadata snapshots.
 //!
-//! Each job is its own task. It waits on the broker's clock, so a test can advance it, and it works within a turn of
-//! that clock, so the test knows when the job is done. The jobs work on files, so they run on threads that may block.
-//! All jobs end when the broker's shutdown begins.
+//! Each job is a separate task. It sleeps on the broker's clock, which a test can advance, and it holds a turn of that
+//! clock while it works, so that the test knows when the job is done. The jobs do file I/O, so they run on blocking
+//! threads. All jobs stop when shutdown starts.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,9 +12,9 @@ use strandline_config::broker as key;
 
 use crate::partitions::LocalPartitions;
 
-/// How often the trash of removed files is emptied, and log start offsets that have moved are saved.
+/// How often deleted files are unlinked and changed log start offsets are saved.
 const TIDY_INTERVAL_MS: i64 = 1_000;
-/// How often logs that have slowed down return their preallocated space.
+/// How often logs whose write rate has dropped release their preallocated space.
 const PREALLOCATION_INTERVAL_MS: i64 = 30_000;
 
 /// Starts all jobs.
@@ -60,7 +60,7 @@ pub(crate) fn start(partitions: &Arc<LocalPartitions>) {
 /// first regular check.
 fn start_initial_pass(partitions: &Arc<LocalPartitions>) {
     let node = &partitions.node;
-    // A restored or forked directory gets a full interval, in which its owner can raise the retention.
+    // Skip this for a restored or forked directory, so that its owner has a full interval to raise the retention.
     let dir = partitions.replicas.dir();
     if dir.was_clean() && dir.previous_broker_epoch().is_none_or(|epoch| epoch < 0) {
         return;
@@ -118,21 +118,21 @@ impl LocalPartitions {
         self.replicas.clean(buffer_size, &|| self.node.shutdown.has_begun(), spec);
     }
 
-    /// Opens, and thereby recovers, the logs left by an unclean stop that no request has opened yet.
+    /// Opens and recovers the logs left by an unclean shutdown that no request has opened yet.
     fn recover_logs(&self) {
         let spec = |id: &TopicPartition| self.metadata.read(|image| self.spec(image, &id.topic, id.partition));
         self.replicas.recover_all(spec);
     }
 
-    /// Deletes old segments, also those of partitions that no request has opened yet.
+    /// Deletes expired segments, including in partitions that no request has opened yet.
     fn enforce_retention(&self) {
         let spec = |id: &TopicPartition| self.metadata.read(|image| self.spec(image, &id.topic, id.partition));
         self.replicas.open_stored(spec);
         self.replicas.enforce_retention(self.node.clock.now());
     }
 
-    /// Deletes expired records of earlier runs. A program that has just loaded historical records keeps them until the first
-    /// regular check.
+    /// Deletes expired records from earlier runs. Historical records that an application has just loaded are kept until
+    /// the first regular check.
     fn enforce_initial_retention(&self) {
         let spec = |id: &TopicPartition| self.metadata.read(|image| self.spec(image, &id.topic, id.partition));
         // Opening a log in an object store downloads data, which must not delay a shutdown.
@@ -140,7 +140,7 @@ impl LocalPartitions {
         self.replicas.enforce_retention_on_earlier_runs(self.node.clock.now());
     }
 
-    /// Frees the space of all records that are deleted or due for retention, at once.
+    /// Immediately frees the space used by records that are deleted or past retention.
     pub(crate) fn free_space(&self) {
         let spec = |id: &TopicPartition| self.metadata.read(|image| self.spec(image, &id.topic, id.partition));
         self.replicas.open_stored(spec);
@@ -156,7 +156,7 @@ impl LocalPartitions {
         }
     }
 
-    /// Unlinks the removed files whose delay is over, and saves log start offsets and the numbers in the object store.
+    /// Unlinks deleted files whose delay has passed, and saves the log start offsets and the object store checkpoint.
     fn tidy(&self) {
         self.store_checkpoint.iter().for_each(|checkpoint| checkpoint.save());
         self.replicas.empty_trash(self.node.clock.now());
@@ -175,7 +175,7 @@ impl LocalPartitions {
         }
     }
 
-    /// Syncs the logs and writes the recovery checkpoint, so that recovery after a crash begins there.
+    /// Syncs the logs and writes the checkpoint from which crash recovery starts.
     fn checkpoint(&self) {
         self.replicas.advance_recovery_points(self.node.clock.now(), || self.node.shutdown.has_begun());
         if let Err(error) = self.replicas.checkpoint() {

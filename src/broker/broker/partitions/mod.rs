@@ -1,7 +1,7 @@
-//! The partitions of which this broker has a replica, and the log dir that contains them.
+//! This broker's partition replicas, and the log directory that contains them.
 //!
-//! Each is opened by the first request for it. `replication` connects them to their leaders and followers, and
-//! `background` runs their periodic jobs.
+//! A partition is opened by the first request for it. `replication` connects partitions to their leaders and followers,
+//! and `background` runs their periodic jobs.
 
 pub(super) mod background;
 pub(super) mod replication;
@@ -23,17 +23,17 @@ use crate::metadata::{ClusterMetadata, TopicRef};
 use crate::node::LocalNode;
 use crate::tiered::RemoteSegments;
 
-/// The partitions of which this broker has a replica.
+/// The partitions that have a replica on this broker.
 #[derive(Debug, Clone)]
 pub struct LocalPartitions {
     pub(super) node: Arc<LocalNode>,
     pub(super) metadata: Arc<ClusterMetadata>,
     pub(super) replicas: Arc<ReplicaManager>,
-    /// The free space of the log dir.
+    /// The log directory's free space.
     pub(super) room: Arc<DiskSpace>,
-    /// The remote segments in the object store, if there is one (`remote.log.storage.system.enable`).
+    /// The remote segments, if tiered storage is enabled (`remote.log.storage.system.enable`).
     pub(super) remote_segments: Option<Arc<RemoteSegments>>,
-    /// What this broker has seen in the object store, if there is one (`object.store.url`).
+    /// The record of what this broker has seen in the object store, if one is configured (`object.store.url`).
     pub(super) store_checkpoint: Option<Arc<crate::ObjectStoreCheckpoint>>,
 }
 
@@ -59,7 +59,8 @@ impl LocalPartitions {
         Err(ErrorCode::NOT_LEADER_OR_FOLLOWER)
     }
 
-    /// Opens a partition. The work goes on if the caller stops waiting, so nothing may be left to do after it.
+    /// Opens a partition. The blocking task continues if the caller is cancelled, so it must complete all the work
+    /// itself.
     async fn open(&self, topic: &str, index: i32) -> Result<Arc<Partition>, ErrorCode> {
         let spec = self.metadata.read(|image| self.spec(image, topic, index));
         let spec = spec.ok_or(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION)?;
@@ -77,7 +78,7 @@ impl LocalPartitions {
         });
         let error = match opening.await {
             Some(Some(Ok(partition))) => return Ok(partition),
-            // The replica was deleted or moved away in the meantime.
+            // The replica was concurrently deleted or reassigned.
             Some(None) => return Err(ErrorCode::NOT_LEADER_OR_FOLLOWER),
             Some(Some(Err(error))) => error.to_string(),
             None => "the broker is stopping".to_owned(),
@@ -86,7 +87,7 @@ impl LocalPartitions {
         Err(ErrorCode::KAFKA_STORAGE_ERROR)
     }
 
-    /// Waits for the partitions that are being opened, because they may have read their state before the last change.
+    /// Waits for partitions that are being opened, because they may have read the metadata before the last change.
     pub(super) async fn until_opened(&self) {
         let (begun, replicas) = (self.replicas.being_opened(), self.replicas.clone());
         if !begun.is_empty() {
@@ -94,7 +95,8 @@ impl LocalPartitions {
         }
     }
 
-    /// Returns a partition after its log has continued after the object store, if only the store has records.
+    /// Returns the partition once its log is ready. If only the object store has records, the local log is first
+    /// positioned after them.
     pub(super) async fn filled(&self, partition: Arc<Partition>) -> Result<Arc<Partition>, ErrorCode> {
         if let Some(remote_segments) = &self.remote_segments {
             remote_segments.fill(&partition).await?;
@@ -102,7 +104,8 @@ impl LocalPartitions {
         Ok(partition)
     }
 
-    /// Returns how the log of a tiered partition begins if this broker leads it and lacks its folder.
+    /// Returns the starting state for a tiered partition's log, if this broker is the leader and has no directory for
+    /// it.
     async fn start_of(&self, spec: &PartitionSpec) -> Result<Option<TieredLogStart>, ErrorCode> {
         let is_tiered = spec.config.tiered.is_some() && spec.leader == self.node.id;
         let Some(remote_segments) = self.remote_segments.as_ref().filter(|_| is_tiered && !self.replicas.has(&spec.id))
@@ -112,7 +115,7 @@ impl LocalPartitions {
         remote_segments.start_of(spec).await
     }
 
-    /// Does the same as [`LocalPartitions::find`] by topic id; fails with UNKNOWN_TOPIC_ID if there is no such topic.
+    /// Like [`LocalPartitions::find`], but by topic id. Fails with UNKNOWN_TOPIC_ID if there is no such topic.
     pub(super) async fn find_by_id(&self, id: Uuid, index: i32) -> Result<Arc<Partition>, ErrorCode> {
         let found = self.metadata.read(|image| {
             let topic = image.topic_by_id(id)?;
@@ -126,7 +129,8 @@ impl LocalPartitions {
         }
     }
 
-    /// Returns each of a topic's partitions if it is already open, or an empty list if the topic is unknown.
+    /// Returns the requested partitions, with `None` for any that is not open. The list is empty if the topic is
+    /// unknown.
     pub(super) fn find_open(
         &self,
         topic: TopicRef<'_>,
@@ -141,16 +145,16 @@ impl LocalPartitions {
         })
     }
 
-    /// Returns the follower in `rack` from which a consumer there should read (`replica.selector.class`); `None` for
-    /// this broker.
+    /// Returns the follower that a consumer in `rack` should read from (`replica.selector.class`), or `None` if it
+    /// should read from this broker.
     pub(super) fn nearest_replica(&self, partition: &Partition, rack: &str, offset: Offset) -> Option<NodeId> {
         if self.node.values().get(broker_key::REPLICA_SELECTOR_CLASS).is_none()
             || self.node.rack.as_deref() == Some(rack)
         {
             return None;
         }
-        // The image must not be locked during the call below, because a partition may read the image while it is locked
-        // itself.
+        // Release the image lock before calling `nearest`, because a partition may read the image while holding its own
+        // lock.
         let near: Vec<NodeId> = self.metadata.read(|image| {
             let near = |known: &&BrokerImage| !known.fenced && known.rack.as_deref() == Some(rack);
             image.brokers().filter(near).map(|known| known.id).collect()
@@ -158,12 +162,12 @@ impl LocalPartitions {
         partition.nearest(offset, |node| near.contains(&node))
     }
 
-    /// Returns how many bytes a fetch response contains at most (`fetch.max.bytes`).
+    /// Returns the maximum size of a fetch response (`fetch.max.bytes`).
     pub(super) fn fetch_max_bytes(&self) -> i32 {
         i32::try_from(self.node.values().get(broker_key::FETCH_MAX_BYTES)).unwrap_or(i32::MAX)
     }
 
-    /// Returns what is needed to open a partition; `None` if there is no such partition.
+    /// Returns the spec needed to open a partition, or `None` if the partition does not exist.
     pub(super) fn spec(&self, image: &MetadataImage, topic: &str, index: i32) -> Option<PartitionSpec> {
         let partition = image.partition(topic, index)?;
         let (values, _) = plan::topic_values(image, &self.node.values(), topic);
@@ -182,7 +186,7 @@ impl LocalPartitions {
         })
     }
 
-    /// Returns the same for a partition of a deleted topic, with only the fields that its removal needs.
+    /// Returns a spec for a deleted topic's partition, with only the fields needed to remove it.
     pub(super) fn spec_of_removed(&self, topic: &str, topic_id: Uuid, index: i32) -> PartitionSpec {
         PartitionSpec {
             id: TopicPartition::new(topic, index),
@@ -198,26 +202,26 @@ impl LocalPartitions {
             config: LogConfig::default(),
         }
     }
-    /// Returns the absolute path of the log dir, as Kafka reports it.
+    /// Returns the log directory's absolute path, as Kafka reports it.
     pub(super) fn absolute_log_dir(&self) -> PathBuf {
         let absolute = std::path::absolute(self.log_dir()).ok().filter(|_| self.node.bucket.is_none());
         absolute.unwrap_or_else(|| self.log_dir().to_owned())
     }
 
-    /// Returns the path of the log dir.
+    /// Returns the log directory's path.
     pub(super) fn log_dir(&self) -> &Path {
         self.replicas.root()
     }
 
-    /// Returns the size of the volume with the log dir and its free space, in bytes; `None` if the file system does not
-    /// report them.
+    /// Returns the total and free bytes of the log directory's volume, or `None` if the file system does not report
+    /// them.
     pub(super) fn log_dir_volume(&self) -> Option<(i64, i64)> {
         let volume = self.replicas.dir().file_cache().fs().volume(self.log_dir()).ok()?;
         Some((i64::try_from(volume.total).ok()?, i64::try_from(volume.usable).ok()?))
     }
 
-    /// Removes the folders of deleted topics, and moves others aside that are not partitions of this cluster. Call it only
-    /// when the image is complete.
+    /// Removes the directories of deleted topics, and marks directories that are not partitions of this cluster as
+    /// strays. Call this only once the image has caught up.
     pub(super) async fn set_strays_aside(&self) {
         let (replicas, metadata) = (self.replicas.clone(), self.metadata.clone());
         let cleanup = self.node.shutdown.blocking(move || {

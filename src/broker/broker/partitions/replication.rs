@@ -1,9 +1,8 @@
 //! Connects this broker's followers to their leaders, and its leaders to the controller.
 //!
-//! Followers fetch from the address at which their leader listens. A leader requests ISR changes from the controller
-//! (AlterPartition). All changes that are pending together go into one request, and only one request is sent at a time.
-//! If a request gets no response, its partitions treat the changes as refused, and request them again if they are still
-//! needed.
+//! Followers fetch from their leader's listener. A leader requests ISR changes from the controller (AlterPartition).
+//! Pending changes are batched into one request, and only one request is in flight at a time. If a request gets no
+//! response, its partitions treat the changes as rejected, and request them again if they are still needed.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -26,7 +25,7 @@ use crate::partitions::LocalPartitions;
 use crate::peers::broker_channel::InterBrokerChannel;
 use crate::peers::controller_channel::ControllerChannel;
 
-/// How many ISR changes one request contains at most.
+/// The maximum number of ISR changes in one request.
 const MAX_ISR_CHANGES_PER_REQUEST: usize = 10_000;
 
 /// Starts the fetchers, and the task that sends ISR changes.
@@ -73,7 +72,7 @@ pub(crate) fn start(
     }
 }
 
-/// Returns whether a broker may join the ISR. `epoch` is the broker epoch that its request contained, or -1.
+/// Returns whether a broker may join the ISR. `epoch` is the broker epoch from its fetch request, or -1.
 fn is_active(metadata: &ClusterMetadata, id: NodeId, epoch: i64) -> bool {
     metadata.read(|image| {
         image.broker(id).is_some_and(|broker| broker.is_active() && (epoch == -1 || epoch == broker.epoch))
@@ -94,10 +93,10 @@ impl LocalPartitions {
         self.metadata.has_joined() && active.all(|broker| self.has_lost(broker.id))
     }
 
-    /// Returns the node that responses to clients report as the controller. This is normally this broker, because each
-    /// broker forwards requests for the controller. Apache Kafka reports any unfenced broker, which may just have
-    /// failed. librdkafka then waits for that broker, whereas this one is certainly up. If this broker is fenced,
-    /// another one is reported.
+    /// Returns the node that is reported to clients as the controller. This is normally this broker, because every
+    /// broker forwards controller requests and this broker is known to be up. Apache Kafka reports an arbitrary
+    /// unfenced broker, which makes librdkafka wait if that broker has just failed. If this broker is fenced, another
+    /// broker is reported.
     pub(crate) fn controller_for_clients(&self, image: &MetadataImage) -> NodeId {
         let live = || image.live_brokers().map(|broker| broker.id);
         if live().any(|id| id == self.node.id) {
@@ -106,13 +105,13 @@ impl LocalPartitions {
         live().find(|id| !self.has_lost(*id)).unwrap_or(-1)
     }
 
-    /// Requests the removal of followers that lagged for too long from the ISR (`replica.lag.time.max.ms`).
+    /// Requests that followers which have lagged for too long be removed from the ISR (`replica.lag.time.max.ms`).
     pub(crate) fn shrink_isrs(&self) {
         self.replicas.shrink_isrs(self.node.clock.monotonic());
     }
 }
 
-/// Sends the ISR changes that leaders on this broker request to the active controller.
+/// Sends the ISR changes requested by this broker's leaders to the active controller.
 struct AlterPartitionManager {
     replicas: Arc<ReplicaManager>,
     to_controller: Arc<ControllerChannel>,

@@ -1,8 +1,8 @@
 //! Sends requests from this broker to other brokers.
 //!
-//! There is one connection for each broker and API, opened on first use, and replaced if it is closed or owes a response for
-//! `request.timeout.ms`. Responses arrive in the order of the requests, so a slow API would delay the others on the same
-//! connection.
+//! There is one connection per broker and API, because responses arrive in request order and a slow API would delay the
+//! others. A connection is opened on first use, and replaced if it closes or a response is outstanding for
+//! `request.timeout.ms`.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -22,7 +22,7 @@ use crate::node::LocalNode;
 /// How long connecting to a broker may take.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// A connection that is locked while it is opened, so that requests share it.
+/// A connection slot. It is locked while connecting, so that concurrent requests share one connection.
 type InterBrokerConnectionSlot = Arc<tokio::sync::Mutex<Option<Arc<Connection>>>>;
 
 /// The connections to other brokers.
@@ -34,13 +34,13 @@ pub(crate) struct InterBrokerChannel {
     connections: Mutex<HashMap<(NodeId, ApiKey), InterBrokerConnectionSlot>>,
 }
 
-/// The reason why another broker did not answer.
+/// Why a request to another broker failed.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum InterBrokerError {
-    /// It is not registered, or has no listener for brokers.
+    /// The broker is not registered, or has no inter-broker listener.
     #[error("broker {0} has no known address")]
     NoAddress(NodeId),
-    /// It cannot be reached, or the connection ended before it answered.
+    /// The broker is unreachable, or the connection closed before it responded.
     #[error(transparent)]
     Connection(#[from] ClientError),
 }
@@ -50,7 +50,7 @@ impl InterBrokerChannel {
         InterBrokerChannel { node, metadata, dialer, connections: Mutex::default() }
     }
 
-    /// Returns the way to other brokers.
+    /// Returns the factory for connections to other brokers.
     pub(crate) fn connector(&self) -> &ConnectionFactory {
         self.dialer.connector()
     }
@@ -59,15 +59,15 @@ impl InterBrokerChannel {
         &self.dialer
     }
 
-    /// Connects with the certificates and keys of changed configs from now on.
+    /// Reloads the certificates and keys for new connections after a config change.
     pub(crate) fn follow(&self, values: &ConfigValues) {
         if let Err(error) = nodes::follow(&self.connector().security, values) {
             tracing::warn!(%error, "could not reload the certificates: the old ones stay in use");
         }
     }
 
-    /// Returns the address at which another broker listens for brokers; `None` if it is not registered or has no
-    /// listener with the same name as ours.
+    /// Returns another broker's inter-broker address, or `None` if it is not registered or has no listener with the
+    /// same name as this broker's.
     pub(crate) fn address_of(&self, id: NodeId) -> Option<(String, u16)> {
         self.metadata.read(|image| {
             let endpoint = image.broker(id)?.endpoint(&self.node.inter_broker)?;
@@ -75,12 +75,12 @@ impl InterBrokerChannel {
         })
     }
 
-    /// Sends a request to another broker, once.
+    /// Sends a request to another broker, without retrying.
     pub(crate) async fn ask<R: Request>(&self, id: NodeId, request: &R) -> Result<R::Response, InterBrokerError> {
         let connection = self.connection_to(id, R::KEY).await?;
-        // The other broker may itself wait for as long as a request may take.
+        // The other broker may itself wait for a full request timeout.
         let timeout = 2 * self.node.request_timeout();
-        // An API that is not advertised to clients has one version.
+        // Internal APIs are not advertised, and have only one version.
         let version = if R::KEY.is_internal() { R::KEY.spec().served.max } else { connection.version(R::KEY)? };
         Ok(connection.call_at(request, version, timeout).await?)
     }

@@ -1,13 +1,12 @@
-//! Sends requests from this broker to the active controller, which is this node or another one that is reached over its
-//! controller listener.
+//! Sends requests to the active controller, which is either this node or another node reached through its controller
+//! listener.
 //!
-//! The active controller may change at any moment, and during an election there is none. A request therefore goes to
-//! the current leader, and again to the next one, until an active controller answers or the timeout has passed. If a
-//! controller fails while a request is in flight, it may already have carried it out. Requests that are sent this way
-//! may therefore arrive twice.
+//! The active controller can change at any time, and there is none during an election. A request therefore goes to the
+//! current leader, and is retried until an active controller responds or the timeout expires. A controller that fails
+//! while a request is in flight may already have applied it, so requests may be delivered twice.
 //!
-//! A connection that owes a response for [`RESPONSE_TIMEOUT`] gets no further requests, and the broker's own requests are repeated on
-//! a new one.
+//! A connection with a response outstanding for [`RESPONSE_TIMEOUT`] gets no further requests, and the broker's own
+//! requests are retried on a new connection.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -28,26 +27,27 @@ use crate::{ResponseAction, ResponseActionFuture};
 
 /// How long connecting to a controller may take.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
-/// How long a controller may owe a response before it gets a new connection.
+/// How long a response may be outstanding before the connection is replaced.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
-/// How long to wait before the next try if there is no leader or it cannot be reached.
+/// The backoff before a retry if there is no leader or it is unreachable.
 const RETRY_BACKOFF: Duration = Duration::from_millis(20);
 
-/// Answers requests on this node, through the same code as requests of other nodes.
+/// Handles requests on this node, through the same code path as requests from other nodes.
 pub(crate) trait LocalController: std::fmt::Debug + Send + Sync {
-    /// Answers the request in `frame`; `None` if this broker has stopped.
+    /// Handles the request in `frame`. Returns `None` if this broker has stopped.
     fn answer(&self, frame: Bytes) -> Option<ResponseActionFuture>;
 }
 
-/// The way to the active controller.
+/// The channel for requests to the active controller.
 #[derive(Debug)]
 pub(crate) struct ControllerChannel {
     pub(crate) node: Arc<LocalNode>,
     pub(crate) metadata: Arc<ClusterMetadata>,
-    /// Answers the requests if this node is the active controller.
+    /// Handles the requests when this node is the active controller.
     local: Box<dyn LocalController>,
     connection: ControllerConnection,
-    /// The topics that a Metadata request has just created, each with the time until which such requests do not show it.
+    /// The topics that a Metadata request has just auto-created, each with the time until which Metadata responses hide
+    /// it.
     pub(crate) hidden_topics: Mutex<HashMap<Str, Duration>>,
 }
 
@@ -58,10 +58,10 @@ pub(crate) struct ControllerConnection {
     connection: Mutex<Option<OpenControllerConnection>>,
     /// Why the last attempt to connect failed, if it did.
     last_failure: Mutex<Option<ClientError>>,
-    /// Held while a connection is opened, so that requests share one connection. The controller takes the end of the
-    /// connection that carried a heartbeat as a hint that the broker is gone.
+    /// Held while connecting, so that requests share one connection. The controller treats the closing of a connection
+    /// that carried a heartbeat as a hint that the broker is dead.
     opening: tokio::sync::Mutex<()>,
-    /// The controllers to ask in turn while no leader is known.
+    /// The controllers to try in round-robin order while no leader is known.
     others: Vec<QuorumNode>,
     turn: AtomicUsize,
 }
@@ -69,7 +69,7 @@ pub(crate) struct ControllerConnection {
 #[derive(Debug, Clone)]
 struct OpenControllerConnection {
     controller_id: NodeId,
-    /// Whether the peer has confirmed that it is that controller.
+    /// Whether the peer has confirmed that its id is `controller_id`.
     is_verified: bool,
     connection: Arc<Connection>,
 }
@@ -86,7 +86,7 @@ impl ControllerConnection {
         }
     }
 
-    /// Returns the connection to this controller, and opens it if there is none.
+    /// Returns the connection to `leader`, opening it if necessary.
     async fn connection_to(
         &self,
         leader: &QuorumNode,
@@ -118,7 +118,7 @@ impl ControllerConnection {
         Ok(connection)
     }
 
-    /// Drops a connection that a stale name may have led to the wrong node.
+    /// Drops an unverified connection, which may have reached the wrong node through a stale hostname.
     fn drop_unverified(&self) {
         self.connection.lock().take_if(|open| !open.is_verified);
     }
@@ -129,13 +129,13 @@ impl ControllerConnection {
     }
 }
 
-/// The reason why the active controller did not answer.
+/// Why a request to the active controller failed.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum ControllerRequestError {
     /// This node knows of no leader.
     #[error("the quorum has no leader")]
     NoController,
-    /// The leader cannot be reached, or the connection ended before it answered.
+    /// The leader is unreachable, or the connection closed before it responded.
     #[error(transparent)]
     Connection(#[from] ClientError),
     /// The response is invalid, or this broker could not encode the request.
@@ -153,7 +153,7 @@ impl ControllerChannel {
         ControllerChannel { node, metadata, local: Box::new(local), connection, hidden_topics: Mutex::default() }
     }
 
-    /// Sends a request to the current active controller, once.
+    /// Sends a request to the current active controller, without retrying.
     pub(crate) async fn try_once<R: Request>(
         &self,
         request: &R,
@@ -174,25 +174,25 @@ impl ControllerChannel {
         };
         tokio::select! {
             result = sending => result,
-            // Otherwise a request to a suspended or unreachable leader would wait long after another node has been
+            // Otherwise, a request to a suspended or unreachable leader would keep waiting long after a new leader was
             // elected.
             () = self.until_led_by_another(leader.id) => Err(ControllerRequestError::NoController),
         }
     }
 
-    /// Waits until another node than `id` is known to be the leader.
+    /// Waits until a node other than `id` is known to be the leader.
     async fn until_led_by_another(&self, id: NodeId) {
         let mut leader = self.metadata.controller.leader();
         let other =
             |known: &QuorumLeadership| known.is_us || known.leader.as_ref().is_some_and(|leader| leader.id != id);
         if leader.wait_for(other).await.is_err() {
-            // The controller is closed. The caller ends for its own reasons.
+            // The controller is closed. Leave it to the caller to time out or shut down.
             std::future::pending::<()>().await;
         }
     }
 
-    /// Sends a request to the active controller and retries until it answers. `is_not_controller` returns whether a response
-    /// came from a node that is not the leader.
+    /// Sends a request to the active controller, retrying until it responds. `is_not_controller` must return whether a
+    /// response came from a node that is not the leader.
     ///
     /// # Errors
     /// REQUEST_TIMED_OUT after `request.timeout.ms`; NOT_CONTROLLER when this broker stops.
@@ -208,7 +208,7 @@ impl ControllerChannel {
                 let result = tokio::select! {
                     result = self.try_once(request, timeout) => result,
                     () = async { self.node.socket_clock.sleep(attempt_timeout).await }, if !self.metadata.is_active_controller() => {
-                        // A controller that is only slow gets more time.
+                        // The controller may just be slow, so give the next attempt more time.
                         attempt_timeout *= 2;
                         continue;
                     }
@@ -228,8 +228,8 @@ impl ControllerChannel {
         }
     }
 
-    /// Like [`ControllerChannel::ask`], for a heartbeat or a registration. While the response is overdue, the other
-    /// controllers are told, so that an unreachable active controller resigns.
+    /// Like [`ControllerChannel::ask`], for a heartbeat or a registration. While the response is overdue, this broker
+    /// notifies the other controllers, so that an unreachable active controller resigns.
     pub(crate) async fn ask_or_report<R: Request>(
         &self,
         request: &R,
@@ -269,7 +269,7 @@ impl ControllerChannel {
         }
     }
 
-    /// Sends a request to any voter, once, on a temporary connection.
+    /// Sends a request to the given voter on a temporary connection, without retrying.
     pub(crate) async fn ask_voter<R: Request>(
         &self,
         voter: &QuorumNode,
@@ -288,19 +288,19 @@ impl ControllerChannel {
         }
     }
 
-    /// Waits until the next try may succeed.
+    /// Waits for the retry backoff, or until the leader changes.
     pub(crate) async fn rest(&self) {
         let mut leader = self.metadata.controller.leader();
         leader.mark_unchanged();
         tokio::select! {
             () = self.node.socket_clock.sleep(RETRY_BACKOFF) => {}
-            // An error means that the controller is closed: the broker stops.
+            // An error means that the controller is closed because the broker is stopping.
             _ = leader.changed() => {}
         }
     }
 }
 
-/// The length of the size field before a frame, in bytes.
+/// The length of a frame's size prefix, in bytes.
 const SIZE_PREFIX_BYTES: usize = 4;
 
 #[cfg(test)]

@@ -1,5 +1,5 @@
-//! The other nodes of the cluster: [`controller_channel`] sends requests to the active controller, [`broker_channel`] to the
-//! other brokers, and [`probe`] checks whether a node still answers.
+//! Communication with other nodes. [`controller_channel`] sends requests to the active controller, [`broker_channel`]
+//! sends requests to other brokers, and [`probe`] checks whether a node's process has exited.
 
 pub(super) mod broker_channel;
 pub(super) mod controller_channel;

@@ -1,9 +1,8 @@
-//! Finds out whether a process that listened on a port has certainly ended: its machine then refuses connections to
-//! that port.
+//! Detects whether a process has definitely exited, in which case its host refuses connections to its port.
 //!
-//! A process that is about to end may still accept connections, because its listener is among the last files that Linux
-//! closes (it closes the last opened first). It then closes the new connection without a response, or resets it, and is
-//! probed again. A suspended process accepts the connection and sends nothing: it is alive.
+//! An exiting process may still accept connections, because Linux closes files in reverse order of opening, and so
+//! closes the listener late. The process then closes or resets the new connection without responding, and is probed
+//! again. A suspended process accepts the connection and sends nothing, so it counts as alive.
 
 use std::io;
 use std::net::IpAddr;
@@ -20,7 +19,7 @@ const RETRY_BACKOFF: Duration = Duration::from_millis(20);
 /// The `client.id` of the probe.
 const CLIENT_ID: Str = Str::from_static("controller-probe");
 
-/// Returns whether no process listens at `host:port` any more; `false` if that is not certain.
+/// Returns `true` only if it is certain that no process is listening at `host:port`.
 pub(crate) async fn is_gone(dialer: &NodeDialer, id: NodeId, host: &str, port: u16) -> bool {
     let connector = dialer.connector();
     let probing = async {
@@ -36,7 +35,7 @@ pub(crate) async fn is_gone(dialer: &NodeDialer, id: NodeId, host: &str, port: u
             };
             match kind {
                 Some(io::ErrorKind::ConnectionRefused) => return true,
-                // It was closed or reset, while it was opened or afterwards.
+                // The connection was closed or reset, either during or after connecting.
                 None | Some(io::ErrorKind::ConnectionReset | io::ErrorKind::ConnectionAborted) => {
                     connector.clock.sleep(RETRY_BACKOFF).await;
                 }
@@ -50,7 +49,7 @@ pub(crate) async fn is_gone(dialer: &NodeDialer, id: NodeId, host: &str, port: u
     }
 }
 
-/// Returns whether `host` cannot be a stale name of a broker whose last heartbeat came from `source`.
+/// Returns whether `host` is known to be the current address of a broker whose last heartbeat came from `source`.
 pub(crate) async fn is_current_host(dialer: &NodeDialer, host: &str, source: Option<IpAddr>) -> bool {
     let addresses = dialer.resolve(host).await.unwrap_or_default();
     let is_literal = addresses == [host];
@@ -69,7 +68,7 @@ mod tests {
 
     use super::*;
 
-    /// The results of the attempts to connect. The last one repeats.
+    /// The outcome of a connection attempt. The last outcome in a script repeats.
     #[derive(Debug, Clone, Copy)]
     enum ConnectOutcome {
         Refused,

@@ -1,4 +1,4 @@
-//! The registry's content: the result of the records of `_schemas` up to this broker's high watermark.
+//! The registry's in-memory state, replayed from `_schemas` up to this broker's high watermark.
 
 use std::sync::Arc;
 
@@ -16,7 +16,7 @@ const READ_CHUNK_BYTES: usize = 4 << 20;
 /// The maximum decompressed size of a batch.
 const MAX_BATCH: usize = 64 << 20;
 
-/// The content, and the records that it results from.
+/// The registry image, and the log position that it reflects.
 #[derive(Debug, Default)]
 pub(super) struct SchemaRegistryState(RwLock<AppliedSchemaRegistryImage>);
 
@@ -40,12 +40,12 @@ enum SchemaTopicReplayError {
 }
 
 impl SchemaRegistryState {
-    /// Reads from the content.
+    /// Calls `read` with the current image.
     pub(super) fn read<T>(&self, read: impl FnOnce(&RegistryImage) -> T) -> T {
         read(&self.0.read().image)
     }
 
-    /// Forgets everything, because there is no topic.
+    /// Resets the state. Called when the topic does not exist.
     pub(super) fn clear(&self) {
         if !self.0.read().topic_id.is_zero() {
             *self.0.write() = AppliedSchemaRegistryImage::default();
@@ -58,11 +58,11 @@ impl SchemaRegistryState {
         !is_same || state.next < partition.high_watermark()
     }
 
-    /// Applies the committed records that are new.
+    /// Applies newly committed records.
     fn replay(&self, partition: &Partition) -> Result<(), SchemaTopicReplayError> {
         let state = &mut *self.0.write();
         let (start, end) = (partition.local_log_start_offset(), partition.high_watermark());
-        // The topic was created again, or an unclean election has taken records away.
+        // The topic was recreated, or an unclean election truncated the log.
         let is_other = state.topic_id != partition.topic_id() || state.next > partition.log_end_offset();
         if is_other || state.next < start {
             *state = AppliedSchemaRegistryImage { topic_id: partition.topic_id(), next: start, ..Default::default() };

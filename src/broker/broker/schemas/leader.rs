@@ -1,11 +1,13 @@
-//! Requests that change the registry, on the leader of `_schemas`.
+//! Handles registry writes on the leader of `_schemas`.
 //!
-//! One request at a time is decided, on all records before it, and answered when its own records are replicated:
+//! Writes are serialized. Each is evaluated against all earlier records, and acknowledged once its own records are
+//! replicated:
 //!
 //! ```text
-//! wait for all records of earlier leaders -> apply them -> decide -> append -> wait for the replicas -> apply -> answer
+//! commit all records of earlier leaders -> apply them -> decide -> append -> await replication -> apply -> respond
 //! ```
-//! If another broker was elected meanwhile, nothing is appended, and the request goes to the new leader.
+//! If another broker has been elected since the request started, nothing is appended, and the request goes to the new
+//! leader.
 
 use std::time::Duration;
 
@@ -19,12 +21,12 @@ use strandline_replica::Partition;
 use super::SchemaRegistry;
 use crate::coordinators::topics::InternalTopic;
 
-/// The topic of the registry. It is no internal one: a registry of Confluent may use it too.
+/// The registry's topic. It is not marked as internal, because Confluent Schema Registry may use it too.
 pub(crate) const SCHEMAS: InternalTopic = InternalTopic {
     name: "_schemas",
     key_type: -1,
     partitions: |_| 1,
-    // Without a registry, the topic belongs to somebody else and stays as it is.
+    // If this registry is disabled, the topic belongs to someone else, so do not add replicas.
     replication_factor: |values| if has_registry(values) { 3 } else { 1 },
     min_in_sync: None,
     configs: |_| vec![("cleanup.policy", "compact".to_owned())],
@@ -35,17 +37,18 @@ fn has_registry(values: &ConfigValues) -> bool {
     values.get(key::SCHEMA_REGISTRY_LISTENER).is_some()
 }
 
-/// A mark that a new leader writes, as Confluent's registry does: once it is committed, so is everything before it.
+/// The key of a no-op record that a new leader writes, as Confluent's registry does. Once it is committed, so are all
+/// earlier records.
 const NOOP_KEY: &[u8] = br#"{"keytype":"NOOP","magic":0}"#;
 
 type SchemaTopicRecords = Vec<(Vec<u8>, Option<Vec<u8>>)>;
 
 impl SchemaRegistry {
-    /// Decides about an operation and stores its records.
+    /// Evaluates an operation as the leader, and commits the resulting records.
     ///
     /// # Errors
-    /// NOT_LEADER_OR_FOLLOWER if another broker leads the topic; the errors of appending. The inner error is the
-    /// registry's answer.
+    /// NOT_LEADER_OR_FOLLOWER if another broker leads the topic, or any error from the append. The inner error is the
+    /// registry's response.
     pub(super) async fn lead(
         &self,
         operation: &Operation,
@@ -83,7 +86,7 @@ impl SchemaRegistry {
                 return Ok(Err(RegistryApiError::new(42205, sentence)));
             }
             if partition.leader_epoch() != epoch || partition.log_end_offset() != end {
-                // Somebody else has written: the decision may be wrong.
+                // A concurrent write may have invalidated the decision.
                 continue;
             }
             let pairs = decision.records.iter().map(|record| record.encode()).collect();
@@ -93,7 +96,7 @@ impl SchemaRegistry {
         }
     }
 
-    /// Appends records as one batch, and waits until all in-sync replicas have it.
+    /// Appends records as one batch, and waits until all in-sync replicas have replicated it.
     async fn append(&self, partition: &Partition, pairs: SchemaTopicRecords) -> Result<(), ErrorCode> {
         let now = self.node.clock.now();
         let batch = batch(&pairs, now)?;

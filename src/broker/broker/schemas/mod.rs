@@ -1,14 +1,14 @@
-//! The schema registry of the cluster. Its content is in the topic `_schemas`.
+//! The cluster's schema registry, stored in the topic `_schemas`.
 //!
-//! | file | what is in it |
+//! | file | responsibility |
 //! |---|---|
-//! | `content` | the content, replayed from this broker's replica of the topic |
-//! | `leader` | requests that change something, on the leader of the topic |
-//! | `permissions` | what clients may do with which subjects |
+//! | `content` | the in-memory state, replayed from this broker's replica of the topic |
+//! | `leader` | writes, on the topic's leader |
+//! | `permissions` | authorization by subject |
 //!
-//! A broker with a replica answers requests that change nothing from it, up to the high watermark. All others go to the
-//! leader, which decides about them one after the other. So there is no other election than that of the partition, and
-//! the topic can be taken over from a registry of Confluent, and by one.
+//! A broker with a replica serves reads from it, up to the high watermark. All other requests go to the partition's
+//! leader, which serializes writes. The registry therefore needs no election of its own. The topic can be taken over
+//! from Confluent Schema Registry, and vice versa.
 
 mod content;
 mod leader;
@@ -34,7 +34,7 @@ use content::SchemaRegistryState;
 
 pub(super) use leader::SCHEMAS;
 
-/// A request to the registry.
+/// An HTTP request to the registry.
 #[derive(Debug, Clone)]
 pub struct SchemaRegistryHttpRequest {
     /// The HTTP method.
@@ -43,16 +43,16 @@ pub struct SchemaRegistryHttpRequest {
     pub path: String,
     /// The part of the URL after `?`.
     pub query: String,
-    /// The content.
+    /// The request body.
     pub body: Bytes,
 }
 
-/// Its answer.
+/// An HTTP response from the registry.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SchemaRegistryHttpResponse {
     /// The HTTP status.
     pub status: u16,
-    /// The content.
+    /// The response body.
     pub body: Bytes,
 }
 
@@ -68,7 +68,7 @@ impl From<Result<RegistryResponse, RegistryApiError>> for SchemaRegistryHttpResp
     }
 }
 
-/// The registry, as one broker serves it.
+/// The schema registry service of one broker.
 #[derive(Debug)]
 pub struct SchemaRegistry {
     node: Arc<LocalNode>,
@@ -77,7 +77,7 @@ pub struct SchemaRegistry {
     broker_channel: Arc<InterBrokerChannel>,
     access: Arc<AccessControl>,
     content: Arc<SchemaRegistryState>,
-    /// Held by the request that may write now.
+    /// Serializes writes.
     turn: tokio::sync::Mutex<()>,
 }
 
@@ -99,7 +99,7 @@ impl SchemaRegistry {
         }
     }
 
-    /// Answers a request of a client.
+    /// Handles a client's request.
     pub fn answer<'a>(
         &'a self,
         request: &'a SchemaRegistryHttpRequest,
@@ -119,7 +119,8 @@ impl SchemaRegistry {
         })
     }
 
-    /// Answers a request that another broker sent on; `None` if it must go to the leader of the topic, which is not here.
+    /// Handles a request forwarded by another broker. Returns `None` if it needs the topic's leader and this broker is
+    /// not the leader.
     pub(super) async fn answer_here(&self, request: &SchemaRegistryHttpRequest) -> Option<SchemaRegistryHttpResponse> {
         let operation = match routes::operation(&request.method, &request.path, &request.query, &request.body) {
             Ok(operation) => operation,
@@ -138,7 +139,7 @@ impl SchemaRegistry {
         }
     }
 
-    /// Carries out an operation here, or on the leader of the topic.
+    /// Executes an operation locally, or on the topic's leader.
     async fn carry_out(
         &self,
         request: &SchemaRegistryHttpRequest,
@@ -146,7 +147,7 @@ impl SchemaRegistry {
     ) -> Result<SchemaRegistryHttpResponse, RegistryApiError> {
         match self.read(operation).await {
             Ok(Some(answer)) => return Ok(answer.into()),
-            // Without a replica here, the leader answers.
+            // Writes go to the leader, and so do reads if there is no usable local replica.
             Ok(None) | Err(ErrorCode::NOT_LEADER_OR_FOLLOWER) => {}
             Err(code) => return Err(unavailable(code)),
         }
@@ -187,7 +188,7 @@ impl SchemaRegistry {
                             return Ok(SchemaRegistryHttpResponse { status, body: response.body });
                         }
                         Ok(_) => {}
-                        // The leader may have deleted it: a second attempt would report that it does not exist.
+                        // Do not retry a deletion. If the first attempt succeeded, a retry would report "not found".
                         Err(reason) if is_deletion(operation) => {
                             let sentence = format!("the leader of _schemas did not respond: {reason}");
                             return Err(RegistryApiError::new(50003, sentence));
@@ -200,10 +201,11 @@ impl SchemaRegistry {
         }
     }
 
-    /// Answers an operation that changes nothing. Returns `None` for others.
+    /// Executes a read-only operation. Returns `None` for writes.
     ///
     /// # Errors
-    /// NOT_LEADER_OR_FOLLOWER if this broker has no usable replica; KAFKA_STORAGE_ERROR if the leader's cannot be read.
+    /// NOT_LEADER_OR_FOLLOWER if this broker has no usable replica, or KAFKA_STORAGE_ERROR if it is the leader and
+    /// cannot read its log.
     async fn read(
         &self,
         operation: &Operation,
@@ -221,7 +223,7 @@ impl SchemaRegistry {
         }
         let environment = RegistryEnvironment { cluster_id: self.node.cluster_id.to_string() };
         let (content, operation) = (self.content.clone(), operation.clone());
-        // Comparing schemas may take a moment.
+        // Comparing schemas can be slow, so use a blocking thread.
         let reading = self.node.shutdown.blocking(move || content.read(|image| image.read(&operation, &environment)));
         reading.await.ok_or(ErrorCode::KAFKA_STORAGE_ERROR)
     }

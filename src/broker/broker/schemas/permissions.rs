@@ -1,17 +1,17 @@
-//! What clients may do in the registry, if the broker has an authorizer.
+//! Authorization of schema registry requests, if the broker has an authorizer.
 //!
-//! Subjects are protected by the entries for topics. The subjects `orders-key` and `orders-value` belong to the topic
-//! `orders`; any other subject is a topic by its own name, so that an entry for a prefix covers `orders-com.shop.Order`.
+//! Subjects are protected by topic ACLs. The subjects `orders-key` and `orders-value` map to the topic `orders`. Any
+//! other subject maps to a topic of the same name, so that a prefixed ACL covers `orders-com.shop.Order`.
 //!
 //! | operation | permission |
 //! |---|---|
-//! | reading schemas, settings and modes of a subject, comparing with it | Describe on the topic, which Read and Write include |
+//! | reading a subject's schemas, settings or mode, or checking compatibility | Describe on the topic (implied by Read and Write) |
 //! | reading a schema by its id | Describe on the topic of one of its subjects |
 //! | registering, deleting | Write on the topic |
 //! | changing the settings or the mode of a subject | AlterConfigs on the topic |
-//! | changing those of all subjects, deleting a context | AlterConfigs on the cluster |
+//! | changing the global settings or mode, deleting a context | AlterConfigs on the cluster |
 //! | posting a reference, setting or following an alias | also Describe on the topic of the target |
-//! | lists | show only subjects that may be described |
+//! | listing | results include only subjects that the client may describe |
 
 use std::net::IpAddr;
 
@@ -27,13 +27,14 @@ use crate::access::authorizer::AuthorizerResource;
 /// The permission that an operation needs.
 enum SchemaRegistryPermission<'a> {
     Nothing,
-    /// On the topic of a subject, or on the cluster for a whole context.
+    /// The given permission on the subject's topic, or on the cluster for a whole context.
     On(Permission, &'a Subject),
     /// AlterConfigs on the cluster, for this context.
     OnContext(Subject),
-    /// Describe on the topic of one subject with this id, in the context that the subject leads to.
+    /// Describe on the topic of any subject that uses this schema id, in the context that the given subject resolves
+    /// to.
     OfSchema(&'a Subject, i32),
-    /// Describe on the topic of one subject with this schema.
+    /// Describe on the topic of any subject that uses the schema with this GUID.
     OfGuid(String),
 }
 
@@ -76,7 +77,7 @@ fn required_permission(operation: &Operation) -> SchemaRegistryPermission<'_> {
     }
 }
 
-/// Returns whether a subject's stored name parses back to the same subject. Otherwise it would address another one.
+/// Returns whether a subject's stored name parses back to the same subject, rather than to a different subject.
 fn is_canonical(subject: &Subject) -> bool {
     Subject::parse(&subject.to_string(), ".") == *subject
 }
@@ -100,14 +101,14 @@ fn denial(principal: &Principal, permission: Permission, name: &str) -> Registry
     RegistryApiError::new(40301, format!("{principal} is denied operation {permission} on {name}"))
 }
 
-/// Returns the topic whose entries protect a subject.
+/// Returns the topic whose ACLs protect a subject.
 fn topic(subject: &Subject) -> &str {
     let name = subject.name.as_str();
     name.strip_suffix("-value").or_else(|| name.strip_suffix("-key")).unwrap_or(name)
 }
 
 impl SchemaRegistry {
-    /// Returns an error if the client may not carry out the operation.
+    /// Returns an error if the client is not authorized to perform the operation.
     pub(super) async fn authorize(
         &self,
         operation: &Operation,
@@ -190,7 +191,7 @@ impl SchemaRegistry {
         Err(denial(client.0, permission, &name))
     }
 
-    /// Returns whether the client may see a schema; also `true` if there is none.
+    /// Returns whether the client may see a schema. Also returns `true` if the schema does not exist.
     async fn may_see(&self, client: (&Principal, IpAddr), context: &str, id: i32) -> Result<bool, RegistryApiError> {
         let context = percent::encode(context);
         let subjects = self.ask(format!("/contexts/{context}/schemas/ids/{id}/subjects")).await?;
@@ -198,7 +199,8 @@ impl SchemaRegistry {
         Ok(subjects.is_empty() || known.any(|subject| self.may(client, Permission::Describe, &subject)))
     }
 
-    /// Returns a list of the registry, also of deleted subjects; empty if there is none.
+    /// Reads a list from the registry, including deleted subjects. Returns an empty list if the resource does not
+    /// exist.
     async fn ask(&self, path: String) -> Result<Vec<Value>, RegistryApiError> {
         self.ask_with(path, "deleted=true".to_owned()).await
     }
@@ -231,7 +233,7 @@ impl SchemaRegistry {
             .is_none_or(|authorizer| is_canonical(subject) && authorizer.allows(client, permission, resource))
     }
 
-    /// Returns the answer without the subjects of a list that the client may not see.
+    /// Filters a list response down to the subjects that the client may describe.
     pub(super) fn visible(
         &self,
         operation: &Operation,

@@ -1,6 +1,8 @@
-//! How many records of a share partition are locked, and how many were given up.
+//! Counts of locked and archived records per share partition. Archived records are those that the group has given up
+//! on.
 //!
-//! Kafka's stored state has neither number. The leader counts in memory, so the second one begins at 0 when it restarts.
+//! Kafka's persisted state contains neither count. The leader counts in memory, so the archived count resets when it
+//! restarts.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,7 +13,7 @@ use strandline_metrics::table::Metric;
 
 use super::SharePartitionManager;
 
-/// The records that groups have given up on this broker. The counts remain while no member reads.
+/// How many records groups have archived on this broker. The counts are kept even while no member is reading.
 #[derive(Debug, Default)]
 pub(super) struct ArchivedShareRecordCounts(Mutex<BTreeMap<SharePartitionKey, i64>>);
 
@@ -24,13 +26,13 @@ impl ArchivedShareRecordCounts {
 }
 
 impl SharePartitionManager {
-    /// Returns how many records of a share partition are locked, and how many were given up.
+    /// Returns a share partition's locked and archived record counts.
     pub(crate) fn counts(&self, key: &SharePartitionKey) -> (i64, i64) {
         let locked = self.loaded(key).map_or(0, |led| led.locked());
         (locked, self.given_up.0.lock().get(key).copied().unwrap_or(0))
     }
 
-    /// Adds the counts of all share partitions, and forgets those of deleted topics.
+    /// Adds the counts of all share partitions to the metrics, and drops the counts of deleted topics.
     pub(crate) fn add_metrics(&self, samples: &mut MetricSamples) {
         let mut keys: BTreeSet<SharePartitionKey> = self.led.lock().keys().cloned().collect();
         keys.extend(self.given_up.0.lock().keys().cloned());

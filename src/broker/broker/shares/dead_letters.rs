@@ -1,13 +1,14 @@
-//! Dead letters (KIP-1191): records that a share group gives up, written to its dead-letter topic.
+//! Dead-letter queues (KIP-1191): records that a share group gives up on are written to its dead-letter topic.
 //!
 //! ```text
-//! partition    the record's, modulo the number of partitions of the topic
+//! partition    the original record's partition, modulo the dead-letter topic's partition count
 //! headers      __dlq.errors.topic, partition, offset, group, delivery.count, message
-//! key, value   those of the record, if errors.deadletterqueue.copy.record.enable is set and they fit into the topic
+//! key, value   copied if errors.deadletterqueue.copy.record.enable is set and they fit the topic's size limit
 //! ```
-//! The record stays under way until its dead letter is on all in-sync replicas. If the topic is missing, misnamed or not
-//! allowed, the log says so once, and the record waits until that is mended. Without a dead-letter topic in the configs of the
-//! group it is given up at once. A broker that fails meanwhile may leave a dead letter twice.
+//! The original record stays in flight until its dead letter is on all in-sync replicas. If the topic is missing, has
+//! the wrong prefix or does not accept dead letters, a warning is logged once, and the record waits until the problem
+//! is fixed. If the group has no dead-letter topic, the record is archived immediately. A broker failure can cause
+//! duplicate dead letters.
 
 use std::time::Duration;
 
@@ -26,13 +27,13 @@ use super::SharePartitionManager;
 use super::leader::SharePartitionLeader;
 use crate::tiered::RemoteFetch;
 
-/// The first and the longest delay between two attempts.
+/// The initial and maximum backoff between attempts.
 const RETRY_BACKOFF: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(10));
-/// The maximum number of records in a batch, and the size from which on it is sent.
+/// A batch is sent when it reaches this number of records, or `FULL_BATCH_BYTES`.
 const MAX_BATCH_RECORDS: Offset = 500;
 const FULL_BATCH_BYTES: usize = 256 << 10;
 
-/// The reason why a dead letter cannot be written now.
+/// Why a dead letter cannot be written yet.
 #[derive(Debug, PartialEq, thiserror::Error)]
 enum DeadLetterError {
     #[error("its name must begin with {0} (errors.deadletterqueue.topic.name.prefix)")]
@@ -54,11 +55,12 @@ struct DeadLetterPartition {
 }
 
 impl SharePartitionManager {
-    /// Writes the dead letters of records, and repeats this until they are replicated or no longer wanted.
+    /// Writes dead letters for a range of records. Retries until they are replicated or the group no longer has a
+    /// dead-letter topic.
     pub(super) async fn bury(&self, leader: &SharePartitionLeader, letters: DeadLetterRange) {
         let (mut backoff, max_backoff) = RETRY_BACKOFF;
         let (mut next, mut reported) = (letters.first, None);
-        // How many dead letters a batch has at most, and whether the next one is too large with its copy.
+        // The current batch size limit, and whether the next dead letter is too large with its key and value.
         let (mut count, mut is_too_large) = (MAX_BATCH_RECORDS, false);
         while next <= letters.last {
             let values = self.group_values(&leader.key.group_id);
@@ -79,7 +81,7 @@ impl SharePartitionManager {
                         (after, MAX_BATCH_RECORDS.min(2 * count), false, RETRY_BACKOFF.0);
                     continue;
                 }
-                // Only the topic's leader knows what fits, because it may compress the batch.
+                // Only the topic's leader knows whether the batch is too large, because it may compress the batch.
                 Err(DeadLetterError::Failed(ErrorCode::MESSAGE_TOO_LARGE | ErrorCode::RECORD_LIST_TOO_LARGE))
                     if after > next + 1 || copies =>
                 {
@@ -104,7 +106,7 @@ impl SharePartitionManager {
         }
     }
 
-    /// Returns the partition for the dead letters of a partition. Creates the topic if the broker may do so.
+    /// Returns the dead-letter partition for a source partition. Creates the topic if auto-creation is enabled.
     async fn dead_letter_partition(&self, name: &str, partition: i32) -> Result<DeadLetterPartition, DeadLetterError> {
         let broker = self.node.values();
         let prefix = broker.get(share::DEAD_LETTER_PREFIX);
@@ -142,12 +144,13 @@ impl SharePartitionManager {
         })
     }
 
-    /// Returns batches from the record `first` on, from the log or from the object store; none if it was deleted.
+    /// Reads batches starting at offset `first`, from the log or the object store. Returns no bytes if that record was
+    /// deleted.
     async fn originals(&self, leader: &SharePartitionLeader, first: Offset) -> Result<Bytes, DeadLetterError> {
         let Some(remote_segments) =
             self.partitions.remote_segments.as_ref().filter(|_| leader.partition.is_remote(first))
         else {
-            // The batch of the last record may continue after it.
+            // Set no upper offset, because the last record's batch may extend beyond that record.
             return match leader.partition.log_reader().read(first, FULL_BATCH_BYTES, Offset::MAX, true) {
                 Ok(read) => Ok(read.records),
                 Err(ReadError::OffsetOutOfRange { .. }) if first < leader.partition.log_start_offset() => {
@@ -158,14 +161,14 @@ impl SharePartitionManager {
         };
         let wanted = RemoteFetch { offset: first, max_bytes: FULL_BATCH_BYTES, read_committed: false };
         let found = remote_segments.fetch(&leader.partition, wanted).await.map_err(DeadLetterError::Failed)?;
-        // There are none if the store is slow.
+        // A slow store returns no records.
         Some(found.records)
             .filter(|records| !records.is_empty())
             .ok_or(DeadLetterError::Failed(ErrorCode::REQUEST_TIMED_OUT))
     }
 
-    /// Returns a batch with the first of these dead letters, and the offset of the next record. Keys and values are copied
-    /// from the `originals`.
+    /// Builds a batch from the start of the range, and returns it with the next offset to process. Keys and values are
+    /// copied from `originals`.
     fn letters(
         &self,
         leader: &SharePartitionLeader,
@@ -212,7 +215,7 @@ impl SharePartitionManager {
             }
         }
         while next == first || (originals.is_none() && next <= last) {
-            // Without a copy, or if retention has deleted the record.
+            // Omit the key and value if copying is disabled or retention has deleted the record.
             next += 1;
             if add(next - 1, None, None) {
                 break;
@@ -222,7 +225,7 @@ impl SharePartitionManager {
         Ok((batch, next))
     }
 
-    /// Writes a batch to the leader of a partition, and waits until all in-sync replicas have it.
+    /// Writes a batch to a partition's leader, and waits until all in-sync replicas have replicated it.
     async fn produce(&self, target: &DeadLetterPartition, batch: Bytes) -> Result<(), ErrorCode> {
         if target.leader == self.node.id {
             let partition = self.partitions.find(&target.topic, target.partition).await?;

@@ -1,4 +1,4 @@
-//! A ShareFetch: locks records in the partitions of a session, or waits until there are some.
+//! ShareFetch: acquires records from a session's partitions, waiting if none are available.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,7 +19,7 @@ use crate::tiered::WAIT_WITH_OTHERS;
 pub(crate) struct ShareFetch<'a> {
     pub(crate) group_id: &'a str,
     pub(crate) member: MemberId,
-    /// The epoch of the request in its session.
+    /// The request's session epoch.
     pub(crate) epoch: i32,
     /// The partitions to read, in this order.
     pub(crate) partitions: &'a [(Uuid, i32)],
@@ -29,14 +29,14 @@ pub(crate) struct ShareFetch<'a> {
     pub(crate) max_wait: Duration,
 }
 
-/// What a partition has for the member.
+/// The acquired records or the error for one partition.
 #[derive(Debug)]
 pub(crate) struct ShareFetchPartitionResult {
     pub(crate) partition: (Uuid, i32),
     pub(crate) found: Result<AcquiredBatches, ErrorCode>,
 }
 
-/// A place in the queues of several partitions. It is given up when this value is dropped.
+/// A fetch's registration in the wait queues of several partitions. Dropping it leaves the queues.
 struct QueuedShareFetch {
     waiter: Arc<PartitionWaiter>,
     queues: Vec<Arc<SharePartitionLeader>>,
@@ -49,14 +49,15 @@ impl Drop for QueuedShareFetch {
 }
 
 impl SharePartitionManager {
-    /// Locks records for a member. If there are none, it waits. The result has the partitions with records or an error.
+    /// Acquires records for a member, waiting if none are available. Returns only the partitions that have records or
+    /// an error.
     pub(crate) async fn fetch(self: &Arc<Self>, fetch: &ShareFetch<'_>) -> Vec<ShareFetchPartitionResult> {
         let mut timeout = self.node.socket_clock.sleep(fetch.max_wait);
         if fetch.partitions.is_empty() || fetch.wanted.records <= 0 || fetch.max_bytes == 0 {
             return Vec::new();
         }
         if !self.is_member(fetch.group_id, &fetch.member).await {
-            // The group has removed the member, which learns it with its next heartbeat.
+            // The group has removed the member, which will find out from its next heartbeat.
             self.release(fetch.group_id, &fetch.member);
             tokio::select! {
                 () = &mut timeout => {}
@@ -72,7 +73,8 @@ impl SharePartitionManager {
         loop {
             let (deliveries, led) = self.look(fetch, if is_late { 0 } else { fetch.min_bytes }).await;
             if !deliveries.is_empty() && !self.sessions.has(fetch.group_id, &fetch.member) {
-                // The session has ended meanwhile, and its records were released before these were locked.
+                // The session ended during the fetch. Its release ran before these records were acquired, so release
+                // again.
                 self.release(fetch.group_id, &fetch.member);
                 return Vec::new();
             }
@@ -83,7 +85,7 @@ impl SharePartitionManager {
             led.iter().for_each(|led| led.wait(&queued.waiter));
             queued.queues = led;
             if is_new {
-                // A record may have arrived before the fetch was in the queues.
+                // A record may have arrived before the fetch joined the queues.
                 continue;
             }
             if self.sessions.is_overtaken(fetch.group_id, &fetch.member, fetch.epoch, &queued.waiter) {
@@ -97,7 +99,7 @@ impl SharePartitionManager {
         }
     }
 
-    /// Looks into each partition once. Also returns the partitions that can be waited for.
+    /// Tries once to acquire records from each partition. Also returns the partitions that the fetch can wait on.
     async fn look(
         self: &Arc<Self>,
         fetch: &ShareFetch<'_>,
@@ -126,7 +128,7 @@ impl SharePartitionManager {
                     Some(remote_segments) => tokio::select! {
                         biased;
                         remote = share.read_remote(remote_segments, bytes) => remote,
-                        // A slow store must not hold up the other partitions.
+                        // A slow store must not block the other partitions.
                         () = clock.sleep_until(deadline), if fetch.partitions.len() > 1 => Ok(None),
                     },
                     None => Ok(None),
@@ -146,7 +148,7 @@ impl SharePartitionManager {
         (deliveries, leaders)
     }
 
-    /// Ends the session of a member after its last request.
+    /// Closes a member's session if this is its final request.
     pub(crate) fn close(&self, group_id: &str, member_id: &str, epoch: i32) {
         if epoch == sessions::LAST {
             self.sessions.end(group_id, member_id);
@@ -155,8 +157,8 @@ impl SharePartitionManager {
     }
 }
 
-/// Returns the delivery for a partition with an error; `None` if the client need not know, because the next attempt may
-/// succeed. Java's client ends with an exception if it gets an error that it does not expect.
+/// Returns the result for a failed partition, or `None` to hide an error that a later attempt may not hit. The Java
+/// client throws an exception on any error that it does not expect.
 fn failed(partition: (Uuid, i32), code: ErrorCode) -> Option<ShareFetchPartitionResult> {
     let is_known = matches!(
         code,

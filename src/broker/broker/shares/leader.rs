@@ -1,10 +1,10 @@
-//! One share partition that this broker leads: its state machine, its log, and the fetches that wait for records.
+//! A share partition that this broker leads: its state machine, its log, and the fetches waiting for records.
 //!
-//! A change is written to the share coordinator at once. If the coordinator is on this broker and there is no other replica,
-//! the answer is there before the request goes on, and no task has to wait for it.
+//! State changes are written to the share coordinator immediately. If the coordinator is local and unreplicated, the
+//! write completes synchronously, and no task needs to be spawned.
 //!
-//! Waiting fetches are served in turn. Only the first one watches the log. When it leaves, with records or without, it wakes
-//! the next one. So new records wake one member and not all.
+//! Waiting fetches are served in FIFO order. Only the first fetch watches the log, and it wakes the next fetch when it
+//! leaves the queue, with or without records. New records therefore wake one member rather than all.
 
 use std::collections::{HashMap, VecDeque};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -36,11 +36,11 @@ use super::SharePartitionManager;
 use crate::coordinators::LoadedShareState;
 use crate::tiered::{RemoteFetch, RemoteRecords, RemoteSegments};
 
-/// How often a change is sent to the share coordinator before its members get an error.
+/// The maximum number of attempts per share coordinator request before members get an error.
 const MAX_ATTEMPTS: usize = 8;
-/// The pause after a change could not be stored.
+/// The backoff after a state change could not be persisted.
 const FAILED_WRITE_BACKOFF: Duration = Duration::from_secs(1);
-/// How often the log is read again if it has only batches that no member gets.
+/// The maximum number of log reads per acquisition, when reads return only batches that cannot be delivered.
 const MAX_READS: usize = 16;
 
 /// A share partition that this broker leads.
@@ -52,15 +52,15 @@ pub(crate) struct SharePartitionLeader {
     state_epoch: i32,
     shares: Weak<SharePartitionManager>,
     state: Mutex<ShareLeaderState>,
-    /// The fetches that wait for records, in their order.
+    /// The fetches waiting for records, in arrival order.
     queue: Mutex<VecDeque<Weak<PartitionWaiter>>>,
     tokens: AtomicU64,
     deadline: Notify,
-    /// Set if no member reads it any more. It ends when its state is stored.
+    /// Set when no member reads this share partition any more. It closes once its state is persisted.
     is_retired: AtomicBool,
     has_ended: AtomicBool,
     ended: Notify,
-    /// Held while dead letters are written, so that they stay in order.
+    /// Held while dead letters are written, to keep them in order.
     pub(super) dead_letter_lock: tokio::sync::Mutex<()>,
 }
 
@@ -69,13 +69,13 @@ struct ShareLeaderState {
     machine: SharePartition,
     waiting: HashMap<PendingRequestId, oneshot::Sender<Result<(), ErrorCode>>>,
     read_committed: bool,
-    /// The version of the groups' configs that the machine follows.
+    /// The version of the group configs that the state machine is using.
     configs: u64,
 }
 
-/// Records that only the object store has.
+/// Records read from the object store.
 pub(crate) struct RemoteRecordReader {
-    /// The offset from which they were read.
+    /// The offset at which the read started.
     offset: Offset,
     found: RemoteRecords,
 }
@@ -83,7 +83,7 @@ pub(crate) struct RemoteRecordReader {
 /// Records that are locked for a member.
 #[derive(Debug)]
 pub(crate) struct AcquiredBatches {
-    /// Whole batches of the log. They may have records for others.
+    /// Whole log batches, which may also contain records not acquired by this member.
     pub(crate) records: Bytes,
     pub(crate) ranges: Vec<AcquiredOffsetRange>,
 }
@@ -102,7 +102,7 @@ impl SharePartitionLeader {
         let is_decided = start >= 0;
         let start = match is_decided {
             true => start,
-            // The state comes from a coordinator that leaves the decision to the leader.
+            // The coordinator has stored no start offset, so the leader must choose it.
             false => shares.groups.share_calls.first_offset(key).await?,
         };
         let configs = shares.states.config_version();
@@ -135,17 +135,17 @@ impl SharePartitionLeader {
         self.has_ended.load(Ordering::Acquire)
     }
 
-    /// Ends the share partition: another broker leads it, or its state was replaced.
+    /// Closes the share partition, for example because another broker leads it or its state was replaced.
     pub(super) fn end(&self) {
         self.has_ended.store(true, Ordering::Release);
         self.ended.notify_one();
-        // The receivers report that the leader has changed.
+        // Dropping the senders makes the waiting requests report a leader change.
         self.state.lock().waiting.clear();
         let queue = std::mem::take(&mut *self.queue.lock());
         queue.iter().filter_map(Weak::upgrade).for_each(|waiter| waiter.wake());
     }
 
-    /// Ends the share partition as soon as its state is stored.
+    /// Closes the share partition as soon as its state is persisted.
     pub(super) fn retire(&self) {
         self.is_retired.store(true, Ordering::Release);
         self.end_if_retired();
@@ -172,7 +172,7 @@ impl SharePartitionLeader {
         self.run(|machine, _| machine.release(member_id));
     }
 
-    /// Handles acknowledgements, and waits until they are in the log of the share coordinator.
+    /// Applies acknowledgements, and waits until they are persisted in the share coordinator's log.
     pub(crate) async fn acknowledge(
         self: &Arc<Self>,
         member_id: &str,
@@ -188,10 +188,10 @@ impl SharePartitionLeader {
         receiver.await.unwrap_or(Err(ErrorCode::NOT_LEADER_OR_FOLLOWER))
     }
 
-    /// Reads the next records if they are only in the object store. There are none if the store is slow.
+    /// Reads the next records if they exist only in the object store. The result is empty if the store is slow.
     ///
     /// # Errors
-    /// As for a fetch.
+    /// The errors of [`RemoteSegments::fetch`].
     pub(super) async fn read_remote(
         &self,
         remote_segments: &RemoteSegments,
@@ -206,7 +206,8 @@ impl SharePartitionLeader {
         Ok(Some(RemoteRecordReader { offset, found }))
     }
 
-    /// Locks records for a member: of `remote` if they are next. `None` if there are none, or fewer than `min_bytes`.
+    /// Acquires records for a member, using `remote` if it starts at the next offset. Returns `None` if there are no
+    /// records, or fewer than `min_bytes`.
     pub(crate) fn acquire(
         self: &Arc<Self>,
         member: &MemberId,
@@ -261,7 +262,7 @@ impl SharePartitionLeader {
         Ok(acquired)
     }
 
-    /// Follows changed configs of the group.
+    /// Reloads the group's configs if they have changed.
     fn refresh(&self) {
         let Some(shares) = self.shares.upgrade() else { return };
         let version = shares.states.config_version();
@@ -274,7 +275,7 @@ impl SharePartitionLeader {
         }
     }
 
-    /// Adds a fetch to the queue, if it is not there yet. The first one in it watches the log.
+    /// Adds a fetch to the wait queue, unless it is already queued. The first fetch in the queue watches the log.
     pub(super) fn wait(&self, waiter: &Arc<PartitionWaiter>) {
         let mut queue = self.queue.lock();
         let is_this_waiter = |known: &Weak<PartitionWaiter>| known.as_ptr() == Arc::as_ptr(waiter);
@@ -289,7 +290,7 @@ impl SharePartitionLeader {
         }
     }
 
-    /// Removes a fetch from the queue, and wakes the next one.
+    /// Removes a fetch from the wait queue. If it was first, wakes the next fetch.
     pub(super) fn leave(&self, waiter: &Arc<PartitionWaiter>) {
         let next = {
             let mut queue = self.queue.lock();
@@ -302,7 +303,7 @@ impl SharePartitionLeader {
         }
     }
 
-    /// Wakes the first waiting fetch if there is a record for it.
+    /// Wakes the first waiting fetch if a record is available.
     fn ring(&self) {
         let Some(first) = self.queue.lock().iter().find_map(Weak::upgrade) else { return };
         let next = self.state.lock().machine.next_offset();
@@ -327,7 +328,7 @@ impl SharePartitionLeader {
         self.follow(effects);
     }
 
-    /// Carries out a step, and all that follow from it.
+    /// Executes the state machine's effects, and any further effects that they cause.
     fn follow(self: &Arc<Self>, mut effects: SharePartitionEffects) {
         loop {
             if self.has_ended() {
@@ -347,7 +348,7 @@ impl SharePartitionLeader {
             }
             let Some(change) = effects.write else { break };
             let mut writing = Box::pin(self.clone().store(change));
-            // The result is often there at once.
+            // The write often completes immediately.
             match writing.as_mut().poll(&mut Context::from_waker(noop_waker_ref())) {
                 Poll::Ready(result) => effects = self.written(result),
                 Poll::Pending => {
@@ -380,7 +381,8 @@ impl SharePartitionLeader {
         let written = states.until_done(MAX_ATTEMPTS, || states.write(&self.key, self.state_epoch, &update)).await;
         match written {
             Ok(()) => Ok(()),
-            // The state was replaced or deleted, or another broker leads the partition. The next fetch loads it again.
+            // The state was replaced or deleted, or another broker leads the partition. The next fetch reloads the
+            // state.
             Err(
                 code @ (ErrorCode::FENCED_LEADER_EPOCH
                 | ErrorCode::FENCED_STATE_EPOCH
@@ -393,7 +395,8 @@ impl SharePartitionLeader {
             }
             Err(code) => {
                 tracing::warn!(%code, group = self.key.group_id, partition = %self.partition.id(), "could not store the state of a share partition");
-                // The next write follows at once, and may fail at once. The next leader continues from the stored state.
+                // Back off, because the next write starts immediately and may fail just as fast. After a shutdown, the
+                // next leader resumes from the persisted state.
                 if shares
                     .node
                     .shutdown
@@ -422,7 +425,7 @@ impl SharePartitionLeader {
         });
     }
 
-    /// Ends locks whose time is up.
+    /// Expires record locks as their deadlines pass.
     async fn expire_locks(self: Arc<Self>, shares: Arc<SharePartitionManager>) {
         let (clock, shutdown) = (shares.node.clock.clone(), shares.node.shutdown.clone());
         drop(shares);
@@ -453,7 +456,7 @@ impl SharePartitionLeader {
 }
 
 impl SharePartitionManager {
-    /// Returns how long the records of a group are locked, in milliseconds.
+    /// Returns a group's record lock duration, in milliseconds.
     pub(crate) fn lock_ms(&self, group_id: &str) -> i64 {
         share::time(&self.group_values(group_id), share::GROUP_RECORD_LOCK_DURATION_MS)
     }
@@ -462,7 +465,7 @@ impl SharePartitionManager {
         self.partitions.metadata.read(|image| plan::group_values(image, &self.node.values(), group_id))
     }
 
-    /// Returns the dead-letter topic in a group's configs, if it has one and `share.version` allows it.
+    /// Returns the group's dead-letter topic, if one is configured and `share.version` supports it.
     pub(super) fn dead_letter_topic(&self, values: &ConfigValues) -> Option<String> {
         let level = self.partitions.metadata.read(|image| plan::served_level(image, plan::SHARE_FEATURE));
         Some(values.get(share::DEAD_LETTER_TOPIC)).filter(|name| level >= 2 && !name.is_empty())
@@ -483,12 +486,12 @@ fn reads_committed(values: &ConfigValues) -> bool {
     values.get(share::ISOLATION_LEVEL) == "read_committed"
 }
 
-/// The batches of a read, with their places in it.
+/// Iterates over the batches of a log read, recording their byte positions.
 struct ShareFetchBatchIter<'a> {
     records: &'a Bytes,
     batches: RecordBatchIter<'a>,
     aborted: Vec<AbortedTxn>,
-    /// First offset, last offset and end of each batch that was looked at.
+    /// The first offset, last offset and end position of each batch visited so far.
     seen: Vec<(Offset, Offset, usize)>,
 }
 
@@ -497,7 +500,7 @@ impl<'a> ShareFetchBatchIter<'a> {
         ShareFetchBatchIter { records, batches: batches(records), aborted, seen: Vec::new() }
     }
 
-    /// Returns the batches with these records.
+    /// Returns the batches that contain the offsets `first` to `last`.
     fn slice(&self, first: Offset, last: Offset) -> Bytes {
         let before = self.seen.iter().take_while(|(_, to, _)| *to < first).last();
         let begin = before.map_or(0, |(.., end)| *end);
@@ -510,7 +513,7 @@ impl Iterator for &mut ShareFetchBatchIter<'_> {
     type Item = ShareFetchBatchInfo;
 
     fn next(&mut self) -> Option<ShareFetchBatchInfo> {
-        // The log has checked its batches. A read may end in the middle of the last one.
+        // The log has already validated its batches, but a read may truncate the last batch.
         let batch = self.batches.next()?.ok()?;
         let (first, last) = (batch.base_offset(), batch.last_offset());
         self.seen.push((first, last, self.batches.position()));

@@ -1,8 +1,8 @@
-//! Whether a client is a member of its share group.
+//! Checks whether a client is a member of its share group.
 //!
-//! A member that its group has removed must not lock records: they would be late. So the leader asks the coordinator of
-//! the group, here or on another broker. Its answer is used for a moment. If the coordinator does not answer, the client may
-//! go on.
+//! A removed member must not acquire records, because that would delay their delivery. The leader therefore queries the
+//! group coordinator, locally or on another broker, and briefly caches remote responses. If the coordinator does not
+//! respond, the client is assumed to be a member.
 
 use std::collections::{HashMap, HashSet};
 use std::time::Duration;
@@ -15,19 +15,19 @@ use strandline_protocol::messages::share_group_describe::ShareGroupDescribeReque
 use super::SharePartitionManager;
 use crate::coordinators::topics::OFFSETS;
 
-/// How long an answer of another broker is used.
+/// How long a remote coordinator's member list is cached.
 const CACHE_TTL: Duration = Duration::from_secs(3);
-/// How long it is used if it does not name the member, which may just have joined.
+/// How long a cached list is trusted if it does not include the member, which may just have joined.
 const NEGATIVE_CACHE_TTL: Duration = Duration::from_millis(100);
 
-/// The members of groups that other brokers coordinate, with the time of the answer.
+/// Cached member lists of groups that other brokers coordinate, each with the time it was requested.
 #[derive(Debug, Default)]
 pub(super) struct ShareGroupMemberCache {
     known: Mutex<HashMap<String, (Duration, HashSet<String>)>>,
 }
 
 impl SharePartitionManager {
-    /// Returns whether a share group has this member.
+    /// Returns whether the member belongs to the share group.
     pub(crate) async fn is_member(&self, group_id: &str, member_id: &str) -> bool {
         let coordinator = self.groups.metadata.read(|image| {
             let count = i32::try_from(image.topic(OFFSETS.name)?.partitions.len()).ok()?;

@@ -1,16 +1,16 @@
-//! The share partitions that this broker leads: which records are locked by which member of a share group.
+//! The share partitions that this broker leads, which track the records that each share group member has locked.
 //!
 //! ```text
 //! ShareFetch, ShareAcknowledge
-//!   session       which partitions a member reads here            [`sessions`]
-//!   membership    a member that the group does not know gets nothing     [`members`]
-//!   locks         `coordinator::share::partition`, driven by      [`leader`]
-//!   records       from the log of the partition; a fetch without any waits   [`fetching`]
-//!   dead letters  records that the group gives up                 [`dead_letters`]
-//!   counts        how many records are locked, and were given up  [`counts`]
+//!       session       the partitions that a member reads from this broker         [`sessions`]
+//!       membership    unknown members receive no records                          [`members`]
+//!       locks         drives `coordinator::share::partition`                      [`leader`]
+//!       records       read from the partition's log, waiting if there are none    [`fetching`]
+//!       dead letters  records that the group gives up on                          [`dead_letters`]
+//!       counts        the numbers of locked and archived records                  [`counts`]
 //! ```
-//! A share partition is loaded from the share coordinator by the first fetch of a member. It is dropped when no member of the
-//! group reads from this broker any more, or when another broker leads the partition.
+//! The first fetch loads a share partition from the share coordinator. The share partition is dropped when no member of
+//! the group reads from this broker any more, or when another broker becomes the partition's leader.
 
 mod counts;
 mod dead_letters;
@@ -42,7 +42,7 @@ use super::peers::controller_channel::ControllerChannel;
 pub(super) use self::fetching::{ShareFetch, ShareFetchPartitionResult};
 pub(super) use self::leader::SharePartitionLeader;
 
-/// The share partitions of this broker, and the members that read them.
+/// This broker's share partitions, and the members that read them.
 #[derive(Debug)]
 pub(super) struct SharePartitionManager {
     pub(super) node: Arc<LocalNode>,
@@ -85,15 +85,15 @@ impl SharePartitionManager {
         })
     }
 
-    /// Returns the limit of share sessions.
+    /// Returns the maximum number of share sessions.
     pub(super) fn most_sessions(&self) -> usize {
         usize::try_from(self.node.values().get(share::MAX_SHARE_SESSIONS)).unwrap_or(usize::MAX)
     }
 
-    /// Returns a share partition that this broker leads, and loads it if needed.
+    /// Returns a share partition that this broker leads, loading it if necessary.
     ///
     /// # Errors
-    /// The partition is not led here, or its state cannot be loaded now.
+    /// This broker is not the partition's leader, or the state cannot be loaded at the moment.
     pub(super) async fn led(self: &Arc<Self>, key: &SharePartitionKey) -> Result<Arc<SharePartitionLeader>, ErrorCode> {
         let partition = self.partitions.find_by_id(key.topic_id, key.partition).await?;
         partition.check_leader().map_err(|error| error.code())?;
@@ -124,7 +124,7 @@ impl SharePartitionManager {
         slot
     }
 
-    /// Removes a share partition that could not be loaded, or that has ended.
+    /// Removes a share partition that failed to load or has been closed.
     fn evict(&self, key: &SharePartitionKey, slot: &Arc<SharePartitionCacheEntry>) {
         let mut slots = self.led.lock();
         if slots.get(key).is_some_and(|known| Arc::ptr_eq(known, slot)) {
@@ -140,8 +140,8 @@ impl SharePartitionManager {
         of_group.filter_map(|(_, slot)| slot.led.get().cloned()).collect()
     }
 
-    /// Releases the records of a member whose session has ended. Without any session, the group's share partitions are
-    /// dropped.
+    /// Releases the records of a member whose session has ended. If the group has no sessions left, drops its share
+    /// partitions.
     pub(super) fn release(&self, group_id: &str, member_id: &str) {
         self.of_group(group_id).iter().for_each(|leader| leader.release(member_id));
         if !self.sessions.has_group(group_id) {
@@ -149,15 +149,16 @@ impl SharePartitionManager {
         }
     }
 
-    /// Drops the share partitions of a group as soon as their state is stored, unless a member reads them before.
+    /// Drops a group's share partitions as soon as their state is persisted, unless a member reads them first.
     fn retire(&self, group_id: &str) {
         self.of_group(group_id).iter().for_each(|leader| leader.retire());
         let mut slots = self.led.lock();
         slots.retain(|key, slot| key.group_id != group_id || slot.led.get().is_none_or(|leader| !leader.has_ended()));
     }
 
-    /// Ends the sessions of members that have left the group, but not closed their connection. If no other member reads from
-    /// this broker, the states are loaded again, because an admin client may have changed them while the group was empty.
+    /// Ends the sessions of members that have left the group without closing their connection. If no other member reads
+    /// from this broker, forces the state to be reloaded, because an admin client may have changed it while the group
+    /// was empty.
     async fn begin(&self, group_id: &str, member_id: &str) {
         let mut has_others = false;
         for other in self.sessions.members(group_id).iter().filter(|other| ***other != *member_id) {
@@ -173,14 +174,14 @@ impl SharePartitionManager {
         }
     }
 
-    /// Handles the end of a connection: its sessions end.
+    /// Ends the sessions of a closed connection.
     pub(super) fn disconnected(&self, connection: u64) {
         for (group_id, member_id) in self.sessions.end_of(connection) {
             self.release(&group_id, &member_id);
         }
     }
 
-    /// Returns the partition that a share partition belongs to, if this broker leads it.
+    /// Returns a share partition's underlying partition, if this broker leads it.
     pub(super) async fn partition(&self, key: &SharePartitionKey) -> Result<Arc<Partition>, ErrorCode> {
         let partition = self.partitions.find_by_id(key.topic_id, key.partition).await?;
         partition.check_leader().map_err(|error| error.code())?;

@@ -2,11 +2,12 @@
 //!
 //! | epoch | ShareFetch | ShareAcknowledge |
 //! |---|---|---|
-//! | 0 | opens a session, and replaces the member's old one | INVALID_SHARE_SESSION_EPOCH |
-//! | 1, 2, 3, ... | the next request | the next request, with the same count |
-//! | -1 | the last request: the member's records are released | the same |
+//! | 0 | opens a session, replacing the member's previous session | INVALID_SHARE_SESSION_EPOCH |
+//! | 1, 2, 3, ... | the next request | the next request (both APIs share one epoch counter) |
+//! | -1 | the final request, which releases the member's records | the same |
 //!
-//! A session belongs to a connection, and ends with it. If the member opens a new session, its records stay locked.
+//! A session is tied to a connection, and ends when it closes. If the member opens a new session, its records stay
+//! locked.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::{Arc, Weak};
@@ -17,7 +18,7 @@ use strandline_coordinator::share::partition::MemberId;
 use strandline_protocol::ErrorCode;
 use strandline_replica::PartitionWaiter;
 
-/// The epoch of a member's last request.
+/// The epoch of a member's final request.
 pub(crate) const LAST: i32 = -1;
 
 /// The sessions of all members that read from this broker, by group and member.
@@ -33,11 +34,11 @@ struct ShareSession {
     connection: u64,
     /// The partitions in the order in which they are read.
     partitions: Vec<(Uuid, i32)>,
-    /// The waiter of the last fetch, if it still waits.
+    /// The previous fetch's waiter, if that fetch is still waiting.
     waiter: Weak<PartitionWaiter>,
 }
 
-/// A request that was accepted.
+/// The member and partitions of an accepted ShareFetch request.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct ShareFetchContext {
     pub(crate) member: MemberId,
@@ -57,7 +58,7 @@ impl ShareSessions {
     /// Accepts a ShareFetch request.
     ///
     /// # Errors
-    /// The client opens a new session, except after INVALID_REQUEST.
+    /// INVALID_REQUEST, or a session error after which the client opens a new session.
     pub(crate) fn fetch(
         &self,
         (group_id, member_id): (&str, &str),
@@ -94,9 +95,9 @@ impl ShareSessions {
                 session.partitions.push(partition);
             }
         }
-        // A request that forgets a partition also lists it, if it acknowledges the last records of that partition.
+        // Remove after adding, because a request also lists a forgotten partition to acknowledge its last records.
         session.partitions.retain(|partition| !changes.forgotten.contains(partition));
-        // The partitions take turns.
+        // Rotate the partitions so that each gets to be read first.
         if !session.partitions.is_empty() {
             session.partitions.rotate_left(1);
         }
@@ -116,7 +117,7 @@ impl ShareSessions {
         session.ok_or(ErrorCode::SHARE_SESSION_NOT_FOUND)?.take(epoch)
     }
 
-    /// Returns whether a later request of the member has arrived, or its session has ended. Otherwise `waiter` is woken when
+    /// Returns whether the member has sent a later request or its session has ended. If not, `waiter` is woken when
     /// that happens.
     pub(super) fn is_overtaken(
         &self,
@@ -143,7 +144,7 @@ impl ShareSessions {
         }
     }
 
-    /// Ends the sessions of a connection. Returns their groups and members.
+    /// Ends a connection's sessions, and returns their group and member ids.
     pub(super) fn end_of(&self, connection: u64) -> Vec<(String, MemberId)> {
         let mut ended = Vec::new();
         self.sessions.lock().retain(|group_id, members| {
@@ -176,7 +177,7 @@ impl ShareSessions {
 }
 
 impl ShareSession {
-    /// Accepts the request with this epoch. A fetch that still waits is answered.
+    /// Validates and advances the epoch, and wakes any fetch that is still waiting.
     fn take(&mut self, epoch: i32) -> Result<(), ErrorCode> {
         if epoch != LAST && self.next_epoch != epoch {
             return Err(ErrorCode::INVALID_SHARE_SESSION_EPOCH);

@@ -1,14 +1,16 @@
-//! The clients that push metrics: the rules of GetTelemetrySubscriptions and PushTelemetry, and the last values.
+//! Tracks the clients that push metrics: validates GetTelemetrySubscriptions and PushTelemetry, and stores the latest
+//! values.
 //!
 //! ```text
-//! no instance id yet       the client gets one
-//! a request too early      THROTTLING_QUOTA_EXCEEDED: one push in each interval, and the first one directly after the
-//!                          client has asked. The last push of a client that ends is always accepted
-//! an old subscription      UNKNOWN_SUBSCRIPTION_ID: the client asks again, which it may do at once
-//! after the last push      INVALID_REQUEST
+//! no instance id yet       the client is assigned an id
+//! a request too early      THROTTLING_QUOTA_EXCEEDED. One push is allowed per interval, and the first push may
+//! directly
+//!                          follow GetTelemetrySubscriptions. A terminating client's final push is never too early
+//! an old subscription      UNKNOWN_SUBSCRIPTION_ID. The client may request its subscription again immediately
+//! after the final push     INVALID_REQUEST
 //! ```
-//! A client is forgotten when its connection ends, or after three intervals without a request, but not within
-//! [`MIN_IDLE_TIMEOUT`]. At most [`MAX_CLIENTS`] clients are known, and at most [`MAX_VALUES`] values.
+//! A client is evicted when its connection closes, or after three idle intervals (at least [`MIN_IDLE_TIMEOUT`]). At
+//! most [`MAX_CLIENTS`] clients and [`MAX_VALUES`] values are stored.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::time::Duration;
@@ -19,27 +21,27 @@ use strandline_protocol::ErrorCode;
 use super::otlp::OtlpDataPoint;
 use super::subscriptions::{ClientMetricsSubscriptions, RequestedClientMetrics, TelemetryClientAttributes};
 
-/// The shortest time after which a client is forgotten.
+/// The minimum idle time before a client is evicted.
 const MIN_IDLE_TIMEOUT: Duration = Duration::from_secs(60);
-/// How many clients are known at most. Those that would be forgotten first make room for others.
+/// The maximum number of tracked clients. Beyond this, the clients closest to expiry are evicted.
 const MAX_CLIENTS: usize = 16_384;
-/// How many values are kept at most for all clients.
+/// The maximum number of values across all clients.
 pub(super) const MAX_VALUES: usize = 20_000;
-/// How many values are kept at most for one client.
+/// The maximum number of values per client.
 pub(super) const MAX_VALUES_OF_ONE: usize = 1_000;
-/// The longest name of a metric with its attributes, in bytes.
+/// The maximum combined length of a metric's name and attributes, in bytes.
 const MAX_NAME_BYTES: usize = 500;
 
-/// A push without its metrics.
+/// The fields of a PushTelemetry request, excluding the metrics.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct PushTelemetryHeader {
     pub(super) instance: Uuid,
     pub(super) subscription_id: i32,
-    /// Whether it is the last one of the client.
+    /// Whether this is the client's final push.
     pub(super) is_last: bool,
-    /// Whether its compression is known.
+    /// Whether the compression codec is supported.
     pub(super) is_readable: bool,
-    /// Whether it is small enough.
+    /// Whether the payload is within `telemetry.max.bytes`.
     pub(super) is_small: bool,
 }
 
@@ -50,17 +52,17 @@ pub(super) struct ClientMetricValue {
     pub(super) is_counter: bool,
 }
 
-/// The values of a client, by the name of the metric and its attributes.
+/// A client's values, keyed by metric name and attributes.
 pub(super) type ClientMetricValues = BTreeMap<(Box<str>, Box<str>), ClientMetricValue>;
 
-/// A client.
+/// The state of one client instance that pushes metrics.
 #[derive(Debug)]
 pub(super) struct TelemetryClient {
     pub(super) sender: TelemetryClientAttributes,
-    /// The attributes that it has pushed, such as its group.
+    /// The resource attributes that the client has pushed, such as its group.
     pub(super) attributes: String,
     pub(super) values: ClientMetricValues,
-    /// What it must push, and the subscriptions from which this follows.
+    /// The metrics that the client must push, derived from the subscriptions as of `version`.
     requested: RequestedClientMetrics,
     version: u64,
     last_get: Option<Duration>,
@@ -70,14 +72,14 @@ pub(super) struct TelemetryClient {
     forgotten_at: Duration,
 }
 
-/// The clients of a broker.
+/// The clients that push metrics to this broker.
 #[derive(Debug, Default)]
 pub(super) struct TelemetryClients {
     clients: HashMap<Uuid, TelemetryClient>,
     by_age: BTreeSet<(Duration, Uuid)>,
-    /// The client of each connection.
+    /// The client instance on each connection.
     connections: HashMap<u64, Uuid>,
-    /// The number of all values.
+    /// The total number of stored values.
     values: usize,
 }
 
@@ -107,7 +109,7 @@ impl TelemetryClients {
         Ok(client.requested.clone())
     }
 
-    /// Decides about a push.
+    /// Validates a push, and updates the client's state.
     ///
     /// # Errors
     /// INVALID_REQUEST, THROTTLING_QUOTA_EXCEEDED, UNKNOWN_SUBSCRIPTION_ID, UNSUPPORTED_COMPRESSION_TYPE,
@@ -126,14 +128,14 @@ impl TelemetryClients {
         result
     }
 
-    /// Records why the metrics of a client could not be read.
+    /// Records why a client's metrics could not be decoded.
     pub(super) fn refused(&mut self, instance: Uuid, error: ErrorCode) {
         if let Some(client) = self.clients.get_mut(&instance) {
             client.last_error = error;
         }
     }
 
-    /// Stores the values of a push. Returns how many there was no room for.
+    /// Stores the values of a push. Returns how many were dropped because of the limits.
     pub(super) fn store(&mut self, instance: Uuid, attributes: String, points: Vec<OtlpDataPoint<'_>>) -> usize {
         let Some(client) = self.clients.get_mut(&instance) else { return 0 };
         client.attributes = attributes;
@@ -141,7 +143,7 @@ impl TelemetryClients {
         for point in points {
             let OtlpDataPoint { metric, attributes, value, is_delta, is_counter } = point;
             let attributes = joined(attributes);
-            // Java's clients push averages over no values.
+            // The Java client pushes non-finite averages when it has no samples.
             if !value.is_finite() {
                 continue;
             }
@@ -162,7 +164,7 @@ impl TelemetryClients {
         dropped
     }
 
-    /// Forgets the client of a connection that has ended.
+    /// Evicts the client of a closed connection.
     pub(super) fn disconnected(&mut self, connection: u64) {
         if let Some(instance) = self.connections.remove(&connection) {
             self.forget(instance);
@@ -175,8 +177,8 @@ impl TelemetryClients {
         self.clients.iter()
     }
 
-    /// Returns the client that sends a request, a new one if it is not known. A change of the subscriptions resets its
-    /// limits.
+    /// Returns the state of the requesting client, creating it if necessary. A subscription change resets the client's
+    /// rate limit.
     fn client(
         &mut self,
         instance: Uuid,
@@ -206,7 +208,7 @@ impl TelemetryClients {
             (client.version, client.has_ended, client.last_error) = (subscriptions.version(), false, ErrorCode::NONE);
             (client.last_get, client.last_push) = (None, None);
         }
-        // A client may choose another connection.
+        // A client may switch to another connection.
         let before = std::mem::replace(&mut client.sender.connection, sender.connection);
         if before != sender.connection {
             self.connections.remove(&before);
@@ -227,7 +229,7 @@ impl TelemetryClients {
     fn forget(&mut self, instance: Uuid) {
         if let Some(client) = self.clients.remove(&instance) {
             self.by_age.remove(&(client.forgotten_at, instance));
-            // The connection may have been used for another client since.
+            // Another client may have used the connection since.
             if self.connections.get(&client.sender.connection) == Some(&instance) {
                 self.connections.remove(&client.sender.connection);
             }
@@ -241,7 +243,7 @@ impl TelemetryClient {
         if self.has_ended {
             return Err(ErrorCode::INVALID_REQUEST);
         }
-        // A client waits for a random part of the first interval.
+        // The first push may be early, because a client waits for only a random fraction of the first interval.
         let is_first = self.last_get > self.last_push;
         let is_due = self.last_push.is_none_or(|last| now.saturating_sub(last) >= self.requested.interval());
         if is_first || is_due {
@@ -260,7 +262,7 @@ impl TelemetryClient {
     }
 }
 
-/// Returns attributes as `key=value,key=value`, in the order of the keys.
+/// Formats attributes as `key=value,key=value`, sorted by key.
 pub(super) fn joined(mut attributes: super::otlp::OtlpAttributes<'_>) -> String {
     attributes.sort_unstable();
     let pairs: Vec<String> = attributes.iter().map(|(key, value)| format!("{key}={value}")).collect();

@@ -1,12 +1,12 @@
-//! The metrics that clients push (KIP-714), so that operators see the clients of all teams in one place.
+//! Client metrics push (KIP-714), which lets operators monitor all clients in one place.
 //!
 //! | file | content |
 //! |---|---|
 //! | [`subscriptions`] | which clients push which metrics, and how often |
-//! | [`clients`] | the rules for the requests, and the last values of each client |
+//! | [`clients`] | request validation, and each client's latest values |
 //! | [`otlp`] | reads metrics in OpenTelemetry's format |
 //!
-//! The values are in this broker's metrics as long as their client is connected.
+//! A client's values appear in this broker's metrics while the client is connected.
 
 mod clients;
 mod otlp;
@@ -30,16 +30,16 @@ use clients::{PushTelemetryHeader, TelemetryClients, joined};
 use subscriptions::ClientMetricsSubscriptions;
 pub(super) use subscriptions::{RequestedClientMetrics, TelemetryClientAttributes};
 
-/// How many times larger than `telemetry.max.bytes` the metrics may be when they are decompressed.
+/// The maximum decompressed size of a push, as a multiple of `telemetry.max.bytes`.
 const MAX_EXPANSION_FACTOR: usize = 10;
 
-/// The clients of this broker that push metrics.
+/// Manages the subscriptions, and the metrics that clients push to this broker.
 #[derive(Debug)]
 pub(crate) struct ClientMetricsManager {
     metadata: Arc<ClusterMetadata>,
     subscriptions: RwLock<Arc<ClientMetricsSubscriptions>>,
     clients: Mutex<TelemetryClients>,
-    /// The values for which there was no room.
+    /// Counts the values dropped because of the storage limits.
     left_out: MonotonicCounter,
 }
 
@@ -55,7 +55,7 @@ impl ClientMetricsManager {
         telemetry
     }
 
-    /// Reads the subscriptions again.
+    /// Reloads the subscriptions from the metadata.
     pub(super) fn subscriptions_changed(&self) {
         let mut subscriptions = self.subscriptions.write();
         let (broker, version) = (self.metadata.node.values(), subscriptions.version() + 1);
@@ -63,15 +63,15 @@ impl ClientMetricsManager {
             Arc::new(self.metadata.read(|image| ClientMetricsSubscriptions::read(image, &broker, version)));
     }
 
-    /// Returns the largest push, in bytes.
+    /// Returns the maximum size of a push, in bytes.
     pub(super) fn max_bytes(&self) -> i32 {
         i32::try_from(self.metadata.node.values().get(key::TELEMETRY_MAX_BYTES)).unwrap_or(i32::MAX)
     }
 
-    /// Returns what a client must push.
+    /// Returns the metrics that a client must push.
     ///
     /// # Errors
-    /// THROTTLING_QUOTA_EXCEEDED if it has asked too early.
+    /// THROTTLING_QUOTA_EXCEEDED if the request is too early.
     pub(super) fn requested(
         &self,
         instance: Uuid,
@@ -84,7 +84,7 @@ impl ClientMetricsManager {
     /// Stores the metrics that a client has pushed.
     ///
     /// # Errors
-    /// As `clients::Clients::push`; INVALID_RECORD if they cannot be read.
+    /// The errors of [`TelemetryClients::push`], or INVALID_RECORD if the metrics cannot be decoded.
     pub(super) fn take(
         &self,
         sender: &TelemetryClientAttributes,
@@ -131,7 +131,7 @@ impl ClientMetricsManager {
         Ok(())
     }
 
-    /// Forgets the client of a connection that has ended.
+    /// Evicts the client of a closed connection.
     pub(super) fn disconnected(&self, connection: u64) {
         self.clients.lock().disconnected(connection);
     }

@@ -1,4 +1,4 @@
-//! Reads metrics in OpenTelemetry's protobuf format. Clients use this part of it:
+//! Decodes metrics in OpenTelemetry's protobuf format. Clients use this subset:
 //!
 //! ```text
 //! MetricsData     { 1 ResourceMetrics* }
@@ -13,23 +13,23 @@ use std::borrow::Cow;
 
 use strandline_registry::protobuf::wire::{self, Value as Field};
 
-/// The temporality of a sum whose points are the changes since the last push.
+/// The aggregation temporality of a sum whose points are deltas since the last push.
 const DELTA: u64 = 1;
 
-/// Why metrics cannot be read.
+/// Why metrics could not be decoded.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("the metrics are not in OpenTelemetry's format: {0}")]
 pub(super) struct OtlpDecodeError(&'static str);
 
-/// Attributes, in the order of the message.
+/// Attribute key-value pairs, in message order.
 pub(super) type OtlpAttributes<'a> = Vec<(&'a str, Cow<'a, str>)>;
 
 /// One value of a metric.
 #[derive(Debug, Clone, PartialEq)]
 pub(super) struct OtlpDataPoint<'a> {
-    /// The metric, such as `org.apache.kafka.producer.record.send.total`.
+    /// The metric name, such as `org.apache.kafka.producer.record.send.total`.
     pub(super) metric: &'a str,
-    /// What distinguishes it from other values of the metric, such as a node.
+    /// The labels that distinguish this point from the metric's other points, such as a node id.
     pub(super) attributes: OtlpAttributes<'a>,
     /// The value.
     pub(super) value: f64,
@@ -39,10 +39,10 @@ pub(super) struct OtlpDataPoint<'a> {
     pub(super) is_counter: bool,
 }
 
-/// Passes each value to `each`. Returns the attributes of the client.
+/// Passes each data point to `each`, and returns the client's resource attributes.
 ///
 /// # Errors
-/// The bytes are not such a message. Some values may have been passed already.
+/// The bytes are not a valid `MetricsData` message. Some points may already have been passed to `each`.
 pub(super) fn read<'a>(
     bytes: &'a [u8],
     each: &mut dyn FnMut(OtlpDataPoint<'a>),
@@ -131,12 +131,12 @@ fn utf8(bytes: &[u8]) -> Result<&str, OtlpDecodeError> {
     std::str::from_utf8(bytes).map_err(|_| OtlpDecodeError("a string is not UTF-8"))
 }
 
-/// Returns the fields of a message, each with its number.
+/// Iterates over a message's fields and their field numbers.
 fn fields(message: &[u8]) -> impl Iterator<Item = Result<(u32, Field<'_>), OtlpDecodeError>> {
     wire::fields(message).map(|field| field.map_err(OtlpDecodeError))
 }
 
-/// Returns the messages in the fields with this number.
+/// Iterates over the embedded messages with this field number.
 fn submessages(message: &[u8], number: u32) -> impl Iterator<Item = Result<&[u8], OtlpDecodeError>> {
     fields(message).filter_map(move |field| match field {
         Ok((found, Field::Bytes(bytes))) if found == number => Some(Ok(bytes)),
@@ -166,7 +166,7 @@ pub(super) mod tests {
         [field(1, key.as_bytes()), field(2, &field(1, value.as_bytes()))].concat()
     }
 
-    /// Returns a message with one value. A counter has the change since the last push.
+    /// Encodes a message with one data point. A counter is encoded as a delta.
     pub(in super::super) fn message(metric: &str, node: &str, value: f64, is_counter: bool) -> Vec<u8> {
         let value = [&[4 << 3 | 1][..], &value.to_le_bytes()].concat();
         let point = [field(7, &pair("node_id", node)), value].concat();

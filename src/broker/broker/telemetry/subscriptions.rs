@@ -1,4 +1,4 @@
-//! Which clients push which metrics, and how often: the configs of the type CLIENT_METRICS.
+//! Client metrics subscriptions (CLIENT_METRICS configs), which define which clients push which metrics, and how often.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -12,21 +12,21 @@ use strandline_metadata::{MetadataImage, ResourceType, plan};
 
 use crate::Connection;
 
-/// The name that means all metrics.
+/// The wildcard that matches all metrics.
 const ALL: &str = "*";
 
-/// What is known of a client from its connection.
+/// The client attributes that subscriptions can match, taken from the connection.
 #[derive(Debug, Clone)]
 pub(crate) struct TelemetryClientAttributes {
     pub(super) client_id: String,
-    /// The name and the version of its library; empty if unknown.
+    /// The name and version of the client library, or empty strings if unknown.
     pub(super) software: (String, String),
     pub(super) address: SocketAddr,
     pub(super) connection: u64,
 }
 
 impl TelemetryClientAttributes {
-    /// Returns the client of a connection.
+    /// Collects a client's attributes from its connection.
     pub(crate) fn of(connection: &Connection, client_id: String) -> TelemetryClientAttributes {
         let software = connection.software.get().cloned().unwrap_or_default();
         let software = (software.0.to_string(), software.1.to_string());
@@ -45,14 +45,14 @@ impl TelemetryClientAttributes {
     }
 }
 
-/// What a client must push.
+/// The metrics that a client must push, and how often.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct RequestedClientMetrics {
-    /// Differs if anything else differs. The same on all brokers.
+    /// A hash of the other fields and the client instance id, so it is the same on all brokers.
     pub(crate) subscription_id: i32,
-    /// How often.
+    /// The push interval.
     pub(crate) interval_ms: i32,
-    /// The beginnings of the metrics' names, or `*`.
+    /// Metric name prefixes, or `*`.
     pub(crate) metrics: Vec<String>,
 }
 
@@ -74,17 +74,17 @@ struct ClientMetricsSubscription {
 pub(super) struct ClientMetricsSubscriptions {
     version: u64,
     all: Vec<ClientMetricsSubscription>,
-    /// `interval.ms` of a client without a subscription.
+    /// The `interval.ms` for a client that matches no subscription.
     default_interval_ms: i32,
 }
 
 impl ClientMetricsSubscriptions {
-    /// Reads the subscriptions from the metadata. `version` differs from that of the ones before.
+    /// Reads the subscriptions from the metadata. `version` must differ from the previous version.
     pub(super) fn read(image: &MetadataImage, broker: &Arc<ConfigValues>, version: u64) -> ClientMetricsSubscriptions {
         let subscription = |name: &str| {
             let values = plan::client_metrics_values(image, broker, name);
             let patterns = key::patterns(&values);
-            // A pattern that cannot be read must not match every client.
+            // Ignore a subscription with an invalid pattern, rather than letting it match every client.
             let patterns = patterns.inspect_err(|problem| tracing::warn!(name, problem, "ignored a subscription"));
             let metrics = values.get(key::METRICS);
             Some(ClientMetricsSubscription {
@@ -99,12 +99,12 @@ impl ClientMetricsSubscriptions {
         ClientMetricsSubscriptions { version, all, default_interval_ms }
     }
 
-    /// Returns a number that changes with the subscriptions.
+    /// Returns a number that changes whenever the subscriptions change.
     pub(super) fn version(&self) -> u64 {
         self.version
     }
 
-    /// Returns what a client must push.
+    /// Merges all subscriptions that match a client.
     pub(super) fn of(&self, instance: Uuid, sender: &TelemetryClientAttributes) -> RequestedClientMetrics {
         let matches = |subscription: &&ClientMetricsSubscription| {
             subscription

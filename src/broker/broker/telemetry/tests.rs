@@ -1,4 +1,4 @@
-//! Tests of the rules for clients that push metrics.
+//! Tests for client metrics subscriptions and pushes.
 
 use std::time::Duration;
 
@@ -124,7 +124,7 @@ fn counter_deltas_accumulate_until_client_is_evicted() {
     let value = |number, is_counter| ClientMetricValue { number, is_counter };
     let expected = [("sent node_id=1".to_owned(), value(6.0, true)), ("size node_id=1".to_owned(), value(3.0, false))];
     assert_eq!(values(&mut clients, now), expected);
-    // It sends its next request on another connection, and the first one ends.
+    // The client switches to another connection, and the first connection closes.
     clients.push(push(0), &sender("a", 2), &subscriptions, now).unwrap_err();
     clients.disconnected(1);
     assert_eq!(values(&mut clients, now).len(), 2);

@@ -1,12 +1,12 @@
-//! What was read from the object store, on disk: chunks of batches, and the parts after them.
+//! An on-disk cache of remote segment data: chunks of batches, and segment footers.
 //!
-//! A chunk is read once for all its readers, and the read goes on if they no longer wait: so a store that is slower than a
-//! consumer's patience is not asked again and again. Failed reads are not kept. Chunks are mapped files, so their
-//! memory is the system's. The least recently used ones are dropped when there are too many.
+//! Concurrent readers share one download per chunk. The download continues even if they all time out, so that a slow
+//! store does not receive the same request repeatedly. Failed reads are not cached. Chunks are memory-mapped files, so
+//! the operating system manages their memory. The least recently used chunks are evicted when the cache is full.
 //!
-//! The first reads of a sequence also load the chunks that follow, because each request to a store takes long.
+//! Sequential reads also prefetch the following chunks, because object store requests have high latency.
 //!
-//! A folder is read without the chunks, because the system caches its files: see `directory`.
+//! A store in a local directory normally bypasses the chunks, because its files are in the page cache: see `directory`.
 
 mod chunk_files;
 mod directory;
@@ -35,14 +35,14 @@ use directory::RemoteReadMemoryBudget;
 use positions::RemoteReadPositionCache;
 use read_ahead::RemoteSegmentPrefetcher;
 
-/// The size of a chunk.
+/// The size of a chunk, in bytes.
 const CHUNK: u64 = 8 << 20;
-/// How many chunks are loaded before they are needed.
+/// How many chunks are prefetched.
 const PREFETCH_CHUNKS: u64 = 3;
-/// How many reads before the end of a segment the next one is loaded.
+/// The next segment is prefetched when a reader is this many reads from the end of the current segment.
 const NEXT_SEGMENT_PREFETCH_READS: Offset = 8;
 
-/// The cache.
+/// A shared handle to the on-disk cache of remote segment data.
 #[derive(Clone)]
 pub(super) struct RemoteSegmentCache {
     shared: Arc<RemoteSegmentCacheInner>,
@@ -63,7 +63,7 @@ struct RemoteSegmentCacheInner {
 
 #[derive(Default)]
 struct CachedSegmentChunks {
-    /// By object and position.
+    /// Keyed by object name and byte position.
     chunks: HashMap<(String, u64), CachedSegmentChunk>,
     bytes: u64,
     tick: u64,
@@ -76,7 +76,7 @@ struct CachedSegmentChunk {
 }
 
 impl CachedSegmentChunks {
-    /// Drops the least recently used chunks until there is room. Readers can finish.
+    /// Evicts the least recently used chunks until the cache is within `limit`. Reads in progress can still finish.
     fn make_room(&mut self, limit: u64) {
         while self.bytes > limit && self.chunks.len() > 1 {
             let oldest = self.chunks.iter().min_by_key(|(_, chunk)| chunk.used).map(|(key, _)| key.clone());
@@ -87,7 +87,7 @@ impl CachedSegmentChunks {
 }
 
 impl RemoteSegmentCache {
-    /// Creates an empty cache in a folder, and removes what a crash left.
+    /// Creates an empty cache in a directory, and removes any files left by a crash.
     pub(super) fn new(
         files: RemoteSegmentStore,
         (fs, dir): (SharedFs, PathBuf),
@@ -111,7 +111,7 @@ impl RemoteSegmentCache {
         }
     }
 
-    /// Returns the bytes of an object, from the cache or from the store.
+    /// Returns a byte range of an object, from the cache or from the store.
     fn load(&self, object: &str, range: Range<u64>) -> SharedRemoteReadFuture<Arc<OnDiskSegmentChunk>> {
         let key = (object.to_owned(), range.start);
         let mut cached = self.shared.kept.lock();
@@ -138,8 +138,8 @@ impl RemoteSegmentCache {
         loading
     }
 
-    /// Prepares what a reader needs next, if it reads in sequence. `segments` are the one that it reads and those after it,
-    /// and `read` are the offsets that it got.
+    /// Prefetches the next data for a sequential reader. `segments` starts with the segment being read, and `read` is
+    /// the range of offsets that the reader just received.
     pub(super) fn prepare_next(&self, segments: &[RemoteSegment], read: Range<Offset>, max_bytes: usize) {
         let [segment, later @ ..] = segments else { return };
         if self.shared.files.is_folder() {
@@ -157,7 +157,7 @@ impl RemoteSegmentCache {
         }
     }
 
-    /// Loads the chunk with this position, if it is not there.
+    /// Starts loading the chunk that contains `position`, unless it is cached.
     fn load_around(&self, segment: &RemoteSegment, position: u64) {
         let start = position - position % CHUNK;
         drop(self.load(&segment.object, start..segment.bytes.min(start + CHUNK)));

@@ -1,8 +1,8 @@
-//! Carries out the tasks of the managers: copies closed segments to the store, and deletes old ones there.
+//! Executes the remote log managers' tasks: uploads closed segments to the store, and deletes expired segments from it.
 //!
-//! Every `remote.log.manager.task.interval.ms`, each partition that this broker leads is examined. A partition whose last
-//! task is not done yet is left out, so a slow store delays only the partitions that wait for it. The work is done within
-//! a turn of the clock, except while it waits for its quota.
+//! Every `remote.log.manager.task.interval.ms`, each partition that this broker leads is examined. A partition whose
+//! previous task is still running is skipped, so a slow store delays only the partitions that are waiting for it. The
+//! work holds a turn of the clock, except while it waits for its quota.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -33,7 +33,7 @@ enum TieringTrigger {
     Final,
 }
 
-/// Starts the periodic work, if there is a store.
+/// Starts the periodic tiering task, if tiered storage is enabled.
 pub(crate) fn start(partitions: &Arc<LocalPartitions>) {
     let Some(remote_segments) = partitions.remote_segments.clone() else { return };
     let partitions = partitions.clone();
@@ -61,10 +61,11 @@ pub(crate) fn start(partitions: &Arc<LocalPartitions>) {
     });
 }
 
-/// Returns a partition as its manager needs it. `stored_end` is the end of the records in the store. Blocks on disk I/O.
+/// Collects the local log state that a partition's manager needs. `stored_end` is the end offset of the records in the
+/// store. Blocks on disk I/O.
 ///
-/// Closed segments are synced only when all synced ones are copied. Under a high load a sync takes long, and there is
-/// always a new segment, so a sync before each task would leave no time for copies.
+/// Closed segments are synced only once all previously synced segments are uploaded. Under high load, a sync is slow
+/// and there is always a new segment, so syncing before every task would leave no time for uploads.
 ///
 /// # Errors
 /// File system errors.
@@ -100,7 +101,7 @@ pub fn examined(
     })
 }
 
-/// Applies to the log what its manager knows to be in the store.
+/// Updates the log with the uploaded offset and log start offset that its manager has confirmed in the store.
 #[cfg_attr(not(feature = "test-util"), allow(unreachable_pub))]
 pub fn apply_to_log(partition: &Partition, manager: &RemoteLogManager) {
     let (Some(state), Some(copied_to)) = (manager.state(), manager.copied_to()) else { return };
@@ -116,7 +117,7 @@ impl RemoteSegments {
     /// Uploads the segments that are due, and deletes the objects of deleted topics.
     pub(crate) async fn drain(&self, partitions: &LocalPartitions) {
         for id in self.unopened(partitions) {
-            // The reason for a failure is logged.
+            // `find` logs its own failures.
             let _ = partitions.find(&id.topic, id.partition).await;
         }
         let mut led = partitions.replicas.all_open();
@@ -129,14 +130,14 @@ impl RemoteSegments {
         tokio::join!(futures_util::future::join_all(uploads), self.delete_topics());
     }
 
-    /// Starts the work on all partitions that need it.
+    /// Spawns a tiering task for each partition that needs one.
     fn examine(self: &Arc<Self>, partitions: &Arc<LocalPartitions>) {
         for id in self.unopened(partitions) {
             let (remote_segments, partitions, turn) =
                 (self.clone(), partitions.clone(), Mutex::new(Some(self.node.clock.busy())));
             self.node.shutdown.spawn(async move {
                 let work = async {
-                    // The reason of a failure is in the log, and the next round tries again.
+                    // `find` logs its own failures, and the next round retries.
                     if let Ok(partition) = partitions.find(&id.topic, id.partition).await {
                         remote_segments.work_on(&partitions, &partition, &turn, TieringTrigger::Periodic).await;
                     }
@@ -161,7 +162,8 @@ impl RemoteSegments {
         }
     }
 
-    /// Returns the tiered partitions that this broker leads and no client has used since the start, if they may have records.
+    /// Returns the tiered partitions that this broker leads but has not opened since startup, if they may contain
+    /// records.
     fn unopened(&self, partitions: &LocalPartitions) -> Vec<TopicPartition> {
         let led: Vec<(TopicPartition, bool)> = self.metadata.read(|image| {
             let tiered = image.configured(ResourceType::Topic).filter(|topic| is_tiered(image, topic));
@@ -177,7 +179,7 @@ impl RemoteSegments {
         unopened.filter(|(id, has_origin)| *has_origin || replicas.has(id)).map(|(id, _)| id).collect()
     }
 
-    /// Returns whether the topic is no longer tiered, and its objects must go.
+    /// Returns whether a topic's objects must be deleted once it is no longer tiered (`remote.log.delete.on.disable`).
     fn is_to_be_deleted(&self, partition: &Partition) -> bool {
         let (topic, key) = (&partition.id().topic, topic_key::REMOTE_LOG_DELETE_ON_DISABLE);
         let configured =
@@ -204,7 +206,7 @@ impl RemoteSegments {
         let mut manager = match manager.try_lock() {
             Ok(manager) => manager,
             Err(_) if pass == TieringTrigger::Final => manager.lock().await,
-            // The last round is not done yet.
+            // The previous round is still running.
             Err(_) => return,
         };
         if manager.epoch() != partition.leader_epoch() {
@@ -234,7 +236,7 @@ impl RemoteSegments {
                     lacking.end - 1,
                     lacking.end
                 );
-                // The next round reads the store again.
+                // Reset the manager, so that the next round rereads the store.
                 *manager = RemoteLogManager::new(manager.epoch());
                 return;
             }
@@ -257,7 +259,7 @@ impl RemoteSegments {
         }
     }
 
-    /// Applies what is now certain to the log, and to readers.
+    /// Publishes the manager's confirmed state to readers and to the log.
     fn apply(&self, partition: &Partition, manager: &RemoteLogManager, is_tiered: bool) {
         let Some(state) = manager.state() else { return };
         self.states.set(partition, state.clone());
@@ -266,7 +268,8 @@ impl RemoteSegments {
         }
     }
 
-    /// Reads from the store how much of a follower's log is copied, if its oldest segment could be deleted then.
+    /// Looks up how much of a follower's log has been uploaded, if that could allow its oldest local segment to be
+    /// deleted.
     async fn refresh_uploaded_offset(&self, partition: &Arc<Partition>) {
         let now = self.node.clock.now();
         let Some(needed) = partition.with_log(|log| log.needs_copied_to(now)) else { return };
@@ -283,7 +286,7 @@ impl RemoteSegments {
         }
     }
 
-    /// Returns the partition as its manager needs it. `None` if the broker stops.
+    /// Collects the local log state that a partition's manager needs. Returns `None` if the broker is stopping.
     async fn local(
         &self,
         partition: &Arc<Partition>,
@@ -302,7 +305,7 @@ impl RemoteSegments {
             let known = image.topic(topic);
             let mut configs = image.configs(ResourceType::Topic, topic).cloned().unwrap_or_default();
             configs.retain(|name, _| !strandline_config::mirror::is_own_key(name));
-            // Each state has its own part of the offsets in this value.
+            // Omit this config, because each partition's state stores its own part of these offsets.
             if image.origin_of(topic).is_some_and(|origin| origin.ends.is_some()) {
                 configs.remove(topic_key::REMOTE_LOG_RESTORE_FROM.name());
             }
@@ -376,14 +379,14 @@ impl RemoteSegments {
         }
     }
 
-    /// Creates a state file. Returns whether it follows the newest one.
+    /// Creates a state file. Returns `false` if it would not directly follow the newest state in the store.
     async fn write(
         &self,
         name: &RemotePartitionDir,
         number: u64,
         state: &RemoteLogState,
     ) -> Result<bool, RemoteStorageError> {
-        // The first file has no predecessor that shows the store to be the right one.
+        // The first state file has no predecessor to prove that this is the correct store, so verify the store.
         if number <= 1 {
             self.checkpoint.confirm().await?;
         }
@@ -394,7 +397,7 @@ impl RemoteSegments {
         Ok(is_created)
     }
 
-    /// Returns the newest state of a partition, or the one from which its first state follows.
+    /// Returns a partition's newest state with its number, or an initial state numbered 0 if there is none.
     async fn load(&self, name: &RemotePartitionDir) -> Result<(u64, RemoteLogState), RemoteStorageError> {
         match self.states.newest(name).await? {
             Some(found) => Ok(found),
@@ -405,8 +408,8 @@ impl RemoteSegments {
         }
     }
 
-    /// Copies the closed segment with the records from `from` on, and compares the copy. After an error, an object with
-    /// the returned name may exist.
+    /// Uploads the closed segment whose records start at offset `from`, and verifies the upload. An error may include
+    /// the name of an object that may have been created.
     async fn copy(
         &self,
         partition: &Arc<Partition>,
@@ -416,7 +419,8 @@ impl RemoteSegments {
         let Some(job) = partition.with_log(|log| log.copy_job(from)) else {
             return Err((None, "the segment is gone".to_owned()));
         };
-        // If the right store came back after an upload to another one, its state would name an object that it lacks.
+        // Verify the store first. If a segment went to the wrong store and the correct store then returned, its state
+        // would reference a missing object.
         self.checkpoint.confirm().await.map_err(|error| (None, error.to_string()))?;
         let (name, epoch) = (self.states.name(partition.id(), partition.topic_id()), partition.leader_epoch());
         let reading = self.node.shutdown.blocking(move || {

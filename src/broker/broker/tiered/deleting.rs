@@ -1,9 +1,9 @@
-//! Deletes the objects of deleted topics, and repeats it until it is done.
+//! Deletes the objects of deleted topics, retrying until it succeeds.
 //!
-//! Each broker saves the names of deleted topics in a file of its log dir before it removes their partitions, and removes a
-//! name when the topic's folder in the store has only objects that forks or restored topics use. All brokers do so,
-//! because any of them may be gone for good. Only topics are deleted that this cluster had: after a restart
-//! with empty disks, everything in the store stays.
+//! Before removing a deleted topic's partitions, each broker saves the topic's name to a file in its log directory. It
+//! removes the name once the topic's directory in the store contains only objects that forks or restored topics use.
+//! Every broker does this, because any broker may be lost permanently. Only topics that this cluster deleted are
+//! affected, so a restart with empty disks deletes nothing from the store.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -15,11 +15,11 @@ use strandline_tiered::{RemotePartitionDir, names};
 
 use super::{RemoteSegments, RemoteTransferDirection};
 
-/// The file with the folders of deleted topics, one a line.
+/// The file that lists the store directories of deleted topics, one per line.
 const FILE: &str = "deleted-tiered-topics";
 const MAX_LEN: usize = 16 << 20;
 
-/// The topics whose objects may remain.
+/// The deleted topics whose objects may still be in the store.
 #[derive(Debug)]
 pub(super) struct RemoteTopicDeletions {
     fs: SharedFs,
@@ -28,7 +28,7 @@ pub(super) struct RemoteTopicDeletions {
 }
 
 impl RemoteTopicDeletions {
-    /// Reads the file in the log dir.
+    /// Loads the pending deletions from the log directory.
     pub(super) fn read(fs: SharedFs, dir: &Path) -> RemoteTopicDeletions {
         let path = dir.join(FILE);
         let text = read_file(fs.as_ref(), &path, MAX_LEN).ok().flatten().unwrap_or_default();
@@ -49,7 +49,7 @@ impl RemoteTopicDeletions {
 }
 
 impl RemoteSegments {
-    /// Notes that topics were deleted. Blocks on the disk.
+    /// Records deleted topics for later cleanup. Blocks on disk I/O.
     pub(crate) fn topics_deleted(&self, topics: Vec<(String, Uuid)>) {
         let directory = |(topic, topic_id): (String, Uuid)| {
             RemotePartitionDir { cluster_id: self.node.cluster_id.to_string(), topic, topic_id, partition: 0 }
@@ -68,7 +68,7 @@ impl RemoteSegments {
         let folders: Vec<String> = self.deleted.folders.lock().iter().cloned().collect();
         let mut emptied = BTreeSet::new();
         for folder in folders {
-            // Another store lacks the folder too.
+            // Verify the store first, because the directory would also appear empty in the wrong store.
             let deleted = match self.checkpoint.confirm().await {
                 Ok(()) => self.files.delete_life(&folder).await,
                 Err(error) => Err(error),
@@ -77,7 +77,7 @@ impl RemoteSegments {
                 self.traffic.count(&folder, RemoteTransferDirection::Delete, deleted.as_ref().map(|_| 0).map_err(drop));
             }
             match deleted {
-                // An upload may have ended in between, so the folder is looked at once more.
+                // Finish only after a pass that deletes nothing, because a concurrent upload may have completed.
                 Ok(0) => _ = emptied.insert(folder),
                 Ok(objects) => tracing::info!(folder, objects, "deleted the remote segments of a deleted topic"),
                 Err(error) => {

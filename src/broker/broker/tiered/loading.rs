@@ -1,6 +1,7 @@
-//! Reads from the store that go on when their readers no longer wait.
+//! Object store reads that continue after their callers stop waiting.
 //!
-//! Otherwise a store that is slower than a client's patience would get the same request again and again, and none would end.
+//! Otherwise, a store that is slower than a client's timeout would receive the same request repeatedly, and none would
+//! complete.
 
 use std::io;
 use std::sync::Arc;
@@ -11,10 +12,10 @@ use strandline_common::shutdown::Shutdown;
 use strandline_tiered::RemoteStorageError;
 use tokio::sync::oneshot;
 
-/// The result of a read. Each clone gets it.
+/// A cloneable future for a read's result.
 pub(super) type SharedRemoteReadFuture<T> = Shared<BoxFuture<'static, Result<T, Arc<RemoteStorageError>>>>;
 
-/// Runs a read in a task of its own, until the broker stops.
+/// Runs a read in a separate task, until it completes or the broker stops.
 pub(super) fn spawn<T: Clone + Send + 'static>(
     shutdown: &Shutdown,
     read: impl Future<Output = Result<T, RemoteStorageError>> + Send + 'static,
@@ -22,14 +23,14 @@ pub(super) fn spawn<T: Clone + Send + 'static>(
     let ((sender, receiver), stop) = (oneshot::channel(), shutdown.clone());
     shutdown.spawn(async move {
         if let Some(read) = stop.unless_begun(read).await {
-            // Its readers may be gone.
+            // The readers may have stopped waiting.
             let _ = sender.send(read);
         }
     });
     async move { receiver.await.unwrap_or_else(|_| Err(stopping().into())).map_err(Arc::new) }.boxed().shared()
 }
 
-/// Returns the error for a read that the shutdown has ended.
+/// Returns the error for a read that was interrupted by shutdown.
 pub(super) fn stopping() -> io::Error {
     io::Error::other("the broker is stopping")
 }

@@ -1,8 +1,9 @@
-//! Lets a log without records continue after those in the store.
+//! Positions an empty local log after the records in the object store.
 //!
-//! A leader without records may have lost its disk, or belong to a restored topic. It must not begin again at offset 0, so
-//! it serves no request until it has read the store once in its leader epoch. A request may be for other partitions too,
-//! so it waits for `remote.fetch.max.wait.ms` at most. Then this partition has an error that clients retry.
+//! A leader with an empty log may have lost its disk, or belong to a restored topic. It must not restart at offset 0,
+//! so it serves no requests until it has read the store once in its leader epoch. A request may include other
+//! partitions, so it waits for at most `remote.fetch.max.wait.ms`. After that, this partition returns a retriable
+//! error.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -17,26 +18,27 @@ use strandline_tiered::{RemoteLog, RemoteLogState, RemotePartitionDir, RemoteSto
 use super::loading::{self, SharedRemoteReadFuture};
 use super::{PartitionKey, RemoteSegments};
 
-/// How the logs of leaders without records begin. A start is `None` if the store has no records either.
+/// Caches the starting state of empty leader logs. A start is `None` if the store has no records either.
 #[derive(Default)]
 pub(super) struct RemoteLogStartResolver {
-    /// The starts that were read, each for one leader epoch.
+    /// The resolved starts, each valid for one leader epoch.
     found: HashMap<PartitionKey, (LeaderEpoch, Option<TieredLogStart>)>,
     pending: HashMap<(PartitionKey, LeaderEpoch), PendingRemoteLogStartRead>,
 }
 
-/// A read in progress, with the time until which requests wait for it.
+/// A read in progress, and the deadline for requests that wait for it.
 type PendingRemoteLogStartRead = (Duration, SharedRemoteReadFuture<Option<TieredLogStart>>);
 
 impl RemoteLogStartResolver {
-    /// Forgets the partitions of a deleted topic.
+    /// Removes the entries of a deleted topic.
     pub(super) fn remove(&mut self, topic_id: Uuid) {
         self.found.retain(|(id, _), _| *id != topic_id);
     }
 }
 
 impl RemoteSegments {
-    /// Returns how the log of a leader begins if its folder is missing; `None` if the store has no records of it.
+    /// Returns the starting state for a leader's log whose directory is missing, or `None` if the store has no records
+    /// for it.
     ///
     /// # Errors
     /// KAFKA_STORAGE_ERROR if the store is slow, or cannot be read.
@@ -47,7 +49,7 @@ impl RemoteSegments {
         self.start(&spec.id, spec.topic_id, spec.leader_epoch).await
     }
 
-    /// Lets the open log of a leader continue after the store, if only the store has records.
+    /// Positions a leader's open log after the store's records, if the log is empty and the store is not.
     ///
     /// # Errors
     /// KAFKA_STORAGE_ERROR if the store is slow, or if the store or the disk cannot be read.
@@ -67,7 +69,7 @@ impl RemoteSegments {
         })
     }
 
-    /// Returns how the log of a follower without records begins, if the leader's first record on disk is `offset`.
+    /// Returns the starting state for an empty follower log, given that the leader's first local record is at `offset`.
     pub(crate) async fn start_behind(&self, partition: &Partition, offset: Offset) -> Result<TieredLogStart, String> {
         let reaches_offset = |state: &RemoteLogState| state.end().is_some_and(|end| end >= offset);
         let state = self.states.get(partition, reaches_offset).await.map_err(|error| error.to_string())?;
@@ -76,8 +78,8 @@ impl RemoteSegments {
         start.map_err(|error| error.to_string())?.ok_or_else(|| format!("the object store ends before offset {offset}"))
     }
 
-    /// Returns whether this broker has led a partition since its creation, so that the store has no other records of it. A
-    /// single broker keeps its leader epochs when it restarts.
+    /// Returns whether this broker has led a partition since its creation, so that the store cannot contain unknown
+    /// records. The epoch alone is not enough, because a single broker keeps its leader epochs when it restarts.
     fn is_new(&self, topic_id: Uuid, epoch: LeaderEpoch) -> bool {
         epoch == 0 && !self.topics_at_start.contains(&topic_id)
     }
@@ -97,7 +99,8 @@ impl RemoteSegments {
             let begin =
                 || (clock.monotonic() + self.fetch_wait(), self.load_start(self.states.name(id, topic_id), epoch));
             let (own, start) = starts.pending.entry((key, epoch)).or_insert_with(begin).clone();
-            // If an earlier read is late, the store is slow. A request for many partitions then does not wait for each.
+            // Use the earliest pending deadline, so that a request for many partitions waits for a slow store only
+            // once.
             (starts.pending.values().map(|(deadline, _)| *deadline).fold(own, Duration::min), start)
         };
         tokio::select! {
@@ -107,7 +110,7 @@ impl RemoteSegments {
         }
     }
 
-    /// Begins to read how a log continues after the store.
+    /// Starts reading a log's starting state from the store.
     fn load_start(
         self: &Arc<Self>,
         name: RemotePartitionDir,
@@ -136,7 +139,7 @@ impl RemoteSegments {
         epoch: LeaderEpoch,
     ) -> Result<Option<TieredLogStart>, RemoteStorageError> {
         let Some((_, state)) = self.states.newest(name).await? else { return Ok(None) };
-        // If retention has deleted all segments, their offsets must not be assigned again.
+        // Even if retention has deleted all segments, their offsets must not be reused.
         let Some(end) = state.end() else {
             return Ok((state.log_start > 0).then(|| TieredLogStart::empty(state.log_start)));
         };

@@ -1,13 +1,14 @@
-//! Remote segments in an object store: this broker copies those of the partitions that it leads, and reads any.
+//! Tiered storage: a broker uploads the segments of partitions that it leads, and can read the remote segments of any
+//! replica.
 //!
-//! | to know | read |
+//! | topic | module |
 //! |---|---|
-//! | what is copied and deleted next | [`manager`](strandline_tiered::manager), a state machine; `copying` carries its tasks out |
-//! | how a fetch gets records from the store | `reading`, through a `cache` |
-//! | which segments a partition has in the store | `states` |
-//! | how a log without records continues after the store | `log_start` |
-//! | how reads outlast the requests of clients | `loading` |
-//! | how much is transferred | `traffic` |
+//! | what to upload or delete next | [`manager`](strandline_tiered::manager), a state machine whose tasks `copying` executes |
+//! | serving fetches from the store | `reading`, through `cache` |
+//! | each partition's list of remote segments | `states` |
+//! | positioning an empty log after the store's records | `log_start` |
+//! | reads that outlive client requests | `loading` |
+//! | transfer counters and quotas | `traffic` |
 
 mod cache;
 mod copying;
@@ -55,7 +56,7 @@ fn key_of(partition: &Partition) -> PartitionKey {
     (partition.topic_id(), partition.id().partition)
 }
 
-/// The remote segments in the object store.
+/// Manages this broker's remote segments in the object store.
 pub(super) struct RemoteSegments {
     node: Arc<LocalNode>,
     metadata: Arc<ClusterMetadata>,
@@ -64,28 +65,28 @@ pub(super) struct RemoteSegments {
     cache: RemoteSegmentCache,
     traffic: Arc<RemoteStorageTraffic>,
     states: Arc<RemoteLogStateCache>,
-    /// The partitions that this broker leads.
+    /// The remote log managers of the partitions that this broker leads.
     managers: Mutex<HashMap<PartitionKey, Arc<tokio::sync::Mutex<RemoteLogManager>>>>,
-    /// How the logs of leaders without records begin.
+    /// The starting state of empty leader logs.
     starts: Mutex<RemoteLogStartResolver>,
     /// The topics that existed when this broker started.
     topics_at_start: HashSet<Uuid>,
-    /// Limits how many segments are copied at the same time, and other requests for them.
+    /// Limits the number of concurrent uploads and other tiering tasks.
     copies: tokio::sync::Semaphore,
-    /// The deleted topics whose objects may remain.
+    /// The deleted topics whose objects may still be in the store.
     deleted: deleting::RemoteTopicDeletions,
 }
 
-/// Returns whether a topic has `remote.storage.enable`.
+/// Returns whether a topic sets `remote.storage.enable=true`.
 pub fn is_tiered(image: &MetadataImage, topic: &str) -> bool {
     image.topic_config(topic, topic_key::REMOTE_STORAGE_ENABLE.name()) == Some("true")
 }
 
-/// Checks that a broker without an object store has no tiered topics, whose remote records it could not read. A topic from a
-/// snapshot passes as long as the log dir `root` has all its records.
+/// Checks that a broker without an object store has no tiered topics, because it could not read their remote records. A
+/// topic restored from a snapshot is accepted as long as the log directory `root` contains all its records.
 ///
 /// # Errors
-/// A sentence with such a topic.
+/// A message that names the offending topic.
 pub(super) fn check_topics(image: &MetadataImage, fs: &dyn FileSystem, root: &Path) -> Result<(), String> {
     const NEEDED: &str = "set remote.log.storage.system.enable=true and object.store.url";
     let mut tiered = image.topics().filter(|topic| is_tiered(image, &topic.name)).peekable();
@@ -121,7 +122,7 @@ impl std::fmt::Debug for RemoteSegments {
 }
 
 impl RemoteSegments {
-    /// Creates the access to a store. The cache is in the log dir.
+    /// Creates the tiered storage component for a store. The cache is kept in the log directory.
     pub(super) fn new(
         node: Arc<LocalNode>,
         metadata: Arc<ClusterMetadata>,
@@ -158,12 +159,12 @@ impl RemoteSegments {
         }
     }
 
-    /// Applies changed limits.
+    /// Applies changed transfer quotas.
     pub(super) fn configure(&self, values: &ConfigValues) {
         self.traffic.configure(values);
     }
 
-    /// Returns the counters of what was transferred.
+    /// Returns the transfer counters.
     pub(super) fn traffic(&self) -> &RemoteStorageTraffic {
         &self.traffic
     }

@@ -14,8 +14,8 @@ use strandline_tiered::{RemoteLog, RemoteLogState, RemoteSegment, RemoteStorageE
 
 use super::{RemoteSegments, RemoteTransferDirection};
 
-/// How long a response waits for the store if it has records of other partitions. This is enough for the cache and for a
-/// folder. A read that takes longer goes on, and the next request gets its result.
+/// How long a response waits for the store if it already has records from other partitions. This is enough for a cache
+/// hit or a local directory. A slower read continues in the background, and the next request gets its result.
 pub(crate) const WAIT_WITH_OTHERS: Duration = Duration::from_millis(25);
 
 /// Records from the store.
@@ -23,28 +23,28 @@ pub(crate) const WAIT_WITH_OTHERS: Duration = Duration::from_millis(25);
 pub(crate) struct RemoteRecords {
     /// Whole batches, as they were written.
     pub(crate) records: Bytes,
-    /// The aborted transactions in them, for committed reads.
+    /// The aborted transactions in these batches, for `read_committed` fetches.
     pub(crate) aborted: Vec<AbortedTxn>,
 }
 
-/// What a fetch wants from one partition.
+/// The parameters of a remote fetch for one partition.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct RemoteFetch {
     /// The first offset.
     pub(crate) offset: Offset,
-    /// The most bytes, except that one batch is always returned.
+    /// The maximum number of bytes. At least one batch is always returned.
     pub(crate) max_bytes: usize,
     /// Whether to look for aborted transactions.
     pub(crate) read_committed: bool,
 }
 
 impl RemoteSegments {
-    /// Returns records that are only in the store. They are empty if the store is slower than `remote.fetch.max.wait.ms`, or
-    /// the quota is exceeded. The consumer then asks again.
+    /// Returns records that exist only in the store. The result is empty if the store is slower than
+    /// `remote.fetch.max.wait.ms` or the quota is exceeded, and the consumer then retries.
     ///
     /// # Errors
-    /// OFFSET_OUT_OF_RANGE if the store does not have the offset any more, KAFKA_STORAGE_ERROR if it cannot be read,
-    /// CORRUPT_MESSAGE if the batch is damaged.
+    /// OFFSET_OUT_OF_RANGE if the offset has been deleted from the store, KAFKA_STORAGE_ERROR if the store cannot be
+    /// read, or CORRUPT_MESSAGE if the batch is damaged.
     pub(crate) async fn fetch(&self, partition: &Partition, wanted: RemoteFetch) -> Result<RemoteRecords, ErrorCode> {
         if self.traffic.free_at(RemoteTransferDirection::Read, self.node.clock.monotonic()).is_some() {
             return Ok(RemoteRecords::default());
@@ -66,7 +66,7 @@ impl RemoteSegments {
                 let RemoteStorageError::CorruptBatch { object, .. } = &error else {
                     return Err(ErrorCode::KAFKA_STORAGE_ERROR);
                 };
-                // The cached copy may be the damaged one, or the object may get restored.
+                // Evict the object, because only the cached copy may be damaged, or the object may be restored later.
                 self.cache.evict(object);
                 Err(ErrorCode::CORRUPT_MESSAGE)
             }
@@ -78,10 +78,11 @@ impl RemoteSegments {
         Duration::from_millis(u64::try_from(self.node.values().get(key::REMOTE_FETCH_MAX_WAIT_MS)).unwrap_or(0))
     }
 
-    /// Returns a state of a partition that has its records before `end`, as far as they were not deleted.
+    /// Returns a remote log state that covers all of the partition's undeleted records before `end`.
     ///
     /// # Errors
-    /// [`RemoteStorageError::Behind`] if the store lacks them. A client must not take that for a deletion, and skip them.
+    /// [`RemoteStorageError::Behind`] if the store is missing those records. A client must not mistake that for a
+    /// deletion and skip them.
     async fn state_up_to(&self, partition: &Partition, end: Offset) -> Result<Arc<RemoteLogState>, RemoteStorageError> {
         let covers_end = |state: &RemoteLogState| state.reach().max(partition.log_start_offset()) >= end;
         let state = self.states.get(partition, covers_end).await?;
@@ -126,7 +127,7 @@ impl RemoteSegments {
         let mut aborted = Vec::new();
         if read_committed {
             aborted = log.aborted(offset, last).await?;
-            // A marker may be in a segment that is not copied yet.
+            // An abort marker may be in a segment that has not been uploaded yet.
             for txn in partition.log_reader().aborted_transactions(offset, last) {
                 if !aborted.iter().any(|known| known.last_offset == txn.last_offset) {
                     aborted.push(txn);
@@ -159,7 +160,7 @@ impl RemoteSegments {
     /// Returns the first record in the store at or after `timestamp`.
     ///
     /// # Errors
-    /// KAFKA_STORAGE_ERROR, or REQUEST_TIMED_OUT at the `deadline` on the clock of sockets.
+    /// KAFKA_STORAGE_ERROR, or REQUEST_TIMED_OUT once the socket clock reaches `deadline`.
     pub(crate) async fn find_time(
         &self,
         partition: &Partition,
@@ -172,7 +173,7 @@ impl RemoteSegments {
     /// Returns the first record with the largest timestamp in the store.
     ///
     /// # Errors
-    /// As [`RemoteSegments::find_time`].
+    /// The same as for [`RemoteSegments::find_time`].
     pub(crate) async fn largest_timestamp(
         &self,
         partition: &Partition,
@@ -181,11 +182,11 @@ impl RemoteSegments {
         self.for_list_offsets(partition, deadline, async |log| log.largest_timestamp().await).await
     }
 
-    /// Returns the size of a leader's records that are only in the store, in bytes. A segment that is partly on the disk
-    /// counts by the share of its offsets.
+    /// Returns the size in bytes of a leader's records that exist only in the store. A segment that is partly on local
+    /// disk is prorated by offset.
     ///
     /// # Errors
-    /// As [`RemoteSegments::find_time`].
+    /// The same as for [`RemoteSegments::find_time`].
     pub(crate) async fn remote_size(&self, partition: &Partition, deadline: Duration) -> Result<i64, ErrorCode> {
         let (start, end) = (partition.log_start_offset(), partition.local_log_start_offset());
         if start >= end {
@@ -200,10 +201,10 @@ impl RemoteSegments {
         self.for_list_offsets(partition, deadline, sum).await
     }
 
-    /// Returns the offset after the last record in the store, and the epoch of that record; `None` if there is none.
+    /// Returns the store's end offset and the leader epoch of its last record, or `None` if it has no records.
     ///
     /// # Errors
-    /// As [`RemoteSegments::find_time`].
+    /// The same as for [`RemoteSegments::find_time`].
     pub(crate) async fn copied_to(
         &self,
         partition: &Partition,

@@ -1,7 +1,7 @@
-//! The states of partitions in the store, as far as this broker knows them.
+//! A cache of each partition's remote log state.
 //!
-//! A state is read when it is needed, and kept. The leader writes it, so the leader always has the newest one. Another
-//! replica reads it again if it lacks an offset. There is one read of a state at a time, for all requests that need it.
+//! A state is loaded on demand. The leader writes the state, so it always has the newest version. Other replicas reload
+//! it when it does not cover a requested offset. Concurrent requests share one load per partition.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -18,7 +18,7 @@ use crate::ObjectStoreCheckpoint;
 use crate::metadata::ClusterMetadata;
 use crate::node::LocalNode;
 
-/// The states of all partitions.
+/// The cached remote log states of all partitions.
 pub(super) struct RemoteLogStateCache {
     node: Arc<LocalNode>,
     metadata: Arc<ClusterMetadata>,
@@ -45,7 +45,7 @@ impl RemoteLogStateCache {
         Arc::new(RemoteLogStateCache { node, metadata, files, checkpoint, entries: Mutex::default() })
     }
 
-    /// Returns the folder of a partition in the store.
+    /// Returns a partition's directory in the store.
     pub(super) fn name(&self, id: &TopicPartition, topic_id: Uuid) -> RemotePartitionDir {
         let (cluster_id, topic) = (self.node.cluster_id.to_string(), id.topic.to_string());
         RemotePartitionDir { cluster_id, topic, topic_id, partition: id.partition }
@@ -56,17 +56,17 @@ impl RemoteLogStateCache {
         self.entries.lock().get(&key_of(partition))?.known.clone()
     }
 
-    /// Records the state that this broker has as the leader.
+    /// Caches the state that this broker maintains as the leader.
     pub(super) fn set(&self, partition: &Partition, state: RemoteLogState) {
         self.entries.lock().entry(key_of(partition)).or_default().known = Some(Arc::new(state));
     }
 
-    /// Forgets the partitions of a deleted topic.
+    /// Removes the entries of a deleted topic.
     pub(super) fn remove(&self, topic_id: Uuid) {
         self.entries.lock().retain(|(id, _), _| *id != topic_id);
     }
 
-    /// Returns the known state of a partition if `is_enough` accepts it, and otherwise the newest one in the store.
+    /// Returns a partition's cached state if `is_enough` accepts it. Otherwise, loads the newest state from the store.
     pub(super) async fn get(
         self: &Arc<Self>,
         partition: &Partition,
@@ -78,7 +78,7 @@ impl RemoteLogStateCache {
             return Ok(known);
         }
         if let Some(earlier) = loading {
-            // This read began before the call, so it may have missed a newer state.
+            // This load started before the call, so it may have missed a newer state.
             let state = earlier.await.map_err(RemoteStorageError::Shared)?;
             if is_enough(&state) {
                 return Ok(state);
@@ -87,7 +87,7 @@ impl RemoteLogStateCache {
         self.load(partition).await.map_err(RemoteStorageError::Shared)
     }
 
-    /// Begins to read the state of a partition, unless that is in progress.
+    /// Starts loading a partition's state, unless a load is already in progress.
     fn load(self: &Arc<Self>, partition: &Partition) -> SharedRemoteReadFuture<Arc<RemoteLogState>> {
         let (key, mut entries) = (key_of(partition), self.entries.lock());
         let entry = entries.entry(key).or_default();
@@ -97,7 +97,7 @@ impl RemoteLogStateCache {
             let state = found.map(|found| Arc::new(found.map_or_else(RemoteLogState::default, |(_, state)| state)));
             if let Some(entry) = this.entries.lock().get_mut(&key) {
                 entry.loading = None;
-                // What this broker has written meanwhile is newer.
+                // Keep any state that this broker set during the load, because it is newer.
                 let is_unchanged = entry.known.as_ref().map(Arc::as_ptr) == before.as_ref().map(Arc::as_ptr);
                 if let (Ok(state), true) = (&state, is_unchanged) {
                     entry.known = Some(state.clone());
@@ -108,8 +108,8 @@ impl RemoteLogStateCache {
         entry.loading.get_or_insert_with(|| loading::spawn(&self.node.shutdown, read)).clone()
     }
 
-    /// Reads the newest state file of a partition, and returns it with its number. A forked or restored topic that has none
-    /// gets its first one.
+    /// Reads a partition's newest state file, and returns it with its number. For a forked or restored topic without a
+    /// state file, creates the first state from the topic's origin.
     pub(super) async fn newest(
         &self,
         name: &RemotePartitionDir,
@@ -120,7 +120,8 @@ impl RemoteLogStateCache {
         }
         let origin = |image: &MetadataImage| image.origin_of(&image.topic_by_id(name.topic_id)?.name);
         let Some(origin) = self.metadata.read(origin) else { return Ok(None) };
-        // A restored topic needs these records. If its first state lacked them, so would all later ones.
+        // A restored topic needs these records. If they were missing from its first state, all later states would omit
+        // them too.
         let needed = origin.end_of(name.partition).filter(|end| *end > 0 && !origin.is_complete && !origin.is_fork);
         if let Some(end) = needed
             && self.files.inherited(name, &origin, false).await?.reach() == 0

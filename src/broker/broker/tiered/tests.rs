@@ -1,4 +1,4 @@
-//! A broker with disks in memory, and a store that fails on purpose.
+//! Tiered storage tests, using an in-memory disk and a store with fault injection.
 
 mod slow;
 
@@ -33,18 +33,18 @@ use super::RemoteTransferDirection;
 use crate::{Broker, BrokerOptions, Listener, ResponseAction};
 
 const NOW: i64 = 1_700_000_000_000;
-/// The property of a broker in tests that wait until it gives up on the store.
+/// A short remote fetch timeout, for tests that wait for the broker to give up on the store.
 const IMPATIENT: (&str, &str) = ("remote.fetch.max.wait.ms", "100");
 
-/// A broker whose disk and store outlive it.
+/// A test broker whose disk and store survive restarts.
 struct World {
     fs: MemoryFs,
     clock: Arc<ManualClock>,
     objects: Arc<InMemory>,
     store: FaultyStore,
-    /// `None` while it restarts.
+    /// `None` during a restart.
     broker: Option<Arc<Broker>>,
-    /// The next offset.
+    /// The next offset to be produced to `flights`.
     next: i64,
     properties: &'static [(&'static str, &'static str)],
 }
@@ -54,7 +54,7 @@ impl World {
         World::with(&[]).await
     }
 
-    /// Starts a broker with these properties besides the usual ones.
+    /// Starts a broker with these properties in addition to the defaults.
     async fn with(properties: &'static [(&'static str, &'static str)]) -> World {
         let (fs, clock, objects) = (MemoryFs::new(), ManualClock::new(NOW), Arc::new(InMemory::new()));
         let store = FaultyStore::over(objects.clone());
@@ -101,7 +101,7 @@ impl World {
         }
     }
 
-    /// Appends records of 300 KB, so that every fourth closes a segment.
+    /// Appends 300 KB records to `flights`. A segment holds three such records.
     async fn produce(&mut self, count: usize) {
         for _ in 0..count {
             assert_eq!(self.append("flights", NOW + self.next).await, self.next);
@@ -109,7 +109,7 @@ impl World {
         }
     }
 
-    /// Appends one such record, and returns its offset.
+    /// Appends one 300 KB record, and returns its offset.
     async fn append(&self, topic: &str, timestamp: i64) -> i64 {
         let partition = self.broker().open_partition(topic, 0).await.unwrap();
         let mut builder = BatchBuilder::new(BatchOptions::default());
@@ -117,7 +117,7 @@ impl World {
         partition.append(builder.build().unwrap(), self.clock.now()).unwrap().first_offset
     }
 
-    /// Lets the broker copy, and delete what is copied.
+    /// Advances the clock so that the broker uploads segments and deletes their local copies.
     async fn work(&self) {
         for seconds in [31, 301] {
             self.clock.advance(Duration::from_secs(seconds));
@@ -141,7 +141,7 @@ impl World {
         self.call(&request, 11).await.responses.remove(0).partitions.remove(0)
     }
 
-    /// Returns the offsets of all records from `from` on, as a consumer reads them.
+    /// Fetches like a consumer, starting at `from`, and returns the offsets of all records.
     async fn read(&self, from: i64) -> Vec<i64> {
         let mut offsets = Vec::new();
         let mut next = from;
@@ -158,7 +158,7 @@ impl World {
         offsets
     }
 
-    /// Returns what ListOffsets finds for this timestamp in each of these topics.
+    /// Returns the ListOffsets result for `timestamp` in each topic.
     async fn list_offsets(&self, topics: &[&str], timestamp: i64, timeout_ms: i32) -> Vec<(ErrorCode, i64)> {
         let partitions = vec![ListOffsetsPartition { timestamp, ..Default::default() }];
         let topic = |name: &&str| ListOffsetsTopic { name: (*name).into(), partitions: partitions.clone() };
@@ -223,7 +223,7 @@ async fn broker_killed_at_any_store_request_loses_no_records() {
         for killed_at in 0.. {
             let mut world = World::new().await;
             world.produce(11).await;
-            // From this request on, the store does not answer.
+            // This request and all later requests to the store fail.
             let requests = Arc::new(AtomicUsize::new(0));
             let counted = requests.clone();
             world.store.set(move |_, _| match counted.fetch_add(1, Ordering::Relaxed) {
@@ -265,7 +265,7 @@ async fn store_outage_loses_no_records_and_delays_only_remote_reads() {
     assert_eq!(world.read(6).await.len(), 18);
     world.store.set(|_, _| InjectedStoreFault::Hangs);
     world.restart().await;
-    // The consumer gets nothing, and asks again.
+    // The consumer gets an empty response, and would retry.
     let data = world.fetch(0).await;
     assert_eq!((data.error_code, data.records.unwrap().is_empty()), (ErrorCode::NONE, true));
     assert_eq!(world.read(6).await.len(), 18);
@@ -305,7 +305,7 @@ async fn slow_directory_store_is_read_through_the_cache() {
     world.produce(20).await;
     world.work().await;
     assert_eq!(world.read(0).await, (0..20).collect::<Vec<_>>());
-    // The second request is that of the cache. A third one would fail.
+    // The cache makes the second request. A third request would fail.
     let mut faults = [InjectedStoreFault::Hangs, InjectedStoreFault::Works].into_iter();
     world.store.set(move |_, _| faults.next().unwrap_or(InjectedStoreFault::Refused));
     assert!(world.fetch(0).await.records.unwrap().is_empty());
@@ -323,7 +323,7 @@ async fn fetch_limit_below_batch_size_returns_single_batches() {
         world.produce(20).await;
         world.work().await;
         for limit in [i32::MIN, -1, 0, 1, 61, 300_000] {
-            // Also across the end of a segment.
+            // Include offsets that cross a segment boundary.
             for offset in 0..8 {
                 let records = world.fetch_at_most(limit, offset).await.records.unwrap().0;
                 let found: Vec<_> = batches(&records).map(|batch| batch.unwrap().base_offset()).collect();

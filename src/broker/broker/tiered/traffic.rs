@@ -1,4 +1,4 @@
-//! Counts and limits what a broker copies to the object store and reads from it.
+//! Counters and quotas for a broker's object store traffic.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -8,18 +8,18 @@ use strandline_common::quota::{ByteRateQuota, QuotaWindows};
 use strandline_config::{ConfigValues, broker as key};
 use strandline_tiered::names;
 
-/// What is done with the store.
+/// The kind of object store operation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum RemoteTransferDirection {
-    /// Segments are copied to it.
+    /// Uploading segments.
     Copy,
-    /// Records are read from it.
+    /// Reading records.
     Read,
-    /// Objects are deleted.
+    /// Deleting objects.
     Delete,
 }
 
-/// What was transferred for a topic in one direction.
+/// A topic's transfer counters for one kind of operation.
 #[derive(Debug, Default, Clone, Copy)]
 pub(crate) struct RemoteTransferCounts {
     pub(crate) bytes: u64,
@@ -39,7 +39,7 @@ impl RemoteTransferCounts {
 #[derive(Debug, Default)]
 pub(crate) struct RemoteStorageTraffic {
     quotas: [Mutex<ByteRateQuota>; 3],
-    /// By topic.
+    /// Keyed by topic name.
     counts: Mutex<BTreeMap<String, [RemoteTransferCounts; 3]>>,
 }
 
@@ -79,7 +79,7 @@ impl RemoteStorageTraffic {
         }
     }
 
-    /// Counts a request with its bytes, or a failed one. The topic is that in the name of an object or a folder.
+    /// Counts one request, with its byte count or as a failure. The topic is parsed from the object or directory name.
     pub(super) fn count(&self, object: &str, direction: RemoteTransferDirection, result: Result<usize, ()>) {
         let topic = object.split('/').nth(1).and_then(names::topic_of).map_or("", |(topic, _)| topic);
         let mut counts = self.counts.lock();
@@ -91,17 +91,17 @@ impl RemoteStorageTraffic {
         }
     }
 
-    /// Adds bytes to the quota.
+    /// Charges bytes to the quota.
     pub(super) fn record(&self, direction: RemoteTransferDirection, bytes: usize, now: Duration) {
         self.quota(direction).lock().record(bytes as u64, now);
     }
 
-    /// Returns when the quota allows more, or `None` if it does now.
+    /// Returns when the quota will allow more traffic, or `None` if it already does.
     pub(super) fn free_at(&self, direction: RemoteTransferDirection, now: Duration) -> Option<Duration> {
         self.quota(direction).lock().free_at(now)
     }
 
-    /// Returns what was transferred for each topic so far, by direction.
+    /// Returns each topic's transfer counters, indexed by direction.
     pub(crate) fn counts(&self) -> BTreeMap<String, [RemoteTransferCounts; 3]> {
         self.counts.lock().clone()
     }

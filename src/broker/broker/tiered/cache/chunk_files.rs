@@ -1,9 +1,9 @@
-//! The files of the cache: one for each chunk, which is read through a map.
+//! The cache's files: one memory-mapped file per chunk.
 //!
 //! A file is deleted when the last reader drops its bytes. It is never overwritten, because after `sendfile`, a socket
-//! can refer to its pages for longer than any reader does.
+//! can still reference its pages when all readers are gone.
 //!
-//! Crash: the next start deletes all files.
+//! Crash: the next startup deletes all files.
 
 use std::io::{self, IoSlice};
 use std::ops::Range;
@@ -15,17 +15,17 @@ use bytes::Bytes;
 use strandline_log::fs::{DirEntry, MappedFile, OpenMode, SharedFs};
 use strandline_log::ownership::is_number;
 
-/// The names of the files begin with this.
+/// The file name prefix of all chunk files.
 const PREFIX: &str = "object-store-cache.";
 
-/// The files in one folder.
+/// The chunk files in one directory.
 pub(super) struct SegmentChunkFiles {
     fs: SharedFs,
     dir: PathBuf,
     next_number: AtomicU64,
 }
 
-/// A file that is deleted when this is dropped.
+/// A file that is deleted on drop.
 struct SegmentChunkFile {
     fs: SharedFs,
     path: PathBuf,
@@ -33,20 +33,20 @@ struct SegmentChunkFile {
 
 impl Drop for SegmentChunkFile {
     fn drop(&mut self) {
-        // A file that remains only takes space until the next start.
+        // If removal fails, the file only wastes space until the next startup.
         let _ = self.fs.remove_file(&self.path);
     }
 }
 
-/// A file with a chunk.
+/// A chunk stored in a memory-mapped file.
 pub(super) struct OnDiskSegmentChunk {
     map: Arc<dyn MappedFile>,
     _file: SegmentChunkFile,
 }
 
 impl OnDiskSegmentChunk {
-    /// Returns the bytes in a range, or those up to the end of the chunk. Each reader gets a slice of its own from the
-    /// map, because pages count as this process's memory until their slice is dropped.
+    /// Returns a byte range, truncated to the end of the chunk. Each reader gets its own slice of the mapping, because
+    /// pages count towards this process's memory until their slice is dropped.
     #[allow(unsafe_code)]
     pub(super) fn read(self: Arc<Self>, range: Range<u64>) -> io::Result<Bytes> {
         let len = range.end.min(self.map.len()).saturating_sub(range.start);
@@ -69,7 +69,7 @@ impl AsRef<[u8]> for PinnedSegmentCacheBytes {
 }
 
 impl SegmentChunkFiles {
-    /// Creates the access to a folder, and deletes the files that a crash left there.
+    /// Opens the cache directory, and deletes any chunk files left by a crash.
     pub(super) fn new(fs: SharedFs, dir: PathBuf) -> SegmentChunkFiles {
         let is_chunk = |entry: &&DirEntry| !entry.is_link && entry.name.strip_prefix(PREFIX).is_some_and(is_number);
         for entry in fs.list(&dir).unwrap_or_default().iter().filter(is_chunk) {
@@ -78,7 +78,7 @@ impl SegmentChunkFiles {
         SegmentChunkFiles { fs, dir, next_number: AtomicU64::new(0) }
     }
 
-    /// Writes bytes to a file. Blocks on the disk.
+    /// Writes bytes to a new chunk file. Blocks on disk I/O.
     pub(super) fn store(&self, bytes: &[u8]) -> io::Result<Arc<OnDiskSegmentChunk>> {
         let name = format!("{PREFIX}{}", self.next_number.fetch_add(1, Ordering::Relaxed));
         let file = SegmentChunkFile { fs: self.fs.clone(), path: self.dir.join(name) };

@@ -1,8 +1,9 @@
-//! Reads remote records from a folder without the cache on disk, because the system has them in its page cache.
+//! Reads remote records from a directory-backed store. This bypasses the on-disk cache, because the page cache already
+//! holds the data.
 //!
-//! The bytes are in memory until their response was sent, so there is a limit for all of them together. The cache serves
-//! readers beyond it. It also continues the read of a reader that did not wait for its end, because a folder can be on a
-//! slow network.
+//! The bytes stay in memory until their response is sent, so all reads share one memory budget. Reads beyond the budget
+//! go through the on-disk cache. The cache also takes over a read whose caller timed out, because the directory may be
+//! on a slow network file system.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -13,12 +14,12 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use super::{CHUNK, RemoteSegmentCache, RemoteSegmentCacheInner};
 
-/// How many bytes are in memory at most.
+/// The memory budget, in bytes.
 const MAX_MEMORY_BYTES: usize = 64 << 20;
-/// How many bytes are read at once. A buffer of this size is used again.
+/// The maximum size of one read. Buffers of this size are reused.
 const MAX_READ_BYTES: u64 = 8 << 20;
 
-/// The memory for records from a folder.
+/// Limits the memory used by records read from a directory-backed store.
 #[derive(Debug)]
 pub(super) struct RemoteReadMemoryBudget {
     free: Arc<Semaphore>,
@@ -31,13 +32,13 @@ impl Default for RemoteReadMemoryBudget {
 }
 
 impl RemoteReadMemoryBudget {
-    /// Takes room for this many bytes, if there is any.
+    /// Reserves `len` bytes, or returns `None` if the budget is exhausted.
     fn take(&self, len: u64) -> Option<OwnedSemaphorePermit> {
         self.free.clone().try_acquire_many_owned(u32::try_from(len).ok()?).ok()
     }
 }
 
-/// Bytes with their room in the memory.
+/// Bytes that hold their share of the memory budget until dropped.
 struct BytesWithMemoryPermit {
     bytes: Bytes,
     _room: OwnedSemaphorePermit,
@@ -49,7 +50,7 @@ impl AsRef<[u8]> for BytesWithMemoryPermit {
     }
 }
 
-/// A read that the cache continues if it is dropped before its end.
+/// A guard that hands a read over to the on-disk cache if the read is dropped before it completes.
 struct ResumableRemoteRead<'a> {
     cache: &'a RemoteSegmentCache,
     segment: &'a RemoteSegment,
@@ -66,7 +67,7 @@ impl Drop for ResumableRemoteRead<'_> {
 }
 
 impl RemoteSegmentCache {
-    /// Returns the first bytes of a range, or `None` if they must be read through the cache.
+    /// Returns a prefix of the range, or `None` if it must be read through the on-disk cache.
     pub(super) async fn read_folder(
         &self,
         segment: &RemoteSegment,
@@ -75,7 +76,7 @@ impl RemoteSegmentCache {
         let len = MAX_READ_BYTES.min(range.end - range.start);
         let mut guard = ResumableRemoteRead { cache: self, segment, position: range.start, is_done: false };
         let prefetched = match self.shared.ahead.take(&segment.object, range.start) {
-            // If it has failed, it is repeated.
+            // If the prefetch failed, the read is retried below.
             Some(result) => result.await.ok(),
             None => None,
         };
@@ -90,10 +91,11 @@ impl RemoteSegmentCache {
         read
     }
 
-    /// Begins to read what a reader of a sequence needs next.
+    /// Starts prefetching the next data for a sequential reader.
     pub(super) fn read_ahead(&self, segment: &RemoteSegment, position: u64, max_bytes: usize) {
         let len = MAX_READ_BYTES.min(max_bytes as u64).min(segment.bytes - position);
-        // A consumer may allow no bytes, and gets single batches. What the cache has is not read again.
+        // A consumer whose limit is 0 bytes gets single batches, so skip the prefetch. Also skip data that is already
+        // cached.
         if len == 0 || self.has(&segment.object, position - position % CHUNK) {
             return;
         }
@@ -105,7 +107,7 @@ impl RemoteSegmentCache {
                 () = shared.shutdown.begun() => return,
             };
             if let Ok(Some(bytes)) = read {
-                // The reader may have gone elsewhere.
+                // The reader may have moved on.
                 let _ = sender.send(bytes);
             }
         });
@@ -113,7 +115,7 @@ impl RemoteSegmentCache {
 }
 
 impl RemoteSegmentCacheInner {
-    /// Reads bytes of an object; `None` if there is no room for them.
+    /// Reads part of an object into memory. Returns `None` if the memory budget is exhausted.
     async fn read_to_memory(&self, object: &str, position: u64, len: u64) -> Result<Option<Bytes>, RemoteStorageError> {
         let Some(permit) = self.memory.take(len) else { return Ok(None) };
         let bytes = self.request(object, position..position + len).await?;

@@ -1,20 +1,20 @@
-//! Where readers stopped, so that their next read begins exactly there.
+//! Caches the byte positions at which reads ended, so that each reader's next read can start exactly there.
 //!
-//! The index of a segment has only some batches. A read that begins at the one before the wanted offset gets up to a
-//! batch too many, and needs the index first.
+//! A segment's index is sparse. Without a cached position, a read must first load the index, and then starts at the
+//! nearest indexed batch before the requested offset, which reads extra data.
 
 use std::collections::VecDeque;
 
 use parking_lot::Mutex;
 use strandline_common::ids::Offset;
 
-/// How many positions are kept.
+/// The maximum number of cached positions.
 const MAX_POSITIONS: usize = 256;
 
-/// The newest positions.
+/// The most recent read positions.
 #[derive(Debug, Default)]
 pub(super) struct RemoteReadPositionCache {
-    /// The oldest first.
+    /// Ordered from oldest to newest.
     known: Mutex<VecDeque<RemoteSegmentPosition>>,
 }
 
@@ -27,7 +27,7 @@ struct RemoteSegmentPosition {
 }
 
 impl RemoteReadPositionCache {
-    /// Records that the batch with `offset` begins at a position in an object.
+    /// Records that the batch containing `offset` starts at `position` in an object.
     pub(super) fn add(&self, object: &str, offset: Offset, position: u64) {
         let mut known = self.known.lock();
         if known.len() == MAX_POSITIONS {
@@ -36,7 +36,7 @@ impl RemoteReadPositionCache {
         known.push_back(RemoteSegmentPosition { object: object.to_owned(), offset, position });
     }
 
-    /// Returns the position of the batch with `offset`, if a reader stopped there.
+    /// Returns the position of the batch containing `offset`, if an earlier read ended there.
     pub(super) fn find(&self, object: &str, offset: Offset) -> Option<u64> {
         let known = self.known.lock();
         let found = known.iter().rev().find(|known| known.offset == offset && known.object == object);

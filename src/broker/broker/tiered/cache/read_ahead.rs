@@ -1,6 +1,6 @@
-//! Reads from a folder that were begun before their reader requests them, so that it gets them at once.
+//! Prefetched reads from a directory-backed store, which are ready by the time a reader requests them.
 //!
-//! There are few. If there are too many, the oldest are dropped, because their readers may have gone elsewhere.
+//! Their total size is limited. The oldest are dropped first, because their readers may have moved on.
 
 use std::collections::VecDeque;
 
@@ -8,10 +8,10 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
-/// How many bytes are read ahead at most, for all readers together.
+/// The maximum number of prefetched bytes across all readers.
 const MAX_PREFETCH_BYTES: u64 = 32 << 20;
 
-/// The reads that no reader has requested yet.
+/// The prefetches that no reader has claimed yet.
 #[derive(Debug, Default)]
 pub(super) struct RemoteSegmentPrefetcher {
     begun: Mutex<PrefetchQueue>,
@@ -19,7 +19,7 @@ pub(super) struct RemoteSegmentPrefetcher {
 
 #[derive(Debug, Default)]
 struct PrefetchQueue {
-    /// The oldest first.
+    /// Ordered from oldest to newest.
     reads: VecDeque<PendingSegmentPrefetch>,
     bytes: u64,
 }
@@ -33,7 +33,7 @@ struct PendingSegmentPrefetch {
 }
 
 impl RemoteSegmentPrefetcher {
-    /// Adds a read. Returns the sender for its result, or `None` if there is the same read already.
+    /// Registers a prefetch. Returns the sender for its result, or `None` if the same prefetch is already registered.
     pub(super) fn begin(&self, object: &str, position: u64, len: u64) -> Option<oneshot::Sender<Bytes>> {
         let mut begun = self.begun.lock();
         if begun.reads.iter().any(|read| read.position == position && read.object == object) {
@@ -50,7 +50,8 @@ impl RemoteSegmentPrefetcher {
         Some(sender)
     }
 
-    /// Removes the read at a position, and returns where its result arrives. It fails if the read has failed.
+    /// Claims the prefetch at a position, and returns the receiver for its result. The receiver fails if the read
+    /// failed.
     pub(super) fn take(&self, object: &str, position: u64) -> Option<oneshot::Receiver<Bytes>> {
         let mut begun = self.begun.lock();
         let index = begun.reads.iter().position(|read| read.position == position && read.object == object)?;

@@ -1,4 +1,4 @@
-//! A store that is slow, or never responds, delays only the partitions that need it.
+//! Tests that a slow or unresponsive store delays only the partitions that need it.
 
 use std::time::Duration;
 
@@ -12,7 +12,7 @@ use tokio::sync::mpsc;
 use super::{IMPATIENT, NOW, World};
 use crate::tiered::WAIT_WITH_OTHERS;
 
-/// Returns the result of work; `None` if it takes longer than the limit.
+/// Awaits `work`, or returns `None` if it takes longer than `limit`.
 async fn within<T>(limit: Duration, work: impl Future<Output = T>) -> Option<T> {
     let clock = SystemClock::shared();
     tokio::select! {
@@ -21,12 +21,12 @@ async fn within<T>(limit: Duration, work: impl Future<Output = T>) -> Option<T> 
     }
 }
 
-/// Returns the result of work that must not wait for the store.
+/// Awaits `work`, and panics if it appears to be blocked on the store.
 async fn soon<T>(work: impl Future<Output = T>) -> T {
     within(Duration::from_secs(20), work).await.expect("it waits for the store")
 }
 
-/// Returns a world in which the first records of `flights` are only in the store, and `live` is not tiered.
+/// Starts a broker on which the first records of `flights` exist only in the store, and `live` is not tiered.
 async fn with_remote_records(properties: &'static [(&'static str, &'static str)]) -> World {
     let mut world = World::with(properties).await;
     world.create_with("live", &[]).await;
@@ -35,7 +35,7 @@ async fn with_remote_records(properties: &'static [(&'static str, &'static str)]
     world
 }
 
-/// Fetches these topics from offset 0 in one request. Returns the error of each, and whether it has records.
+/// Fetches these topics from offset 0 in one request. Returns each topic's error code, and whether it returned records.
 async fn fetch(world: &World, topics: &[&str], max_bytes: i32) -> Vec<(ErrorCode, bool)> {
     let partition = FetchPartition { fetch_offset: 0, partition_max_bytes: 1 << 20, ..Default::default() };
     let topic =
@@ -48,7 +48,7 @@ async fn fetch(world: &World, topics: &[&str], max_bytes: i32) -> Vec<(ErrorCode
         .collect()
 }
 
-/// Repeats a fetch of `flights` until it has this result, as a consumer does.
+/// Retries a fetch of `flights`, like a consumer, until it returns the expected result.
 async fn fetch_until(world: &World, expected: (ErrorCode, bool)) {
     soon(async {
         while fetch(world, &["flights"], 1 << 20).await != [expected] {
@@ -130,7 +130,7 @@ async fn empty_leader_waiting_for_store_does_not_block_other_topics() {
     let mut world = World::with(&[IMPATIENT]).await;
     world.create_with("live", &[]).await;
     world.append("live", NOW).await;
-    // After a restart, only the store shows whether `flights` is new or has lost its records.
+    // After a restart, only the store can tell whether `flights` is new or has lost its records.
     world.store.set(|_, _| InjectedStoreFault::Waits);
     world.restart().await;
     let unknown = (ErrorCode::KAFKA_STORAGE_ERROR, false);
