@@ -1,10 +1,10 @@
 //! The broker lifecycle: registration, heartbeats and controlled shutdown.
 //!
 //! ```text
-//! register  at every startup, and receive a new broker epoch
-//! fenced    until the broker has applied the metadata up to its own registration, and so knows its partitions
-//! serving   with a heartbeat to the controller every broker.heartbeat.interval.ms
-//! stopping  a controlled shutdown, which waits until other brokers lead this broker's partitions
+//! registering  the broker registers at every startup, and receives a new broker epoch
+//! fenced       it stays fenced until it has applied the metadata up to its registration, and so knows its partitions
+//! serving      it sends a heartbeat to the controller every broker.heartbeat.interval.ms
+//! stopping     in a controlled shutdown, it waits until other brokers lead its partitions
 //! ```
 //! If the controller rejects the broker's epoch because the registration is outdated or missing, the broker registers
 //! again. A broker whose disk is stalled asks to be fenced, because it cannot apply metadata about new partitions or

@@ -1,8 +1,7 @@
-//! This broker's share of a cluster snapshot: a point-in-time copy of the partitions that it leads.
+//! This broker's part of a cluster snapshot: a point-in-time copy of the partitions that it leads.
 //!
 //! ```text
-//! prepare_cut            opens unopened partitions, and rolls large active segments so that the snapshot can share
-//! them
+//! prepare_cut            opens unopened partitions, and rolls large active segments so that they can be shared
 //! replicas().cut         captures the state of the logs while all brokers in the cluster hold their log locks
 //! BrokerSnapshot::write  writes the snapshot
 //! ```

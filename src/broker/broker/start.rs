@@ -57,9 +57,10 @@ use super::{Broker, LocalNode, active_controller, disk, remote_store, takeover};
 
 /// How often a slow shutdown logs what it is waiting for.
 const SLOW_SHUTDOWN_LOG_INTERVAL: Duration = Duration::from_secs(5);
-/// How long a stopping broker waits for its tasks. `CLOSE_TIMEOUT` covers both the tasks and the disk. Including the
-/// partition handover, a shutdown takes at most 55 seconds.
+/// How long a stopping broker waits for its tasks.
 const TASK_SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long a stopping broker waits for its tasks and the disk together. Including the partition handover, a shutdown
+/// takes at most 55 seconds.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(45);
 /// How long a cluster's last broker may spend writing pending output. This takes the place of the handover.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(10);

@@ -45,7 +45,7 @@ pub struct ObjectStoreCheckpoint {
 
 #[derive(Debug, Default)]
 struct RemoteDirChangeTracker {
-    folders: HashMap<String, LatestRemoteFileVersion>,
+    directories: HashMap<String, LatestRemoteFileVersion>,
     changes: u64,
 }
 
@@ -60,9 +60,9 @@ struct LatestRemoteFileVersion {
 
 impl RemoteDirChangeTracker {
     fn note(&mut self, topic_id: Uuid, directory: &str, number: u64) {
-        if self.folders.get(directory).is_none_or(|known| known.number < number) {
+        if self.directories.get(directory).is_none_or(|known| known.number < number) {
             self.changes += 1;
-            self.folders
+            self.directories
                 .insert(directory.to_owned(), LatestRemoteFileVersion { topic_id, number, change: self.changes });
         }
     }
@@ -127,7 +127,7 @@ impl ObjectStoreCheckpoint {
         read: impl Future<Output = Result<Option<(u64, T)>, E>>,
     ) -> Result<Option<(u64, T)>, E> {
         // Look up the known number first, because a number recorded during the read may be higher than the result.
-        let known = self.seen.lock().folders.get(directory).map(|known| known.number);
+        let known = self.seen.lock().directories.get(directory).map(|known| known.number);
         let found = read.await?;
         let number = found.as_ref().map(|(number, _)| *number);
         known.map_or(Ok(()), |known| self.compare(directory, known, number))?;
@@ -152,7 +152,7 @@ impl ObjectStoreCheckpoint {
         Box::pin(async move {
             let latest = self.metadata.read(|image| {
                 let seen = self.seen.lock();
-                let existing = seen.folders.iter().filter(|(_, known)| image.topic_by_id(known.topic_id).is_some());
+                let existing = seen.directories.iter().filter(|(_, known)| image.topic_by_id(known.topic_id).is_some());
                 existing
                     .max_by_key(|(_, known)| known.change)
                     .map(|(directory, known)| (directory.clone(), known.number))
@@ -187,8 +187,8 @@ impl ObjectStoreCheckpoint {
         }
         let (changes, mut directories) = self.metadata.read(|image| {
             let mut seen = self.seen.lock();
-            seen.folders.retain(|_, known| image.topic_by_id(known.topic_id).is_some());
-            (seen.changes, seen.folders.clone().into_iter().collect::<Vec<_>>())
+            seen.directories.retain(|_, known| image.topic_by_id(known.topic_id).is_some());
+            (seen.changes, seen.directories.clone().into_iter().collect::<Vec<_>>())
         });
         directories.sort_unstable_by_key(|(_, known)| known.change);
         let line = |(directory, known): &(String, LatestRemoteFileVersion)| {

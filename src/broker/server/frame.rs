@@ -105,7 +105,7 @@ impl RequestMemoryPool {
 
     /// Starts acquiring the memory permit for a request of `length` bytes that starts with `head`. Returns `None` if
     /// there is no budget.
-    fn share(&self, length: usize, head: &[u8]) -> Option<MemoryPermitFuture> {
+    fn acquire_permit(&self, length: usize, head: &[u8]) -> Option<MemoryPermitFuture> {
         let budgets = self.budgets.as_ref()?;
         let is_write = CLIENT_WRITES.iter().any(|api| head.starts_with(&(*api as i16).to_be_bytes()));
         let budget = if is_write { &budgets.client_writes } else { &budgets.other_requests };
@@ -183,7 +183,7 @@ pub struct FrameReader {
     /// Bytes that have been read but not yet assigned to a frame.
     stash: BytesMut,
     /// An optional frame size limit that applies in addition to the pool's limit.
-    most: Option<usize>,
+    max_frame_bytes: Option<usize>,
     /// The memory permit that the next frame is waiting for.
     share: Option<MemoryPermitFuture>,
     body: Option<PartialFrame>,
@@ -193,7 +193,14 @@ pub struct FrameReader {
 impl FrameReader {
     /// Creates a reader that allocates its frames from `memory_pool`.
     pub fn new(memory_pool: RequestMemoryPool) -> FrameReader {
-        FrameReader { memory_pool, stash: BytesMut::new(), most: None, share: None, body: None, low_watermark: None }
+        FrameReader {
+            memory_pool,
+            stash: BytesMut::new(),
+            max_frame_bytes: None,
+            share: None,
+            body: None,
+            low_watermark: None,
+        }
     }
 
     /// Sets the watermark to use while waiting for the rest of a large frame.
@@ -203,7 +210,7 @@ impl FrameReader {
 
     /// Rejects subsequent frames larger than `max_bytes`. With `None`, only the pool's limit applies.
     pub fn limit(&mut self, max_bytes: Option<usize>) {
-        self.most = max_bytes;
+        self.max_frame_bytes = max_bytes;
     }
 
     /// Returns whether bytes of the next request are already buffered.
@@ -283,7 +290,8 @@ impl FrameReader {
             return Poll::Ready(Ok(false));
         };
         let length = i32::from_be_bytes(*prefix);
-        let limit = self.most.map_or(self.memory_pool.limit, |max_bytes| max_bytes.min(self.memory_pool.limit));
+        let limit =
+            self.max_frame_bytes.map_or(self.memory_pool.limit, |max_bytes| max_bytes.min(self.memory_pool.limit));
         let whole = match usize::try_from(length) {
             Ok(length) if length <= limit => PREFIX + length,
             _ => return Poll::Ready(Err(FrameError::Length { length, limit })),
@@ -292,7 +300,7 @@ impl FrameReader {
             return Poll::Ready(Ok(false));
         }
         if self.share.is_none() {
-            self.share = self.memory_pool.share(whole - PREFIX, &self.stash[PREFIX..]);
+            self.share = self.memory_pool.acquire_permit(whole - PREFIX, &self.stash[PREFIX..]);
         }
         let share = match &mut self.share {
             // The semaphore is never closed.

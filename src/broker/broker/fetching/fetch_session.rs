@@ -104,7 +104,7 @@ impl FetchSessionPartition {
     }
 
     /// Returns the fetch target, including the offsets sent in the last response.
-    fn wanted(&self) -> PartitionFetchTarget {
+    fn to_target(&self) -> PartitionFetchTarget {
         PartitionFetchTarget { sent: self.sent, ..self.target.clone() }
     }
 
@@ -276,7 +276,7 @@ impl FetchSessions {
             waiter.wake();
         }
         session.update(targets, forgotten);
-        let targets = session.order.iter().map(FetchSessionPartition::wanted).collect();
+        let targets = session.order.iter().map(FetchSessionPartition::to_target).collect();
         Ok(FetchContext { session_id, next_epoch: session.epoch, incremental: true, targets })
     }
 

@@ -59,7 +59,7 @@ pub(crate) struct FollowerFetchSession {
     epoch: i32,
     entries: Vec<Option<FollowerSessionPartition>>,
     free: Vec<usize>,
-    places: HashMap<PartitionKey, usize, RandomState>,
+    slots_by_key: HashMap<PartitionKey, usize, RandomState>,
     /// The entries to examine, in this order.
     due: Vec<usize>,
     marks: Arc<ChangedSessionPartitions>,
@@ -97,23 +97,23 @@ impl FollowerFetchSession {
             epoch: 1,
             entries: Vec::new(),
             free: Vec::new(),
-            places: HashMap::default(),
+            slots_by_key: HashMap::default(),
             due: Vec::new(),
             marks: ChangedSessionPartitions::new(),
             last_used: now,
         }
     }
 
-    fn take(&mut self, listed: FollowerFetchPartitions, forgotten: &[PartitionKey]) {
+    fn apply_request(&mut self, listed: FollowerFetchPartitions, forgotten: &[PartitionKey]) {
         for key in forgotten {
-            if let Some(slot) = self.places.remove(key) {
+            if let Some(slot) = self.slots_by_key.remove(key) {
                 self.entries[slot] = None;
                 self.free.push(slot);
             }
         }
         self.due.retain(|slot| self.entries[*slot].is_some());
         for (key, target, found) in listed {
-            match self.places.get(&key).copied() {
+            match self.slots_by_key.get(&key).copied() {
                 Some(slot) => {
                     if let Some(entry) = self.entries[slot].as_mut() {
                         let sent = entry.target.sent;
@@ -123,7 +123,7 @@ impl FollowerFetchSession {
                             (entry.found, entry.target.sent) = (found, None);
                             entry.watch = start_watch(&self.marks, slot, &entry.found);
                         }
-                        self.put(slot);
+                        self.mark_due(slot);
                     }
                 }
                 None => {
@@ -133,14 +133,14 @@ impl FollowerFetchSession {
                     }
                     let watch = start_watch(&self.marks, slot, &found);
                     self.entries[slot] = Some(FollowerSessionPartition { key, target, found, watch, is_due: false });
-                    self.places.insert(key, slot);
-                    self.put(slot);
+                    self.slots_by_key.insert(key, slot);
+                    self.mark_due(slot);
                 }
             }
         }
     }
 
-    fn put(&mut self, slot: usize) {
+    fn mark_due(&mut self, slot: usize) {
         if let Some(entry) = self.entries.get_mut(slot).and_then(Option::as_mut)
             && !std::mem::replace(&mut entry.is_due, true)
         {
@@ -151,7 +151,7 @@ impl FollowerFetchSession {
     /// Marks the changed partitions as due.
     fn take_marked(&mut self) {
         for slot in self.marks.take() {
-            self.put(slot);
+            self.mark_due(slot);
         }
     }
 }
@@ -242,7 +242,7 @@ impl FollowerFetchSessions {
     pub(crate) fn open(&self, listed: FollowerFetchPartitions, now: Duration) -> Option<FollowerFetchContext> {
         let mut sessions = self.sessions.lock();
         let is_full = |sessions: &HashMap<i32, Arc<Mutex<FollowerFetchSession>>>| {
-            let partition_count: usize = sessions.values().map(|session| session.lock().places.len()).sum();
+            let partition_count: usize = sessions.values().map(|session| session.lock().slots_by_key.len()).sum();
             sessions.len() >= self.slots || partition_count + listed.len() > MAX_PARTITIONS
         };
         if is_full(&sessions) {
@@ -259,7 +259,7 @@ impl FollowerFetchSessions {
             }
         };
         let mut session = FollowerFetchSession::new(now);
-        session.take(listed, &[]);
+        session.apply_request(listed, &[]);
         let marks = session.marks.clone();
         let session = Arc::new(Mutex::new(session));
         sessions.insert(session_id, session.clone());
@@ -296,7 +296,7 @@ impl FollowerFetchSessions {
         session.last_used = now;
         // Wake the previous request if it is still waiting.
         session.marks.wake();
-        session.take(listed, forgotten);
+        session.apply_request(listed, forgotten);
         let (marks, next_epoch) = (session.marks.clone(), session.epoch);
         drop(session);
         Ok(FollowerFetchContext { session_id, session: shared_session, marks, next_epoch })

@@ -156,7 +156,7 @@ impl HealthMonitor {
                 .read(|image| image.partition(&id.topic, id.partition).is_some_and(|state| state.replicas == [node.id]))
         });
         let context = HealthCheckContext {
-            standing: self.standing(controller.is_some()),
+            standing: self.membership_status(controller.is_some()),
             is_controller_only: self.is_controller_only(),
             max_age_ms: millis(max_age),
             is_full: room.was_full(),
@@ -173,12 +173,13 @@ impl HealthMonitor {
             refused_certificate: refusals.into_iter().next(),
             silent_leaders: self.silent_leaders(),
         };
-        NodeHealth { problems: problems::of(&node_health, &context), ..node_health }
+        NodeHealth { problems: problems::find(&node_health, &context), ..node_health }
     }
 
     fn catching_up(&self) -> Option<String> {
         let LocalPartitions { node, metadata, .. } = &*self.partitions;
-        let has_joined = metadata.controller.is_in_sync() && self.standing(true) == ClusterMembershipStatus::Active;
+        let has_joined =
+            metadata.controller.is_in_sync() && self.membership_status(true) == ClusterMembershipStatus::Active;
         let backlog = metadata.read(|image| self.catch_up.lock().advance(node.id, has_joined, image))?;
         Some(format!("node {} is catching up: {backlog}", node.id))
     }
@@ -220,7 +221,7 @@ impl HealthMonitor {
             .is_ok_and(|listeners| listeners.is_empty())
     }
 
-    fn standing(&self, knows_leader: bool) -> ClusterMembershipStatus {
+    fn membership_status(&self, knows_leader: bool) -> ClusterMembershipStatus {
         let LocalPartitions { node, metadata, .. } = &*self.partitions;
         if node.shutdown.has_begun() {
             ClusterMembershipStatus::Stopping

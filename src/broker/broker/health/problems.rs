@@ -144,7 +144,7 @@ pub(super) struct HealthCheckContext {
 }
 
 /// Returns the problems of a node. Causes come before their effects, and severe problems before warnings.
-pub(super) fn of(node_health: &NodeHealth, context: &HealthCheckContext) -> Vec<HealthProblem> {
+pub(super) fn find(node_health: &NodeHealth, context: &HealthCheckContext) -> Vec<HealthProblem> {
     let problem = |cause: HealthProblemCause| {
         let text = Str::from(describe(cause, node_health, context)?);
         Some(HealthProblem { cause: Str::from_static(cause.name()), is_severe: cause.is_severe(), text })

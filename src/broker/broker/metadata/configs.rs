@@ -66,7 +66,7 @@ impl ClusterMetadata {
             Ok(found) => found,
             Err(refusal) => return Ok(Err(refusal)),
         };
-        let base = self.under(kind);
+        let base = self.inherited_values(kind);
         if self.applies_here(kind, &name)
             && let Err(refusal) = self
                 .read(|image| plan::altered(image, &base, (kind, &name), &changes))
@@ -96,7 +96,7 @@ impl ClusterMetadata {
         {
             return Ok(Err(refusal));
         }
-        let base = self.under(kind);
+        let base = self.inherited_values(kind);
         let decide = move |image: &MetadataImage| {
             plan::replace_configs(image, &base, (kind, &name), wanted).map(|records| ((), records))
         };
@@ -222,7 +222,7 @@ impl ClusterMetadata {
     }
 
     /// Returns the inherited values that apply where a resource has no override.
-    fn under(&self, kind: ResourceType) -> Arc<ConfigValues> {
+    fn inherited_values(&self, kind: ResourceType) -> Arc<ConfigValues> {
         match kind {
             ResourceType::Topic | ResourceType::Group | ResourceType::ClientMetrics => self.node.values(),
             ResourceType::Broker => self.node.properties.clone(),

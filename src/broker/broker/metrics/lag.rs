@@ -75,7 +75,7 @@ impl GroupLags {
     }
 
     /// Returns the cached search result for a committed offset, unless it may have changed since the last call.
-    fn lasting(&self, id: &TopicPartition, topic_id: Uuid, committed: Offset) -> OldestUnconsumedRecord {
+    fn cached_result(&self, id: &TopicPartition, topic_id: Uuid, committed: Offset) -> OldestUnconsumedRecord {
         let progress = self.partitions.get(id).filter(|progress| progress.topic_id == topic_id);
         match progress.and_then(|progress| progress.unread.get(&committed)) {
             None | Some(OldestUnconsumedRecord::Undecided(_)) => OldestUnconsumedRecord::NothingBefore(committed),
@@ -131,7 +131,7 @@ impl GroupLagCalculator<'_> {
                     partitions.insert(id.clone(), progress);
                 }
                 if let Some(progress) = partitions.get_mut(id) {
-                    progress.unread.insert(*committed, previous.lasting(id, progress.topic_id, *committed));
+                    progress.unread.insert(*committed, previous.cached_result(id, progress.topic_id, *committed));
                 }
             }
         });

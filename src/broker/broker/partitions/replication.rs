@@ -54,10 +54,10 @@ pub(crate) fn start(
         fetchers: values.get(key::NUM_REPLICA_FETCHERS),
         limits: FetchLimits::of(&values),
         socket_timeout: millis(values.get(key::REPLICA_SOCKET_TIMEOUT_MS)),
-        old_records: partitions.remote_segments.clone().map(|old| RemoteLogSource {
+        old_records: partitions.remote_segments.clone().map(|segments| RemoteLogSource {
             start_behind: Arc::new(move |partition, offset| {
-                let (old, partition) = (old.clone(), partition.clone());
-                Box::pin(async move { old.start_behind(&partition, offset).await })
+                let (segments, partition) = (segments.clone(), partition.clone());
+                Box::pin(async move { segments.start_behind(&partition, offset).await })
             }),
             skips_tiered_records: values.get(key::FOLLOWER_FETCH_LAST_TIERED_OFFSET_ENABLE),
         }),

@@ -109,7 +109,7 @@ impl SchemaRegistry {
             let answering = async {
                 let operation = routes::operation(&request.method, &request.path, &request.query, &request.body)?;
                 self.authorize(&operation, client).await?;
-                let response = self.carry_out(request, &operation).await?;
+                let response = self.execute(request, &operation).await?;
                 Ok(self.visible(&operation, client, response))
             };
             match answering.await {
@@ -140,7 +140,7 @@ impl SchemaRegistry {
     }
 
     /// Executes an operation locally, or on the topic's leader.
-    async fn carry_out(
+    async fn execute(
         &self,
         request: &SchemaRegistryHttpRequest,
         operation: &Operation,

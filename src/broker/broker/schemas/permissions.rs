@@ -166,7 +166,7 @@ impl SchemaRegistry {
             }
             SchemaRegistryPermission::OfSchema(hint, id) => {
                 let query = format!("deleted=true&subject={}", percent::encode(&hint.to_string()));
-                let named = self.ask_with(format!("/schemas/ids/{id}/subjects"), query).await?;
+                let named = self.get_list_with_query(format!("/schemas/ids/{id}/subjects"), query).await?;
                 let named = named.first().and_then(Value::as_str).map(|name| Subject::parse(name, "."));
                 if self.may_see(client, &named.as_ref().unwrap_or(hint).context, id).await? {
                     return Ok(());
@@ -174,7 +174,7 @@ impl SchemaRegistry {
                 (Permission::Describe, format!("the subjects of schema {id}"))
             }
             SchemaRegistryPermission::OfGuid(guid) => {
-                let ids = self.ask(format!("/schemas/guids/{guid}/ids")).await?;
+                let ids = self.get_list(format!("/schemas/guids/{guid}/ids")).await?;
                 for entry in &ids {
                     let context = entry.get("context").and_then(Value::as_str).unwrap_or_default();
                     let id = entry.get("id").and_then(Value::as_i64).and_then(|id| i32::try_from(id).ok());
@@ -194,18 +194,18 @@ impl SchemaRegistry {
     /// Returns whether the client may see a schema. Also returns `true` if the schema does not exist.
     async fn may_see(&self, client: (&Principal, IpAddr), context: &str, id: i32) -> Result<bool, RegistryApiError> {
         let context = percent::encode(context);
-        let subjects = self.ask(format!("/contexts/{context}/schemas/ids/{id}/subjects")).await?;
+        let subjects = self.get_list(format!("/contexts/{context}/schemas/ids/{id}/subjects")).await?;
         let mut known = subjects.iter().filter_map(Value::as_str).map(|name| Subject::parse(name, "."));
         Ok(subjects.is_empty() || known.any(|subject| self.may(client, Permission::Describe, &subject)))
     }
 
     /// Reads a list from the registry, including deleted subjects. Returns an empty list if the resource does not
     /// exist.
-    async fn ask(&self, path: String) -> Result<Vec<Value>, RegistryApiError> {
-        self.ask_with(path, "deleted=true".to_owned()).await
+    async fn get_list(&self, path: String) -> Result<Vec<Value>, RegistryApiError> {
+        self.get_list_with_query(path, "deleted=true".to_owned()).await
     }
 
-    async fn ask_with(&self, path: String, query: String) -> Result<Vec<Value>, RegistryApiError> {
+    async fn get_list_with_query(&self, path: String, query: String) -> Result<Vec<Value>, RegistryApiError> {
         Ok(serde_json::from_value(self.get(path, query).await?).unwrap_or_default())
     }
 
@@ -213,7 +213,7 @@ impl SchemaRegistry {
     async fn get(&self, path: String, query: String) -> Result<Value, RegistryApiError> {
         let request = SchemaRegistryHttpRequest { method: "GET".to_owned(), path, query, body: Bytes::new() };
         let operation = routes::operation(&request.method, &request.path, &request.query, &request.body)?;
-        let response = self.carry_out(&request, &operation).await?;
+        let response = self.execute(&request, &operation).await?;
         match response.status {
             200 => Ok(serde_json::from_slice(&response.body).unwrap_or_default()),
             404 => Ok(Value::Null),

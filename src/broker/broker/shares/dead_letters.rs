@@ -29,8 +29,9 @@ use crate::tiered::RemoteFetch;
 
 /// The initial and maximum backoff between attempts.
 const RETRY_BACKOFF: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(10));
-/// A batch is sent when it reaches this number of records, or `FULL_BATCH_BYTES`.
+/// The maximum number of dead letters in one batch.
 const MAX_BATCH_RECORDS: Offset = 500;
+/// The size at which a batch is considered full.
 const FULL_BATCH_BYTES: usize = 256 << 10;
 
 /// Why a dead letter cannot be written yet.
@@ -57,7 +58,7 @@ struct DeadLetterPartition {
 impl SharePartitionManager {
     /// Writes dead letters for a range of records. Retries until they are replicated or the group no longer has a
     /// dead-letter topic.
-    pub(super) async fn bury(&self, leader: &SharePartitionLeader, letters: DeadLetterRange) {
+    pub(super) async fn write_dead_letters(&self, leader: &SharePartitionLeader, letters: DeadLetterRange) {
         let (mut backoff, max_backoff) = RETRY_BACKOFF;
         let (mut next, mut reported) = (letters.first, None);
         // The current batch size limit, and whether the next dead letter is too large with its key and value.
@@ -70,9 +71,9 @@ impl SharePartitionManager {
             let written = async {
                 let target = self.dead_letter_partition(&name, leader.key.partition).await?;
                 let letters = DeadLetterRange { first: next, last: letters.last.min(next + count - 1), ..letters };
-                let originals = if copies { Some(self.originals(leader, next).await?) } else { None };
+                let originals = if copies { Some(self.read_originals(leader, next).await?) } else { None };
                 let batch;
-                (batch, after) = self.letters(leader, letters, originals)?;
+                (batch, after) = self.build_dead_letter_batch(leader, letters, originals)?;
                 self.produce(&target, batch).await.map_err(DeadLetterError::Failed)
             };
             match written.await {
@@ -146,7 +147,7 @@ impl SharePartitionManager {
 
     /// Reads batches starting at offset `first`, from the log or the object store. Returns no bytes if that record was
     /// deleted.
-    async fn originals(&self, leader: &SharePartitionLeader, first: Offset) -> Result<Bytes, DeadLetterError> {
+    async fn read_originals(&self, leader: &SharePartitionLeader, first: Offset) -> Result<Bytes, DeadLetterError> {
         let Some(remote_segments) =
             self.partitions.remote_segments.as_ref().filter(|_| leader.partition.is_remote(first))
         else {
@@ -169,7 +170,7 @@ impl SharePartitionManager {
 
     /// Builds a batch from the start of the range, and returns it with the next offset to process. Keys and values are
     /// copied from `originals`.
-    fn letters(
+    fn build_dead_letter_batch(
         &self,
         leader: &SharePartitionLeader,
         letters: DeadLetterRange,

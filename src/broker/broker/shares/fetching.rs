@@ -71,7 +71,7 @@ impl SharePartitionManager {
         let mut queued = QueuedShareFetch { waiter: PartitionWaiter::new(), queues: Vec::new() };
         let mut is_late = fetch.max_wait.is_zero() || fetch.min_bytes == 0;
         loop {
-            let (deliveries, led) = self.look(fetch, if is_late { 0 } else { fetch.min_bytes }).await;
+            let (deliveries, led) = self.try_acquire(fetch, if is_late { 0 } else { fetch.min_bytes }).await;
             if !deliveries.is_empty() && !self.sessions.has(fetch.group_id, &fetch.member) {
                 // The session ended during the fetch. Its release ran before these records were acquired, so release
                 // again.
@@ -100,7 +100,7 @@ impl SharePartitionManager {
     }
 
     /// Tries once to acquire records from each partition. Also returns the partitions that the fetch can wait on.
-    async fn look(
+    async fn try_acquire(
         self: &Arc<Self>,
         fetch: &ShareFetch<'_>,
         min_bytes: usize,

@@ -127,7 +127,7 @@ impl SharePartitionLeader {
             dead_letter_lock: tokio::sync::Mutex::default(),
         });
         shares.node.shutdown.spawn(leader.clone().expire_locks(shares.clone()));
-        leader.follow(effects);
+        leader.apply_effects(effects);
         Ok(leader)
     }
 
@@ -304,7 +304,7 @@ impl SharePartitionLeader {
     }
 
     /// Wakes the first waiting fetch if a record is available.
-    fn ring(&self) {
+    fn wake_first_waiter(&self) {
         let Some(first) = self.queue.lock().iter().find_map(Weak::upgrade) else { return };
         let next = self.state.lock().machine.next_offset();
         if next.is_some_and(|offset| offset < self.partition.high_watermark()) {
@@ -325,11 +325,11 @@ impl SharePartitionLeader {
             }
             effects
         };
-        self.follow(effects);
+        self.apply_effects(effects);
     }
 
     /// Executes the state machine's effects, and any further effects that they cause.
-    fn follow(self: &Arc<Self>, mut effects: SharePartitionEffects) {
+    fn apply_effects(self: &Arc<Self>, mut effects: SharePartitionEffects) {
         loop {
             if self.has_ended() {
                 return;
@@ -344,7 +344,7 @@ impl SharePartitionLeader {
                 }
             }
             if !effects.dead_letters.is_empty() {
-                self.bury(effects.dead_letters);
+                self.spawn_dead_letter_writes(effects.dead_letters);
             }
             let Some(change) = effects.write else { break };
             let mut writing = Box::pin(self.clone().store(change));
@@ -357,14 +357,14 @@ impl SharePartitionLeader {
                         shares.node.shutdown.spawn(async move {
                             let result = writing.await;
                             let effects = leader.written(result);
-                            leader.follow(effects);
+                            leader.apply_effects(effects);
                         });
                     }
                     return;
                 }
             }
         }
-        self.ring();
+        self.wake_first_waiter();
         self.end_if_retired();
     }
 
@@ -411,14 +411,14 @@ impl SharePartitionLeader {
         }
     }
 
-    fn bury(self: &Arc<Self>, letters: Vec<DeadLetterRange>) {
+    fn spawn_dead_letter_writes(self: &Arc<Self>, letters: Vec<DeadLetterRange>) {
         let Some(shares) = self.shares.upgrade() else { return };
         let leader = self.clone();
         shares.node.shutdown.clone().spawn(async move {
             let _order = leader.dead_letter_lock.lock().await;
             for letters in letters {
                 tokio::select! {
-                    () = shares.bury(&leader, letters) => leader.run(|machine, _| machine.on_buried(letters)),
+                    () = shares.write_dead_letters(&leader, letters) => leader.run(|machine, _| machine.on_buried(letters)),
                     () = shares.node.shutdown.begun() => return,
                 }
             }

@@ -2,12 +2,12 @@
 //!
 //! ```text
 //! ShareFetch, ShareAcknowledge
-//!       session       the partitions that a member reads from this broker         [`sessions`]
-//!       membership    unknown members receive no records                          [`members`]
-//!       locks         drives `coordinator::share::partition`                      [`leader`]
-//!       records       read from the partition's log, waiting if there are none    [`fetching`]
-//!       dead letters  records that the group gives up on                          [`dead_letters`]
-//!       counts        the numbers of locked and archived records                  [`counts`]
+//!   session       the partitions that a member reads from this broker         [`sessions`]
+//!   membership    unknown members receive no records                          [`members`]
+//!   locks         drives `coordinator::share::partition`                      [`leader`]
+//!   records       read from the partition's log, waiting if there are none    [`fetching`]
+//!   dead letters  records that the group gives up on                          [`dead_letters`]
+//!   counts        the numbers of locked and archived records                  [`counts`]
 //! ```
 //! The first fetch loads a share partition from the share coordinator. The share partition is dropped when no member of
 //! the group reads from this broker any more, or when another broker becomes the partition's leader.
@@ -118,8 +118,8 @@ impl SharePartitionManager {
             return slot.clone();
         }
         let slot = Arc::new(SharePartitionCacheEntry { leader_epoch, led: OnceCell::new() });
-        if let Some(led) = slots.insert(key.clone(), slot.clone()).and_then(|old| old.led.get().cloned()) {
-            led.end();
+        if let Some(replaced) = slots.insert(key.clone(), slot.clone()).and_then(|old| old.led.get().cloned()) {
+            replaced.end();
         }
         slot
     }
@@ -133,17 +133,17 @@ impl SharePartitionManager {
     }
 
     /// Returns the loaded share partitions of a group.
-    fn of_group(&self, group_id: &str) -> Vec<Arc<SharePartitionLeader>> {
+    fn loaded_for_group(&self, group_id: &str) -> Vec<Arc<SharePartitionLeader>> {
         let first = SharePartitionKey { group_id: group_id.to_owned(), topic_id: Uuid::ZERO, partition: i32::MIN };
         let slots = self.led.lock();
-        let of_group = slots.range(first..).take_while(|(key, _)| key.group_id == group_id);
-        of_group.filter_map(|(_, slot)| slot.led.get().cloned()).collect()
+        let entries = slots.range(first..).take_while(|(key, _)| key.group_id == group_id);
+        entries.filter_map(|(_, slot)| slot.led.get().cloned()).collect()
     }
 
     /// Releases the records of a member whose session has ended. If the group has no sessions left, drops its share
     /// partitions.
     pub(super) fn release(&self, group_id: &str, member_id: &str) {
-        self.of_group(group_id).iter().for_each(|leader| leader.release(member_id));
+        self.loaded_for_group(group_id).iter().for_each(|leader| leader.release(member_id));
         if !self.sessions.has_group(group_id) {
             self.retire(group_id);
         }
@@ -151,7 +151,7 @@ impl SharePartitionManager {
 
     /// Drops a group's share partitions as soon as their state is persisted, unless a member reads them first.
     fn retire(&self, group_id: &str) {
-        self.of_group(group_id).iter().for_each(|leader| leader.retire());
+        self.loaded_for_group(group_id).iter().for_each(|leader| leader.retire());
         let mut slots = self.led.lock();
         slots.retain(|key, slot| key.group_id != group_id || slot.led.get().is_none_or(|leader| !leader.has_ended()));
     }
@@ -176,7 +176,7 @@ impl SharePartitionManager {
 
     /// Ends the sessions of a closed connection.
     pub(super) fn disconnected(&self, connection: u64) {
-        for (group_id, member_id) in self.sessions.end_of(connection) {
+        for (group_id, member_id) in self.sessions.end_for_connection(connection) {
             self.release(&group_id, &member_id);
         }
     }

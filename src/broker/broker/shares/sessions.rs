@@ -86,7 +86,7 @@ impl ShareSessions {
         let member = session.map(|(member, _)| member.clone()).ok_or(ErrorCode::SHARE_SESSION_NOT_FOUND)?;
         let session = sessions.get_mut(group_id).and_then(|members| members.get_mut(member_id));
         let session = session.ok_or(ErrorCode::SHARE_SESSION_NOT_FOUND)?;
-        session.take(epoch)?;
+        session.advance_epoch(epoch)?;
         if epoch == LAST {
             return Ok(ShareFetchContext { member, partitions: Vec::new() });
         }
@@ -114,7 +114,7 @@ impl ShareSessions {
         }
         let mut sessions = self.sessions.lock();
         let session = sessions.get_mut(group_id).and_then(|members| members.get_mut(member_id));
-        session.ok_or(ErrorCode::SHARE_SESSION_NOT_FOUND)?.take(epoch)
+        session.ok_or(ErrorCode::SHARE_SESSION_NOT_FOUND)?.advance_epoch(epoch)
     }
 
     /// Returns whether the member has sent a later request or its session has ended. If not, `waiter` is woken when
@@ -145,7 +145,7 @@ impl ShareSessions {
     }
 
     /// Ends a connection's sessions, and returns their group and member ids.
-    pub(super) fn end_of(&self, connection: u64) -> Vec<(String, MemberId)> {
+    pub(super) fn end_for_connection(&self, connection: u64) -> Vec<(String, MemberId)> {
         let mut ended = Vec::new();
         self.sessions.lock().retain(|group_id, members| {
             members.retain(|member, session| {
@@ -178,7 +178,7 @@ impl ShareSessions {
 
 impl ShareSession {
     /// Validates and advances the epoch, and wakes any fetch that is still waiting.
-    fn take(&mut self, epoch: i32) -> Result<(), ErrorCode> {
+    fn advance_epoch(&mut self, epoch: i32) -> Result<(), ErrorCode> {
         if epoch != LAST && self.next_epoch != epoch {
             return Err(ErrorCode::INVALID_SHARE_SESSION_EPOCH);
         }
@@ -235,7 +235,7 @@ mod tests {
         let open = |member, connection| sessions.fetch(("g", member), 0, added(&[0]), (connection, 2)).map(drop);
         assert_eq!((open("a", 7), open("b", 8), open("a", 7)), (Ok(()), Ok(()), Ok(())));
         assert_eq!(open("c", 9), Err(ErrorCode::SHARE_SESSION_LIMIT_REACHED));
-        assert_eq!(sessions.end_of(7), [("g".to_owned(), MemberId::from("a"))]);
+        assert_eq!(sessions.end_for_connection(7), [("g".to_owned(), MemberId::from("a"))]);
         assert_eq!((open("c", 9), sessions.has_group("g")), (Ok(()), true));
         sessions.end("g", "b");
         sessions.end("g", "c");
@@ -257,7 +257,7 @@ mod tests {
             }
         });
 
-        let ended: usize = (0..4).map(|connection| sessions.end_of(connection).len()).sum();
+        let ended: usize = (0..4).map(|connection| sessions.end_for_connection(connection).len()).sum();
         assert_eq!(ended, 8);
     }
 }

@@ -4,8 +4,7 @@
 //! ```text
 //! no instance id yet       the client is assigned an id
 //! a request too early      THROTTLING_QUOTA_EXCEEDED. One push is allowed per interval, and the first push may
-//! directly
-//!                          follow GetTelemetrySubscriptions. A terminating client's final push is never too early
+//!                          directly follow GetTelemetrySubscriptions. A client's final push is never too early
 //! an old subscription      UNKNOWN_SUBSCRIPTION_ID. The client may request its subscription again immediately
 //! after the final push     INVALID_REQUEST
 //! ```
@@ -122,7 +121,7 @@ impl TelemetryClients {
         now: Duration,
     ) -> Result<(), ErrorCode> {
         let client = self.client(push.instance, sender, subscriptions, now);
-        let result = client.judge(push, now);
+        let result = client.validate_push(push, now);
         client.last_error = result.err().unwrap_or(ErrorCode::NONE);
         client.has_ended = push.is_last;
         result
@@ -204,7 +203,7 @@ impl TelemetryClients {
             forgotten_at: Duration::ZERO,
         });
         if client.version != subscriptions.version() {
-            client.requested = subscriptions.of(instance, &client.sender);
+            client.requested = subscriptions.requested_for(instance, &client.sender);
             (client.version, client.has_ended, client.last_error) = (subscriptions.version(), false, ErrorCode::NONE);
             (client.last_get, client.last_push) = (None, None);
         }
@@ -239,7 +238,7 @@ impl TelemetryClients {
 }
 
 impl TelemetryClient {
-    fn judge(&mut self, push: PushTelemetryHeader, now: Duration) -> Result<(), ErrorCode> {
+    fn validate_push(&mut self, push: PushTelemetryHeader, now: Duration) -> Result<(), ErrorCode> {
         if self.has_ended {
             return Err(ErrorCode::INVALID_REQUEST);
         }

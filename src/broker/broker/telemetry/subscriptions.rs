@@ -105,7 +105,7 @@ impl ClientMetricsSubscriptions {
     }
 
     /// Merges all subscriptions that match a client.
-    pub(super) fn of(&self, instance: Uuid, sender: &TelemetryClientAttributes) -> RequestedClientMetrics {
+    pub(super) fn requested_for(&self, instance: Uuid, sender: &TelemetryClientAttributes) -> RequestedClientMetrics {
         let matches = |subscription: &&ClientMetricsSubscription| {
             subscription
                 .patterns

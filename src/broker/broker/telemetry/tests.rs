@@ -61,7 +61,7 @@ fn requested_metrics_merge_all_matching_subscriptions() {
             ("java", "interval.ms", "100"),
         ],
     );
-    let requested = |client_id| subscriptions.of(INSTANCE_ID, &sender(client_id, 1));
+    let requested = |client_id| subscriptions.requested_for(INSTANCE_ID, &sender(client_id, 1));
     assert_eq!(
         (requested("billing").metrics, requested("billing").interval_ms),
         (vec!["a.".into(), "b.".into(), "c.".into()], 60_000)

@@ -214,7 +214,7 @@ impl RemoteSegments {
         }
         while partition.is_leader() && manager.epoch() == partition.leader_epoch() {
             let now = self.node.clock.now();
-            let local = match self.local(partition, manager.stored_end(), now).await {
+            let local = match self.local_log_state(partition, manager.stored_end(), now).await {
                 Some(Ok(local)) if pass == TieringTrigger::Final => {
                     LocalLogState { retention_ms: None, retention_bytes: None, ..local }
                 }
@@ -241,7 +241,7 @@ impl RemoteSegments {
                 return;
             }
             let Some(task) = manager.next(&local, now) else { return };
-            let outcome = self.carry_out(partition, &task, turn).await;
+            let outcome = self.run_task(partition, &task, turn).await;
             let has_failed = matches!(outcome, TieringTaskOutcome::Failed(_) | TieringTaskOutcome::Rejected);
             manager.done(&task, outcome);
             if task == TieringTask::Load && !manager.check(&local) {
@@ -287,7 +287,7 @@ impl RemoteSegments {
     }
 
     /// Collects the local log state that a partition's manager needs. Returns `None` if the broker is stopping.
-    async fn local(
+    async fn local_log_state(
         &self,
         partition: &Arc<Partition>,
         stored_end: Option<Offset>,
@@ -322,7 +322,7 @@ impl RemoteSegments {
         self.node.shutdown.blocking(move || examined(&partition, topic, stored_end, now)).await
     }
 
-    async fn carry_out(
+    async fn run_task(
         &self,
         partition: &Arc<Partition>,
         task: &TieringTask,

@@ -24,7 +24,7 @@ const MAX_LEN: usize = 16 << 20;
 pub(super) struct RemoteTopicDeletions {
     fs: SharedFs,
     path: PathBuf,
-    folders: Mutex<BTreeSet<String>>,
+    directories: Mutex<BTreeSet<String>>,
 }
 
 impl RemoteTopicDeletions {
@@ -35,11 +35,11 @@ impl RemoteTopicDeletions {
         let lines = String::from_utf8_lossy(&text);
         let is_topic = |line: &&str| line.split_once('/').is_some_and(|(_, topic)| names::topic_of(topic).is_some());
         let directories = lines.lines().filter(is_topic).map(str::to_owned).collect();
-        RemoteTopicDeletions { fs, path, folders: Mutex::new(directories) }
+        RemoteTopicDeletions { fs, path, directories: Mutex::new(directories) }
     }
 
     fn change(&self, change: impl FnOnce(&mut BTreeSet<String>)) {
-        let mut directories = self.folders.lock();
+        let mut directories = self.directories.lock();
         change(&mut directories);
         let text: String = directories.iter().map(|directory| format!("{directory}\n")).collect();
         if let Err(error) = replace_file(self.fs.as_ref(), &self.path, text.as_bytes(), FsyncMode::Synced) {
@@ -65,9 +65,9 @@ impl RemoteSegments {
 
     /// Deletes the objects of deleted topics.
     pub(super) async fn delete_topics(&self) {
-        let folders: Vec<String> = self.deleted.folders.lock().iter().cloned().collect();
+        let directories: Vec<String> = self.deleted.directories.lock().iter().cloned().collect();
         let mut emptied = BTreeSet::new();
-        for folder in folders {
+        for folder in directories {
             // Verify the store first, because the directory would also appear empty in the wrong store.
             let deleted = match self.checkpoint.confirm().await {
                 Ok(()) => self.files.delete_life(&folder).await,
@@ -86,7 +86,7 @@ impl RemoteSegments {
             }
         }
         if !emptied.is_empty() {
-            self.deleted.change(|folders| folders.retain(|folder| !emptied.contains(folder)));
+            self.deleted.change(|directories| directories.retain(|folder| !emptied.contains(folder)));
         }
     }
 }

@@ -34,10 +34,10 @@ use crate::{Broker, BrokerOptions, Listener, ResponseAction};
 
 const NOW: i64 = 1_700_000_000_000;
 /// A short remote fetch timeout, for tests that wait for the broker to give up on the store.
-const IMPATIENT: (&str, &str) = ("remote.fetch.max.wait.ms", "100");
+const SHORT_FETCH_WAIT: (&str, &str) = ("remote.fetch.max.wait.ms", "100");
 
 /// A test broker whose disk and store survive restarts.
-struct World {
+struct TieredBroker {
     fs: MemoryFs,
     clock: Arc<ManualClock>,
     objects: Arc<InMemory>,
@@ -49,19 +49,19 @@ struct World {
     properties: &'static [(&'static str, &'static str)],
 }
 
-impl World {
-    async fn new() -> World {
-        World::with(&[]).await
+impl TieredBroker {
+    async fn new() -> TieredBroker {
+        TieredBroker::with(&[]).await
     }
 
     /// Starts a broker with these properties in addition to the defaults.
-    async fn with(properties: &'static [(&'static str, &'static str)]) -> World {
+    async fn with(properties: &'static [(&'static str, &'static str)]) -> TieredBroker {
         let (fs, clock, objects) = (MemoryFs::new(), ManualClock::new(NOW), Arc::new(InMemory::new()));
         let store = FaultyStore::over(objects.clone());
         let broker = Some(open(&fs, &clock, &store, properties).await);
-        let world = World { fs, clock, objects, store, broker, next: 0, properties };
-        world.create("flights").await;
-        world
+        let fixture = TieredBroker { fs, clock, objects, store, broker, next: 0, properties };
+        fixture.create("flights").await;
+        fixture
     }
 
     fn broker(&self) -> &Arc<Broker> {
@@ -221,26 +221,26 @@ async fn open(
 async fn broker_killed_at_any_store_request_loses_no_records() {
     for lost in [InjectedStoreFault::Refused, InjectedStoreFault::AnswerLost] {
         for killed_at in 0.. {
-            let mut world = World::new().await;
-            world.produce(11).await;
+            let mut fixture = TieredBroker::new().await;
+            fixture.produce(11).await;
             // This request and all later requests to the store fail.
             let requests = Arc::new(AtomicUsize::new(0));
             let counted = requests.clone();
-            world.store.set(move |_, _| match counted.fetch_add(1, Ordering::Relaxed) {
+            fixture.store.set(move |_, _| match counted.fetch_add(1, Ordering::Relaxed) {
                 now if now < killed_at => InjectedStoreFault::Works,
                 now if now == killed_at => lost,
                 _ => InjectedStoreFault::Refused,
             });
-            world.work().await;
-            world.restart().await;
-            world.store.set(|_, _| InjectedStoreFault::Works);
-            world.produce(4).await;
+            fixture.work().await;
+            fixture.restart().await;
+            fixture.store.set(|_, _| InjectedStoreFault::Works);
+            fixture.produce(4).await;
             for _ in 0..3 {
-                world.work().await;
+                fixture.work().await;
             }
-            assert!(world.local_start().await >= 12, "killed at request {killed_at}");
-            assert_eq!(world.read(0).await, (0..15).collect::<Vec<_>>(), "killed at request {killed_at}");
-            let segments = world.segments().await;
+            assert!(fixture.local_start().await >= 12, "killed at request {killed_at}");
+            assert_eq!(fixture.read(0).await, (0..15).collect::<Vec<_>>(), "killed at request {killed_at}");
+            let segments = fixture.segments().await;
             let offsets = |name: &String| name.rsplit('/').next().unwrap()[..23].to_owned();
             let ranges: BTreeSet<String> = segments.iter().map(offsets).collect();
             assert_eq!(ranges.len(), segments.len(), "killed at request {killed_at}, {lost:?}: {segments:?}");
@@ -254,83 +254,83 @@ async fn broker_killed_at_any_store_request_loses_no_records() {
 
 #[tokio::test]
 async fn store_outage_loses_no_records_and_delays_only_remote_reads() {
-    let mut world = World::with(&[IMPATIENT]).await;
-    world.produce(8).await;
-    world.work().await;
-    assert_eq!(world.local_start().await, 6);
-    world.store.set(|_, _| InjectedStoreFault::Refused);
-    world.produce(16).await;
-    world.work().await;
-    assert_eq!(world.local_start().await, 6, "what is not copied stays here");
-    assert_eq!(world.read(6).await.len(), 18);
-    world.store.set(|_, _| InjectedStoreFault::Hangs);
-    world.restart().await;
+    let mut fixture = TieredBroker::with(&[SHORT_FETCH_WAIT]).await;
+    fixture.produce(8).await;
+    fixture.work().await;
+    assert_eq!(fixture.local_start().await, 6);
+    fixture.store.set(|_, _| InjectedStoreFault::Refused);
+    fixture.produce(16).await;
+    fixture.work().await;
+    assert_eq!(fixture.local_start().await, 6, "what is not copied stays here");
+    assert_eq!(fixture.read(6).await.len(), 18);
+    fixture.store.set(|_, _| InjectedStoreFault::Hangs);
+    fixture.restart().await;
     // The consumer gets an empty response, and would retry.
-    let data = world.fetch(0).await;
+    let data = fixture.fetch(0).await;
     assert_eq!((data.error_code, data.records.unwrap().is_empty()), (ErrorCode::NONE, true));
-    assert_eq!(world.read(6).await.len(), 18);
-    world.store.set(|_, _| InjectedStoreFault::Works);
-    world.restart().await;
-    world.work().await;
-    world.work().await;
-    assert!(world.local_start().await >= 21);
-    assert_eq!(world.read(0).await.len(), 24);
+    assert_eq!(fixture.read(6).await.len(), 18);
+    fixture.store.set(|_, _| InjectedStoreFault::Works);
+    fixture.restart().await;
+    fixture.work().await;
+    fixture.work().await;
+    assert!(fixture.local_start().await >= 21);
+    assert_eq!(fixture.read(0).await.len(), 24);
 }
 
 #[tokio::test]
 async fn single_broker_with_lost_log_resumes_after_remote_records() {
     for keeps_directory in [false, true] {
-        let mut world = World::new().await;
-        world.produce(8).await;
-        world.work().await;
-        world.broker.take().unwrap().stop(false).await.unwrap();
+        let mut fixture = TieredBroker::new().await;
+        fixture.produce(8).await;
+        fixture.work().await;
+        fixture.broker.take().unwrap().stop(false).await.unwrap();
         let directory = Path::new("/data/flights-0");
-        for entry in world.fs.list(directory).unwrap().iter().filter(|entry| entry.name != "partition.metadata") {
-            world.fs.remove_file(&directory.join(&entry.name)).unwrap();
+        for entry in fixture.fs.list(directory).unwrap().iter().filter(|entry| entry.name != "partition.metadata") {
+            fixture.fs.remove_file(&directory.join(&entry.name)).unwrap();
         }
         if !keeps_directory {
-            world.fs.remove_dir_all(directory).unwrap();
+            fixture.fs.remove_dir_all(directory).unwrap();
         }
-        world.broker = Some(open(&world.fs, &world.clock, &world.store, &[]).await);
+        fixture.broker = Some(open(&fixture.fs, &fixture.clock, &fixture.store, &[]).await);
         // The last two records were in the open segment.
-        world.next = 6;
-        world.produce(1).await;
-        assert_eq!(world.read(0).await, (0..7).collect::<Vec<_>>(), "keeps its folder: {keeps_directory}");
+        fixture.next = 6;
+        fixture.produce(1).await;
+        assert_eq!(fixture.read(0).await, (0..7).collect::<Vec<_>>(), "keeps its folder: {keeps_directory}");
     }
 }
 
 #[tokio::test]
 async fn slow_directory_store_is_read_through_the_cache() {
-    let mut world = World::with(&[("object.store.url", "file:///store"), IMPATIENT]).await;
-    world.produce(20).await;
-    world.work().await;
-    assert_eq!(world.read(0).await, (0..20).collect::<Vec<_>>());
+    let mut fixture = TieredBroker::with(&[("object.store.url", "file:///store"), SHORT_FETCH_WAIT]).await;
+    fixture.produce(20).await;
+    fixture.work().await;
+    assert_eq!(fixture.read(0).await, (0..20).collect::<Vec<_>>());
     // The cache makes the second request. A third request would fail.
     let mut faults = [InjectedStoreFault::Hangs, InjectedStoreFault::Works].into_iter();
-    world.store.set(move |_, _| faults.next().unwrap_or(InjectedStoreFault::Refused));
-    assert!(world.fetch(0).await.records.unwrap().is_empty());
+    fixture.store.set(move |_, _| faults.next().unwrap_or(InjectedStoreFault::Refused));
+    assert!(fixture.fetch(0).await.records.unwrap().is_empty());
     // The first segment has three records.
-    world.next = 3;
+    fixture.next = 3;
     for _ in 0..2 {
-        assert_eq!(world.read(0).await, [0, 1, 2]);
+        assert_eq!(fixture.read(0).await, [0, 1, 2]);
     }
 }
 
 #[tokio::test]
 async fn fetch_limit_below_batch_size_returns_single_batches() {
     for properties in [&[("object.store.url", "file:///store")][..], &[]] {
-        let mut world = World::with(properties).await;
-        world.produce(20).await;
-        world.work().await;
+        let mut fixture = TieredBroker::with(properties).await;
+        fixture.produce(20).await;
+        fixture.work().await;
         for limit in [i32::MIN, -1, 0, 1, 61, 300_000] {
             // Include offsets that cross a segment boundary.
             for offset in 0..8 {
-                let records = world.fetch_at_most(limit, offset).await.records.unwrap().0;
+                let records = fixture.fetch_at_most(limit, offset).await.records.unwrap().0;
                 let found: Vec<_> = batches(&records).map(|batch| batch.unwrap().base_offset()).collect();
                 assert_eq!(found, [offset], "limit {limit}, {properties:?}");
             }
         }
-        let remote_segments = world.broker().partitions.remote_segments.clone().unwrap();
+        let remote_segments = fixture.broker().partitions.remote_segments.clone().unwrap();
         let counts = remote_segments.traffic().counts();
         assert_eq!(counts["flights"][RemoteTransferDirection::Read as usize].errors, 0, "{properties:?}");
     }
@@ -338,83 +338,83 @@ async fn fetch_limit_below_batch_size_returns_single_batches() {
 
 #[tokio::test]
 async fn deleted_topic_is_removed_from_store_after_an_outage() {
-    let mut world = World::new().await;
-    world.produce(8).await;
-    world.work().await;
-    assert!(!world.segments().await.is_empty());
-    world.store.set(|_, _| InjectedStoreFault::Refused);
+    let mut fixture = TieredBroker::new().await;
+    fixture.produce(8).await;
+    fixture.work().await;
+    assert!(!fixture.segments().await.is_empty());
+    fixture.store.set(|_, _| InjectedStoreFault::Refused);
     let request = DeleteTopicsRequest { topic_names: vec!["flights".into()], timeout_ms: 30_000, ..Default::default() };
-    assert_eq!(world.call(&request, 5).await.responses[0].error_code, ErrorCode::NONE);
-    world.work().await;
-    world.restart().await;
-    assert!(!world.names().await.is_empty());
-    world.store.set(|_, _| InjectedStoreFault::Works);
-    world.work().await;
-    assert_eq!(world.names().await, BTreeSet::new());
+    assert_eq!(fixture.call(&request, 5).await.responses[0].error_code, ErrorCode::NONE);
+    fixture.work().await;
+    fixture.restart().await;
+    assert!(!fixture.names().await.is_empty());
+    fixture.store.set(|_, _| InjectedStoreFault::Works);
+    fixture.work().await;
+    assert_eq!(fixture.names().await, BTreeSet::new());
 }
 
 #[tokio::test]
 async fn retention_deletes_remote_segments_and_their_offsets() {
-    let mut world = World::new().await;
-    world.produce(20).await;
-    world.work().await;
-    world.clock.advance(Duration::from_secs(8 * 24 * 3600));
-    world.clock.settled().await;
-    world.work().await;
-    world.work().await;
-    assert_eq!(world.segments().await, BTreeSet::new());
-    assert_eq!(world.fetch(0).await.error_code, ErrorCode::OFFSET_OUT_OF_RANGE);
-    world.produce(1).await;
-    assert_eq!(world.read(20).await, [20]);
+    let mut fixture = TieredBroker::new().await;
+    fixture.produce(20).await;
+    fixture.work().await;
+    fixture.clock.advance(Duration::from_secs(8 * 24 * 3600));
+    fixture.clock.settled().await;
+    fixture.work().await;
+    fixture.work().await;
+    assert_eq!(fixture.segments().await, BTreeSet::new());
+    assert_eq!(fixture.fetch(0).await.error_code, ErrorCode::OFFSET_OUT_OF_RANGE);
+    fixture.produce(1).await;
+    assert_eq!(fixture.read(20).await, [20]);
 }
 
 #[tokio::test]
 async fn copy_quota_throttles_uploads() {
-    let mut world = World::with(&[("remote.log.manager.copy.max.bytes.per.second", "100000")]).await;
-    world.produce(8).await;
-    world.clock.advance(Duration::from_secs(31));
-    world.clock.settled().await;
-    assert_eq!(world.segments().await.len(), 1, "the first 900 KB are 9 seconds' worth");
-    world.clock.advance(Duration::from_secs(10));
-    world.clock.settled().await;
-    assert_eq!(world.segments().await.len(), 2);
+    let mut fixture = TieredBroker::with(&[("remote.log.manager.copy.max.bytes.per.second", "100000")]).await;
+    fixture.produce(8).await;
+    fixture.clock.advance(Duration::from_secs(31));
+    fixture.clock.settled().await;
+    assert_eq!(fixture.segments().await.len(), 1, "the first 900 KB are 9 seconds' worth");
+    fixture.clock.advance(Duration::from_secs(10));
+    fixture.clock.settled().await;
+    assert_eq!(fixture.segments().await.len(), 2);
 }
 
 #[tokio::test]
 async fn fetch_quota_throttles_only_remote_reads() {
-    let mut world = World::with(&[("remote.log.manager.fetch.max.bytes.per.second", "10000")]).await;
-    world.produce(8).await;
-    world.work().await;
-    let has_records = async |offset| !world.fetch(offset).await.records.unwrap().is_empty();
+    let mut fixture = TieredBroker::with(&[("remote.log.manager.fetch.max.bytes.per.second", "10000")]).await;
+    fixture.produce(8).await;
+    fixture.work().await;
+    let has_records = async |offset| !fixture.fetch(offset).await.records.unwrap().is_empty();
     assert!(has_records(0).await);
     assert_eq!((has_records(3).await, has_records(6).await), (false, true), "only remote records are limited");
-    world.clock.advance(Duration::from_secs(100));
+    fixture.clock.advance(Duration::from_secs(100));
     assert!(has_records(3).await);
 }
 
 #[tokio::test]
 async fn max_timestamp_lookup_includes_remote_records() {
-    let mut world = World::new().await;
-    world.produce(4).await;
-    world.next = world.append("flights", NOW + 1_000).await + 1;
-    world.produce(6).await;
-    world.work().await;
-    assert!(world.local_start().await > 4);
-    assert_eq!(world.list_offsets(&["flights"], -3, 0).await, [(ErrorCode::NONE, 4)]);
-    let newest = world.append("flights", NOW + 1_001).await;
-    assert_eq!(world.list_offsets(&["flights"], -3, 0).await, [(ErrorCode::NONE, newest)]);
+    let mut fixture = TieredBroker::new().await;
+    fixture.produce(4).await;
+    fixture.next = fixture.append("flights", NOW + 1_000).await + 1;
+    fixture.produce(6).await;
+    fixture.work().await;
+    assert!(fixture.local_start().await > 4);
+    assert_eq!(fixture.list_offsets(&["flights"], -3, 0).await, [(ErrorCode::NONE, 4)]);
+    let newest = fixture.append("flights", NOW + 1_001).await;
+    assert_eq!(fixture.list_offsets(&["flights"], -3, 0).await, [(ErrorCode::NONE, newest)]);
 }
 
 #[tokio::test]
 async fn synced_segments_are_copied_before_the_next_ones_are_synced() {
-    let mut world = World::new().await;
-    let partition = world.broker().open_partition("flights", 0).await.unwrap();
+    let mut fixture = TieredBroker::new().await;
+    let partition = fixture.broker().open_partition("flights", 0).await.unwrap();
     let synced = |stored_end| {
         let local = super::copying::examined(&partition, Default::default(), stored_end, NOW).unwrap();
         local.segments.iter().filter(|segment| segment.is_closed).count()
     };
-    world.produce(8).await;
+    fixture.produce(8).await;
     assert_eq!(synced(None), 2);
-    world.produce(3).await;
+    fixture.produce(3).await;
     assert_eq!([synced(None), synced(Some(3)), synced(Some(6))], [2, 2, 3]);
 }

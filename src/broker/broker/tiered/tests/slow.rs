@@ -9,7 +9,7 @@ use strandline_record::batches;
 use strandline_store::faulty::InjectedStoreFault;
 use tokio::sync::mpsc;
 
-use super::{IMPATIENT, NOW, World};
+use super::{NOW, SHORT_FETCH_WAIT, TieredBroker};
 use crate::tiered::WAIT_WITH_OTHERS;
 
 /// Awaits `work`, or returns `None` if it takes longer than `limit`.
@@ -27,21 +27,21 @@ async fn soon<T>(work: impl Future<Output = T>) -> T {
 }
 
 /// Starts a broker on which the first records of `flights` exist only in the store, and `live` is not tiered.
-async fn with_remote_records(properties: &'static [(&'static str, &'static str)]) -> World {
-    let mut world = World::with(properties).await;
-    world.create_with("live", &[]).await;
-    world.produce(8).await;
-    world.work().await;
-    world
+async fn with_remote_records(properties: &'static [(&'static str, &'static str)]) -> TieredBroker {
+    let mut fixture = TieredBroker::with(properties).await;
+    fixture.create_with("live", &[]).await;
+    fixture.produce(8).await;
+    fixture.work().await;
+    fixture
 }
 
 /// Fetches these topics from offset 0 in one request. Returns each topic's error code, and whether it returned records.
-async fn fetch(world: &World, topics: &[&str], max_bytes: i32) -> Vec<(ErrorCode, bool)> {
+async fn fetch(fixture: &TieredBroker, topics: &[&str], max_bytes: i32) -> Vec<(ErrorCode, bool)> {
     let partition = FetchPartition { fetch_offset: 0, partition_max_bytes: 1 << 20, ..Default::default() };
     let topic =
         |name: &&str| FetchTopic { topic: (*name).into(), partitions: vec![partition.clone()], ..Default::default() };
     let request = FetchRequest { max_bytes, topics: topics.iter().map(topic).collect(), ..Default::default() };
-    let response = soon(world.call(&request, 11)).await;
+    let response = soon(fixture.call(&request, 11)).await;
     let partitions = response.responses.into_iter().flat_map(|topic| topic.partitions);
     partitions
         .map(|data| (data.error_code, data.records.is_some_and(|records| batches(&records.0).count() > 0)))
@@ -49,9 +49,9 @@ async fn fetch(world: &World, topics: &[&str], max_bytes: i32) -> Vec<(ErrorCode
 }
 
 /// Retries a fetch of `flights`, like a consumer, until it returns the expected result.
-async fn fetch_until(world: &World, expected: (ErrorCode, bool)) {
+async fn fetch_until(fixture: &TieredBroker, expected: (ErrorCode, bool)) {
     soon(async {
-        while fetch(world, &["flights"], 1 << 20).await != [expected] {
+        while fetch(fixture, &["flights"], 1 << 20).await != [expected] {
             tokio::task::yield_now().await;
         }
     })
@@ -63,105 +63,105 @@ const RECORDS: (ErrorCode, bool) = (ErrorCode::NONE, true);
 
 #[tokio::test]
 async fn local_records_do_not_wait_for_remote_records_in_same_fetch() {
-    let world = with_remote_records(&[]).await;
-    world.append("live", NOW).await;
-    world.store.set(|_, _| InjectedStoreFault::Hangs);
+    let fixture = with_remote_records(&[]).await;
+    fixture.append("live", NOW).await;
+    fixture.store.set(|_, _| InjectedStoreFault::Hangs);
     // With the smaller limit, the remote records could fill the response.
     for max_bytes in [1 << 20, 50 << 20] {
-        assert_eq!(fetch(&world, &["flights", "live"], max_bytes).await, [EMPTY, RECORDS]);
-        assert_eq!(fetch(&world, &["live", "flights"], max_bytes).await, [RECORDS, EMPTY]);
+        assert_eq!(fetch(&fixture, &["flights", "live"], max_bytes).await, [EMPTY, RECORDS]);
+        assert_eq!(fetch(&fixture, &["live", "flights"], max_bytes).await, [RECORDS, EMPTY]);
     }
 }
 
 #[tokio::test]
 async fn local_append_ends_wait_for_remote_records() {
-    let world = with_remote_records(&[]).await;
+    let fixture = with_remote_records(&[]).await;
     let (requested, mut requests) = mpsc::unbounded_channel();
-    world.store.set(move |_, _| {
+    fixture.store.set(move |_, _| {
         requested.send(()).unwrap();
         InjectedStoreFault::Hangs
     });
     let append = async {
         requests.recv().await;
-        world.append("live", NOW).await
+        fixture.append("live", NOW).await
     };
-    assert_eq!(tokio::join!(fetch(&world, &["flights", "live"], 50 << 20), append).0, [EMPTY, RECORDS]);
+    assert_eq!(tokio::join!(fetch(&fixture, &["flights", "live"], 50 << 20), append).0, [EMPTY, RECORDS]);
 }
 
 #[tokio::test]
 async fn fetch_without_local_records_waits_for_remote_records() {
-    let world = with_remote_records(&[]).await;
-    world.store.set(|_, _| InjectedStoreFault::Waits);
-    let mut fetching = std::pin::pin!(fetch(&world, &["flights", "live"], 50 << 20));
+    let fixture = with_remote_records(&[]).await;
+    fixture.store.set(|_, _| InjectedStoreFault::Waits);
+    let mut fetching = std::pin::pin!(fetch(&fixture, &["flights", "live"], 50 << 20));
     assert_eq!(within(4 * WAIT_WITH_OTHERS, &mut fetching).await, None);
-    world.store.release();
+    fixture.store.release();
     assert_eq!(fetching.await, [RECORDS, EMPTY]);
 }
 
 #[tokio::test]
 async fn completed_remote_read_does_not_wait_for_slow_remote_read() {
-    let world = with_remote_records(&[]).await;
-    world.create("trains").await;
+    let fixture = with_remote_records(&[]).await;
+    fixture.create("trains").await;
     for _ in 0..8 {
-        world.append("trains", NOW).await;
+        fixture.append("trains", NOW).await;
     }
-    world.work().await;
-    world.store.set(|_, path| {
+    fixture.work().await;
+    fixture.store.set(|_, path| {
         if path.as_ref().contains("/flights-") { InjectedStoreFault::Hangs } else { InjectedStoreFault::Works }
     });
-    assert_eq!(fetch(&world, &["flights", "trains"], 50 << 20).await, [EMPTY, RECORDS]);
+    assert_eq!(fetch(&fixture, &["flights", "trains"], 50 << 20).await, [EMPTY, RECORDS]);
 }
 
 #[tokio::test]
 async fn remote_state_load_continues_after_fetch_times_out() {
-    let mut world = with_remote_records(&[IMPATIENT]).await;
-    world.restart().await;
+    let mut fixture = with_remote_records(&[SHORT_FETCH_WAIT]).await;
+    fixture.restart().await;
     let mut lists = [InjectedStoreFault::Waits].into_iter();
-    world.store.set(move |what, _| {
+    fixture.store.set(move |what, _| {
         if what == "list" { lists.next().unwrap_or(InjectedStoreFault::Hangs) } else { InjectedStoreFault::Works }
     });
-    assert_eq!(fetch(&world, &["flights"], 1 << 20).await, [EMPTY]);
-    world.store.release();
-    fetch_until(&world, RECORDS).await;
+    assert_eq!(fetch(&fixture, &["flights"], 1 << 20).await, [EMPTY]);
+    fixture.store.release();
+    fetch_until(&fixture, RECORDS).await;
 }
 
 #[tokio::test]
 async fn empty_leader_waiting_for_store_does_not_block_other_topics() {
-    let mut world = World::with(&[IMPATIENT]).await;
-    world.create_with("live", &[]).await;
-    world.append("live", NOW).await;
+    let mut fixture = TieredBroker::with(&[SHORT_FETCH_WAIT]).await;
+    fixture.create_with("live", &[]).await;
+    fixture.append("live", NOW).await;
     // After a restart, only the store can tell whether `flights` is new or has lost its records.
-    world.store.set(|_, _| InjectedStoreFault::Waits);
-    world.restart().await;
+    fixture.store.set(|_, _| InjectedStoreFault::Waits);
+    fixture.restart().await;
     let unknown = (ErrorCode::KAFKA_STORAGE_ERROR, false);
-    assert_eq!(fetch(&world, &["flights", "live"], 1 << 20).await, [unknown, RECORDS]);
-    world.store.release();
-    fetch_until(&world, EMPTY).await;
-    world.produce(1).await;
+    assert_eq!(fetch(&fixture, &["flights", "live"], 1 << 20).await, [unknown, RECORDS]);
+    fixture.store.release();
+    fetch_until(&fixture, EMPTY).await;
+    fixture.produce(1).await;
 }
 
 #[tokio::test]
 async fn list_offsets_shares_one_timeout_across_partitions() {
-    let world = with_remote_records(&[]).await;
-    world.append("live", NOW).await;
-    world.store.set(|_, _| InjectedStoreFault::Hangs);
+    let fixture = with_remote_records(&[]).await;
+    fixture.append("live", NOW).await;
+    fixture.store.set(|_, _| InjectedStoreFault::Hangs);
     let topics = [&["flights"; 1_000][..], &["live"]].concat();
-    let found = soon(world.list_offsets(&topics, NOW, 100)).await;
+    let found = soon(fixture.list_offsets(&topics, NOW, 100)).await;
     assert_eq!(found[999..], [(ErrorCode::REQUEST_TIMED_OUT, -1), (ErrorCode::NONE, 0)]);
 }
 
 #[tokio::test]
 async fn an_upload_beyond_the_pool_size_waits_and_then_completes() {
     const PREFIXES: [&str; 2] = ["/flights-", "/trains-"];
-    let world = World::with(&[("remote.log.manager.copier.thread.pool.size", "1")]).await;
-    world.create("trains").await;
+    let fixture = TieredBroker::with(&[("remote.log.manager.copier.thread.pool.size", "1")]).await;
+    fixture.create("trains").await;
     for _ in 0..5 {
-        world.append("flights", NOW).await;
-        world.append("trains", NOW).await;
+        fixture.append("flights", NOW).await;
+        fixture.append("trains", NOW).await;
     }
 
     let (started, mut uploads) = mpsc::unbounded_channel();
-    world.store.set(move |operation, path| {
+    fixture.store.set(move |operation, path| {
         let path = path.to_string();
         let is_upload = matches!(operation, "put" | "upload") && !path.contains("/state/");
         match PREFIXES.into_iter().find(|prefix| path.contains(*prefix)) {
@@ -177,11 +177,11 @@ async fn an_upload_beyond_the_pool_size_waits_and_then_completes() {
         while let Some(next) = within(Duration::from_millis(100), uploads.recv()).await {
             assert_eq!(next, first, "two partitions upload concurrently");
         }
-        world.store.release();
+        fixture.store.release();
     };
-    tokio::join!(world.work(), release);
+    tokio::join!(fixture.work(), release);
 
-    let segments = world.segments().await;
+    let segments = fixture.segments().await;
     for prefix in PREFIXES {
         assert!(segments.iter().any(|name| name.contains(prefix)), "{prefix}: {segments:?}");
     }
