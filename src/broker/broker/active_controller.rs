@@ -1,24 +1,23 @@
-//! The duties of the active controller besides requests: it fences brokers that are gone, and moves leadership back to
-//! preferred leaders.
+//! The active controller's background tasks: fencing dead brokers, and restoring preferred leaders.
 //!
 //! ```text
-//! a heartbeat arrives       the broker's session starts again
-//! no heartbeat in time      the broker is fenced, and its partitions get other leaders. The controller first reads the
-//!                           heartbeats that wait in its sockets. Time in which it was suspended itself does not count
-//! its connection breaks     a hint only: the controller tries to connect to the broker's port. If the machine refuses
-//!                           the connection, the process has ended (a clean stop or kill -9), and the broker is fenced
-//!                           at once. If the port is open, or there is no answer at all, the network may have failed:
-//!                           the controller tries again until a heartbeat arrives or the session expires
-//! its name may be stale     a refused connection counts only after the broker has also missed a heartbeat
+//! a heartbeat arrives       the broker's session is renewed
+//! the session times out     the broker is fenced, and its partitions get new leaders. The controller first reads any
+//!                           heartbeats queued in its sockets, and ignores time during which it was itself suspended
+//! the connection breaks     only a hint: the controller probes the broker's port. If the host refuses the
+//!                           connection, the process has exited (a clean stop or kill -9), and the broker is fenced
+//!                           immediately. If the port is open or the probe gets no response, the network may have
+//!                           failed: the controller retries until a heartbeat arrives or the session expires
+//! the address may be stale  a refused connection counts only after the broker has also missed a heartbeat
 //! no broker gets through    the controller resigns if the other voters report that brokers are alive
 //! ```
-//! Every `leader.imbalance.check.interval.seconds`, partitions whose preferred leader (the first replica) is in sync
-//! but does not lead go back to it (`auto.leader.rebalance.enable`). If no in-sync replica of a partition is available
-//! and `unclean.leader.election.enable` of its topic allows it, any available replica becomes the leader, with the
-//! records that it has.
+//! Every `leader.imbalance.check.interval.seconds`, leadership moves back to each partition's preferred leader (the
+//! first replica) if that replica is in sync (`auto.leader.rebalance.enable`). If a partition has no available in-sync
+//! replica and its topic sets `unclean.leader.election.enable`, any available replica becomes the leader, even if it is
+//! missing records.
 //!
-//! All of this runs only while this node is the active controller. It needs no heartbeat of itself: a leap of its own
-//! clock does not fence it.
+//! These tasks run only while this node is the active controller. The controller does not track its own heartbeats, so
+//! a jump of its clock cannot fence it.
 
 use std::collections::HashMap;
 use std::net::IpAddr;
@@ -44,26 +43,26 @@ use super::node::LocalNode;
 use super::peers::broker_channel::InterBrokerChannel;
 use super::peers::probe;
 
-/// How many leaders change at once at most, as in Apache Kafka, because clients must learn of each change.
-const MAX_ELECTED_AT_ONCE: usize = 1_000;
+/// The maximum number of leader changes in one batch, as in Apache Kafka. Clients must discover every change.
+const MAX_ELECTIONS_PER_BATCH: usize = 1_000;
 
-/// How long the controller waits before it tries again to fence a broker.
-const FENCING_REST: Duration = Duration::from_millis(100);
+/// The backoff between attempts to fence a broker.
+const FENCING_BACKOFF: Duration = Duration::from_millis(100);
 
-/// The interval between probes of a broker that may be gone, until a heartbeat arrives.
-const PROBE_REST: Duration = Duration::from_millis(100);
+/// The interval between probes of a broker that may be dead. Probing stops when a heartbeat arrives.
+const PROBE_INTERVAL: Duration = Duration::from_millis(100);
 
-/// If the controller wakes up this much too late, it was suspended itself (SIGSTOP, a debugger, a host that swaps), and
-/// heartbeats wait in its sockets.
-const STOOD_STILL: Duration = Duration::from_millis(50);
+/// A wakeup this late means that the controller itself was suspended (SIGSTOP, a debugger, swapping), so heartbeats may
+/// be queued in its sockets.
+const SUSPENSION_THRESHOLD: Duration = Duration::from_millis(50);
 
 /// A suspension that is at least this long is logged.
-const WORTH_A_LINE: Duration = Duration::from_secs(1);
+const MIN_LOGGED_SUSPENSION: Duration = Duration::from_secs(1);
 
-/// How long the controller reads its sockets before it lets a session expire.
-const AWAKE: Duration = Duration::from_millis(100);
+/// How long the controller keeps reading queued heartbeats before it expires a session.
+const EXPIRY_GRACE_PERIOD: Duration = Duration::from_millis(100);
 
-/// The duties of the active controller, and the sessions of the brokers while this node is it.
+/// The active controller's background tasks, and the broker sessions that it tracks while this node is active.
 #[derive(Debug)]
 pub(super) struct ActiveController {
     pub(super) node: Arc<LocalNode>,
@@ -72,11 +71,11 @@ pub(super) struct ActiveController {
     sessions: Mutex<BrokerSessions>,
     /// The address from which each broker sent its last heartbeat.
     heartbeat_sources: Mutex<HashMap<NodeId, IpAddr>>,
-    /// Notified when the first deadline may have become earlier.
+    /// Notified when the earliest session deadline may have moved earlier.
     deadline: Notify,
-    /// Where the logs of partitions without a leader end. Lock this after the image, never before it.
+    /// The reported log ends of leaderless partitions. Lock this after the metadata image, never before it.
     pub(super) log_ends: Arc<Mutex<ReportedReplicaLogEnds>>,
-    /// The damaged replicas. Lock this after the image, never before it.
+    /// The reported corrupt replicas. Lock this after the metadata image, never before it.
     damage: Arc<Mutex<CorruptReplicaReports>>,
     pub(super) clocks: Mutex<ClockSkewTracker>,
 }
@@ -93,7 +92,7 @@ pub(super) fn start(controller: &Arc<ActiveController>) {
                 leadership.is_us.then_some(leadership.epoch)
             };
             let changed = tokio::select! {
-                () = controller.in_office(), if epoch.is_some() => return,
+                () = controller.run_while_active(), if epoch.is_some() => return,
                 changed = leader.changed() => changed,
                 () = shutdown.begun() => return,
             };
@@ -119,8 +118,8 @@ impl ActiveController {
         }
     }
 
-    /// Runs the duties of the active controller. It ends only when it is dropped.
-    async fn in_office(self: &Arc<Self>) {
+    /// Runs the active controller's background tasks until the future is dropped.
+    async fn run_while_active(self: &Arc<Self>) {
         *self.damage.lock() = CorruptReplicaReports::default();
         self.heartbeat_sources.lock().clear();
 
@@ -128,7 +127,7 @@ impl ActiveController {
         let max_silence = self.missed_heartbeat_time().max(session / 2);
         tokio::join!(
             self.metadata.controller.resign_when_unreachable(max_silence),
-            self.watch_over_brokers(),
+            self.monitor_broker_sessions(),
             self.balance_leaders(),
             self.elect_unclean_leaders(),
             self.metadata.complete_internal_topics(),
@@ -136,33 +135,34 @@ impl ActiveController {
         );
     }
 
-    /// Returns after how much silence a broker has missed a heartbeat.
+    /// Returns how long a broker must be silent to count as having missed a heartbeat.
     fn missed_heartbeat_time(&self) -> Duration {
         Duration::from_millis(self.node.values().get(key::BROKER_HEARTBEAT_INTERVAL_MS).unsigned_abs()) * 3 / 2
     }
 
-    /// Elects leaders that may lack records if the topic allows it, as soon as a partition has no other candidate.
+    /// Runs an unclean election as soon as a partition has no clean candidate, if its topic allows that.
     async fn elect_unclean_leaders(&self) {
-        let mut news = self.metadata.controller.subscribe();
-        while let Some(applied) = news.recv().await {
-            let mut concerns = may_want_leaders(&applied);
-            while let Ok(applied) = news.try_recv() {
-                concerns |= may_want_leaders(&applied);
+        let mut updates = self.metadata.controller.subscribe();
+        while let Some(applied) = updates.recv().await {
+            let mut may_need_election = may_need_elections(&applied);
+            while let Ok(applied) = updates.try_recv() {
+                may_need_election |= may_need_elections(&applied);
             }
-            while concerns && self.elect_unclean().await {}
+            while may_need_election && self.elect_unclean().await {}
         }
     }
 
-    /// Elects some unclean leaders. Returns whether there may be more.
+    /// Runs one batch of unclean elections. Returns whether more may be needed.
     async fn elect_unclean(&self) -> bool {
         let values = self.node.values();
         let decide = move |image: &MetadataImage| {
             let allows = |topic: &str| {
-                let own = image.configs(ResourceType::Topic, topic);
-                let own = own.and_then(|configs| configs.get(topic_key::UNCLEAN_LEADER_ELECTION_ENABLE.name()));
-                own.map_or_else(|| values.get(key::UNCLEAN_LEADER_ELECTION_ENABLE), |value| value == "true")
+                let topic_config = image.configs(ResourceType::Topic, topic);
+                let topic_config =
+                    topic_config.and_then(|configs| configs.get(topic_key::UNCLEAN_LEADER_ELECTION_ENABLE.name()));
+                topic_config.map_or_else(|| values.get(key::UNCLEAN_LEADER_ELECTION_ENABLE), |value| value == "true")
             };
-            let records = plan::elect_unclean(image, allows, MAX_ELECTED_AT_ONCE);
+            let records = plan::elect_unclean(image, allows, MAX_ELECTIONS_PER_BATCH);
             Ok((records.len(), records))
         };
         match self.metadata.change(decide, false).await {
@@ -172,7 +172,7 @@ impl ActiveController {
                     partitions = count,
                     "elected leaders that may lack records (unclean.leader.election.enable)"
                 );
-                count == MAX_ELECTED_AT_ONCE
+                count == MAX_ELECTIONS_PER_BATCH
             }
             Err(refusal) => {
                 tracing::warn!(%refusal, "could not elect replicas that are out of sync");
@@ -181,14 +181,15 @@ impl ActiveController {
         }
     }
 
-    /// Records the log ends in a broker's heartbeat, and elects the longest logs of partitions that need recovery. A
-    /// broker of an earlier release reports `None`.
+    /// Records the log ends from a broker's heartbeat, and elects the replica with the longest log for each partition
+    /// that needs recovery. `ends` is `None` if the broker runs an older release.
     pub(super) async fn recover_partitions(&self, broker: (NodeId, i64), ends: Option<Vec<ReportedReplicaLogEnd>>) {
-        let (now, known) = (self.node.socket_clock.monotonic(), self.log_ends.clone());
-        self.metadata.read(|image| known.lock().report(image, broker, ends.as_deref().unwrap_or_default(), now));
-        let patience = Duration::from_millis(self.node.values().get(key::BROKER_SESSION_TIMEOUT_MS).unsigned_abs());
+        let (now, log_ends) = (self.node.socket_clock.monotonic(), self.log_ends.clone());
+        self.metadata.read(|image| log_ends.lock().report(image, broker, ends.as_deref().unwrap_or_default(), now));
+        let session_timeout =
+            Duration::from_millis(self.node.values().get(key::BROKER_SESSION_TIMEOUT_MS).unsigned_abs());
         let elect = move |image: &MetadataImage| match ends {
-            Some(_) => known.lock().elect(image, broker.0, patience, now),
+            Some(_) => log_ends.lock().elect(image, broker.0, session_timeout, now),
             None => plan::elect_last_leader(image, broker.0),
         };
         if self.metadata.read(|image| elect(image).is_empty()) {
@@ -207,7 +208,7 @@ impl ActiveController {
         }
     }
 
-    /// Records a broker's damaged replicas, moves their leadership, and returns what the broker must do with each.
+    /// Records a broker's corrupt replicas, moves leadership away from them, and returns a repair action for each.
     pub(super) async fn plan_repairs(
         &self,
         id: NodeId,
@@ -229,7 +230,7 @@ impl ActiveController {
         })
     }
 
-    /// Records whether a broker's disk is full, and if it is, moves its partitions to replicas that have room.
+    /// Records whether a broker's disk is full. If so, moves its partitions to replicas that have free space.
     pub(super) async fn note_room(&self, id: NodeId, is_full: bool) {
         // The first step records the state, and the second moves the partitions.
         for _ in 0..2 {
@@ -258,17 +259,17 @@ impl ActiveController {
         }
     }
 
-    /// Moves leadership back to some preferred leaders. Returns whether there may be more.
+    /// Runs one batch of preferred leader elections. Returns whether more may be needed.
     async fn prefer_leaders(&self) -> bool {
         let decide = |image: &MetadataImage| {
-            let records = plan::prefer_leaders(image, MAX_ELECTED_AT_ONCE);
+            let records = plan::prefer_leaders(image, MAX_ELECTIONS_PER_BATCH);
             Ok((records.len(), records))
         };
         match self.metadata.change(decide, false).await {
             Ok(0) => false,
             Ok(count) => {
                 tracing::info!(partitions = count, "elected preferred leaders");
-                count == MAX_ELECTED_AT_ONCE
+                count == MAX_ELECTIONS_PER_BATCH
             }
             Err(refusal) => {
                 tracing::warn!(%refusal, "could not elect preferred leaders");
@@ -278,7 +279,7 @@ impl ActiveController {
     }
 
     /// Monitors the sessions of the brokers.
-    async fn watch_over_brokers(self: &Arc<Self>) {
+    async fn monitor_broker_sessions(self: &Arc<Self>) {
         let live: Vec<NodeId> = self.metadata.read(|image| image.live_brokers().map(|broker| broker.id).collect());
         let live: Vec<NodeId> = live.into_iter().filter(|id| *id != self.node.id).collect();
         let timeout = u64::try_from(self.node.values().get(key::BROKER_SESSION_TIMEOUT_MS)).unwrap_or(0);
@@ -291,7 +292,7 @@ impl ActiveController {
                 sessions.silent_for(id, silent);
             }
         }
-        // Some brokers may have gone together with the previous controller.
+        // Some brokers may have died together with the previous controller.
         for id in live {
             self.probe_soon(id, predecessor.is_some_and(|(predecessor, _)| predecessor == id));
         }
@@ -308,32 +309,31 @@ impl ActiveController {
                 () = due => {}
                 () = self.deadline.notified() => {}
             }
-            let now = self.woke(next);
+            let now = self.record_wakeup(next);
             if self.sessions.lock().next_deadline().is_none_or(|at| now < at) {
                 continue;
             }
-            self.node.socket_clock.sleep(AWAKE).await;
-            self.woke(Some(now + AWAKE));
+            self.node.socket_clock.sleep(EXPIRY_GRACE_PERIOD).await;
+            self.record_wakeup(Some(now + EXPIRY_GRACE_PERIOD));
             let expired = self.sessions.lock().take_expired(now);
             for id in expired {
                 tracing::warn!(broker = id, "fencing a broker: no heartbeat within broker.session.timeout.ms");
                 let controller = self.clone();
-                // This runs in a task of its own: otherwise the time that it takes would count as a suspension of this
-                // loop.
+                // Fence in a separate task. Otherwise, the delay would look like a suspension of this loop.
                 self.node.shutdown.spawn(async move { controller.fence(id).await });
             }
         }
     }
 
-    /// Returns the current time after a sleep until `due`. If it is much later than that, the time in between does not
-    /// count for any session.
-    fn woke(&self, due: Option<Duration>) -> Duration {
+    /// Returns the current time after a sleep until `due`. If the wakeup is very late, the delay is not counted against
+    /// any session.
+    fn record_wakeup(&self, due: Option<Duration>) -> Duration {
         let now = self.node.socket_clock.monotonic();
         let late = due.map_or(Duration::ZERO, |due| now.saturating_sub(due));
-        if late >= STOOD_STILL {
+        if late >= SUSPENSION_THRESHOLD {
             self.sessions.lock().stood_still(late, now);
         }
-        if late >= WORTH_A_LINE {
+        if late >= MIN_LOGGED_SUSPENSION {
             tracing::warn!(?late, "this process was paused: broker sessions are extended by that time");
         }
         now
@@ -346,7 +346,7 @@ impl ActiveController {
         }
     }
 
-    /// Records a heartbeat of a broker, and the connection on which it arrived.
+    /// Records a broker's heartbeat, and the connection on which it arrived.
     pub(super) fn note_heartbeat(&self, id: NodeId, connection: &Connection) {
         if id == self.node.id {
             return;
@@ -365,7 +365,7 @@ impl ActiveController {
         clocks.median(now)
     }
 
-    /// Returns whether a new registration of a broker must wait until its current session ends.
+    /// Returns whether a broker must wait for its current session to end before it registers again.
     pub(super) fn holds_session(&self, id: NodeId) -> bool {
         self.sessions.lock().holds(id, self.node.socket_clock.monotonic())
     }
@@ -375,7 +375,7 @@ impl ActiveController {
         self.sessions.lock().end(id);
     }
 
-    /// Handles the end of a connection. If it was a broker's, the broker may be gone.
+    /// Handles a closed connection. If it carried a broker's heartbeats, probes whether that broker is dead.
     pub(super) fn disconnected(self: &Arc<Self>, connection: &Connection) {
         let id = connection.broker.load(std::sync::atomic::Ordering::Relaxed);
         if id >= 0 && id != self.node.id && self.metadata.is_active_controller() && !self.node.shutdown.has_begun() {
@@ -384,8 +384,9 @@ impl ActiveController {
         }
     }
 
-    /// Starts a task that probes a broker until it is certainly gone or a heartbeat arrives. A process that is about to
-    /// end may take some time. The previous active controller has already missed its heartbeats to the voters.
+    /// Spawns a task that probes a broker until it is confirmed dead or a heartbeat arrives. An exiting process may
+    /// take some time to close its port. The previous active controller counts as overdue from the start, because it
+    /// has already missed its heartbeats to the voters.
     fn probe_soon(self: &Arc<Self>, id: NodeId, is_predecessor: bool) {
         let controller = self.clone();
         let begun = self.node.socket_clock.monotonic();
@@ -397,7 +398,7 @@ impl ActiveController {
                     return;
                 }
                 tokio::select! {
-                    () = async { controller.node.socket_clock.sleep(PROBE_REST).await } => {}
+                    () = async { controller.node.socket_clock.sleep(PROBE_INTERVAL).await } => {}
                     () = controller.node.shutdown.begun() => return,
                 }
             }
@@ -410,7 +411,8 @@ impl ActiveController {
         });
     }
 
-    /// Returns whether a broker's port is closed. Until its heartbeat is overdue, the address must be known to be its own.
+    /// Returns whether a broker's port is closed. Until its heartbeat is overdue, the address must also be verified as
+    /// the broker's current address.
     async fn is_gone(&self, id: NodeId, overdue_at: Duration) -> bool {
         let Some((host, port)) = self.broker_channel.address_of(id) else { return false };
         let dialer = self.broker_channel.dialer();
@@ -424,8 +426,7 @@ impl ActiveController {
         self.node.shutdown.unless_begun(probing).await.unwrap_or(false)
     }
 
-    /// Fences a broker whose session is over. It retries until it succeeds, because nothing else would fence the broker
-    /// later.
+    /// Fences a broker whose session has ended. Retries on failure, because nothing else would fence the broker later.
     async fn fence(&self, id: NodeId) {
         let fence = move |image: &MetadataImage| Ok(((), plan::fence_broker(image, id)));
         let mut is_logged = false;
@@ -434,7 +435,7 @@ impl ActiveController {
                 tracing::warn!(broker = id, %refusal, "could not fence a broker: retrying");
             }
             tokio::select! {
-                () = async { self.node.socket_clock.sleep(FENCING_REST).await } => {}
+                () = async { self.node.socket_clock.sleep(FENCING_BACKOFF).await } => {}
                 () = self.node.shutdown.begun() => return,
             }
             if !self.metadata.is_active_controller()
@@ -446,10 +447,9 @@ impl ActiveController {
     }
 }
 
-/// Returns whether these records may leave a partition without a leader, or allow an election that was not possible
-/// before.
-fn may_want_leaders(applied: &MetadataUpdate) -> bool {
-    let concerns = |record: &MetadataRecord| match record {
+/// Returns whether this update may leave a partition leaderless, or make a new election possible.
+fn may_need_elections(applied: &MetadataUpdate) -> bool {
+    let is_relevant = |record: &MetadataRecord| match record {
         MetadataRecord::PartitionChange(change) => change.leader == plan::NO_LEADER,
         MetadataRecord::BrokerRegistrationChange(change) => change.fenced == -1,
         MetadataRecord::RegisterBroker(broker) => !broker.fenced,
@@ -458,6 +458,6 @@ fn may_want_leaders(applied: &MetadataUpdate) -> bool {
     };
     match applied {
         MetadataUpdate::Snapshot => true,
-        MetadataUpdate::Records { records, .. } => records.iter().any(concerns),
+        MetadataUpdate::Records { records, .. } => records.iter().any(is_relevant),
     }
 }

@@ -1,14 +1,14 @@
-//! How a broker joins its cluster, stays in it, and leaves.
+//! The broker lifecycle: registration, heartbeats and controlled shutdown.
 //!
 //! ```text
-//! registers      at each start, and receives a new broker epoch
-//! is fenced      until it has applied the metadata up to its own registration: before, it may not know its partitions
-//! serves         and sends a heartbeat to the controller every broker.heartbeat.interval.ms
-//! stops          after a controlled shutdown: it waits until other brokers lead its partitions
+//! registering  the broker registers at every startup, and receives a new broker epoch
+//! fenced       it stays fenced until it has applied the metadata up to its registration, and so knows its partitions
+//! serving      it sends a heartbeat to the controller every broker.heartbeat.interval.ms
+//! stopping     in a controlled shutdown, it waits until other brokers lead its partitions
 //! ```
 //! If the controller rejects the broker's epoch because the registration is outdated or missing, the broker registers
-//! again. A broker whose disk hangs requests to be fenced: it cannot learn of new partitions, or of other leaders. So does
-//! one whose disk is so full that its metadata falls behind.
+//! again. A broker whose disk is stalled asks to be fenced, because it cannot apply metadata about new partitions or
+//! leaders. So does a broker whose metadata falls behind because its disk is full.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -41,21 +41,21 @@ use super::partitions::LocalPartitions;
 use super::peers::controller_channel::ControllerChannel;
 use super::{health, integrity};
 
-/// How long the broker waits before it registers again, if its previous start may still count as alive.
-const REGISTRATION_REST: Duration = Duration::from_millis(100);
-/// How often a broker that is still fenced sends a heartbeat.
-const JOINING: Duration = Duration::from_millis(20);
+/// The backoff between registration attempts, for example while the previous incarnation's session is still alive.
+const REGISTRATION_BACKOFF: Duration = Duration::from_millis(100);
+/// The heartbeat interval while the broker is fenced or shutting down.
+const FAST_HEARTBEAT_INTERVAL: Duration = Duration::from_millis(20);
 /// How long a broker waits for its own registration to appear in its metadata, before it asks to be fenced.
 const METADATA_WAIT: Duration = Duration::from_millis(500);
-/// How often a broker sends a heartbeat at least while one of its partitions needs recovery.
-const RECOVERING: Duration = Duration::from_millis(200);
-/// How long a stopping broker waits for a response of a controller. A new controller is elected within half a second.
-/// If the whole cluster stops at once, there is none.
-const ELECTION: Duration = Duration::from_millis(1500);
-/// How long a stopping broker waits until others lead its partitions.
-const LEAVING: Duration = Duration::from_secs(10);
+/// The maximum heartbeat interval while one of the broker's partitions needs recovery.
+const RECOVERY_HEARTBEAT_INTERVAL: Duration = Duration::from_millis(200);
+/// How long a stopping broker waits for a controller to respond. An election takes up to half a second, but no
+/// controller remains if the whole cluster stops at the same time.
+const ELECTION_TIMEOUT: Duration = Duration::from_millis(1500);
+/// How long a stopping broker waits for other brokers to take over its partitions.
+const HANDOVER_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The registration of this start of the broker.
+/// The registration and heartbeat state of this broker incarnation.
 #[derive(Debug)]
 pub(super) struct BrokerLifecycle {
     node: Arc<LocalNode>,
@@ -63,18 +63,18 @@ pub(super) struct BrokerLifecycle {
     to_controller: Arc<ControllerChannel>,
     replicas: Arc<ReplicaManager>,
     partitions: LocalPartitions,
-    /// Held while the decisions about damaged replicas are carried out.
+    /// Held while repair decisions for damaged replicas are being applied.
     repairing: Arc<tokio::sync::Mutex<()>>,
     incarnation_id: Uuid,
-    /// Notified when the next heartbeat must be sent at once.
+    /// Notified when the next heartbeat must be sent immediately.
     hurry: Notify,
-    /// Whether this broker is stopping. Each heartbeat says so from then on.
-    leaves: AtomicBool,
+    /// Whether this broker is stopping. Once set, every heartbeat requests a controlled shutdown.
+    is_leaving: AtomicBool,
     /// Whether heartbeats report that the disk is full.
     is_full: AtomicBool,
     /// Whether a partition needed recovery at the last heartbeat.
-    recovers: AtomicBool,
-    /// The write that the metadata log waited for at the last heartbeat, and when a heartbeat first saw it.
+    is_recovering: AtomicBool,
+    /// The metadata log write that was pending at the last heartbeat, and when a heartbeat first saw it.
     awaited_write: Mutex<Option<(u64, Duration)>>,
 }
 
@@ -83,21 +83,21 @@ impl Broker {
     /// partitions.
     ///
     /// # Errors
-    /// The controller's refusal, or REQUEST_TIMED_OUT if no controller answers within
+    /// The controller's error, or REQUEST_TIMED_OUT if no controller responds within
     /// `initial.broker.registration.timeout.ms`.
     pub fn join(&self, endpoints: Vec<BrokerEndpoint>) -> BoxFuture<'_, Result<(), ApiError>> {
         Box::pin(async move {
             self.lifecycle.join(endpoints).await?;
-            // The image is now at least as new as this start's registration.
+            // The image is now at least as new as this incarnation's registration.
             self.partitions.detect_lost_records();
             self.partitions.set_strays_aside().await;
             self.metadata.joined();
-            // This also removes partitions that were moved away before this start.
+            // This also removes partitions that were reassigned before this startup.
             self.metadata.published().await;
             self.partitions.recreate_lost_logs().await;
             self.health.count_strays().await;
             self.coordinators.load_all();
-            self.node.shutdown.spawn(self.lifecycle.clone().beat());
+            self.node.shutdown.spawn(self.lifecycle.clone().run_heartbeats());
             self.coordinators.transactions.producer_ids.start_prefetching().await;
             Ok(())
         })
@@ -115,16 +115,16 @@ impl BrokerLifecycle {
             repairing: Arc::default(),
             incarnation_id: Uuid::random(),
             hurry: Notify::new(),
-            leaves: AtomicBool::new(false),
+            is_leaving: AtomicBool::new(false),
             is_full: AtomicBool::new(partitions.room.was_full()),
-            recovers: AtomicBool::new(false),
+            is_recovering: AtomicBool::new(false),
             awaited_write: Mutex::default(),
         }
     }
 
     /// Registers the broker and waits until it is unfenced.
     async fn join(&self, endpoints: Vec<BrokerEndpoint>) -> Result<(), ApiError> {
-        // A broker joins only once, so the first endpoints stay.
+        // A broker joins only once, so the endpoints are never replaced.
         let _ = self.node.endpoints.set(endpoints);
         let millis = self.node.values().get(key::INITIAL_BROKER_REGISTRATION_TIMEOUT_MS);
         let within = Duration::from_millis(u64::try_from(millis).unwrap_or(0));
@@ -155,20 +155,20 @@ impl BrokerLifecycle {
             listeners: registration
                 .endpoints
                 .into_iter()
-                .map(|end| Listener {
-                    name: end.name,
-                    host: end.host,
-                    port: end.port,
-                    security_protocol: end.security_protocol,
+                .map(|endpoint| Listener {
+                    name: endpoint.name,
+                    host: endpoint.host,
+                    port: endpoint.port,
+                    security_protocol: endpoint.security_protocol,
                 })
                 .collect(),
             features: registration
                 .features
                 .into_iter()
-                .map(|known| Feature {
-                    name: known.name,
-                    min_supported_version: known.min_supported_version,
-                    max_supported_version: known.max_supported_version,
+                .map(|feature| Feature {
+                    name: feature.name,
+                    min_supported_version: feature.min_supported_version,
+                    max_supported_version: feature.max_supported_version,
                 })
                 .collect(),
             rack: self.node.rack.clone(),
@@ -183,15 +183,16 @@ impl BrokerLifecycle {
         };
         let mut is_logged = false;
         loop {
-            let refused = |response: &BrokerRegistrationResponse| response.error_code == ErrorCode::NOT_CONTROLLER;
-            match self.to_controller.ask_or_report(&request, refused).await {
+            let is_not_controller =
+                |response: &BrokerRegistrationResponse| response.error_code == ErrorCode::NOT_CONTROLLER;
+            match self.to_controller.ask_or_report(&request, is_not_controller).await {
                 Ok(response) => match response.error_code {
                     ErrorCode::NONE => {
                         self.node.epoch.store(response.broker_epoch, Ordering::Release);
                         self.replicas.registered(response.broker_epoch);
                         return Ok(());
                     }
-                    // The controller may not know yet that the previous start of this broker has ended.
+                    // The controller may not know yet that this broker's previous incarnation has exited.
                     ErrorCode::DUPLICATE_BROKER_REGISTRATION => {
                         if !std::mem::replace(&mut is_logged, true) {
                             tracing::warn!(
@@ -224,7 +225,7 @@ impl BrokerLifecycle {
                 }
                 Err(_) => {}
             }
-            self.node.socket_clock.sleep(REGISTRATION_REST).await;
+            self.node.socket_clock.sleep(REGISTRATION_BACKOFF).await;
         }
     }
 
@@ -232,7 +233,7 @@ impl BrokerLifecycle {
     async fn until_unfenced(&self) -> Result<(), ApiError> {
         let id = self.node.id;
         let first_heartbeat_at = self.node.socket_clock.monotonic() + METADATA_WAIT.min(self.session_timeout() / 4);
-        // The controller's last response is newer than this node's image.
+        // Track the controller's last response, which is newer than this node's image.
         let mut is_fenced = false;
         loop {
             let known = self.metadata.read(|image| image.broker(id).map(|broker| (broker.epoch, broker.fenced)));
@@ -241,16 +242,17 @@ impl BrokerLifecycle {
                 None if self.node.socket_clock.monotonic() < first_heartbeat_at => {}
                 _ => is_fenced = self.heartbeat().await?.is_fenced,
             }
-            self.node.socket_clock.sleep(JOINING).await;
+            self.node.socket_clock.sleep(FAST_HEARTBEAT_INTERVAL).await;
         }
     }
 
     /// Sends one heartbeat to the active controller. Registers again if the response requires it.
     async fn heartbeat(&self) -> Result<BrokerHeartbeatResponse, ApiError> {
-        let want_shut_down = self.leaves.load(Ordering::Acquire);
+        let want_shut_down = self.is_leaving.load(Ordering::Acquire);
         let (id, epoch) = (self.node.id, self.node.epoch());
-        let knows_itself = self.metadata.read(|image| image.broker(id).is_some_and(|broker| broker.epoch == epoch));
-        if knows_itself {
+        let has_own_registration =
+            self.metadata.read(|image| image.broker(id).is_some_and(|broker| broker.epoch == epoch));
+        if has_own_registration {
             self.partitions.detect_lost_records();
         }
         let damaged = self.replicas.damaged();
@@ -258,12 +260,12 @@ impl BrokerLifecycle {
             broker_id: id,
             broker_epoch: epoch,
             current_metadata_offset: self.metadata.published_offset(),
-            want_fence: !knows_itself || self.disk_hangs() || self.reports_full() && self.is_behind(),
+            want_fence: !has_own_registration || self.disk_hangs() || self.reports_full() && self.is_behind(),
             is_full: self.reports_full(),
             want_shut_down,
             damaged_replicas: damaged.iter().map(|replica| integrity::encode_report(replica.report())).collect(),
             reports_log_ends: true,
-            log_ends: if knows_itself { self.log_ends() } else { Vec::new() },
+            log_ends: if has_own_registration { self.log_ends() } else { Vec::new() },
             time_ms: self.node.socket_clock.now(),
             ..Default::default()
         };
@@ -272,8 +274,8 @@ impl BrokerLifecycle {
         }
         let is_local = self.metadata.is_active_controller();
         let sent_at = self.node.socket_clock.monotonic();
-        let refused = |response: &BrokerHeartbeatResponse| response.error_code == ErrorCode::NOT_CONTROLLER;
-        let response = self.to_controller.ask_or_report(&request, refused).await;
+        let is_not_controller = |response: &BrokerHeartbeatResponse| response.error_code == ErrorCode::NOT_CONTROLLER;
+        let response = self.to_controller.ask_or_report(&request, is_not_controller).await;
         match response {
             Ok(response) => match response.error_code {
                 ErrorCode::NONE => {
@@ -297,7 +299,7 @@ impl BrokerLifecycle {
         }
     }
 
-    /// Carries out the controller's decisions in another task, so that a slow disk does not delay the heartbeats.
+    /// Applies the controller's repair decisions in a separate task, so that a slow disk does not delay heartbeats.
     fn start_repairs(&self, damaged: Vec<CorruptReplica>, repairs: &[ReplicaRepair]) {
         if damaged.is_empty() {
             return;
@@ -317,7 +319,8 @@ impl BrokerLifecycle {
         Duration::from_millis(u64::try_from(self.node.values().get(key::BROKER_SESSION_TIMEOUT_MS)).unwrap_or(0))
     }
 
-    /// `is_local` is set if this node sent the heartbeat to itself.
+    /// Renews or revokes the lease after a heartbeat response. `is_local` is set if this node sent the heartbeat to
+    /// itself.
     fn update_lease(&self, response: &BrokerHeartbeatResponse, sent_at: Duration, is_local: bool) {
         // After a controlled shutdown, the metadata already names the new leaders.
         if response.should_shut_down {
@@ -342,7 +345,7 @@ impl BrokerLifecycle {
     }
 
     fn update_cluster_time(&self, response: &BrokerHeartbeatResponse) {
-        // The last reading stays in use while the peers are down, or a new controller has not heard from them.
+        // Keep the last reading while the peers are down, or until a new controller has heard from them.
         let has_peers = self.metadata.read(|image| image.brokers().any(|broker| broker.id != self.node.id));
         if response.cluster_time_ms != 0 || !has_peers {
             self.node.update_cluster_time(response.cluster_time_ms);
@@ -354,20 +357,21 @@ impl BrokerLifecycle {
         self.is_full.load(Ordering::Relaxed)
     }
 
-    /// Sets whether the disk is full, and reports a change at once.
+    /// Sets whether the disk is full, and reports any change immediately.
     pub(super) fn report_full(&self, is_full: bool) {
         if self.is_full.swap(is_full, Ordering::Relaxed) != is_full {
             self.hurry_heartbeat();
         }
     }
 
-    /// Returns whether this node hears from the quorum, and has not applied its changes for too long.
+    /// Returns whether this node is in contact with the quorum but has fallen too far behind in applying metadata.
     fn is_behind(&self) -> bool {
         let contact = self.metadata.controller.contact();
         contact.lag > 0 && contact.metadata_age.saturating_sub(contact.age) > health::max_age(&self.node.values())
     }
 
-    /// Returns whether one write has taken too long. The active controller cannot fence itself while its metadata log waits.
+    /// Returns whether a disk write has stalled. A stalled metadata log write is ignored on the active controller,
+    /// which could not record its own fencing.
     fn disk_hangs(&self) -> bool {
         let now = self.node.socket_clock.monotonic();
         let write = self.metadata.controller.awaited_write();
@@ -385,10 +389,10 @@ impl BrokerLifecycle {
         hangs
     }
 
-    /// Returns where the logs of this broker's partitions without a leader end.
+    /// Returns the log ends of this broker's leaderless partitions.
     fn log_ends(&self) -> Vec<ReplicaLogEnd> {
         let leaderless = self.metadata.read(|image| plan::leaderless(image, self.node.id));
-        self.recovers.store(leaderless.iter().any(|partition| partition.needs_recovery), Ordering::Relaxed);
+        self.is_recovering.store(leaderless.iter().any(|partition| partition.needs_recovery), Ordering::Relaxed);
         let ends = leaderless.iter().map(|partition| self.replicas.log_end(partition)).map(|end| ReplicaLogEnd {
             topic_id: end.topic_id,
             partition_index: end.partition,
@@ -400,19 +404,24 @@ impl BrokerLifecycle {
         ends.collect()
     }
 
-    async fn beat(self: Arc<Self>) {
+    async fn run_heartbeats(self: Arc<Self>) {
         loop {
             let millis = u64::try_from(self.node.values().get(key::BROKER_HEARTBEAT_INTERVAL_MS)).unwrap_or(0);
-            // A live broker that was fenced sends heartbeats faster, to be unfenced soon.
+            // A fenced broker sends heartbeats faster, so that it is unfenced sooner.
             let fenced = self.metadata.read(|image| image.broker(self.node.id).is_none_or(|broker| broker.fenced));
-            let rest = if fenced { JOINING } else { Duration::from_millis(millis.max(1)) };
-            let rest = if self.recovers.load(Ordering::Relaxed) { rest.min(RECOVERING) } else { rest };
+            let interval = if fenced { FAST_HEARTBEAT_INTERVAL } else { Duration::from_millis(millis.max(1)) };
+            let interval = if self.is_recovering.load(Ordering::Relaxed) {
+                interval.min(RECOVERY_HEARTBEAT_INTERVAL)
+            } else {
+                interval
+            };
             let mut leader = self.metadata.controller.leader();
             leader.mark_unchanged();
             tokio::select! {
-                () = self.node.socket_clock.sleep(rest) => {}
+                () = self.node.socket_clock.sleep(interval) => {}
                 () = self.hurry.notified() => {}
-                // A new controller gets a heartbeat at once. It also needs a connection whose end it can notice.
+                // Send a heartbeat to a new controller immediately. This also gives it a connection whose loss it can
+                // detect.
                 changed = leader.changed() => if changed.is_err() { return },
                 () = self.node.shutdown.begun() => return,
             }
@@ -422,33 +431,33 @@ impl BrokerLifecycle {
         }
     }
 
-    /// Sends the next heartbeat at once, because it has news for the controller.
+    /// Triggers the next heartbeat immediately, to report a change to the controller.
     pub(super) fn hurry_heartbeat(&self) {
         self.hurry.notify_one();
     }
 
-    /// Performs a controlled shutdown: asks the controller to move this broker's leaderships, and returns when other
-    /// brokers lead those partitions. Gives up after ten seconds, if no controller answers for longer than an election
-    /// takes, or if there is no other broker.
+    /// Performs a controlled shutdown: asks the controller to move this broker's leaderships, and waits until other
+    /// brokers lead those partitions. Gives up after ten seconds, or if no controller responds within the time that an
+    /// election takes. Does nothing if there is no other broker.
     pub(super) async fn hand_over(&self) {
         let id = self.node.id;
         let has_others = self.metadata.read(|image| image.live_brokers().any(|broker| broker.id != id));
         if self.node.epoch() < 0 || !has_others {
             return;
         }
-        self.leaves.store(true, Ordering::Release);
+        self.is_leaving.store(true, Ordering::Release);
         let leaving = async {
             loop {
-                let answer = tokio::select! {
-                    answer = self.heartbeat() => answer,
-                    () = self.node.socket_clock.sleep(ELECTION) => {
+                let result = tokio::select! {
+                    result = self.heartbeat() => result,
+                    () = self.node.socket_clock.sleep(ELECTION_TIMEOUT) => {
                         tracing::warn!(
-                            "no controller responded within {ELECTION:?}: stopping without handing over leadership"
+                            "no controller responded within {ELECTION_TIMEOUT:?}: stopping without handing over leadership"
                         );
                         return;
                     }
                 };
-                match answer {
+                match result {
                     Ok(response) if response.should_shut_down => return,
                     Ok(_) => {}
                     Err(refusal) => {
@@ -459,13 +468,13 @@ impl BrokerLifecycle {
                         return;
                     }
                 }
-                self.node.socket_clock.sleep(JOINING).await;
+                self.node.socket_clock.sleep(FAST_HEARTBEAT_INTERVAL).await;
             }
         };
         tokio::select! {
             () = leaving => {}
-            () = self.node.socket_clock.sleep(LEAVING) => {
-                tracing::warn!("no broker took over within {LEAVING:?}: stopping without handing over leadership");
+            () = self.node.socket_clock.sleep(HANDOVER_TIMEOUT) => {
+                tracing::warn!("no broker took over within {HANDOVER_TIMEOUT:?}: stopping without handing over leadership");
             }
         }
     }

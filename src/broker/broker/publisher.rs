@@ -1,8 +1,7 @@
-//! Applies changes of the metadata image to this broker: it leads, follows or removes partitions, and configs take
-//! effect.
+//! Applies metadata changes to this broker: it leads, follows or removes partitions, and updates configs.
 //!
-//! One task processes what the controller has applied, in that order. Readers of the image see a change at once; this
-//! module performs the work that follows from it. The author of a change waits until this broker has done that work
+//! A single task processes the controller's updates in order. Readers of the image see a change immediately, and this
+//! module then applies its effects. The caller that made a change waits until that work is done
 //! ([`ClusterMetadata::published`]).
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -29,17 +28,17 @@ use super::peers::broker_channel::InterBrokerChannel;
 use super::telemetry::ClientMetricsManager;
 use super::{disk, remote_store};
 
-/// What a sequence of records affects.
+/// The parts of the metadata that a sequence of records changes.
 #[derive(Debug, Default)]
 struct MetadataDelta {
     topics: BTreeSet<Uuid>,
-    /// By topic and index.
+    /// Topic ids and partition indexes.
     partitions: BTreeSet<(Uuid, i32)>,
     removed: BTreeSet<Uuid>,
     configs: BTreeSet<(i8, String)>,
     brokers: bool,
     features: bool,
-    /// Users, tokens, ACLs and quotas. Readers of the image see them at once.
+    /// Whether users, tokens, ACLs or quotas changed. These take effect as soon as they are in the image.
     access: bool,
 }
 
@@ -77,17 +76,17 @@ impl MetadataDelta {
         touched
     }
 
-    /// Returns whether a client may have made the change. It waits until all brokers have applied it.
+    /// Returns whether a client may have made the change. Such a client waits until all brokers have applied it.
     fn may_be_from_a_client(&self) -> bool {
         let topics = !self.topics.is_empty() || !self.removed.is_empty();
         topics || !self.configs.is_empty() || self.features || self.access
     }
 }
 
-/// The topics that were carried out so far. A record that deletes a topic does not contain its name.
+/// The name and partition count of each topic applied so far, because a topic deletion record contains only the id.
 type AppliedTopicMetadata = BTreeMap<Uuid, (String, usize)>;
 
-/// Carries out the changes on this broker.
+/// Applies metadata changes to this broker.
 pub(super) struct MetadataPublisher {
     pub(super) node: Arc<LocalNode>,
     pub(super) metadata: Arc<ClusterMetadata>,
@@ -100,7 +99,7 @@ pub(super) struct MetadataPublisher {
 }
 
 impl MetadataPublisher {
-    /// Starts the task that carries out changes.
+    /// Starts the task that applies metadata changes.
     pub(super) fn start(self) {
         let (sender, waiting) = mpsc::unbounded_channel();
         *self.metadata.published.waiting.lock() = Some(sender);
@@ -114,26 +113,26 @@ impl MetadataPublisher {
         mut waiting: mpsc::UnboundedReceiver<oneshot::Sender<()>>,
     ) {
         let mut known = AppliedTopicMetadata::new();
-        let mut has_looked = false;
+        let mut has_reconciled = false;
         self.publish_all(&mut known).await;
         loop {
             tokio::select! {
                 biased;
                 () = self.node.shutdown.begun() => return,
-                news = applied.recv() => match news {
-                    Some(news) => self.publish(news, &mut known).await,
+                update = applied.recv() => match update {
+                    Some(update) => self.publish(update, &mut known).await,
                     None => return,
                 },
-                // Changes that were applied before this request are in the other queue, which comes first.
-                waits = waiting.recv() => match waits {
-                    Some(waits) => {
-                        if !has_looked && self.metadata.has_joined() {
-                            self.take_away_what_moved().await;
+                // Changes made before this request are in `applied`, which this biased select drains first.
+                waiter = waiting.recv() => match waiter {
+                    Some(waiter) => {
+                        if !has_reconciled && self.metadata.has_joined() {
+                            self.remove_reassigned_replicas().await;
                             self.open_deferred().await;
-                            has_looked = true;
+                            has_reconciled = true;
                         }
                         // The receiver may have been dropped.
-                        let _ = waits.send(());
+                        let _ = waiter.send(());
                     }
                     None => return,
                 },
@@ -141,8 +140,8 @@ impl MetadataPublisher {
         }
     }
 
-    /// Removes replicas that were moved to other brokers while this broker was down.
-    async fn take_away_what_moved(&self) {
+    /// Removes replicas that were reassigned to other brokers while this broker was down.
+    async fn remove_reassigned_replicas(&self) {
         let gone = self.metadata.read(|image| {
             let partitions = |topic: &TopicImage| {
                 let others = (0..).zip(&topic.partitions).filter(|(_, held)| !held.replicas.contains(&self.node.id));
@@ -154,7 +153,8 @@ impl MetadataPublisher {
         self.publish_partitions(gone).await;
     }
 
-    /// Applies the state of the partitions whose folders could not be judged by an outdated image.
+    /// Applies the state of partitions that were deferred because their directories could not be validated against a
+    /// stale image.
     async fn open_deferred(&self) {
         let deferred = self.partitions.replicas.end_deferring();
         let partitions = self
@@ -163,8 +163,8 @@ impl MetadataPublisher {
         self.publish_partitions(partitions).await;
     }
 
-    async fn publish(&self, news: MetadataUpdate, known: &mut AppliedTopicMetadata) {
-        let (offset, touched) = match news {
+    async fn publish(&self, update: MetadataUpdate, known: &mut AppliedTopicMetadata) {
+        let (offset, touched) = match update {
             MetadataUpdate::Snapshot => return self.publish_all(known).await,
             MetadataUpdate::Records { offset, records } => {
                 self.metadata.count_elections(&records);
@@ -179,7 +179,7 @@ impl MetadataPublisher {
         if !touched.removed.is_empty() {
             self.topics_removed(touched.removed, known).await;
         }
-        self.metadata.read(|image| touched.topics.iter().for_each(|id| know(image, *id, known)));
+        self.metadata.read(|image| touched.topics.iter().for_each(|id| record_topic(image, *id, known)));
         if !touched.configs.is_empty() && !touched.partitions.is_empty() {
             self.configure_mirror_topics().await;
         }
@@ -202,14 +202,14 @@ impl MetadataPublisher {
         }
     }
 
-    /// Carries out the whole image: at the start, and after a snapshot replaced the image.
+    /// Applies the entire image, at startup and after a snapshot has replaced the image.
     async fn publish_all(&self, known: &mut AppliedTopicMetadata) {
         self.note_full_disks();
         self.partitions.until_opened().await;
         let opened: Vec<Uuid> = self.partitions.replicas.all_open().iter().map(|open| open.topic_id()).collect();
         let (gone, partitions) = self.metadata.read(|image| {
             let gone = known.keys().chain(&opened).filter(|id| image.topic_by_id(**id).is_none()).copied().collect();
-            image.topics().for_each(|topic| know(image, topic.id, known));
+            image.topics().for_each(|topic| record_topic(image, topic.id, known));
             let indexes = |topic: &TopicImage| 0..i32::try_from(topic.partitions.len()).unwrap_or(i32::MAX);
             let all = image.topics().flat_map(|topic| indexes(topic).map(|index| (topic.id, index)));
             (gone, all.collect())
@@ -222,8 +222,8 @@ impl MetadataPublisher {
         self.telemetry.subscriptions_changed();
     }
 
-    /// Applies the configs of the topics that have stopped mirroring. A replica must have them before it becomes the leader,
-    /// or a mirror could append after the end that a failover has read from the last leader.
+    /// Applies the configs of topics that have stopped mirroring. This must happen before a replica becomes the leader.
+    /// Otherwise, a mirror could append beyond the end offset that a failover read from the previous leader.
     async fn configure_mirror_topics(&self) {
         let has_left = |image: &MetadataImage, name: &str| {
             let state = image.topic_config(name, topic::MIRROR_STATE.name());
@@ -240,9 +240,9 @@ impl MetadataPublisher {
 
     /// Applies the image's state of these partitions to the replicas.
     async fn publish_partitions(&self, partitions: BTreeSet<(Uuid, i32)>) {
-        let is_whole = self.metadata.has_joined();
+        let has_joined = self.metadata.has_joined();
         let mut coordinated: BTreeMap<&str, Vec<i32>> = BTreeMap::new();
-        let mut reports = false;
+        let mut needs_heartbeat = false;
         let specs: Vec<PartitionSpec> = self.metadata.read(|image| {
             let specs = partitions.into_iter().filter_map(|(id, index)| {
                 let topic = image.topic_by_id(id)?;
@@ -250,14 +250,14 @@ impl MetadataPublisher {
                 if let Some(internal) = InternalTopic::named(&topic.name) {
                     coordinated.entry(internal.name).or_default().push(index);
                 }
-                let concerns = if !partition.replicas.contains(&self.node.id) {
-                    // The replica was moved away, but may still be on this disk.
-                    is_whole && self.partitions.replicas.has(&TopicPartition::new(topic.name.as_str(), index))
+                let is_affected = if !partition.replicas.contains(&self.node.id) {
+                    // The replica was reassigned, but may still be on this disk.
+                    has_joined && self.partitions.replicas.has(&TopicPartition::new(topic.name.as_str(), index))
                 } else {
                     // A partition that this broker leads is opened by the first request for it.
                     let follows = partition.leader >= 0 && partition.leader != self.node.id;
-                    // The controller needs the end of the log for an election.
-                    reports |= partition.needs_recovery();
+                    // The controller needs the log end offset for an election.
+                    needs_heartbeat |= partition.needs_recovery();
                     let id = || TopicPartition::new(topic.name.as_str(), index);
                     let is_compared = partition.needs_recovery() && self.partitions.replicas.has(&id());
                     let is_open = self.partitions.replicas.get(&topic.name, index).is_some();
@@ -266,7 +266,7 @@ impl MetadataPublisher {
                     }
                     follows || is_compared || is_open
                 };
-                if concerns { self.partitions.spec(image, &topic.name, index) } else { None }
+                if is_affected { self.partitions.spec(image, &topic.name, index) } else { None }
             });
             specs.collect()
         });
@@ -275,7 +275,7 @@ impl MetadataPublisher {
             // This opens followed partitions, which reads from the disk.
             self.node.shutdown.blocking(move || replicas.apply(specs)).await;
         }
-        if reports {
+        if needs_heartbeat {
             self.lifecycle.hurry_heartbeat();
         }
         for (topic, indexes) in coordinated {
@@ -293,8 +293,8 @@ impl MetadataPublisher {
         }
     }
 
-    /// Cleans up after deleted topics. Requests read the image ahead of this task, so they may have opened partitions
-    /// that it never knew.
+    /// Cleans up after deleted topics. Requests see the image before this task does, so they may have opened partitions
+    /// that are not in `known`.
     async fn topics_removed(&self, removed: BTreeSet<Uuid>, known: &mut AppliedTopicMetadata) {
         let mut gone: AppliedTopicMetadata = removed.iter().filter_map(|id| known.remove_entry(id)).collect();
         for open in self.partitions.replicas.all_open().iter().filter(|open| removed.contains(&open.topic_id())) {
@@ -329,7 +329,7 @@ impl MetadataPublisher {
         }
     }
 
-    /// Applies changed configs to the open partitions, or to the coordinators of groups.
+    /// Applies changed configs to the open partitions or the group coordinators.
     async fn configs_changed(&self, kind: ResourceType, name: &str) {
         let partitions = match kind {
             ResourceType::Topic => self.partitions.replicas.open_of(name),
@@ -364,13 +364,13 @@ impl MetadataPublisher {
             }
         });
         let mut throttled_some = false;
-        // The partitions of one topic are next to each other.
-        for of_topic in partitions.chunk_by(|a, b| a.id().topic == b.id().topic) {
-            let topic = &of_topic[0].id().topic;
+        // Each topic's partitions are contiguous.
+        for topic_partitions in partitions.chunk_by(|a, b| a.id().topic == b.id().topic) {
+            let topic = &topic_partitions[0].id().topic;
             let (values, _) = self.metadata.read(|image| plan::topic_values(image, &self.node.values(), topic));
             let (config, min) = (log_config(&values, &self.node.values()), values.get(topic::MIN_INSYNC_REPLICAS));
             let throttled = ThrottledReplicaLists::of(&values);
-            for partition in of_topic {
+            for partition in topic_partitions {
                 let throttled = throttled.at(self.node.id, partition.id().partition);
                 throttled_some |= partition.reconfigure(config.clone(), min, throttled);
             }
@@ -381,8 +381,8 @@ impl MetadataPublisher {
     }
 }
 
-/// Records the current state of a topic.
-fn know(image: &MetadataImage, id: Uuid, known: &mut AppliedTopicMetadata) {
+/// Records a topic's name and partition count in `known`.
+fn record_topic(image: &MetadataImage, id: Uuid, known: &mut AppliedTopicMetadata) {
     if let Some(topic) = image.topic_by_id(id) {
         known.insert(id, (topic.name.clone(), topic.partitions.len()));
     }
@@ -393,8 +393,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn all_brokers_report_what_a_client_may_have_changed() {
-        let may_be = |record| MetadataDelta::of(&[record]).may_be_from_a_client();
+    fn delta_detects_records_that_clients_can_cause() {
+        let is_from_client = |record| MetadataDelta::of(&[record]).may_be_from_a_client();
         for changed in [
             MetadataRecord::Topic(Default::default()),
             MetadataRecord::RemoveTopic(Default::default()),
@@ -408,9 +408,9 @@ mod tests {
             MetadataRecord::DelegationToken(Default::default()),
             MetadataRecord::RemoveDelegationToken(Default::default()),
         ] {
-            assert!(may_be(changed.clone()), "{changed:?}");
+            assert!(is_from_client(changed.clone()), "{changed:?}");
         }
-        assert!(!may_be(MetadataRecord::PartitionChange(Default::default())), "an election");
-        assert!(!may_be(MetadataRecord::ProducerIds(Default::default())));
+        assert!(!is_from_client(MetadataRecord::PartitionChange(Default::default())), "an election");
+        assert!(!is_from_client(MetadataRecord::ProducerIds(Default::default())));
     }
 }

@@ -1,9 +1,9 @@
-//! Listeners and connections: they read requests and write responses.
+//! The broker's network layer: listeners, and connections that read requests and write responses.
 //!
-//! A [`Server`] binds one of the broker's listeners, accepts connections within the limits (`connection_limiter`), and serves each in
-//! its own task (`connection`), which splits the incoming data into frames ([`frame`]). Only the broker interprets the
-//! requests. When the broker's shutdown begins, no more connections are accepted, and the existing ones send their last
-//! responses.
+//! A [`Server`] binds one of the broker's listeners, and accepts connections within the limits (`connection_limiter`).
+//! It serves each connection in a separate task (`connection`), which splits the incoming data into frames ([`frame`]).
+//! Only the broker interprets the requests. Once shutdown starts, no more connections are accepted, and existing
+//! connections send their final responses.
 
 #![cfg_attr(not(test), deny(clippy::disallowed_methods))]
 
@@ -42,10 +42,10 @@ use connection_limiter::{ConnectionLimiter, ConnectionPermit};
 use frame::{FrameReader, RequestMemoryPool};
 
 /// How many bytes of request buffers are kept for reuse.
-const KEPT_BUFFERS: usize = 16 << 20;
-/// How long the listener waits if the system has no more files or memory for connections.
-const ACCEPT_REST: Duration = Duration::from_millis(100);
-/// How long a client connection may be inactive while the broker is fenced because its disk hangs.
+const POOLED_BUFFER_BYTES: usize = 16 << 20;
+/// The backoff after a failed accept, for example when the system is out of file descriptors or memory.
+const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
+/// How long a client connection may be inactive while the broker is fenced because its disk is stalled.
 const HUNG_DISK_MAX_IDLE: Duration = Duration::from_secs(2);
 
 /// Returns the TCP transport for a broker. On Linux, it serves large plaintext fetches with `sendfile`.
@@ -74,13 +74,13 @@ impl ConnectionLimits {
         ConnectionLimits {
             connections: count(values.get(key::MAX_CONNECTIONS)),
             per_address: count(values.get(key::MAX_CONNECTIONS_PER_IP)),
-            // The text was checked when it was set.
+            // The value was validated when it was set.
             by_address: rules::connections_by_address(values).unwrap_or_default(),
         }
     }
 
-    /// Returns how many connections an address may have.
-    fn of_address(&self, address: IpAddr) -> usize {
+    /// Returns the connection limit for an address.
+    fn limit_for(&self, address: IpAddr) -> usize {
         self.by_address.get(&address.to_canonical()).copied().unwrap_or(self.per_address)
     }
 }
@@ -96,7 +96,7 @@ pub struct Server {
 }
 
 impl Server {
-    /// Binds a listener with this protection. Port 0 chooses any free port.
+    /// Binds a listener with the given security settings. Port 0 selects any free port.
     pub async fn bind(
         transport: &SharedTransport,
         spec: ListenerSpec,
@@ -117,15 +117,15 @@ impl Server {
         self.address
     }
 
-    /// Checks that its certificates and keys could be read.
+    /// Checks that the listener's certificates and keys could be read.
     ///
     /// # Errors
-    /// A sentence with the config key.
+    /// A message that names the config key.
     pub fn check(&self) -> Result<(), SecurityConfigError> {
         self.security.check(&self.spec)
     }
 
-    /// Uses the certificates and keys of changed configs for new connections.
+    /// Reloads the certificates and keys for new connections after a config change.
     pub fn follow(&self, values: &ConfigValues) {
         match self.security.follow(values, &self.spec) {
             Ok(true) => {
@@ -154,7 +154,8 @@ impl Server {
         }
 
         let values = broker.node().values();
-        // A fixed size turns off the kernel's tuning, and limits a distant reader to one buffer per round trip.
+        // Set the size only if configured. A fixed size disables the kernel's autotuning, and limits a distant reader
+        // to one buffer per round trip.
         if values.is_set(key::SOCKET_SEND_BUFFER_BYTES)
             && let Ok(bytes) = usize::try_from(values.get(key::SOCKET_SEND_BUFFER_BYTES))
             && let Err(reason) = self.listener.limit_send_buffer(bytes)
@@ -169,14 +170,14 @@ impl Server {
         let mut values = configs.borrow().clone();
         self.follow(&values);
         let intake = RequestMemoryPool::new(
-            BufferPool::new(KEPT_BUFFERS),
+            BufferPool::new(POOLED_BUFFER_BYTES),
             usize::try_from(values.get(key::SOCKET_REQUEST_MAX_BYTES)).unwrap_or(0),
             usize::try_from(values.get(key::QUEUED_MAX_REQUEST_BYTES)).ok(),
         );
         let max_idle = u64::try_from(values.get(key::CONNECTIONS_MAX_IDLE_MS)).ok().map(Duration::from_millis);
-        let gate = ConnectionLimiter::default();
+        let limiter = ConnectionLimiter::default();
         if self.spec.role == Listener::Client {
-            shutdown.spawn(release_clients_of_hung_disk(broker.clone(), gate.clone(), clock.clone()));
+            shutdown.spawn(release_clients_of_hung_disk(broker.clone(), limiter.clone(), clock.clone()));
         }
         let name = Str::from(self.spec.endpoint.name.as_str());
         loop {
@@ -186,14 +187,14 @@ impl Server {
                 values = current;
             }
             let limits = ConnectionLimits::of(&values);
-            gate.shrink(limits.connections);
-            let full = gate.count() >= limits.connections;
+            limiter.shrink(limits.connections);
+            let full = limiter.count() >= limits.connections;
             let accepted = tokio::select! {
                 biased;
                 () = shutdown.begun() => return,
                 // This cannot fail, because the broker is alive here and owns the sender.
                 _ = configs.changed() => continue,
-                () = gate.left(), if full => continue,
+                () = limiter.left(), if full => continue,
                 accepted = self.listener.accept(), if !full => accepted,
             };
             let (stream, peer) = match accepted {
@@ -201,13 +202,13 @@ impl Server {
                 Err(reason) => {
                     warn!(address = %self.address, %reason, "could not accept a connection");
                     tokio::select! {
-                        () = clock.sleep(ACCEPT_REST) => continue,
+                        () = clock.sleep(ACCEPT_BACKOFF) => continue,
                         () = shutdown.begun() => return,
                     }
                 }
             };
-            let place = match gate.enter(peer.ip(), limits.of_address(peer.ip()), clock.monotonic()) {
-                Ok(place) => place,
+            let permit = match limiter.enter(peer.ip(), limits.limit_for(peer.ip()), clock.monotonic()) {
+                Ok(permit) => permit,
                 Err(count) => {
                     info!(
                         %peer,
@@ -219,11 +220,11 @@ impl Server {
             let is_client = broker.node().is_for_clients(self.spec.role, &name);
             if is_client && let Some(time) = broker.access().refuse_connection(peer.ip()) {
                 info!(%peer, "connection refused: its address exceeded the rate limit (connection_creation_rate)");
-                shutdown.spawn(hold(stream, place, clock.clone(), shutdown.clone(), time));
+                shutdown.spawn(hold(stream, permit, clock.clone(), shutdown.clone(), time));
                 continue;
             }
             let stream = ClosableStream::new(stream);
-            place.set_closer(stream.handle());
+            permit.set_closer(stream.handle());
             let mut reader = FrameReader::new(intake.clone());
             if self.security.tls.is_some() {
                 reader.set_low_watermark(low_watermark::ReceiveLowWatermark::new(stream.handle()));
@@ -237,7 +238,7 @@ impl Server {
                 shutdown: shutdown.clone(),
                 max_idle,
                 reader,
-                permit: place,
+                permit: permit,
             };
             shutdown.spawn(connection::serve(session, Box::new(stream), peer));
             let pause = if is_client { broker.access().count_connection() } else { Duration::ZERO };
@@ -251,8 +252,8 @@ impl Server {
     }
 }
 
-/// Closes inactive connections while the broker is fenced because its disk hangs. A client whose request is stuck on the disk
-/// would otherwise wait for its own timeout before it looks for the new leader.
+/// Closes inactive connections while the broker is fenced because its disk is stalled. Otherwise, a client whose
+/// request is stuck on the disk would wait for its own timeout before looking for the new leader.
 async fn release_clients_of_hung_disk(broker: Arc<Broker>, connections: ConnectionLimiter, clock: SharedClock) {
     let node = broker.node();
     while node.shutdown.unless_begun(node.wait_for_hung_disk()).await.is_some() {
@@ -266,11 +267,11 @@ async fn release_clients_of_hung_disk(broker: Arc<Broker>, connections: Connecti
     }
 }
 
-/// Keeps a connection open without service, and then closes it.
-async fn hold(stream: BoxStream, place: ConnectionPermit, clock: SharedClock, shutdown: Shutdown, time: Duration) {
+/// Holds a connection open for `time` without serving it, and then closes it.
+async fn hold(stream: BoxStream, permit: ConnectionPermit, clock: SharedClock, shutdown: Shutdown, time: Duration) {
     tokio::select! {
         () = clock.sleep(time) => {}
-        () = place.must_close() => {}
+        () = permit.must_close() => {}
         () = shutdown.begun() => {}
     }
     drop(stream);

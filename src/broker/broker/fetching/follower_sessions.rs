@@ -1,13 +1,14 @@
-//! The fetch sessions of followers (KIP-227). Each has thousands of partitions, few of which have news.
+//! Follower fetch sessions (KIP-227), optimized for thousands of partitions of which few change.
 //!
-//! A session works as a consumer's does (see [`fetch_session`](crate::fetching::fetch_session)), but it keeps its partitions open
-//! and watches them. The cost of a request therefore depends on what is new and not on the number of partitions. A
-//! request examines only the *due* partitions: those that it lists, those that have changed since they were last
-//! examined ([`ChangedSessionPartitions`]), those whose records were in the last response, and those whose follower is not in sync. The
-//! position of the latter is recorded with each request until the follower is in sync.
+//! A session works like a consumer's (see [`fetch_session`](crate::fetching::fetch_session)), but it keeps its
+//! partitions open and watches them, so a request's cost depends on the number of changes rather than the number of
+//! partitions. A request examines only the *due* partitions. A partition is due if the request lists it, if it has
+//! changed since it was last examined ([`ChangedSessionPartitions`]), if the last response contained its records, or if
+//! the follower is out of sync. In the last case, every request records the follower's position until it is back in
+//! sync.
 //!
-//! Sessions identify topics by id. A follower that does not send ids, or finds no space here, is served as a consumer
-//! is, with all its partitions in each request.
+//! Sessions identify topics by id. A follower that sends no ids, or for which this cache has no space, is served like a
+//! consumer: every request examines all its partitions.
 //!
 //! Nothing in this module waits or depends on a request type.
 
@@ -26,7 +27,7 @@ use crate::fetching::fetch_session::{LastFetchResponseOffsets, PartitionFetchTar
 
 /// A session that was idle this long may be evicted.
 const EVICTABLE_AFTER: Duration = Duration::from_secs(120);
-/// How many partitions all sessions together may hold at most.
+/// The maximum number of partitions across all sessions.
 const MAX_PARTITIONS: usize = if cfg!(test) { 1_000 } else { 1_000_000 };
 
 /// The key of a partition in a session.
@@ -37,15 +38,15 @@ pub(crate) type PartitionKey = (Uuid, i32);
 pub(crate) struct FollowerSessionPartition {
     pub(crate) key: PartitionKey,
     pub(crate) target: PartitionFetchTarget,
-    /// The open partition, or the error that explains why it is not available.
+    /// The open partition, or the reason why it is unavailable.
     pub(crate) found: Result<Arc<Partition>, ErrorCode>,
     watch: Arc<FetchSessionPartitionWatch>,
-    /// Whether it is in the session's list of due partitions.
+    /// Whether this entry is in the session's list of due partitions.
     is_due: bool,
 }
 
 impl FollowerSessionPartition {
-    /// Starts to watch for changes from now on.
+    /// Starts watching for subsequent changes.
     pub(crate) fn begin(&self) {
         self.watch.begin();
     }
@@ -58,14 +59,14 @@ pub(crate) struct FollowerFetchSession {
     epoch: i32,
     entries: Vec<Option<FollowerSessionPartition>>,
     free: Vec<usize>,
-    places: HashMap<PartitionKey, usize, RandomState>,
+    slots_by_key: HashMap<PartitionKey, usize, RandomState>,
     /// The entries to examine, in this order.
     due: Vec<usize>,
     marks: Arc<ChangedSessionPartitions>,
     last_used: Duration,
 }
 
-/// A session and the epoch of one of its requests.
+/// A request's handle to its session, with the epoch expected of the next request.
 #[derive(Debug, Clone)]
 pub(crate) struct FollowerFetchContext {
     pub(crate) session_id: i32,
@@ -75,7 +76,7 @@ pub(crate) struct FollowerFetchContext {
     next_epoch: i32,
 }
 
-/// The partitions that a request lists because they are new or changed, each with the result of finding it.
+/// The new or changed partitions that a request lists, each with its lookup result.
 pub(crate) type FollowerFetchPartitions = Vec<(PartitionKey, PartitionFetchTarget, Result<Arc<Partition>, ErrorCode>)>;
 
 /// When an entry is examined next.
@@ -85,8 +86,8 @@ pub(crate) enum PartitionFetchPriority {
     Idle,
     /// With the next request.
     Due,
-    /// With the next request, but after the others: its records were sent, and there may not be space for all
-    /// partitions.
+    /// With the next request, but after the other entries. Its records were just sent, and the response may not have
+    /// space for all partitions.
     DueLast,
 }
 
@@ -96,83 +97,83 @@ impl FollowerFetchSession {
             epoch: 1,
             entries: Vec::new(),
             free: Vec::new(),
-            places: HashMap::default(),
+            slots_by_key: HashMap::default(),
             due: Vec::new(),
             marks: ChangedSessionPartitions::new(),
             last_used: now,
         }
     }
 
-    fn take(&mut self, named: FollowerFetchPartitions, forgotten: &[PartitionKey]) {
+    fn apply_request(&mut self, listed: FollowerFetchPartitions, forgotten: &[PartitionKey]) {
         for key in forgotten {
-            if let Some(place) = self.places.remove(key) {
-                self.entries[place] = None;
-                self.free.push(place);
+            if let Some(slot) = self.slots_by_key.remove(key) {
+                self.entries[slot] = None;
+                self.free.push(slot);
             }
         }
-        self.due.retain(|place| self.entries[*place].is_some());
-        for (key, target, found) in named {
-            match self.places.get(&key).copied() {
-                Some(place) => {
-                    if let Some(entry) = self.entries[place].as_mut() {
+        self.due.retain(|slot| self.entries[*slot].is_some());
+        for (key, target, found) in listed {
+            match self.slots_by_key.get(&key).copied() {
+                Some(slot) => {
+                    if let Some(entry) = self.entries[slot].as_mut() {
                         let sent = entry.target.sent;
                         entry.target = PartitionFetchTarget { sent, ..target };
-                        if !same(&entry.found, &found) {
-                            // The topic was deleted and created again, or the partition could not be opened before.
+                        if !is_same_partition(&entry.found, &found) {
+                            // The topic was deleted and recreated, or the partition could not be opened earlier.
                             (entry.found, entry.target.sent) = (found, None);
-                            entry.watch = watched(&self.marks, place, &entry.found);
+                            entry.watch = start_watch(&self.marks, slot, &entry.found);
                         }
-                        self.put(place);
+                        self.mark_due(slot);
                     }
                 }
                 None => {
-                    let place = self.free.pop().unwrap_or(self.entries.len());
-                    if place == self.entries.len() {
+                    let slot = self.free.pop().unwrap_or(self.entries.len());
+                    if slot == self.entries.len() {
                         self.entries.push(None);
                     }
-                    let watch = watched(&self.marks, place, &found);
-                    self.entries[place] = Some(FollowerSessionPartition { key, target, found, watch, is_due: false });
-                    self.places.insert(key, place);
-                    self.put(place);
+                    let watch = start_watch(&self.marks, slot, &found);
+                    self.entries[slot] = Some(FollowerSessionPartition { key, target, found, watch, is_due: false });
+                    self.slots_by_key.insert(key, slot);
+                    self.mark_due(slot);
                 }
             }
         }
     }
 
-    fn put(&mut self, place: usize) {
-        if let Some(entry) = self.entries.get_mut(place).and_then(Option::as_mut)
+    fn mark_due(&mut self, slot: usize) {
+        if let Some(entry) = self.entries.get_mut(slot).and_then(Option::as_mut)
             && !std::mem::replace(&mut entry.is_due, true)
         {
-            self.due.push(place);
+            self.due.push(slot);
         }
     }
 
-    /// Adds the marked partitions to the due ones.
+    /// Marks the changed partitions as due.
     fn take_marked(&mut self) {
-        for place in self.marks.take() {
-            self.put(place);
+        for slot in self.marks.take() {
+            self.mark_due(slot);
         }
     }
 }
 
-fn watched(
+fn start_watch(
     marks: &Arc<ChangedSessionPartitions>,
-    place: usize,
+    slot: usize,
     found: &Result<Arc<Partition>, ErrorCode>,
 ) -> Arc<FetchSessionPartitionWatch> {
-    let watch = FetchSessionPartitionWatch::new(marks, place);
+    let watch = FetchSessionPartitionWatch::new(marks, slot);
     if let Ok(partition) = found {
         partition.watch_as_replica(&watch);
     }
     watch
 }
 
-fn same(a: &Result<Arc<Partition>, ErrorCode>, b: &Result<Arc<Partition>, ErrorCode>) -> bool {
+fn is_same_partition(a: &Result<Arc<Partition>, ErrorCode>, b: &Result<Arc<Partition>, ErrorCode>) -> bool {
     matches!((a, b), (Ok(a), Ok(b)) if Arc::ptr_eq(a, b))
 }
 
 impl FollowerFetchContext {
-    /// Returns whether the follower has already sent its next request, and so no longer waits for this one.
+    /// Returns whether the follower has already sent its next request, which supersedes this request.
     pub(crate) fn is_overtaken(&self) -> bool {
         self.session.lock().epoch != self.next_epoch
     }
@@ -184,28 +185,28 @@ impl FollowerFetchContext {
             return;
         }
         session.take_marked();
-        for place in &session.due {
-            if let Some(entry) = session.entries[*place].as_ref() {
+        for slot in &session.due {
+            if let Some(entry) = session.entries[*slot].as_ref() {
                 examine_partitions(entry);
             }
         }
     }
 
-    /// Records the content of the response, and which partitions are due with the next request. For each examined
-    /// partition, `replies` contains the offsets that were sent (`None` for an error) and when it is due next.
+    /// Records what the response contained, and which partitions are due with the next request. For each examined
+    /// partition, `replies` contains the offsets sent (`None` after an error) and when the partition is due next.
     pub(crate) fn replied(
         &self,
         replies: &HashMap<PartitionKey, (Option<LastFetchResponseOffsets>, PartitionFetchPriority), impl BuildHasher>,
     ) {
         let mut session = self.session.lock();
         if session.epoch != self.next_epoch {
-            // The next request examines all of them again.
+            // The next request will examine all these partitions again.
             return;
         }
-        let looked = std::mem::take(&mut session.due);
+        let examined = std::mem::take(&mut session.due);
         let mut last = Vec::new();
-        for place in looked {
-            let Some(entry) = session.entries[place].as_mut() else { continue };
+        for slot in examined {
+            let Some(entry) = session.entries[slot].as_mut() else { continue };
             let next = match replies.get(&entry.key) {
                 Some((sent, next)) => {
                     entry.target.sent = sent.or(entry.target.sent);
@@ -216,8 +217,8 @@ impl FollowerFetchContext {
             entry.is_due = next != PartitionFetchPriority::Idle;
             match next {
                 PartitionFetchPriority::Idle => {}
-                PartitionFetchPriority::Due => session.due.push(place),
-                PartitionFetchPriority::DueLast => last.push(place),
+                PartitionFetchPriority::Due => session.due.push(slot),
+                PartitionFetchPriority::DueLast => last.push(slot),
             }
         }
         session.due.append(&mut last);
@@ -237,12 +238,12 @@ impl FollowerFetchSessions {
         FollowerFetchSessions { slots, sessions: Mutex::default() }
     }
 
-    /// Opens a session; `None` if there is no space.
-    pub(crate) fn open(&self, named: FollowerFetchPartitions, now: Duration) -> Option<FollowerFetchContext> {
+    /// Opens a session, or returns `None` if the cache is full.
+    pub(crate) fn open(&self, listed: FollowerFetchPartitions, now: Duration) -> Option<FollowerFetchContext> {
         let mut sessions = self.sessions.lock();
         let is_full = |sessions: &HashMap<i32, Arc<Mutex<FollowerFetchSession>>>| {
-            let held: usize = sessions.values().map(|session| session.lock().places.len()).sum();
-            sessions.len() >= self.slots || held + named.len() > MAX_PARTITIONS
+            let partition_count: usize = sessions.values().map(|session| session.lock().slots_by_key.len()).sum();
+            sessions.len() >= self.slots || partition_count + listed.len() > MAX_PARTITIONS
         };
         if is_full(&sessions) {
             sessions.retain(|_, session| now.saturating_sub(session.lock().last_used) <= EVICTABLE_AFTER);
@@ -258,7 +259,7 @@ impl FollowerFetchSessions {
             }
         };
         let mut session = FollowerFetchSession::new(now);
-        session.take(named, &[]);
+        session.apply_request(listed, &[]);
         let marks = session.marks.clone();
         let session = Arc::new(Mutex::new(session));
         sessions.insert(session_id, session.clone());
@@ -281,23 +282,24 @@ impl FollowerFetchSessions {
     pub(crate) fn next_context(
         &self,
         (session_id, epoch): (i32, i32),
-        named: FollowerFetchPartitions,
+        listed: FollowerFetchPartitions,
         forgotten: &[PartitionKey],
         now: Duration,
     ) -> Result<FollowerFetchContext, ErrorCode> {
-        let held = self.sessions.lock().get(&session_id).cloned().ok_or(ErrorCode::FETCH_SESSION_ID_NOT_FOUND)?;
-        let mut session = held.lock();
+        let shared_session =
+            self.sessions.lock().get(&session_id).cloned().ok_or(ErrorCode::FETCH_SESSION_ID_NOT_FOUND)?;
+        let mut session = shared_session.lock();
         if session.epoch != epoch {
             return Err(ErrorCode::INVALID_FETCH_SESSION_EPOCH);
         }
         session.epoch = epoch.checked_add(1).unwrap_or(1);
         session.last_used = now;
-        // Wakes the previous request if it still waits.
+        // Wake the previous request if it is still waiting.
         session.marks.wake();
-        session.take(named, forgotten);
+        session.apply_request(listed, forgotten);
         let (marks, next_epoch) = (session.marks.clone(), session.epoch);
         drop(session);
-        Ok(FollowerFetchContext { session_id, session: held, marks, next_epoch })
+        Ok(FollowerFetchContext { session_id, session: shared_session, marks, next_epoch })
     }
 }
 
@@ -360,7 +362,7 @@ mod tests {
         partitions.iter().map(name).collect()
     }
 
-    fn grow(partition: &Partition) {
+    fn append_record(partition: &Partition) {
         let mut builder = BatchBuilder::new(BatchOptions::default());
         builder.append(0, None, Some(b"v"), std::iter::empty());
         partition.append(builder.build().unwrap(), 0).unwrap();
@@ -369,19 +371,19 @@ mod tests {
     /// Examines the due partitions, records the same response for all of them, and returns their indexes and fetch
     /// offsets.
     fn examine_partitions(fetch_context: &FollowerFetchContext, next: PartitionFetchPriority) -> Vec<(i32, Offset)> {
-        let (mut looked, mut replies) = (Vec::new(), HashMap::new());
+        let (mut examined, mut replies) = (Vec::new(), HashMap::new());
         fetch_context.examine_partitions(|entry| {
             entry.begin();
-            looked.push((entry.key.1, entry.target.fetch_offset));
+            examined.push((entry.key.1, entry.target.fetch_offset));
             replies
                 .insert(entry.key, (Some(LastFetchResponseOffsets { high_watermark: 0, log_start_offset: 0 }), next));
         });
         fetch_context.replied(&replies);
-        looked
+        examined
     }
 
     #[test]
-    fn a_step_returns_listed_partitions_and_later_only_changed_ones() {
+    fn request_examines_listed_partitions_then_only_changed_partitions() {
         let (sessions, partitions) = (FollowerFetchSessions::new(10), partitions());
         let first = sessions.open(named(&partitions, 0), NOW).unwrap();
         assert_eq!(examine_partitions(&first, PartitionFetchPriority::Idle), [(0, 0), (1, 0)]);
@@ -390,7 +392,7 @@ mod tests {
         assert_eq!(examine_partitions(&second, PartitionFetchPriority::Idle), []);
         assert!(second.marks.woken().now_or_never().is_some(), "the step before was woken");
         assert!(second.marks.woken().now_or_never().is_none());
-        grow(&partitions[1]);
+        append_record(&partitions[1]);
         assert!(second.marks.woken().now_or_never().is_some());
         assert_eq!(examine_partitions(&second, PartitionFetchPriority::Due), [(1, 0)]);
 
@@ -399,7 +401,7 @@ mod tests {
         assert_eq!(examine_partitions(&third, PartitionFetchPriority::Due), [(1, 1)]);
         let fourth = sessions.next_context((first.session_id, 3), Vec::new(), &[(TOPIC, 1)], NOW).unwrap();
         assert_eq!(examine_partitions(&fourth, PartitionFetchPriority::Idle), []);
-        grow(&partitions[1]);
+        append_record(&partitions[1]);
         assert_eq!(examine_partitions(&fourth, PartitionFetchPriority::Idle), [], "it is forgotten");
     }
 
@@ -409,7 +411,7 @@ mod tests {
         let first = sessions.open(named(&partitions, 0), NOW).unwrap();
         let mut replies = HashMap::new();
         first.examine_partitions(|entry| {
-            // There was space for one partition.
+            // The response had space for only one partition.
             let next = if entry.key.1 == 0 { PartitionFetchPriority::DueLast } else { PartitionFetchPriority::Due };
             replies.insert(entry.key, (None, next));
         });
@@ -419,7 +421,7 @@ mod tests {
     }
 
     #[test]
-    fn an_overtaken_step_leaves_its_partitions_to_the_next() {
+    fn superseded_request_leaves_its_partitions_to_the_next_request() {
         let (sessions, partitions) = (FollowerFetchSessions::new(10), partitions());
         let first = sessions.open(named(&partitions[..1], 0), NOW).unwrap();
         let second = sessions.next_context((first.session_id, 1), named(&partitions[1..], 0), &[], NOW).unwrap();
@@ -436,14 +438,14 @@ mod tests {
         examine_partitions(&first, PartitionFetchPriority::Idle);
         let second = sessions.next_context((first.session_id, 1), named(&new[..1], 0), &[], NOW).unwrap();
         assert_eq!(examine_partitions(&second, PartitionFetchPriority::Idle), [(0, 0)]);
-        grow(&new[0]);
+        append_record(&new[0]);
         assert_eq!(examine_partitions(&second, PartitionFetchPriority::Idle), [(0, 0)]);
-        grow(&old[0]);
+        append_record(&old[0]);
         assert_eq!(examine_partitions(&second, PartitionFetchPriority::Idle), []);
     }
 
     #[test]
-    fn a_wrong_epoch_or_id_is_refused_and_only_idle_sessions_are_evicted() {
+    fn rejects_wrong_epoch_or_id_and_evicts_only_idle_sessions() {
         let sessions = FollowerFetchSessions::new(1);
         let id = sessions.open(Vec::new(), NOW).unwrap().session_id;
         let next_context = |id, epoch| sessions.next_context((id, epoch), Vec::new(), &[], NOW).map(|_| ());

@@ -1,4 +1,5 @@
-//! The clocks and disks of controller-only nodes, which do not register as brokers and which clients cannot reach.
+//! Monitors the clocks and disks of controller-only nodes, which are not registered as brokers and are unreachable for
+//! clients.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,7 +23,7 @@ const RELAYED_CAUSES: [HealthProblemCause; 3] =
     [HealthProblemCause::DiskHangs, HealthProblemCause::DiskSlow, HealthProblemCause::ClockSkew];
 
 impl Broker {
-    /// Starts comparing a controller-only node's clock with the cluster's. [`Broker::join`] does that for a broker.
+    /// Starts comparing a controller-only node's clock with the cluster's. Brokers do this through [`Broker::join`].
     pub fn start_clock_checks(&self) {
         self.node.shutdown.spawn(check_clock(self.to_controller.clone()));
     }
@@ -41,9 +42,9 @@ async fn check_clock(channel: Arc<ControllerChannel>) {
             time_ms: clock.now(),
             ..Default::default()
         };
-        let is_refused = |response: &BrokerHeartbeatResponse| response.error_code == ErrorCode::NOT_CONTROLLER;
-        // Without a quorum, which is reported separately, the last reading stays in use.
-        if let Ok(response) = channel.ask(&request, is_refused).await {
+        let is_not_controller = |response: &BrokerHeartbeatResponse| response.error_code == ErrorCode::NOT_CONTROLLER;
+        // Without a quorum, keep using the last reading. The missing quorum is reported separately.
+        if let Ok(response) = channel.ask(&request, is_not_controller).await {
             node.update_cluster_time(response.cluster_time_ms);
         }
     }
@@ -54,11 +55,11 @@ pub(crate) async fn of_controllers(channel: &ControllerChannel, request: &Descri
     let mut voters = channel.metadata.controller.other_voters();
     channel.metadata.read(|image| voters.retain(|voter| image.broker(voter.id).is_none()));
 
-    let reports = join_all(voters.iter().map(|voter| of_controller(channel, voter, request))).await;
+    let reports = join_all(voters.iter().map(|voter| request_voter_health(channel, voter, request))).await;
     reports.into_iter().flatten().collect()
 }
 
-async fn of_controller(
+async fn request_voter_health(
     channel: &ControllerChannel,
     voter: &QuorumNode,
     request: &DescribeClusterRequest,

@@ -1,7 +1,7 @@
-//! Creates, grows and deletes topics.
+//! Creates and deletes topics, and adds partitions.
 //!
-//! Each of these is a change that the controller writes to disk, and in a cluster to a majority of the voters.
-//! `publisher` applies the result on this broker.
+//! The controller persists each change to disk, and in a cluster replicates it to a majority of the voters. `publisher`
+//! then applies the result on this broker.
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -27,9 +27,9 @@ use crate::peers::controller_channel::ControllerChannel;
 use crate::{Broker, LocalNode};
 
 /// How long to wait for a new topic to reach this broker's metadata before the client is asked to retry.
-const HEARING: Duration = Duration::from_millis(500);
+const TOPIC_PROPAGATION_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// A created topic.
+/// The id and settings of a newly created topic.
 #[derive(Debug)]
 pub(crate) struct CreatedTopic {
     pub(crate) id: Uuid,
@@ -39,7 +39,7 @@ pub(crate) struct CreatedTopic {
 }
 
 impl ClusterMetadata {
-    /// Creates topics. Each may fail by itself, but all are one write. The results have the order of the requests.
+    /// Creates topics in a single metadata write. Each topic can fail independently. Results are in request order.
     pub(crate) async fn create_topics(
         &self,
         new_topics: Vec<CreateTopic>,
@@ -50,7 +50,7 @@ impl ClusterMetadata {
         let values = node.values();
         let decide = move |image: &MetadataImage| {
             let mut all = Vec::new();
-            // Names that the image may lack: internal topics, and earlier topics of this request.
+            // Names that are taken but may not be in the image: internal topics, and earlier topics in this request.
             let mut taken: Vec<String> = INTERNAL_TOPICS.into_iter().chain([METADATA_TOPIC]).map(Into::into).collect();
             let made = new_topics.into_iter().map(|mut new_topic| {
                 if new_topic.name == METADATA_TOPIC {
@@ -160,8 +160,8 @@ fn check_partition_dirs(node: &LocalNode, topic: &str, records: &[MetadataRecord
 }
 
 impl Broker {
-    /// Creates the topics that a broker's settings name, unless they exist. Those that need more brokers, or a controller, are
-    /// created in the background as soon as that is possible.
+    /// Creates the topics listed in the broker's settings, unless they exist. Topics that need more brokers or a
+    /// controller are created in the background as soon as possible.
     pub fn create_first_topics(&self, topics: Vec<CreateTopic>) -> BoxFuture<'_, ()> {
         Box::pin(async move {
             let to_controller = self.to_controller.clone();
@@ -175,7 +175,7 @@ impl Broker {
                 let node = &to_controller.node;
                 while !waiting.is_empty() {
                     tokio::select! {
-                        () = node.socket_clock.sleep(HEARING) => {}
+                        () = node.socket_clock.sleep(TOPIC_PROPAGATION_TIMEOUT) => {}
                         () = node.shutdown.begun() => return,
                     }
                     waiting = to_controller.create_missing(waiting).await;
@@ -186,7 +186,7 @@ impl Broker {
 }
 
 impl ControllerChannel {
-    /// Creates the topics that do not exist, and returns those that cannot be created yet.
+    /// Creates the missing topics, and returns the topics that cannot be created yet.
     async fn create_missing(&self, topics: Vec<CreateTopic>) -> Vec<CreateTopic> {
         let mut waiting = Vec::new();
         for topic in topics {
@@ -204,13 +204,13 @@ impl ControllerChannel {
 
     /// Creates one topic.
     ///
-    /// The request goes to the active controller, as a client's would. This broker may learn of the topic a moment
-    /// later.
+    /// The request goes to the active controller, like a client's request. The topic may reach this broker's metadata
+    /// slightly later.
     pub(crate) async fn create_topic(&self, new_topic: CreateTopic) -> Result<(), ApiError> {
         if self.metadata.is_active_controller() {
-            let made = self.metadata.create_topics(vec![new_topic], Arc::default(), false).await;
-            let made = made.unwrap_or_else(|NotController(refusal)| Err(refusal))?;
-            return made.into_iter().try_for_each(|made| made.map(|_| ()));
+            let created = self.metadata.create_topics(vec![new_topic], Arc::default(), false).await;
+            let created = created.unwrap_or_else(|NotController(refusal)| Err(refusal))?;
+            return created.into_iter().try_for_each(|created| created.map(|_| ()));
         }
         let config = |(name, value): (String, String)| CreatableTopicConfig {
             name: Str::from(name),
@@ -224,11 +224,11 @@ impl ControllerChannel {
             ..Default::default()
         };
         let request = CreateTopicsRequest { topics: vec![topic], ..Default::default() };
-        let refused = |response: &CreateTopicsResponse| {
+        let is_not_controller = |response: &CreateTopicsResponse| {
             response.topics.iter().any(|topic| topic.error_code == ErrorCode::NOT_CONTROLLER)
         };
-        let answered = self.ask(&request, refused).await;
-        let response = answered.map_err(|code| ApiError::new(code, "no controller responded"))?;
+        let result = self.ask(&request, is_not_controller).await;
+        let response = result.map_err(|code| ApiError::new(code, "no controller responded"))?;
         match response.topics.into_iter().next() {
             Some(topic) if topic.error_code == ErrorCode::NONE => {
                 self.until_known(&topic.name).await;
@@ -242,36 +242,36 @@ impl ControllerChannel {
         }
     }
 
-    /// Waits until this broker's metadata contains a topic, but not for long.
+    /// Waits briefly for a topic to appear in this broker's metadata.
     async fn until_known(&self, topic: &str) {
         let mut applied = self.metadata.controller.subscribe();
-        let hearing = async {
+        let topic_visible = async {
             while self.metadata.controller.read(|image| image.topic(topic).is_none()) && applied.recv().await.is_some()
             {
             }
         };
         tokio::select! {
-            () = hearing => {}
-            () = self.node.socket_clock.sleep(HEARING) => {}
+            () = topic_visible => {}
+            () = self.node.socket_clock.sleep(TOPIC_PROPAGATION_TIMEOUT) => {}
             () = self.node.shutdown.begun() => {}
         }
     }
 }
 
 impl CreatedTopic {
-    /// Reads a new topic from its records. With `validate_only` it has no id.
+    /// Summarizes a new topic from its metadata records. With `validate_only`, the id is zero.
     fn of(records: &[MetadataRecord], configs: ResourceConfigMap, validate_only: bool) -> CreatedTopic {
-        let mut made = CreatedTopic { id: Uuid::ZERO, partitions: 0, replication_factor: 0, configs };
+        let mut created = CreatedTopic { id: Uuid::ZERO, partitions: 0, replication_factor: 0, configs };
         for record in records {
             match record {
-                MetadataRecord::Topic(topic) if !validate_only => made.id = topic.topic_id,
+                MetadataRecord::Topic(topic) if !validate_only => created.id = topic.topic_id,
                 MetadataRecord::Partition(partition) => {
-                    made.partitions += 1;
-                    made.replication_factor = i16::try_from(partition.replicas.len()).unwrap_or(i16::MAX);
+                    created.partitions += 1;
+                    created.replication_factor = i16::try_from(partition.replicas.len()).unwrap_or(i16::MAX);
                 }
                 _ => {}
             }
         }
-        made
+        created
     }
 }

@@ -1,4 +1,4 @@
-//! Measures one request: how long it waited, how long the broker worked on it, and the errors in its response.
+//! Per-request metrics: queue time, processing time and response errors.
 
 use std::future::poll_fn;
 use std::sync::Arc;
@@ -13,10 +13,10 @@ use strandline_protocol::fields::{FieldValueMut, VisitMessageFields};
 
 use crate::{Connection, LocalNode, ResponseAction, ResponseActionFuture};
 
-/// The number of the fetches of followers among the kinds of requests. The other kinds are the APIs, in their order.
+/// The request kind index for follower fetches. Lower indexes are positions in `ApiKey::ALL`.
 pub(super) const FOLLOWER_FETCH: usize = ApiKey::ALL.len();
 
-/// Measures one request.
+/// Records the metrics of one request.
 #[derive(Debug)]
 pub(crate) struct RequestMetricsRecorder {
     metrics: Metrics,
@@ -28,8 +28,8 @@ pub(crate) struct RequestMetricsRecorder {
 }
 
 impl RequestMetricsRecorder {
-    /// Returns the meter of a request that begins now; `None` if the broker has no metrics, or sends the request to
-    /// itself.
+    /// Creates a recorder for a request that starts now. Returns `None` if metrics are disabled or the broker sent the
+    /// request to itself.
     pub(crate) fn new(
         node: &LocalNode,
         connection: &Connection,
@@ -49,7 +49,7 @@ impl RequestMetricsRecorder {
         }))
     }
 
-    /// Counts the request as a fetch of a follower.
+    /// Classifies the request as a follower fetch.
     pub(crate) fn is_of_follower(&self) {
         self.is_of_follower.store(true, Ordering::Relaxed);
     }
@@ -57,22 +57,22 @@ impl RequestMetricsRecorder {
     /// Counts the errors in the response.
     pub(crate) fn count_errors(&self, response: &mut dyn VisitMessageFields) {
         if let Some(BrokerCounters { requests, .. }) = self.metrics.counters() {
-            response.each_field(self.version, &mut |field| self.look_at(field.value, requests));
+            response.each_field(self.version, &mut |field| self.count_field_errors(field.value, requests));
         }
     }
 
-    fn look_at(&self, value: FieldValueMut<'_>, requests: &RequestMetrics) {
+    fn count_field_errors(&self, value: FieldValueMut<'_>, requests: &RequestMetrics) {
         match value {
             FieldValueMut::Error(code) if !code.is_none() => requests.record_error(self.kind(), code.code()),
             FieldValueMut::Struct(inner) => {
-                inner.each_field(self.version, &mut |field| self.look_at(field.value, requests));
+                inner.each_field(self.version, &mut |field| self.count_field_errors(field.value, requests));
             }
-            FieldValueMut::List(items) => items.each_item(&mut |item| self.look_at(item, requests)),
+            FieldValueMut::List(items) => items.each_item(&mut |item| self.count_field_errors(item, requests)),
             _ => {}
         }
     }
 
-    /// Counts the request when its reply is ready. The time in which `reply` works is the broker's own.
+    /// Records the request once its reply is ready. Time spent polling `reply` counts as local processing time.
     pub(crate) fn measure(self: Arc<RequestMetricsRecorder>, mut reply: ResponseActionFuture) -> ResponseActionFuture {
         Box::pin(async move {
             let (mut begun, mut ended, mut local) = (None, Duration::ZERO, Duration::ZERO);
@@ -90,7 +90,7 @@ impl RequestMetricsRecorder {
             })
             .await;
             if let ResponseAction::NotController = &reply {
-                // Another node answers the request, and counts it.
+                // The node that the request is forwarded to will count it.
                 return reply;
             }
             let throttled = if let ResponseAction::Mute(_, time) = &reply { *time } else { Duration::ZERO };
@@ -114,7 +114,7 @@ impl RequestMetricsRecorder {
     fn kind(&self) -> usize {
         match self.is_of_follower.load(Ordering::Relaxed) {
             true => FOLLOWER_FETCH,
-            // The table is in the order of the keys.
+            // `ApiKey::ALL` is sorted by key.
             false => ApiKey::ALL.binary_search(&self.api).unwrap_or(usize::MAX),
         }
     }
@@ -130,7 +130,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_long_poll_of_a_request_is_a_stall_and_a_long_wait_is_none() {
+    fn slow_poll_counts_as_stall_but_waiting_does_not() {
         let (clock, metrics) = (ManualClock::new(0), Metrics::counting());
         let meter = RequestMetricsRecorder {
             metrics: metrics.clone(),

@@ -1,9 +1,8 @@
 //! Connects this broker's followers to their leaders, and its leaders to the controller.
 //!
-//! Followers fetch from the address at which their leader listens. A leader requests ISR changes from the controller
-//! (AlterPartition). All changes that are pending together go into one request, and only one request is sent at a time.
-//! If a request gets no response, its partitions treat the changes as refused, and request them again if they are still
-//! needed.
+//! Followers fetch from their leader's listener. A leader requests ISR changes from the controller (AlterPartition).
+//! Pending changes are batched into one request, and only one request is in flight at a time. If a request gets no
+//! response, its partitions treat the changes as rejected, and request them again if they are still needed.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -26,8 +25,8 @@ use crate::partitions::LocalPartitions;
 use crate::peers::broker_channel::InterBrokerChannel;
 use crate::peers::controller_channel::ControllerChannel;
 
-/// How many ISR changes one request contains at most.
-const TOGETHER: usize = 10_000;
+/// The maximum number of ISR changes in one request.
+const MAX_ISR_CHANGES_PER_REQUEST: usize = 10_000;
 
 /// Starts the fetchers, and the task that sends ISR changes.
 pub(crate) fn start(
@@ -55,10 +54,10 @@ pub(crate) fn start(
         fetchers: values.get(key::NUM_REPLICA_FETCHERS),
         limits: FetchLimits::of(&values),
         socket_timeout: millis(values.get(key::REPLICA_SOCKET_TIMEOUT_MS)),
-        old_records: partitions.remote_segments.clone().map(|old| RemoteLogSource {
+        old_records: partitions.remote_segments.clone().map(|segments| RemoteLogSource {
             start_behind: Arc::new(move |partition, offset| {
-                let (old, partition) = (old.clone(), partition.clone());
-                Box::pin(async move { old.start_behind(&partition, offset).await })
+                let (segments, partition) = (segments.clone(), partition.clone());
+                Box::pin(async move { segments.start_behind(&partition, offset).await })
             }),
             skips_tiered_records: values.get(key::FOLLOWER_FETCH_LAST_TIERED_OFFSET_ENABLE),
         }),
@@ -73,7 +72,7 @@ pub(crate) fn start(
     }
 }
 
-/// Returns whether a broker may join the ISR. `epoch` is the broker epoch that its request contained, or -1.
+/// Returns whether a broker may join the ISR. `epoch` is the broker epoch from its fetch request, or -1.
 fn is_active(metadata: &ClusterMetadata, id: NodeId, epoch: i64) -> bool {
     metadata.read(|image| {
         image.broker(id).is_some_and(|broker| broker.is_active() && (epoch == -1 || epoch == broker.epoch))
@@ -94,10 +93,10 @@ impl LocalPartitions {
         self.metadata.has_joined() && active.all(|broker| self.has_lost(broker.id))
     }
 
-    /// Returns the node that responses to clients report as the controller. This is normally this broker, because each
-    /// broker forwards requests for the controller. Apache Kafka reports any unfenced broker, which may just have
-    /// failed. librdkafka then waits for that broker, whereas this one is certainly up. If this broker is fenced,
-    /// another one is reported.
+    /// Returns the node that is reported to clients as the controller. This is normally this broker, because every
+    /// broker forwards controller requests and this broker is known to be up. Apache Kafka reports an arbitrary
+    /// unfenced broker, which makes librdkafka wait if that broker has just failed. If this broker is fenced, another
+    /// broker is reported.
     pub(crate) fn controller_for_clients(&self, image: &MetadataImage) -> NodeId {
         let live = || image.live_brokers().map(|broker| broker.id);
         if live().any(|id| id == self.node.id) {
@@ -106,13 +105,13 @@ impl LocalPartitions {
         live().find(|id| !self.has_lost(*id)).unwrap_or(-1)
     }
 
-    /// Requests the removal of followers that lagged for too long from the ISR (`replica.lag.time.max.ms`).
+    /// Requests that followers which have lagged for too long be removed from the ISR (`replica.lag.time.max.ms`).
     pub(crate) fn shrink_isrs(&self) {
         self.replicas.shrink_isrs(self.node.clock.monotonic());
     }
 }
 
-/// Sends the ISR changes that leaders on this broker request to the active controller.
+/// Sends the ISR changes requested by this broker's leaders to the active controller.
 struct AlterPartitionManager {
     replicas: Arc<ReplicaManager>,
     to_controller: Arc<ControllerChannel>,
@@ -120,16 +119,16 @@ struct AlterPartitionManager {
 
 impl AlterPartitionManager {
     async fn send_all(self, mut requests: mpsc::UnboundedReceiver<IsrChangeRequest>) {
-        let mut together = Vec::new();
+        let mut batch = Vec::new();
         loop {
             let count = tokio::select! {
-                count = requests.recv_many(&mut together, TOGETHER) => count,
+                count = requests.recv_many(&mut batch, MAX_ISR_CHANGES_PER_REQUEST) => count,
                 () = self.to_controller.node.shutdown.begun() => return,
             };
             if count == 0 {
                 return;
             }
-            self.send(std::mem::take(&mut together)).await;
+            self.send(std::mem::take(&mut batch)).await;
         }
     }
 
@@ -154,13 +153,13 @@ impl AlterPartitionManager {
         let topics = topics.into_iter().map(|(topic_id, partitions)| TopicData { topic_id, partitions });
         let request =
             AlterPartitionRequest { broker_id: node.id, broker_epoch: node.epoch(), topics: topics.collect() };
-        let refused = |response: &AlterPartitionResponse| response.error_code == ErrorCode::NOT_CONTROLLER;
-        let code = match self.to_controller.ask(&request, refused).await {
+        let is_not_controller = |response: &AlterPartitionResponse| response.error_code == ErrorCode::NOT_CONTROLLER;
+        let code = match self.to_controller.ask(&request, is_not_controller).await {
             Ok(response) if response.error_code.is_none() => {
                 for topic in response.topics {
                     for partition in topic.partitions {
                         let Some(id) = waiting.remove(&(topic.topic_id, partition.partition_index)) else { continue };
-                        let answer = match partition.error_code {
+                        let result = match partition.error_code {
                             ErrorCode::NONE => Ok(IsrState {
                                 leader_epoch: partition.leader_epoch,
                                 partition_epoch: partition.partition_epoch,
@@ -168,7 +167,7 @@ impl AlterPartitionManager {
                             }),
                             code => Err(code),
                         };
-                        self.replicas.isr_answered(&id, answer);
+                        self.replicas.isr_answered(&id, result);
                     }
                 }
                 ErrorCode::UNKNOWN_SERVER_ERROR

@@ -1,13 +1,12 @@
-//! Sends requests from this broker to the active controller, which is this node or another one that is reached over its
-//! controller listener.
+//! Sends requests to the active controller, which is either this node or another node reached through its controller
+//! listener.
 //!
-//! The active controller may change at any moment, and during an election there is none. A request therefore goes to
-//! the current leader, and again to the next one, until an active controller answers or the timeout has passed. If a
-//! controller fails while a request is in flight, it may already have carried it out. Requests that are sent this way
-//! may therefore arrive twice.
+//! The active controller can change at any time, and there is none during an election. A request therefore goes to the
+//! current leader, and is retried until an active controller responds or the timeout expires. A controller that fails
+//! while a request is in flight may already have applied it, so requests may be delivered twice.
 //!
-//! A connection that owes a response for [`PATIENCE`] gets no further requests, and the broker's own requests are repeated on
-//! a new one.
+//! A connection with a response outstanding for [`RESPONSE_TIMEOUT`] gets no further requests, and the broker's own
+//! requests are retried on a new connection.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -27,27 +26,28 @@ use crate::node::LocalNode;
 use crate::{ResponseAction, ResponseActionFuture};
 
 /// How long connecting to a controller may take.
-const CONNECT: Duration = Duration::from_secs(1);
-/// How long a controller may owe a response before it gets a new connection.
-const PATIENCE: Duration = Duration::from_secs(2);
-/// How long to wait before the next try if there is no leader or it cannot be reached.
-const REST: Duration = Duration::from_millis(20);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long a response may be outstanding before the connection is replaced.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
+/// The backoff before a retry if there is no leader or it is unreachable.
+const RETRY_BACKOFF: Duration = Duration::from_millis(20);
 
-/// Answers requests on this node, through the same code as requests of other nodes.
+/// Handles requests on this node, through the same code path as requests from other nodes.
 pub(crate) trait LocalController: std::fmt::Debug + Send + Sync {
-    /// Answers the request in `frame`; `None` if this broker has stopped.
+    /// Handles the request in `frame`. Returns `None` if this broker has stopped.
     fn answer(&self, frame: Bytes) -> Option<ResponseActionFuture>;
 }
 
-/// The way to the active controller.
+/// The channel for requests to the active controller.
 #[derive(Debug)]
 pub(crate) struct ControllerChannel {
     pub(crate) node: Arc<LocalNode>,
     pub(crate) metadata: Arc<ClusterMetadata>,
-    /// Answers the requests if this node is the active controller.
+    /// Handles the requests when this node is the active controller.
     local: Box<dyn LocalController>,
     connection: ControllerConnection,
-    /// The topics that a Metadata request has just created, each with the time until which such requests do not show it.
+    /// The topics that a Metadata request has just auto-created, each with the time until which Metadata responses hide
+    /// it.
     pub(crate) hidden_topics: Mutex<HashMap<Str, Duration>>,
 }
 
@@ -58,10 +58,10 @@ pub(crate) struct ControllerConnection {
     connection: Mutex<Option<OpenControllerConnection>>,
     /// Why the last attempt to connect failed, if it did.
     last_failure: Mutex<Option<ClientError>>,
-    /// Held while a connection is opened, so that requests share one connection. The controller takes the end of the
-    /// connection that carried a heartbeat as a hint that the broker is gone.
+    /// Held while connecting, so that requests share one connection. The controller treats the closing of a connection
+    /// that carried a heartbeat as a hint that the broker is dead.
     opening: tokio::sync::Mutex<()>,
-    /// The controllers to ask in turn while no leader is known.
+    /// The controllers to try in round-robin order while no leader is known.
     others: Vec<QuorumNode>,
     turn: AtomicUsize,
 }
@@ -69,7 +69,7 @@ pub(crate) struct ControllerConnection {
 #[derive(Debug, Clone)]
 struct OpenControllerConnection {
     controller_id: NodeId,
-    /// Whether the peer has confirmed that it is that controller.
+    /// Whether the peer has confirmed that its id is `controller_id`.
     is_verified: bool,
     connection: Arc<Connection>,
 }
@@ -86,7 +86,7 @@ impl ControllerConnection {
         }
     }
 
-    /// Returns the connection to this controller, and opens it if there is none.
+    /// Returns the connection to `leader`, opening it if necessary.
     async fn connection_to(
         &self,
         leader: &QuorumNode,
@@ -96,7 +96,7 @@ impl ControllerConnection {
         let known = || {
             let known = self.connection.lock().clone();
             known
-                .filter(|open| open.controller_id == leader.id && open.connection.is_responsive(PATIENCE))
+                .filter(|open| open.controller_id == leader.id && open.connection.is_responsive(RESPONSE_TIMEOUT))
                 .map(|open| open.connection)
         };
         if let Some(connection) = known() {
@@ -118,7 +118,7 @@ impl ControllerConnection {
         Ok(connection)
     }
 
-    /// Drops a connection that a stale name may have led to the wrong node.
+    /// Drops an unverified connection, which may have reached the wrong node through a stale hostname.
     fn drop_unverified(&self) {
         self.connection.lock().take_if(|open| !open.is_verified);
     }
@@ -129,13 +129,13 @@ impl ControllerConnection {
     }
 }
 
-/// The reason why the active controller did not answer.
+/// Why a request to the active controller failed.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum ControllerRequestError {
     /// This node knows of no leader.
     #[error("the quorum has no leader")]
     NoController,
-    /// The leader cannot be reached, or the connection ended before it answered.
+    /// The leader is unreachable, or the connection closed before it responded.
     #[error(transparent)]
     Connection(#[from] ClientError),
     /// The response is invalid, or this broker could not encode the request.
@@ -153,11 +153,11 @@ impl ControllerChannel {
         ControllerChannel { node, metadata, local: Box::new(local), connection, hidden_topics: Mutex::default() }
     }
 
-    /// Sends a request to the current active controller, once.
+    /// Sends a request to the current active controller, without retrying.
     pub(crate) async fn try_once<R: Request>(
         &self,
         request: &R,
-        within: Duration,
+        timeout: Duration,
     ) -> Result<R::Response, ControllerRequestError> {
         let leadership = self.metadata.controller.leader().borrow().clone();
         if leadership.is_us {
@@ -168,53 +168,53 @@ impl ControllerChannel {
         // The first registration carries the cluster ID itself, so that a wrong ID fails startup with a precise error.
         let is_first_registration = R::KEY == ApiKey::BrokerRegistration && self.node.epoch() < 0;
         let expected_id = leader.known_id().filter(|_| !is_first_registration);
-        let asking = async {
+        let sending = async {
             let connection = self.connection.connection_to(&leader, expected_id, self.options()).await?;
-            Ok(connection.call_at(request, connection.version(R::KEY)?, within).await?)
+            Ok(connection.call_at(request, connection.version(R::KEY)?, timeout).await?)
         };
         tokio::select! {
-            answered = asking => answered,
-            // Otherwise a request to a suspended or unreachable leader would wait long after another node has been
+            result = sending => result,
+            // Otherwise, a request to a suspended or unreachable leader would keep waiting long after a new leader was
             // elected.
             () = self.until_led_by_another(leader.id) => Err(ControllerRequestError::NoController),
         }
     }
 
-    /// Waits until another node than `id` is known to be the leader.
+    /// Waits until a node other than `id` is known to be the leader.
     async fn until_led_by_another(&self, id: NodeId) {
         let mut leader = self.metadata.controller.leader();
         let other =
             |known: &QuorumLeadership| known.is_us || known.leader.as_ref().is_some_and(|leader| leader.id != id);
         if leader.wait_for(other).await.is_err() {
-            // The controller is closed. The caller ends for its own reasons.
+            // The controller is closed. Leave it to the caller to time out or shut down.
             std::future::pending::<()>().await;
         }
     }
 
-    /// Sends a request to the active controller and retries until it answers. `is_refused` returns whether a response
-    /// came from a node that is not the leader.
+    /// Sends a request to the active controller, retrying until it responds. `is_not_controller` must return whether a
+    /// response came from a node that is not the leader.
     ///
     /// # Errors
     /// REQUEST_TIMED_OUT after `request.timeout.ms`; NOT_CONTROLLER when this broker stops.
     pub(crate) async fn ask<R: Request>(
         &self,
         request: &R,
-        is_refused: impl Fn(&R::Response) -> bool,
+        is_not_controller: impl Fn(&R::Response) -> bool,
     ) -> Result<R::Response, ErrorCode> {
-        let within = self.node.request_timeout();
-        let asking = async {
-            let mut patience = PATIENCE;
+        let timeout = self.node.request_timeout();
+        let retrying = async {
+            let mut attempt_timeout = RESPONSE_TIMEOUT;
             loop {
-                let answer = tokio::select! {
-                    answer = self.try_once(request, within) => answer,
-                    () = async { self.node.socket_clock.sleep(patience).await }, if !self.metadata.is_active_controller() => {
-                        // A controller that is only slow gets more time.
-                        patience *= 2;
+                let result = tokio::select! {
+                    result = self.try_once(request, timeout) => result,
+                    () = async { self.node.socket_clock.sleep(attempt_timeout).await }, if !self.metadata.is_active_controller() => {
+                        // The controller may just be slow, so give the next attempt more time.
+                        attempt_timeout *= 2;
                         continue;
                     }
                 };
-                match answer {
-                    Ok(response) if !is_refused(&response) => return response,
+                match result {
+                    Ok(response) if !is_not_controller(&response) => return response,
                     Ok(_) => self.connection.drop_unverified(),
                     Err(reason) => tracing::debug!(api = %R::KEY, %reason, "the controller did not respond"),
                 }
@@ -222,24 +222,24 @@ impl ControllerChannel {
             }
         };
         tokio::select! {
-            response = asking => Ok(response),
-            () = self.node.socket_clock.sleep(within) => Err(ErrorCode::REQUEST_TIMED_OUT),
+            response = retrying => Ok(response),
+            () = self.node.socket_clock.sleep(timeout) => Err(ErrorCode::REQUEST_TIMED_OUT),
             () = self.node.shutdown.begun() => Err(ErrorCode::NOT_CONTROLLER),
         }
     }
 
-    /// Like [`ControllerChannel::ask`], for a heartbeat or a registration. While the response is overdue, the other
-    /// controllers are told, so that an unreachable active controller resigns.
+    /// Like [`ControllerChannel::ask`], for a heartbeat or a registration. While the response is overdue, this broker
+    /// notifies the other controllers, so that an unreachable active controller resigns.
     pub(crate) async fn ask_or_report<R: Request>(
         &self,
         request: &R,
-        is_refused: impl Fn(&R::Response) -> bool,
+        is_not_controller: impl Fn(&R::Response) -> bool,
     ) -> Result<R::Response, ErrorCode> {
         let session = Duration::from_millis(self.node.values().get(key::BROKER_SESSION_TIMEOUT_MS).unsigned_abs());
         tokio::select! {
             biased;
-            result = self.ask(request, is_refused) => result,
-            never = self.metadata.controller.report_disconnection((session / 8).min(PATIENCE)) => match never {},
+            result = self.ask(request, is_not_controller) => result,
+            never = self.metadata.controller.report_disconnection((session / 8).min(RESPONSE_TIMEOUT)) => match never {},
         }
     }
 
@@ -253,9 +253,9 @@ impl ControllerChannel {
         let version = R::KEY.spec().served.max;
         let frame = encode_request(request, version, 0, Some(&Str::from_static("broker")));
         let frame = frame.map_err(|error| ControllerRequestError::Reply(error.to_string()))?.into_bytes();
-        match self.local.answer(frame.slice(SIZE..)).ok_or(ControllerRequestError::NoController)?.await {
+        match self.local.answer(frame.slice(SIZE_PREFIX_BYTES..)).ok_or(ControllerRequestError::NoController)?.await {
             ResponseAction::Send(frame) | ResponseAction::Mute(Some(frame), _) => {
-                decode_response::<R>(frame.into_bytes().slice(SIZE..), version)
+                decode_response::<R>(frame.into_bytes().slice(SIZE_PREFIX_BYTES..), version)
                     .map(|(_, response)| response)
                     .map_err(|error| ControllerRequestError::Reply(error.to_string()))
             }
@@ -269,7 +269,7 @@ impl ControllerChannel {
         }
     }
 
-    /// Sends a request to any voter, once, on a temporary connection.
+    /// Sends a request to the given voter on a temporary connection, without retrying.
     pub(crate) async fn ask_voter<R: Request>(
         &self,
         voter: &QuorumNode,
@@ -282,26 +282,26 @@ impl ControllerChannel {
     fn options(&self) -> ConnectionOptions {
         ConnectionOptions {
             client_id: Str::from(format!("broker-{}", self.node.id)),
-            connect_timeout: CONNECT,
-            request_timeout: self.node.request_timeout().min(2 * PATIENCE),
+            connect_timeout: CONNECT_TIMEOUT,
+            request_timeout: self.node.request_timeout().min(2 * RESPONSE_TIMEOUT),
             max_idle: None,
         }
     }
 
-    /// Waits until the next try may succeed.
+    /// Waits for the retry backoff, or until the leader changes.
     pub(crate) async fn rest(&self) {
         let mut leader = self.metadata.controller.leader();
         leader.mark_unchanged();
         tokio::select! {
-            () = self.node.socket_clock.sleep(REST) => {}
-            // An error means that the controller is closed: the broker stops.
+            () = self.node.socket_clock.sleep(RETRY_BACKOFF) => {}
+            // An error means that the controller is closed because the broker is stopping.
             _ = leader.changed() => {}
         }
     }
 }
 
-/// The length of the size field before a frame, in bytes.
-const SIZE: usize = 4;
+/// The length of a frame's size prefix, in bytes.
+const SIZE_PREFIX_BYTES: usize = 4;
 
 #[cfg(test)]
 mod tests {
@@ -311,21 +311,21 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn requests_at_once_share_one_connection() {
+    async fn concurrent_requests_share_one_connection() {
         let controller = FakeBroker::new(1);
         let connection = ControllerConnection::new(NodeDialer::new(connector(&controller).0, None), Vec::new());
         let leader = QuorumNode { id: 1, directory_id: Uuid::ZERO, host: "fake".to_owned(), port: 9093 };
         let open = || {
             let options = ConnectionOptions {
                 client_id: "broker-2".into(),
-                connect_timeout: CONNECT,
+                connect_timeout: CONNECT_TIMEOUT,
                 request_timeout: Duration::from_secs(30),
                 max_idle: None,
             };
             connection.connection_to(&leader, Some(1), options)
         };
-        let (one, other) = tokio::join!(open(), open());
-        assert!(Arc::ptr_eq(&one.unwrap(), &other.unwrap()));
+        let (first, second) = tokio::join!(open(), open());
+        assert!(Arc::ptr_eq(&first.unwrap(), &second.unwrap()));
         assert!(Arc::ptr_eq(&open().await.unwrap(), &open().await.unwrap()));
         assert_eq!(controller.connects.load(Ordering::SeqCst), 1);
     }

@@ -1,9 +1,8 @@
-//! Finds out whether a process that listened on a port has certainly ended: its machine then refuses connections to
-//! that port.
+//! Detects whether a process has definitely exited, in which case its host refuses connections to its port.
 //!
-//! A process that is about to end may still accept connections, because its listener is among the last files that Linux
-//! closes (it closes the last opened first). It then closes the new connection without a response, or resets it, and is
-//! probed again. A suspended process accepts the connection and sends nothing: it is alive.
+//! An exiting process may still accept connections, because Linux closes files in reverse order of opening, and so
+//! closes the listener late. The process then closes or resets the new connection without responding, and is probed
+//! again. A suspended process accepts the connection and sends nothing, so it counts as alive.
 
 use std::io;
 use std::net::IpAddr;
@@ -14,21 +13,21 @@ use strandline_connection::{ClientError, ConnectionOptions, NodeDialer};
 use strandline_protocol::Str;
 
 /// How long a listening process may take to respond.
-const PATIENCE: Duration = Duration::from_secs(1);
+const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 /// The delay before the next probe after the connection was closed.
-const REST: Duration = Duration::from_millis(20);
+const RETRY_BACKOFF: Duration = Duration::from_millis(20);
 /// The `client.id` of the probe.
-const NAME: Str = Str::from_static("controller-probe");
+const CLIENT_ID: Str = Str::from_static("controller-probe");
 
-/// Returns whether no process listens at `host:port` any more; `false` if that is not certain.
+/// Returns `true` only if it is certain that no process is listening at `host:port`.
 pub(crate) async fn is_gone(dialer: &NodeDialer, id: NodeId, host: &str, port: u16) -> bool {
     let connector = dialer.connector();
-    let asking = async {
+    let probing = async {
         loop {
             let options = ConnectionOptions {
-                client_id: NAME,
-                connect_timeout: PATIENCE,
-                request_timeout: PATIENCE,
+                client_id: CLIENT_ID,
+                connect_timeout: PROBE_TIMEOUT,
+                request_timeout: PROBE_TIMEOUT,
                 max_idle: None,
             };
             let Err(ClientError::Disconnected { kind, .. }) = dialer.dial(Some(id), host, port, options).await else {
@@ -36,21 +35,21 @@ pub(crate) async fn is_gone(dialer: &NodeDialer, id: NodeId, host: &str, port: u
             };
             match kind {
                 Some(io::ErrorKind::ConnectionRefused) => return true,
-                // It was closed or reset, while it was opened or afterwards.
+                // The connection was closed or reset, either during or after connecting.
                 None | Some(io::ErrorKind::ConnectionReset | io::ErrorKind::ConnectionAborted) => {
-                    connector.clock.sleep(REST).await;
+                    connector.clock.sleep(RETRY_BACKOFF).await;
                 }
                 _ => return false,
             }
         }
     };
     tokio::select! {
-        closed_error = asking => closed_error,
-        () = connector.clock.sleep(PATIENCE) => false,
+        gone = probing => gone,
+        () = connector.clock.sleep(PROBE_TIMEOUT) => false,
     }
 }
 
-/// Returns whether `host` cannot be a stale name of a broker whose last heartbeat came from `source`.
+/// Returns whether `host` is known to be the current address of a broker whose last heartbeat came from `source`.
 pub(crate) async fn is_current_host(dialer: &NodeDialer, host: &str, source: Option<IpAddr>) -> bool {
     let addresses = dialer.resolve(host).await.unwrap_or_default();
     let is_literal = addresses == [host];
@@ -69,9 +68,9 @@ mod tests {
 
     use super::*;
 
-    /// The results of the attempts to connect. The last one repeats.
+    /// The outcome of a connection attempt. The last outcome in a script repeats.
     #[derive(Debug, Clone, Copy)]
-    enum Found {
+    enum ConnectOutcome {
         Refused,
         Resets,
         HangsUp,
@@ -80,13 +79,13 @@ mod tests {
     }
 
     #[derive(Debug)]
-    struct Machine {
-        left: Mutex<Vec<Found>>,
+    struct ScriptedTransport {
+        left: Mutex<Vec<ConnectOutcome>>,
         /// The remote ends of the silent connections.
         held: Mutex<Vec<tokio::io::DuplexStream>>,
     }
 
-    impl Transport for Machine {
+    impl Transport for ScriptedTransport {
         fn bind<'a>(&'a self, _: &'a str, _: u16) -> IoFuture<'a, Box<dyn TransportListener>> {
             Box::pin(async { Err(io::ErrorKind::Unsupported.into()) })
         }
@@ -95,23 +94,23 @@ mod tests {
             let mut left = self.left.lock();
             let found = if left.len() > 1 { left.remove(0) } else { left[0] };
             let (near, far) = tokio::io::duplex(1 << 10);
-            if matches!(found, Found::Silent) {
+            if matches!(found, ConnectOutcome::Silent) {
                 self.held.lock().push(far);
             }
             Box::pin(async move {
                 match found {
-                    Found::Refused => Err(io::ErrorKind::ConnectionRefused.into()),
-                    Found::Resets => Err(io::ErrorKind::ConnectionReset.into()),
-                    Found::Unreachable => Err(io::ErrorKind::HostUnreachable.into()),
-                    Found::HangsUp | Found::Silent => Ok(Box::new(near) as BoxStream),
+                    ConnectOutcome::Refused => Err(io::ErrorKind::ConnectionRefused.into()),
+                    ConnectOutcome::Resets => Err(io::ErrorKind::ConnectionReset.into()),
+                    ConnectOutcome::Unreachable => Err(io::ErrorKind::HostUnreachable.into()),
+                    ConnectOutcome::HangsUp | ConnectOutcome::Silent => Ok(Box::new(near) as BoxStream),
                 }
             })
         }
     }
 
-    async fn look(found: &[Found]) -> bool {
+    async fn probe_with_outcomes(outcomes: &[ConnectOutcome]) -> bool {
         let clock = ManualClock::new(0);
-        let transport = Arc::new(Machine { left: Mutex::new(found.to_vec()), held: Mutex::default() });
+        let transport = Arc::new(ScriptedTransport { left: Mutex::new(outcomes.to_vec()), held: Mutex::default() });
         let connector = ConnectionFactory {
             transport,
             clock: clock.clone(),
@@ -120,23 +119,31 @@ mod tests {
             security: ClientSecurity::default(),
         };
         let dialer = NodeDialer::new(connector, None);
-        let mut looking = std::pin::pin!(is_gone(&dialer, 1, "fake", 9092));
+        let mut probing = std::pin::pin!(is_gone(&dialer, 1, "fake", 9092));
         loop {
             tokio::select! {
                 biased;
-                closed_error = &mut looking => return closed_error,
-                () = async { for _ in 0..50 { tokio::task::yield_now().await } } => clock.advance(REST),
+                gone = &mut probing => return gone,
+                () = async { for _ in 0..50 { tokio::task::yield_now().await } } => clock.advance(RETRY_BACKOFF),
             }
         }
     }
 
     #[tokio::test]
-    async fn only_a_refused_connection_is_certain() {
-        assert!(look(&[Found::Refused]).await);
-        assert!(look(&[Found::HangsUp, Found::Resets, Found::HangsUp, Found::Refused]).await);
-        assert!(!look(&[Found::Resets]).await);
-        assert!(!look(&[Found::HangsUp]).await);
-        assert!(!look(&[Found::Silent]).await);
-        assert!(!look(&[Found::Unreachable]).await);
+    async fn only_refused_connection_proves_process_exit() {
+        assert!(probe_with_outcomes(&[ConnectOutcome::Refused]).await);
+        assert!(
+            probe_with_outcomes(&[
+                ConnectOutcome::HangsUp,
+                ConnectOutcome::Resets,
+                ConnectOutcome::HangsUp,
+                ConnectOutcome::Refused
+            ])
+            .await
+        );
+        assert!(!probe_with_outcomes(&[ConnectOutcome::Resets]).await);
+        assert!(!probe_with_outcomes(&[ConnectOutcome::HangsUp]).await);
+        assert!(!probe_with_outcomes(&[ConnectOutcome::Silent]).await);
+        assert!(!probe_with_outcomes(&[ConnectOutcome::Unreachable]).await);
     }
 }

@@ -1,17 +1,17 @@
-//! What clients may do in the registry, if the broker has an authorizer.
+//! Authorization of schema registry requests, if the broker has an authorizer.
 //!
-//! Subjects are protected by the entries for topics. The subjects `orders-key` and `orders-value` belong to the topic
-//! `orders`; any other subject is a topic by its own name, so that an entry for a prefix covers `orders-com.shop.Order`.
+//! Subjects are protected by topic ACLs. The subjects `orders-key` and `orders-value` map to the topic `orders`. Any
+//! other subject maps to a topic of the same name, so that a prefixed ACL covers `orders-com.shop.Order`.
 //!
 //! | operation | permission |
 //! |---|---|
-//! | reading schemas, settings and modes of a subject, comparing with it | Describe on the topic, which Read and Write include |
+//! | reading a subject's schemas, settings or mode, or checking compatibility | Describe on the topic (implied by Read and Write) |
 //! | reading a schema by its id | Describe on the topic of one of its subjects |
 //! | registering, deleting | Write on the topic |
 //! | changing the settings or the mode of a subject | AlterConfigs on the topic |
-//! | changing those of all subjects, deleting a context | AlterConfigs on the cluster |
+//! | changing the global settings or mode, deleting a context | AlterConfigs on the cluster |
 //! | posting a reference, setting or following an alias | also Describe on the topic of the target |
-//! | lists | show only subjects that may be described |
+//! | listing | results include only subjects that the client may describe |
 
 use std::net::IpAddr;
 
@@ -27,17 +27,18 @@ use crate::access::authorizer::AuthorizerResource;
 /// The permission that an operation needs.
 enum SchemaRegistryPermission<'a> {
     Nothing,
-    /// On the topic of a subject, or on the cluster for a whole context.
+    /// The given permission on the subject's topic, or on the cluster for a whole context.
     On(Permission, &'a Subject),
     /// AlterConfigs on the cluster, for this context.
     OnContext(Subject),
-    /// Describe on the topic of one subject with this id, in the context that the subject leads to.
+    /// Describe on the topic of any subject that uses this schema id, in the context that the given subject resolves
+    /// to.
     OfSchema(&'a Subject, i32),
-    /// Describe on the topic of one subject with this schema.
+    /// Describe on the topic of any subject that uses the schema with this GUID.
     OfGuid(String),
 }
 
-fn needed(operation: &Operation) -> SchemaRegistryPermission<'_> {
+fn required_permission(operation: &Operation) -> SchemaRegistryPermission<'_> {
     match operation {
         Operation::Lookup(subject, _)
         | Operation::Check(subject, ..)
@@ -76,7 +77,7 @@ fn needed(operation: &Operation) -> SchemaRegistryPermission<'_> {
     }
 }
 
-/// Returns whether a subject's stored name parses back to the same subject. Otherwise it would address another one.
+/// Returns whether a subject's stored name parses back to the same subject, rather than to a different subject.
 fn is_canonical(subject: &Subject) -> bool {
     Subject::parse(&subject.to_string(), ".") == *subject
 }
@@ -100,14 +101,14 @@ fn denial(principal: &Principal, permission: Permission, name: &str) -> Registry
     RegistryApiError::new(40301, format!("{principal} is denied operation {permission} on {name}"))
 }
 
-/// Returns the topic whose entries protect a subject.
+/// Returns the topic whose ACLs protect a subject.
 fn topic(subject: &Subject) -> &str {
     let name = subject.name.as_str();
     name.strip_suffix("-value").or_else(|| name.strip_suffix("-key")).unwrap_or(name)
 }
 
 impl SchemaRegistry {
-    /// Returns an error if the client may not carry out the operation.
+    /// Returns an error if the client is not authorized to perform the operation.
     pub(super) async fn authorize(
         &self,
         operation: &Operation,
@@ -152,7 +153,7 @@ impl SchemaRegistry {
         operation: &Operation,
         client: (&Principal, IpAddr),
     ) -> Result<(), RegistryApiError> {
-        let (permission, name) = match needed(operation) {
+        let (permission, name) = match required_permission(operation) {
             SchemaRegistryPermission::Nothing => return Ok(()),
             SchemaRegistryPermission::On(permission, subject) if self.may(client, permission, subject) => return Ok(()),
             SchemaRegistryPermission::On(permission, subject) => (permission, protected_by(subject)),
@@ -165,7 +166,7 @@ impl SchemaRegistry {
             }
             SchemaRegistryPermission::OfSchema(hint, id) => {
                 let query = format!("deleted=true&subject={}", percent::encode(&hint.to_string()));
-                let named = self.ask_with(format!("/schemas/ids/{id}/subjects"), query).await?;
+                let named = self.get_list_with_query(format!("/schemas/ids/{id}/subjects"), query).await?;
                 let named = named.first().and_then(Value::as_str).map(|name| Subject::parse(name, "."));
                 if self.may_see(client, &named.as_ref().unwrap_or(hint).context, id).await? {
                     return Ok(());
@@ -173,10 +174,10 @@ impl SchemaRegistry {
                 (Permission::Describe, format!("the subjects of schema {id}"))
             }
             SchemaRegistryPermission::OfGuid(guid) => {
-                let ids = self.ask(format!("/schemas/guids/{guid}/ids")).await?;
-                for one in &ids {
-                    let context = one.get("context").and_then(Value::as_str).unwrap_or_default();
-                    let id = one.get("id").and_then(Value::as_i64).and_then(|id| i32::try_from(id).ok());
+                let ids = self.get_list(format!("/schemas/guids/{guid}/ids")).await?;
+                for entry in &ids {
+                    let context = entry.get("context").and_then(Value::as_str).unwrap_or_default();
+                    let id = entry.get("id").and_then(Value::as_i64).and_then(|id| i32::try_from(id).ok());
                     if self.may_see(client, context, id.unwrap_or_default()).await? {
                         return Ok(());
                     }
@@ -190,20 +191,21 @@ impl SchemaRegistry {
         Err(denial(client.0, permission, &name))
     }
 
-    /// Returns whether the client may see a schema; also `true` if there is none.
+    /// Returns whether the client may see a schema. Also returns `true` if the schema does not exist.
     async fn may_see(&self, client: (&Principal, IpAddr), context: &str, id: i32) -> Result<bool, RegistryApiError> {
         let context = percent::encode(context);
-        let subjects = self.ask(format!("/contexts/{context}/schemas/ids/{id}/subjects")).await?;
+        let subjects = self.get_list(format!("/contexts/{context}/schemas/ids/{id}/subjects")).await?;
         let mut known = subjects.iter().filter_map(Value::as_str).map(|name| Subject::parse(name, "."));
         Ok(subjects.is_empty() || known.any(|subject| self.may(client, Permission::Describe, &subject)))
     }
 
-    /// Returns a list of the registry, also of deleted subjects; empty if there is none.
-    async fn ask(&self, path: String) -> Result<Vec<Value>, RegistryApiError> {
-        self.ask_with(path, "deleted=true".to_owned()).await
+    /// Reads a list from the registry, including deleted subjects. Returns an empty list if the resource does not
+    /// exist.
+    async fn get_list(&self, path: String) -> Result<Vec<Value>, RegistryApiError> {
+        self.get_list_with_query(path, "deleted=true".to_owned()).await
     }
 
-    async fn ask_with(&self, path: String, query: String) -> Result<Vec<Value>, RegistryApiError> {
+    async fn get_list_with_query(&self, path: String, query: String) -> Result<Vec<Value>, RegistryApiError> {
         Ok(serde_json::from_value(self.get(path, query).await?).unwrap_or_default())
     }
 
@@ -211,7 +213,7 @@ impl SchemaRegistry {
     async fn get(&self, path: String, query: String) -> Result<Value, RegistryApiError> {
         let request = SchemaRegistryHttpRequest { method: "GET".to_owned(), path, query, body: Bytes::new() };
         let operation = routes::operation(&request.method, &request.path, &request.query, &request.body)?;
-        let response = self.carry_out(&request, &operation).await?;
+        let response = self.execute(&request, &operation).await?;
         match response.status {
             200 => Ok(serde_json::from_slice(&response.body).unwrap_or_default()),
             404 => Ok(Value::Null),
@@ -231,7 +233,7 @@ impl SchemaRegistry {
             .is_none_or(|authorizer| is_canonical(subject) && authorizer.allows(client, permission, resource))
     }
 
-    /// Returns the answer without the subjects of a list that the client may not see.
+    /// Filters a list response down to the subjects that the client may describe.
     pub(super) fn visible(
         &self,
         operation: &Operation,
@@ -259,7 +261,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn subjects_of_keys_and_values_belong_to_their_topic() {
+    fn key_and_value_subjects_map_to_their_topic() {
         for (name, expected) in [
             ("orders-value", "orders"),
             ("a-key-key", "a-key"),

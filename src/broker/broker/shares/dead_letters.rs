@@ -1,13 +1,14 @@
-//! Dead letters (KIP-1191): records that a share group gives up, written to its dead-letter topic.
+//! Dead-letter queues (KIP-1191): records that a share group gives up on are written to its dead-letter topic.
 //!
 //! ```text
-//! partition    the record's, modulo the number of partitions of the topic
+//! partition    the original record's partition, modulo the dead-letter topic's partition count
 //! headers      __dlq.errors.topic, partition, offset, group, delivery.count, message
-//! key, value   those of the record, if errors.deadletterqueue.copy.record.enable is set and they fit into the topic
+//! key, value   copied if errors.deadletterqueue.copy.record.enable is set and they fit the topic's size limit
 //! ```
-//! The record stays under way until its dead letter is on all in-sync replicas. If the topic is missing, misnamed or not
-//! allowed, the log says so once, and the record waits until that is mended. Without a dead-letter topic in the configs of the
-//! group it is given up at once. A broker that fails meanwhile may leave a dead letter twice.
+//! The original record stays in flight until its dead letter is on all in-sync replicas. If the topic is missing, has
+//! the wrong prefix or does not accept dead letters, a warning is logged once, and the record waits until the problem
+//! is fixed. If the group has no dead-letter topic, the record is archived immediately. A broker failure can cause
+//! duplicate dead letters.
 
 use std::time::Duration;
 
@@ -26,13 +27,14 @@ use super::SharePartitionManager;
 use super::leader::SharePartitionLeader;
 use crate::tiered::RemoteFetch;
 
-/// The first and the longest delay between two attempts.
-const REST: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(10));
-/// The maximum number of records in a batch, and the size from which on it is sent.
-const MOST: Offset = 500;
-const FULL: usize = 256 << 10;
+/// The initial and maximum backoff between attempts.
+const RETRY_BACKOFF: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(10));
+/// The maximum number of dead letters in one batch.
+const MAX_BATCH_RECORDS: Offset = 500;
+/// The size at which a batch is considered full.
+const FULL_BATCH_BYTES: usize = 256 << 10;
 
-/// The reason why a dead letter cannot be written now.
+/// Why a dead letter cannot be written yet.
 #[derive(Debug, PartialEq, thiserror::Error)]
 enum DeadLetterError {
     #[error("its name must begin with {0} (errors.deadletterqueue.topic.name.prefix)")]
@@ -54,57 +56,59 @@ struct DeadLetterPartition {
 }
 
 impl SharePartitionManager {
-    /// Writes the dead letters of records, and repeats this until they are replicated or no longer wanted.
-    pub(super) async fn bury(&self, led: &SharePartitionLeader, letters: DeadLetterRange) {
-        let (mut rest, most) = REST;
+    /// Writes dead letters for a range of records. Retries until they are replicated or the group no longer has a
+    /// dead-letter topic.
+    pub(super) async fn write_dead_letters(&self, leader: &SharePartitionLeader, letters: DeadLetterRange) {
+        let (mut backoff, max_backoff) = RETRY_BACKOFF;
         let (mut next, mut reported) = (letters.first, None);
-        // How many dead letters a batch has at most, and whether the next one is too large with its copy.
-        let (mut count, mut is_too_large) = (MOST, false);
+        // The current batch size limit, and whether the next dead letter is too large with its key and value.
+        let (mut count, mut is_too_large) = (MAX_BATCH_RECORDS, false);
         while next <= letters.last {
-            let values = self.group_values(&led.key.group_id);
+            let values = self.group_values(&leader.key.group_id);
             let Some(name) = self.dead_letter_topic(&values) else { return };
             let copies = !is_too_large && values.get(share::DEAD_LETTER_COPY);
             let mut after = next + 1;
-            let buried = async {
-                let grave = self.grave(&name, led.key.partition).await?;
+            let written = async {
+                let target = self.dead_letter_partition(&name, leader.key.partition).await?;
                 let letters = DeadLetterRange { first: next, last: letters.last.min(next + count - 1), ..letters };
-                let originals = if copies { Some(self.originals(led, next).await?) } else { None };
+                let originals = if copies { Some(self.read_originals(leader, next).await?) } else { None };
                 let batch;
-                (batch, after) = self.letters(led, letters, originals)?;
-                self.produce(&grave, batch).await.map_err(DeadLetterError::Failed)
+                (batch, after) = self.build_dead_letter_batch(leader, letters, originals)?;
+                self.produce(&target, batch).await.map_err(DeadLetterError::Failed)
             };
-            match buried.await {
+            match written.await {
                 Ok(()) => {
-                    (next, count, is_too_large, rest) = (after, MOST.min(2 * count), false, REST.0);
+                    (next, count, is_too_large, backoff) =
+                        (after, MAX_BATCH_RECORDS.min(2 * count), false, RETRY_BACKOFF.0);
                     continue;
                 }
-                // Only the topic's leader knows what fits, because it may compress the batch.
+                // Only the topic's leader knows whether the batch is too large, because it may compress the batch.
                 Err(DeadLetterError::Failed(ErrorCode::MESSAGE_TOO_LARGE | ErrorCode::RECORD_LIST_TOO_LARGE))
                     if after > next + 1 || copies =>
                 {
                     is_too_large = after == next + 1;
                     count = ((after - next) / 2).max(1);
                     if is_too_large {
-                        let (group, partition) = (&led.key.group_id, led.partition.id());
+                        let (group, partition) = (&leader.key.group_id, leader.partition.id());
                         tracing::warn!(group, %partition, offset = next, topic = name, "a dead-letter record lacks the key and value of the original: they exceed max.message.bytes");
                     }
                     continue;
                 }
                 Err(obstacle) => {
                     if reported.as_ref() != Some(&obstacle) {
-                        let (group, partition) = (&led.key.group_id, led.partition.id());
+                        let (group, partition) = (&leader.key.group_id, leader.partition.id());
                         tracing::warn!(group, %partition, offset = next, topic = name, %obstacle, "a dead-letter record could not be written yet");
                     }
                     reported = Some(obstacle);
                 }
             }
-            self.node.clock.sleep(rest).await;
-            rest = (2 * rest).min(most);
+            self.node.clock.sleep(backoff).await;
+            backoff = (2 * backoff).min(max_backoff);
         }
     }
 
-    /// Returns the partition for the dead letters of a partition. Creates the topic if the broker may do so.
-    async fn grave(&self, name: &str, partition: i32) -> Result<DeadLetterPartition, DeadLetterError> {
+    /// Returns the dead-letter partition for a source partition. Creates the topic if auto-creation is enabled.
+    async fn dead_letter_partition(&self, name: &str, partition: i32) -> Result<DeadLetterPartition, DeadLetterError> {
         let broker = self.node.values();
         let prefix = broker.get(share::DEAD_LETTER_PREFIX);
         if !name.starts_with(&prefix) {
@@ -141,30 +145,34 @@ impl SharePartitionManager {
         })
     }
 
-    /// Returns batches from the record `first` on, from the log or from the object store; none if it was deleted.
-    async fn originals(&self, led: &SharePartitionLeader, first: Offset) -> Result<Bytes, DeadLetterError> {
-        let Some(remote_segments) = self.partitions.remote_segments.as_ref().filter(|_| led.partition.is_remote(first))
+    /// Reads batches starting at offset `first`, from the log or the object store. Returns no bytes if that record was
+    /// deleted.
+    async fn read_originals(&self, leader: &SharePartitionLeader, first: Offset) -> Result<Bytes, DeadLetterError> {
+        let Some(remote_segments) =
+            self.partitions.remote_segments.as_ref().filter(|_| leader.partition.is_remote(first))
         else {
-            // The batch of the last record may continue after it.
-            return match led.partition.log_reader().read(first, FULL, Offset::MAX, true) {
+            // Set no upper offset, because the last record's batch may extend beyond that record.
+            return match leader.partition.log_reader().read(first, FULL_BATCH_BYTES, Offset::MAX, true) {
                 Ok(read) => Ok(read.records),
-                Err(ReadError::OffsetOutOfRange { .. }) if first < led.partition.log_start_offset() => Ok(Bytes::new()),
+                Err(ReadError::OffsetOutOfRange { .. }) if first < leader.partition.log_start_offset() => {
+                    Ok(Bytes::new())
+                }
                 Err(_) => Err(DeadLetterError::Failed(ErrorCode::KAFKA_STORAGE_ERROR)),
             };
         };
-        let wanted = RemoteFetch { offset: first, max_bytes: FULL, read_committed: false };
-        let found = remote_segments.fetch(&led.partition, wanted).await.map_err(DeadLetterError::Failed)?;
-        // There are none if the store is slow.
+        let wanted = RemoteFetch { offset: first, max_bytes: FULL_BATCH_BYTES, read_committed: false };
+        let found = remote_segments.fetch(&leader.partition, wanted).await.map_err(DeadLetterError::Failed)?;
+        // A slow store returns no records.
         Some(found.records)
             .filter(|records| !records.is_empty())
             .ok_or(DeadLetterError::Failed(ErrorCode::REQUEST_TIMED_OUT))
     }
 
-    /// Returns a batch with the first of these dead letters, and the offset of the next record. Keys and values are copied
-    /// from the `originals`.
-    fn letters(
+    /// Builds a batch from the start of the range, and returns it with the next offset to process. Keys and values are
+    /// copied from `originals`.
+    fn build_dead_letter_batch(
         &self,
-        led: &SharePartitionLeader,
+        leader: &SharePartitionLeader,
         letters: DeadLetterRange,
         originals: Option<Bytes>,
     ) -> Result<(Bytes, Offset), DeadLetterError> {
@@ -173,7 +181,7 @@ impl SharePartitionManager {
             true => "Offset rejected by client.",
             false => "Offset delivery count exceeded the threshold.",
         };
-        let (now, id) = (self.node.clock.now(), led.partition.id());
+        let (now, id) = (self.node.clock.now(), leader.partition.id());
         let (partition, count) = (id.partition.to_string(), count.to_string());
         let mut builder = BatchBuilder::new(BatchOptions::default());
         let mut next = first;
@@ -183,14 +191,14 @@ impl SharePartitionManager {
                 ("__dlq.errors.topic", &id.topic),
                 ("__dlq.errors.partition", &partition),
                 ("__dlq.errors.offset", &text),
-                ("__dlq.errors.group", &led.key.group_id),
+                ("__dlq.errors.group", &leader.key.group_id),
                 ("__dlq.errors.delivery.count", &count),
                 ("__dlq.errors.message", message),
             ];
             let headers =
                 headers.iter().map(|(key, value)| Header { key: key.as_bytes(), value: Some(value.as_bytes()) });
             builder.append(now, key, value, headers);
-            builder.estimated_size() >= FULL
+            builder.estimated_size() >= FULL_BATCH_BYTES
         };
         if let Some(originals) = &originals {
             'read: for batch in batches(originals).map_while(Result::ok) {
@@ -208,7 +216,7 @@ impl SharePartitionManager {
             }
         }
         while next == first || (originals.is_none() && next <= last) {
-            // Without a copy, or if retention has deleted the record.
+            // Omit the key and value if copying is disabled or retention has deleted the record.
             next += 1;
             if add(next - 1, None, None) {
                 break;
@@ -218,10 +226,10 @@ impl SharePartitionManager {
         Ok((batch, next))
     }
 
-    /// Writes a batch to the leader of a partition, and waits until all in-sync replicas have it.
-    async fn produce(&self, grave: &DeadLetterPartition, batch: Bytes) -> Result<(), ErrorCode> {
-        if grave.leader == self.node.id {
-            let partition = self.partitions.find(&grave.topic, grave.partition).await?;
+    /// Writes a batch to a partition's leader, and waits until all in-sync replicas have replicated it.
+    async fn produce(&self, target: &DeadLetterPartition, batch: Bytes) -> Result<(), ErrorCode> {
+        if target.leader == self.node.id {
+            let partition = self.partitions.find(&target.topic, target.partition).await?;
             let appended = partition.append_acks_all(batch, self.node.clock.now());
             return match appended.map_err(|error| error.code())? {
                 (_, None) => Ok(()),
@@ -232,13 +240,13 @@ impl SharePartitionManager {
             };
         }
         let data =
-            PartitionProduceData { index: grave.partition, records: Some(Records::from(batch)), ..Default::default() };
-        let name = Str::from(grave.topic.as_str());
-        let topic = TopicProduceData { name, topic_id: grave.topic_id, partition_data: vec![data] };
+            PartitionProduceData { index: target.partition, records: Some(Records::from(batch)), ..Default::default() };
+        let name = Str::from(target.topic.as_str());
+        let topic = TopicProduceData { name, topic_id: target.topic_id, partition_data: vec![data] };
         let timeout_ms = i32::try_from(self.node.request_timeout().as_millis()).unwrap_or(i32::MAX);
         let request = ProduceRequest { acks: -1, timeout_ms, topic_data: vec![topic], ..Default::default() };
         let response =
-            self.broker_channel.ask(grave.leader, &request).await.map_err(|_| ErrorCode::NETWORK_EXCEPTION)?;
+            self.broker_channel.ask(target.leader, &request).await.map_err(|_| ErrorCode::NETWORK_EXCEPTION)?;
         let result = response.responses.into_iter().flat_map(|topic| topic.partition_responses).next();
         match result.map(|result| result.error_code) {
             Some(ErrorCode::NONE) => Ok(()),

@@ -1,4 +1,4 @@
-//! A ShareFetch: locks records in the partitions of a session, or waits until there are some.
+//! ShareFetch: acquires records from a session's partitions, waiting if none are available.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,7 +19,7 @@ use crate::tiered::WAIT_WITH_OTHERS;
 pub(crate) struct ShareFetch<'a> {
     pub(crate) group_id: &'a str,
     pub(crate) member: MemberId,
-    /// The epoch of the request in its session.
+    /// The request's session epoch.
     pub(crate) epoch: i32,
     /// The partitions to read, in this order.
     pub(crate) partitions: &'a [(Uuid, i32)],
@@ -29,14 +29,14 @@ pub(crate) struct ShareFetch<'a> {
     pub(crate) max_wait: Duration,
 }
 
-/// What a partition has for the member.
+/// The acquired records or the error for one partition.
 #[derive(Debug)]
 pub(crate) struct ShareFetchPartitionResult {
     pub(crate) partition: (Uuid, i32),
     pub(crate) found: Result<AcquiredBatches, ErrorCode>,
 }
 
-/// A place in the queues of several partitions. It is given up when this value is dropped.
+/// A fetch's registration in the wait queues of several partitions. Dropping it leaves the queues.
 struct QueuedShareFetch {
     waiter: Arc<PartitionWaiter>,
     queues: Vec<Arc<SharePartitionLeader>>,
@@ -44,19 +44,20 @@ struct QueuedShareFetch {
 
 impl Drop for QueuedShareFetch {
     fn drop(&mut self) {
-        self.queues.iter().for_each(|led| led.leave(&self.waiter));
+        self.queues.iter().for_each(|leader| leader.leave(&self.waiter));
     }
 }
 
 impl SharePartitionManager {
-    /// Locks records for a member. If there are none, it waits. The result has the partitions with records or an error.
+    /// Acquires records for a member, waiting if none are available. Returns only the partitions that have records or
+    /// an error.
     pub(crate) async fn fetch(self: &Arc<Self>, fetch: &ShareFetch<'_>) -> Vec<ShareFetchPartitionResult> {
         let mut timeout = self.node.socket_clock.sleep(fetch.max_wait);
         if fetch.partitions.is_empty() || fetch.wanted.records <= 0 || fetch.max_bytes == 0 {
             return Vec::new();
         }
         if !self.is_member(fetch.group_id, &fetch.member).await {
-            // The group has removed the member, which learns it with its next heartbeat.
+            // The group has removed the member, which will find out from its next heartbeat.
             self.release(fetch.group_id, &fetch.member);
             tokio::select! {
                 () = &mut timeout => {}
@@ -67,43 +68,44 @@ impl SharePartitionManager {
         if fetch.epoch == 0 {
             self.begin(fetch.group_id, &fetch.member).await;
         }
-        let mut place = QueuedShareFetch { waiter: PartitionWaiter::new(), queues: Vec::new() };
+        let mut queued = QueuedShareFetch { waiter: PartitionWaiter::new(), queues: Vec::new() };
         let mut is_late = fetch.max_wait.is_zero() || fetch.min_bytes == 0;
         loop {
-            let (deliveries, led) = self.look(fetch, if is_late { 0 } else { fetch.min_bytes }).await;
+            let (deliveries, led) = self.try_acquire(fetch, if is_late { 0 } else { fetch.min_bytes }).await;
             if !deliveries.is_empty() && !self.sessions.has(fetch.group_id, &fetch.member) {
-                // The session has ended meanwhile, and its records were released before these were locked.
+                // The session ended during the fetch. Its release ran before these records were acquired, so release
+                // again.
                 self.release(fetch.group_id, &fetch.member);
                 return Vec::new();
             }
             if !deliveries.is_empty() || is_late {
                 return deliveries;
             }
-            let is_new = place.queues.is_empty();
-            led.iter().for_each(|led| led.wait(&place.waiter));
-            place.queues = led;
+            let is_new = queued.queues.is_empty();
+            led.iter().for_each(|led| led.wait(&queued.waiter));
+            queued.queues = led;
             if is_new {
-                // A record may have arrived before the fetch was in the queues.
+                // A record may have arrived before the fetch joined the queues.
                 continue;
             }
-            if self.sessions.is_overtaken(fetch.group_id, &fetch.member, fetch.epoch, &place.waiter) {
+            if self.sessions.is_overtaken(fetch.group_id, &fetch.member, fetch.epoch, &queued.waiter) {
                 return Vec::new();
             }
             tokio::select! {
-                () = place.waiter.woken() => {}
+                () = queued.waiter.woken() => {}
                 () = &mut timeout => is_late = true,
                 () = self.node.shutdown.begun() => return Vec::new(),
             }
         }
     }
 
-    /// Looks into each partition once. Also returns the partitions that can be waited for.
-    async fn look(
+    /// Tries once to acquire records from each partition. Also returns the partitions that the fetch can wait on.
+    async fn try_acquire(
         self: &Arc<Self>,
         fetch: &ShareFetch<'_>,
         min_bytes: usize,
     ) -> (Vec<ShareFetchPartitionResult>, Vec<Arc<SharePartitionLeader>>) {
-        let (mut deliveries, mut led) = (Vec::new(), Vec::with_capacity(fetch.partitions.len()));
+        let (mut deliveries, mut leaders) = (Vec::new(), Vec::with_capacity(fetch.partitions.len()));
         let (mut records, mut bytes) = (fetch.wanted.records, fetch.max_bytes);
         let clock = &self.node.socket_clock;
         let deadline = clock.monotonic() + WAIT_WITH_OTHERS;
@@ -122,31 +124,31 @@ impl SharePartitionManager {
             };
             if records > 0 && bytes > 0 {
                 let wanted = ShareAcquireLimit { records, ..fetch.wanted };
-                let old = match &self.partitions.remote_segments {
+                let remote = match &self.partitions.remote_segments {
                     Some(remote_segments) => tokio::select! {
                         biased;
-                        old = share.read_remote(remote_segments, bytes) => old,
-                        // A slow store must not hold up the other partitions.
+                        remote = share.read_remote(remote_segments, bytes) => remote,
+                        // A slow store must not block the other partitions.
                         () = clock.sleep_until(deadline), if fetch.partitions.len() > 1 => Ok(None),
                     },
                     None => Ok(None),
                 };
-                match old.and_then(|old| share.acquire(&fetch.member, wanted, (min_bytes, bytes), old)) {
+                match remote.and_then(|remote| share.acquire(&fetch.member, wanted, (min_bytes, bytes), remote)) {
                     Ok(None) => {}
-                    Ok(Some(haul)) => {
-                        records -= haul.ranges.iter().map(|range| range.last - range.first + 1).sum::<i64>();
-                        bytes = bytes.saturating_sub(haul.records.len());
-                        deliveries.push(ShareFetchPartitionResult { partition: *partition, found: Ok(haul) });
+                    Ok(Some(acquired)) => {
+                        records -= acquired.ranges.iter().map(|range| range.last - range.first + 1).sum::<i64>();
+                        bytes = bytes.saturating_sub(acquired.records.len());
+                        deliveries.push(ShareFetchPartitionResult { partition: *partition, found: Ok(acquired) });
                     }
                     Err(code) => deliveries.extend(failed(*partition, code)),
                 }
             }
-            led.push(share);
+            leaders.push(share);
         }
-        (deliveries, led)
+        (deliveries, leaders)
     }
 
-    /// Ends the session of a member after its last request.
+    /// Closes a member's session if this is its final request.
     pub(crate) fn close(&self, group_id: &str, member_id: &str, epoch: i32) {
         if epoch == sessions::LAST {
             self.sessions.end(group_id, member_id);
@@ -155,8 +157,8 @@ impl SharePartitionManager {
     }
 }
 
-/// Returns the delivery for a partition with an error; `None` if the client need not know, because the next attempt may
-/// succeed. Java's client ends with an exception if it gets an error that it does not expect.
+/// Returns the result for a failed partition, or `None` to hide an error that a later attempt may not hit. The Java
+/// client throws an exception on any error that it does not expect.
 fn failed(partition: (Uuid, i32), code: ErrorCode) -> Option<ShareFetchPartitionResult> {
     let is_known = matches!(
         code,

@@ -2,11 +2,12 @@
 //!
 //! | epoch | ShareFetch | ShareAcknowledge |
 //! |---|---|---|
-//! | 0 | opens a session, and replaces the member's old one | INVALID_SHARE_SESSION_EPOCH |
-//! | 1, 2, 3, ... | the next request | the next request, with the same count |
-//! | -1 | the last request: the member's records are released | the same |
+//! | 0 | opens a session, replacing the member's previous session | INVALID_SHARE_SESSION_EPOCH |
+//! | 1, 2, 3, ... | the next request | the next request (both APIs share one epoch counter) |
+//! | -1 | the final request, which releases the member's records | the same |
 //!
-//! A session belongs to a connection, and ends with it. If the member opens a new session, its records stay locked.
+//! A session is tied to a connection, and ends when it closes. If the member opens a new session, its records stay
+//! locked.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::{Arc, Weak};
@@ -17,7 +18,7 @@ use strandline_coordinator::share::partition::MemberId;
 use strandline_protocol::ErrorCode;
 use strandline_replica::PartitionWaiter;
 
-/// The epoch of a member's last request.
+/// The epoch of a member's final request.
 pub(crate) const LAST: i32 = -1;
 
 /// The sessions of all members that read from this broker, by group and member.
@@ -33,11 +34,11 @@ struct ShareSession {
     connection: u64,
     /// The partitions in the order in which they are read.
     partitions: Vec<(Uuid, i32)>,
-    /// The waiter of the last fetch, if it still waits.
+    /// The previous fetch's waiter, if that fetch is still waiting.
     waiter: Weak<PartitionWaiter>,
 }
 
-/// A request that was accepted.
+/// The member and partitions of an accepted ShareFetch request.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct ShareFetchContext {
     pub(crate) member: MemberId,
@@ -57,13 +58,13 @@ impl ShareSessions {
     /// Accepts a ShareFetch request.
     ///
     /// # Errors
-    /// The client opens a new session, except after INVALID_REQUEST.
+    /// INVALID_REQUEST, or a session error after which the client opens a new session.
     pub(crate) fn fetch(
         &self,
         (group_id, member_id): (&str, &str),
         epoch: i32,
         changes: ShareSessionChanges,
-        (connection, most): (u64, usize),
+        (connection, max_sessions): (u64, usize),
     ) -> Result<ShareFetchContext, ErrorCode> {
         let mut sessions = self.sessions.lock();
         if epoch == 0 {
@@ -72,7 +73,7 @@ impl ShareSessions {
             }
             let count: usize = sessions.values().map(HashMap::len).sum();
             let is_known = sessions.get(group_id).is_some_and(|members| members.contains_key(member_id));
-            if count >= most && !is_known {
+            if count >= max_sessions && !is_known {
                 return Err(ErrorCode::SHARE_SESSION_LIMIT_REACHED);
             }
             let member = MemberId::from(member_id);
@@ -85,7 +86,7 @@ impl ShareSessions {
         let member = session.map(|(member, _)| member.clone()).ok_or(ErrorCode::SHARE_SESSION_NOT_FOUND)?;
         let session = sessions.get_mut(group_id).and_then(|members| members.get_mut(member_id));
         let session = session.ok_or(ErrorCode::SHARE_SESSION_NOT_FOUND)?;
-        session.take(epoch)?;
+        session.advance_epoch(epoch)?;
         if epoch == LAST {
             return Ok(ShareFetchContext { member, partitions: Vec::new() });
         }
@@ -94,9 +95,9 @@ impl ShareSessions {
                 session.partitions.push(partition);
             }
         }
-        // A request that forgets a partition also lists it, if it acknowledges the last records of that partition.
+        // Remove after adding, because a request also lists a forgotten partition to acknowledge its last records.
         session.partitions.retain(|partition| !changes.forgotten.contains(partition));
-        // The partitions take turns.
+        // Rotate the partitions so that each gets to be read first.
         if !session.partitions.is_empty() {
             session.partitions.rotate_left(1);
         }
@@ -113,10 +114,10 @@ impl ShareSessions {
         }
         let mut sessions = self.sessions.lock();
         let session = sessions.get_mut(group_id).and_then(|members| members.get_mut(member_id));
-        session.ok_or(ErrorCode::SHARE_SESSION_NOT_FOUND)?.take(epoch)
+        session.ok_or(ErrorCode::SHARE_SESSION_NOT_FOUND)?.advance_epoch(epoch)
     }
 
-    /// Returns whether a later request of the member has arrived, or its session has ended. Otherwise `waiter` is woken when
+    /// Returns whether the member has sent a later request or its session has ended. If not, `waiter` is woken when
     /// that happens.
     pub(super) fn is_overtaken(
         &self,
@@ -143,8 +144,8 @@ impl ShareSessions {
         }
     }
 
-    /// Ends the sessions of a connection. Returns their groups and members.
-    pub(super) fn end_of(&self, connection: u64) -> Vec<(String, MemberId)> {
+    /// Ends a connection's sessions, and returns their group and member ids.
+    pub(super) fn end_for_connection(&self, connection: u64) -> Vec<(String, MemberId)> {
         let mut ended = Vec::new();
         self.sessions.lock().retain(|group_id, members| {
             members.retain(|member, session| {
@@ -176,8 +177,8 @@ impl ShareSessions {
 }
 
 impl ShareSession {
-    /// Accepts the request with this epoch. A fetch that still waits is answered.
-    fn take(&mut self, epoch: i32) -> Result<(), ErrorCode> {
+    /// Validates and advances the epoch, and wakes any fetch that is still waiting.
+    fn advance_epoch(&mut self, epoch: i32) -> Result<(), ErrorCode> {
         if epoch != LAST && self.next_epoch != epoch {
             return Err(ErrorCode::INVALID_SHARE_SESSION_EPOCH);
         }
@@ -210,7 +211,7 @@ mod tests {
     }
 
     #[test]
-    fn fetches_and_acknowledgements_share_one_count() {
+    fn fetches_and_acknowledgements_share_one_epoch_counter() {
         let sessions = ShareSessions::default();
         let fetch =
             |epoch, changes| sessions.fetch(("g", "a"), epoch, changes, (7, 2)).map(|accepted| accepted.partitions);
@@ -229,12 +230,12 @@ mod tests {
     }
 
     #[test]
-    fn a_session_ends_with_its_connection_and_frees_its_place() {
+    fn closing_connection_ends_session_and_frees_its_slot() {
         let sessions = ShareSessions::default();
         let open = |member, connection| sessions.fetch(("g", member), 0, added(&[0]), (connection, 2)).map(drop);
         assert_eq!((open("a", 7), open("b", 8), open("a", 7)), (Ok(()), Ok(()), Ok(())));
         assert_eq!(open("c", 9), Err(ErrorCode::SHARE_SESSION_LIMIT_REACHED));
-        assert_eq!(sessions.end_of(7), [("g".to_owned(), MemberId::from("a"))]);
+        assert_eq!(sessions.end_for_connection(7), [("g".to_owned(), MemberId::from("a"))]);
         assert_eq!((open("c", 9), sessions.has_group("g")), (Ok(()), true));
         sessions.end("g", "b");
         sessions.end("g", "c");
@@ -256,7 +257,7 @@ mod tests {
             }
         });
 
-        let ended: usize = (0..4).map(|connection| sessions.end_of(connection).len()).sum();
+        let ended: usize = (0..4).map(|connection| sessions.end_for_connection(connection).len()).sum();
         assert_eq!(ended, 8);
     }
 }

@@ -1,9 +1,9 @@
-//! Deletes the objects of deleted topics, and repeats it until it is done.
+//! Deletes the objects of deleted topics, retrying until it succeeds.
 //!
-//! Each broker saves the names of deleted topics in a file of its log dir before it removes their partitions, and removes a
-//! name when the topic's folder in the store has only objects that forks or restored topics use. All brokers do so,
-//! because any of them may be gone for good. Only topics are deleted that this cluster had: after a restart
-//! with empty disks, everything in the store stays.
+//! Before removing a deleted topic's partitions, each broker saves the topic's name to a file in its log directory. It
+//! removes the name once the topic's directory in the store contains only objects that forks or restored topics use.
+//! Every broker does this, because any broker may be lost permanently. Only topics that this cluster deleted are
+//! affected, so a restart with empty disks deletes nothing from the store.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -15,33 +15,33 @@ use strandline_tiered::{RemotePartitionDir, names};
 
 use super::{RemoteSegments, RemoteTransferDirection};
 
-/// The file with the folders of deleted topics, one a line.
+/// The file that lists the store directories of deleted topics, one per line.
 const FILE: &str = "deleted-tiered-topics";
 const MAX_LEN: usize = 16 << 20;
 
-/// The topics whose objects may remain.
+/// The deleted topics whose objects may still be in the store.
 #[derive(Debug)]
 pub(super) struct RemoteTopicDeletions {
     fs: SharedFs,
     path: PathBuf,
-    folders: Mutex<BTreeSet<String>>,
+    directories: Mutex<BTreeSet<String>>,
 }
 
 impl RemoteTopicDeletions {
-    /// Reads the file in the log dir.
+    /// Loads the pending deletions from the log directory.
     pub(super) fn read(fs: SharedFs, dir: &Path) -> RemoteTopicDeletions {
         let path = dir.join(FILE);
         let text = read_file(fs.as_ref(), &path, MAX_LEN).ok().flatten().unwrap_or_default();
         let lines = String::from_utf8_lossy(&text);
         let is_topic = |line: &&str| line.split_once('/').is_some_and(|(_, topic)| names::topic_of(topic).is_some());
-        let folders = lines.lines().filter(is_topic).map(str::to_owned).collect();
-        RemoteTopicDeletions { fs, path, folders: Mutex::new(folders) }
+        let directories = lines.lines().filter(is_topic).map(str::to_owned).collect();
+        RemoteTopicDeletions { fs, path, directories: Mutex::new(directories) }
     }
 
     fn change(&self, change: impl FnOnce(&mut BTreeSet<String>)) {
-        let mut folders = self.folders.lock();
-        change(&mut folders);
-        let text: String = folders.iter().map(|folder| format!("{folder}\n")).collect();
+        let mut directories = self.directories.lock();
+        change(&mut directories);
+        let text: String = directories.iter().map(|directory| format!("{directory}\n")).collect();
         if let Err(error) = replace_file(self.fs.as_ref(), &self.path, text.as_bytes(), FsyncMode::Synced) {
             tracing::warn!(path = %self.path.display(), %error, "could not save the names of deleted topics");
         }
@@ -49,13 +49,13 @@ impl RemoteTopicDeletions {
 }
 
 impl RemoteSegments {
-    /// Notes that topics were deleted. Blocks on the disk.
+    /// Records deleted topics for later cleanup. Blocks on disk I/O.
     pub(crate) fn topics_deleted(&self, topics: Vec<(String, Uuid)>) {
-        let folder = |(topic, topic_id): (String, Uuid)| {
+        let directory = |(topic, topic_id): (String, Uuid)| {
             RemotePartitionDir { cluster_id: self.node.cluster_id.to_string(), topic, topic_id, partition: 0 }
                 .topic_folder()
         };
-        self.deleted.change(|folders| folders.extend(topics.iter().cloned().map(folder)));
+        self.deleted.change(|directories| directories.extend(topics.iter().cloned().map(directory)));
         for (_, topic_id) in topics {
             self.managers.lock().retain(|(id, _), _| *id != topic_id);
             self.states.remove(topic_id);
@@ -65,10 +65,10 @@ impl RemoteSegments {
 
     /// Deletes the objects of deleted topics.
     pub(super) async fn delete_topics(&self) {
-        let folders: Vec<String> = self.deleted.folders.lock().iter().cloned().collect();
+        let directories: Vec<String> = self.deleted.directories.lock().iter().cloned().collect();
         let mut emptied = BTreeSet::new();
-        for folder in folders {
-            // Another store lacks the folder too.
+        for folder in directories {
+            // Verify the store first, because the directory would also appear empty in the wrong store.
             let deleted = match self.checkpoint.confirm().await {
                 Ok(()) => self.files.delete_life(&folder).await,
                 Err(error) => Err(error),
@@ -77,7 +77,7 @@ impl RemoteSegments {
                 self.traffic.count(&folder, RemoteTransferDirection::Delete, deleted.as_ref().map(|_| 0).map_err(drop));
             }
             match deleted {
-                // An upload may have ended in between, so the folder is looked at once more.
+                // Finish only after a pass that deletes nothing, because a concurrent upload may have completed.
                 Ok(0) => _ = emptied.insert(folder),
                 Ok(objects) => tracing::info!(folder, objects, "deleted the remote segments of a deleted topic"),
                 Err(error) => {
@@ -86,7 +86,7 @@ impl RemoteSegments {
             }
         }
         if !emptied.is_empty() {
-            self.deleted.change(|folders| folders.retain(|folder| !emptied.contains(folder)));
+            self.deleted.change(|directories| directories.retain(|folder| !emptied.contains(folder)));
         }
     }
 }

@@ -1,4 +1,4 @@
-//! A broker with disks in memory, and a store that fails on purpose.
+//! Tiered storage tests, using an in-memory disk and a store with fault injection.
 
 mod slow;
 
@@ -33,35 +33,35 @@ use super::RemoteTransferDirection;
 use crate::{Broker, BrokerOptions, Listener, ResponseAction};
 
 const NOW: i64 = 1_700_000_000_000;
-/// The property of a broker in tests that wait until it gives up on the store.
-const IMPATIENT: (&str, &str) = ("remote.fetch.max.wait.ms", "100");
+/// A short remote fetch timeout, for tests that wait for the broker to give up on the store.
+const SHORT_FETCH_WAIT: (&str, &str) = ("remote.fetch.max.wait.ms", "100");
 
-/// A broker whose disk and store outlive it.
-struct World {
+/// A test broker whose disk and store survive restarts.
+struct TieredBroker {
     fs: MemoryFs,
     clock: Arc<ManualClock>,
     objects: Arc<InMemory>,
     store: FaultyStore,
-    /// `None` while it restarts.
+    /// `None` during a restart.
     broker: Option<Arc<Broker>>,
-    /// The next offset.
+    /// The next offset to be produced to `flights`.
     next: i64,
     properties: &'static [(&'static str, &'static str)],
 }
 
-impl World {
-    async fn new() -> World {
-        World::with(&[]).await
+impl TieredBroker {
+    async fn new() -> TieredBroker {
+        TieredBroker::with(&[]).await
     }
 
-    /// Starts a broker with these properties besides the usual ones.
-    async fn with(properties: &'static [(&'static str, &'static str)]) -> World {
+    /// Starts a broker with these properties in addition to the defaults.
+    async fn with(properties: &'static [(&'static str, &'static str)]) -> TieredBroker {
         let (fs, clock, objects) = (MemoryFs::new(), ManualClock::new(NOW), Arc::new(InMemory::new()));
         let store = FaultyStore::over(objects.clone());
         let broker = Some(open(&fs, &clock, &store, properties).await);
-        let world = World { fs, clock, objects, store, broker, next: 0, properties };
-        world.create("flights").await;
-        world
+        let fixture = TieredBroker { fs, clock, objects, store, broker, next: 0, properties };
+        fixture.create("flights").await;
+        fixture
     }
 
     fn broker(&self) -> &Arc<Broker> {
@@ -101,7 +101,7 @@ impl World {
         }
     }
 
-    /// Appends records of 300 KB, so that every fourth closes a segment.
+    /// Appends 300 KB records to `flights`. A segment holds three such records.
     async fn produce(&mut self, count: usize) {
         for _ in 0..count {
             assert_eq!(self.append("flights", NOW + self.next).await, self.next);
@@ -109,7 +109,7 @@ impl World {
         }
     }
 
-    /// Appends one such record, and returns its offset.
+    /// Appends one 300 KB record, and returns its offset.
     async fn append(&self, topic: &str, timestamp: i64) -> i64 {
         let partition = self.broker().open_partition(topic, 0).await.unwrap();
         let mut builder = BatchBuilder::new(BatchOptions::default());
@@ -117,7 +117,7 @@ impl World {
         partition.append(builder.build().unwrap(), self.clock.now()).unwrap().first_offset
     }
 
-    /// Lets the broker copy, and delete what is copied.
+    /// Advances the clock so that the broker uploads segments and deletes their local copies.
     async fn work(&self) {
         for seconds in [31, 301] {
             self.clock.advance(Duration::from_secs(seconds));
@@ -141,7 +141,7 @@ impl World {
         self.call(&request, 11).await.responses.remove(0).partitions.remove(0)
     }
 
-    /// Returns the offsets of all records from `from` on, as a consumer reads them.
+    /// Fetches like a consumer, starting at `from`, and returns the offsets of all records.
     async fn read(&self, from: i64) -> Vec<i64> {
         let mut offsets = Vec::new();
         let mut next = from;
@@ -158,7 +158,7 @@ impl World {
         offsets
     }
 
-    /// Returns what ListOffsets finds for this timestamp in each of these topics.
+    /// Returns the ListOffsets result for `timestamp` in each topic.
     async fn list_offsets(&self, topics: &[&str], timestamp: i64, timeout_ms: i32) -> Vec<(ErrorCode, i64)> {
         let partitions = vec![ListOffsetsPartition { timestamp, ..Default::default() }];
         let topic = |name: &&str| ListOffsetsTopic { name: (*name).into(), partitions: partitions.clone() };
@@ -218,29 +218,29 @@ async fn open(
 }
 
 #[tokio::test]
-async fn a_broker_that_is_killed_at_any_request_to_the_store_loses_nothing() {
+async fn broker_killed_at_any_store_request_loses_no_records() {
     for lost in [InjectedStoreFault::Refused, InjectedStoreFault::AnswerLost] {
         for killed_at in 0.. {
-            let mut world = World::new().await;
-            world.produce(11).await;
-            // From this request on, the store does not answer.
+            let mut fixture = TieredBroker::new().await;
+            fixture.produce(11).await;
+            // This request and all later requests to the store fail.
             let requests = Arc::new(AtomicUsize::new(0));
             let counted = requests.clone();
-            world.store.set(move |_, _| match counted.fetch_add(1, Ordering::Relaxed) {
+            fixture.store.set(move |_, _| match counted.fetch_add(1, Ordering::Relaxed) {
                 now if now < killed_at => InjectedStoreFault::Works,
                 now if now == killed_at => lost,
                 _ => InjectedStoreFault::Refused,
             });
-            world.work().await;
-            world.restart().await;
-            world.store.set(|_, _| InjectedStoreFault::Works);
-            world.produce(4).await;
+            fixture.work().await;
+            fixture.restart().await;
+            fixture.store.set(|_, _| InjectedStoreFault::Works);
+            fixture.produce(4).await;
             for _ in 0..3 {
-                world.work().await;
+                fixture.work().await;
             }
-            assert!(world.local_start().await >= 12, "killed at request {killed_at}");
-            assert_eq!(world.read(0).await, (0..15).collect::<Vec<_>>(), "killed at request {killed_at}");
-            let segments = world.segments().await;
+            assert!(fixture.local_start().await >= 12, "killed at request {killed_at}");
+            assert_eq!(fixture.read(0).await, (0..15).collect::<Vec<_>>(), "killed at request {killed_at}");
+            let segments = fixture.segments().await;
             let offsets = |name: &String| name.rsplit('/').next().unwrap()[..23].to_owned();
             let ranges: BTreeSet<String> = segments.iter().map(offsets).collect();
             assert_eq!(ranges.len(), segments.len(), "killed at request {killed_at}, {lost:?}: {segments:?}");
@@ -253,168 +253,168 @@ async fn a_broker_that_is_killed_at_any_request_to_the_store_loses_nothing() {
 }
 
 #[tokio::test]
-async fn an_absent_store_costs_no_record_and_delays_only_old_ones() {
-    let mut world = World::with(&[IMPATIENT]).await;
-    world.produce(8).await;
-    world.work().await;
-    assert_eq!(world.local_start().await, 6);
-    world.store.set(|_, _| InjectedStoreFault::Refused);
-    world.produce(16).await;
-    world.work().await;
-    assert_eq!(world.local_start().await, 6, "what is not copied stays here");
-    assert_eq!(world.read(6).await.len(), 18);
-    world.store.set(|_, _| InjectedStoreFault::Hangs);
-    world.restart().await;
-    // The consumer gets nothing, and asks again.
-    let data = world.fetch(0).await;
+async fn store_outage_loses_no_records_and_delays_only_remote_reads() {
+    let mut fixture = TieredBroker::with(&[SHORT_FETCH_WAIT]).await;
+    fixture.produce(8).await;
+    fixture.work().await;
+    assert_eq!(fixture.local_start().await, 6);
+    fixture.store.set(|_, _| InjectedStoreFault::Refused);
+    fixture.produce(16).await;
+    fixture.work().await;
+    assert_eq!(fixture.local_start().await, 6, "what is not copied stays here");
+    assert_eq!(fixture.read(6).await.len(), 18);
+    fixture.store.set(|_, _| InjectedStoreFault::Hangs);
+    fixture.restart().await;
+    // The consumer gets an empty response, and would retry.
+    let data = fixture.fetch(0).await;
     assert_eq!((data.error_code, data.records.unwrap().is_empty()), (ErrorCode::NONE, true));
-    assert_eq!(world.read(6).await.len(), 18);
-    world.store.set(|_, _| InjectedStoreFault::Works);
-    world.restart().await;
-    world.work().await;
-    world.work().await;
-    assert!(world.local_start().await >= 21);
-    assert_eq!(world.read(0).await.len(), 24);
+    assert_eq!(fixture.read(6).await.len(), 18);
+    fixture.store.set(|_, _| InjectedStoreFault::Works);
+    fixture.restart().await;
+    fixture.work().await;
+    fixture.work().await;
+    assert!(fixture.local_start().await >= 21);
+    assert_eq!(fixture.read(0).await.len(), 24);
 }
 
 #[tokio::test]
-async fn a_single_broker_that_lost_a_log_continues_behind_the_store() {
-    for keeps_folder in [false, true] {
-        let mut world = World::new().await;
-        world.produce(8).await;
-        world.work().await;
-        world.broker.take().unwrap().stop(false).await.unwrap();
-        let folder = Path::new("/data/flights-0");
-        for entry in world.fs.list(folder).unwrap().iter().filter(|entry| entry.name != "partition.metadata") {
-            world.fs.remove_file(&folder.join(&entry.name)).unwrap();
+async fn single_broker_with_lost_log_resumes_after_remote_records() {
+    for keeps_directory in [false, true] {
+        let mut fixture = TieredBroker::new().await;
+        fixture.produce(8).await;
+        fixture.work().await;
+        fixture.broker.take().unwrap().stop(false).await.unwrap();
+        let directory = Path::new("/data/flights-0");
+        for entry in fixture.fs.list(directory).unwrap().iter().filter(|entry| entry.name != "partition.metadata") {
+            fixture.fs.remove_file(&directory.join(&entry.name)).unwrap();
         }
-        if !keeps_folder {
-            world.fs.remove_dir_all(folder).unwrap();
+        if !keeps_directory {
+            fixture.fs.remove_dir_all(directory).unwrap();
         }
-        world.broker = Some(open(&world.fs, &world.clock, &world.store, &[]).await);
+        fixture.broker = Some(open(&fixture.fs, &fixture.clock, &fixture.store, &[]).await);
         // The last two records were in the open segment.
-        world.next = 6;
-        world.produce(1).await;
-        assert_eq!(world.read(0).await, (0..7).collect::<Vec<_>>(), "keeps its folder: {keeps_folder}");
+        fixture.next = 6;
+        fixture.produce(1).await;
+        assert_eq!(fixture.read(0).await, (0..7).collect::<Vec<_>>(), "keeps its folder: {keeps_directory}");
     }
 }
 
 #[tokio::test]
-async fn a_folder_that_is_too_slow_for_a_consumer_is_read_through_the_cache() {
-    let mut world = World::with(&[("object.store.url", "file:///store"), IMPATIENT]).await;
-    world.produce(20).await;
-    world.work().await;
-    assert_eq!(world.read(0).await, (0..20).collect::<Vec<_>>());
-    // The second request is that of the cache. A third one would fail.
-    let mut fates = [InjectedStoreFault::Hangs, InjectedStoreFault::Works].into_iter();
-    world.store.set(move |_, _| fates.next().unwrap_or(InjectedStoreFault::Refused));
-    assert!(world.fetch(0).await.records.unwrap().is_empty());
+async fn slow_directory_store_is_read_through_the_cache() {
+    let mut fixture = TieredBroker::with(&[("object.store.url", "file:///store"), SHORT_FETCH_WAIT]).await;
+    fixture.produce(20).await;
+    fixture.work().await;
+    assert_eq!(fixture.read(0).await, (0..20).collect::<Vec<_>>());
+    // The cache makes the second request. A third request would fail.
+    let mut faults = [InjectedStoreFault::Hangs, InjectedStoreFault::Works].into_iter();
+    fixture.store.set(move |_, _| faults.next().unwrap_or(InjectedStoreFault::Refused));
+    assert!(fixture.fetch(0).await.records.unwrap().is_empty());
     // The first segment has three records.
-    world.next = 3;
+    fixture.next = 3;
     for _ in 0..2 {
-        assert_eq!(world.read(0).await, [0, 1, 2]);
+        assert_eq!(fixture.read(0).await, [0, 1, 2]);
     }
 }
 
 #[tokio::test]
-async fn a_limit_below_a_batch_gets_single_batches_without_failed_reads() {
+async fn fetch_limit_below_batch_size_returns_single_batches() {
     for properties in [&[("object.store.url", "file:///store")][..], &[]] {
-        let mut world = World::with(properties).await;
-        world.produce(20).await;
-        world.work().await;
+        let mut fixture = TieredBroker::with(properties).await;
+        fixture.produce(20).await;
+        fixture.work().await;
         for limit in [i32::MIN, -1, 0, 1, 61, 300_000] {
-            // Also across the end of a segment.
+            // Include offsets that cross a segment boundary.
             for offset in 0..8 {
-                let records = world.fetch_at_most(limit, offset).await.records.unwrap().0;
+                let records = fixture.fetch_at_most(limit, offset).await.records.unwrap().0;
                 let found: Vec<_> = batches(&records).map(|batch| batch.unwrap().base_offset()).collect();
                 assert_eq!(found, [offset], "limit {limit}, {properties:?}");
             }
         }
-        let old = world.broker().partitions.remote_segments.clone().unwrap();
-        let counts = old.traffic().counts();
+        let remote_segments = fixture.broker().partitions.remote_segments.clone().unwrap();
+        let counts = remote_segments.traffic().counts();
         assert_eq!(counts["flights"][RemoteTransferDirection::Read as usize].errors, 0, "{properties:?}");
     }
 }
 
 #[tokio::test]
-async fn a_deleted_topic_leaves_the_store_even_if_that_is_away_at_first() {
-    let mut world = World::new().await;
-    world.produce(8).await;
-    world.work().await;
-    assert!(!world.segments().await.is_empty());
-    world.store.set(|_, _| InjectedStoreFault::Refused);
+async fn deleted_topic_is_removed_from_store_after_an_outage() {
+    let mut fixture = TieredBroker::new().await;
+    fixture.produce(8).await;
+    fixture.work().await;
+    assert!(!fixture.segments().await.is_empty());
+    fixture.store.set(|_, _| InjectedStoreFault::Refused);
     let request = DeleteTopicsRequest { topic_names: vec!["flights".into()], timeout_ms: 30_000, ..Default::default() };
-    assert_eq!(world.call(&request, 5).await.responses[0].error_code, ErrorCode::NONE);
-    world.work().await;
-    world.restart().await;
-    assert!(!world.names().await.is_empty());
-    world.store.set(|_, _| InjectedStoreFault::Works);
-    world.work().await;
-    assert_eq!(world.names().await, BTreeSet::new());
+    assert_eq!(fixture.call(&request, 5).await.responses[0].error_code, ErrorCode::NONE);
+    fixture.work().await;
+    fixture.restart().await;
+    assert!(!fixture.names().await.is_empty());
+    fixture.store.set(|_, _| InjectedStoreFault::Works);
+    fixture.work().await;
+    assert_eq!(fixture.names().await, BTreeSet::new());
 }
 
 #[tokio::test]
-async fn retention_deletes_in_the_store_and_an_offset_before_it_is_out_of_range() {
-    let mut world = World::new().await;
-    world.produce(20).await;
-    world.work().await;
-    world.clock.advance(Duration::from_secs(8 * 24 * 3600));
-    world.clock.settled().await;
-    world.work().await;
-    world.work().await;
-    assert_eq!(world.segments().await, BTreeSet::new());
-    assert_eq!(world.fetch(0).await.error_code, ErrorCode::OFFSET_OUT_OF_RANGE);
-    world.produce(1).await;
-    assert_eq!(world.read(20).await, [20]);
+async fn retention_deletes_remote_segments_and_their_offsets() {
+    let mut fixture = TieredBroker::new().await;
+    fixture.produce(20).await;
+    fixture.work().await;
+    fixture.clock.advance(Duration::from_secs(8 * 24 * 3600));
+    fixture.clock.settled().await;
+    fixture.work().await;
+    fixture.work().await;
+    assert_eq!(fixture.segments().await, BTreeSet::new());
+    assert_eq!(fixture.fetch(0).await.error_code, ErrorCode::OFFSET_OUT_OF_RANGE);
+    fixture.produce(1).await;
+    assert_eq!(fixture.read(20).await, [20]);
 }
 
 #[tokio::test]
-async fn a_limit_slows_copies_down() {
-    let mut world = World::with(&[("remote.log.manager.copy.max.bytes.per.second", "100000")]).await;
-    world.produce(8).await;
-    world.clock.advance(Duration::from_secs(31));
-    world.clock.settled().await;
-    assert_eq!(world.segments().await.len(), 1, "the first 900 KB are 9 seconds' worth");
-    world.clock.advance(Duration::from_secs(10));
-    world.clock.settled().await;
-    assert_eq!(world.segments().await.len(), 2);
+async fn copy_quota_throttles_uploads() {
+    let mut fixture = TieredBroker::with(&[("remote.log.manager.copy.max.bytes.per.second", "100000")]).await;
+    fixture.produce(8).await;
+    fixture.clock.advance(Duration::from_secs(31));
+    fixture.clock.settled().await;
+    assert_eq!(fixture.segments().await.len(), 1, "the first 900 KB are 9 seconds' worth");
+    fixture.clock.advance(Duration::from_secs(10));
+    fixture.clock.settled().await;
+    assert_eq!(fixture.segments().await.len(), 2);
 }
 
 #[tokio::test]
-async fn a_limit_slows_reads_down() {
-    let mut world = World::with(&[("remote.log.manager.fetch.max.bytes.per.second", "10000")]).await;
-    world.produce(8).await;
-    world.work().await;
-    let has_records = async |offset| !world.fetch(offset).await.records.unwrap().is_empty();
+async fn fetch_quota_throttles_only_remote_reads() {
+    let mut fixture = TieredBroker::with(&[("remote.log.manager.fetch.max.bytes.per.second", "10000")]).await;
+    fixture.produce(8).await;
+    fixture.work().await;
+    let has_records = async |offset| !fixture.fetch(offset).await.records.unwrap().is_empty();
     assert!(has_records(0).await);
     assert_eq!((has_records(3).await, has_records(6).await), (false, true), "only remote records are limited");
-    world.clock.advance(Duration::from_secs(100));
+    fixture.clock.advance(Duration::from_secs(100));
     assert!(has_records(3).await);
 }
 
 #[tokio::test]
-async fn the_largest_timestamp_may_be_in_the_store() {
-    let mut world = World::new().await;
-    world.produce(4).await;
-    world.next = world.append("flights", NOW + 1_000).await + 1;
-    world.produce(6).await;
-    world.work().await;
-    assert!(world.local_start().await > 4);
-    assert_eq!(world.list_offsets(&["flights"], -3, 0).await, [(ErrorCode::NONE, 4)]);
-    let newest = world.append("flights", NOW + 1_001).await;
-    assert_eq!(world.list_offsets(&["flights"], -3, 0).await, [(ErrorCode::NONE, newest)]);
+async fn max_timestamp_lookup_includes_remote_records() {
+    let mut fixture = TieredBroker::new().await;
+    fixture.produce(4).await;
+    fixture.next = fixture.append("flights", NOW + 1_000).await + 1;
+    fixture.produce(6).await;
+    fixture.work().await;
+    assert!(fixture.local_start().await > 4);
+    assert_eq!(fixture.list_offsets(&["flights"], -3, 0).await, [(ErrorCode::NONE, 4)]);
+    let newest = fixture.append("flights", NOW + 1_001).await;
+    assert_eq!(fixture.list_offsets(&["flights"], -3, 0).await, [(ErrorCode::NONE, newest)]);
 }
 
 #[tokio::test]
 async fn synced_segments_are_copied_before_the_next_ones_are_synced() {
-    let mut world = World::new().await;
-    let partition = world.broker().open_partition("flights", 0).await.unwrap();
+    let mut fixture = TieredBroker::new().await;
+    let partition = fixture.broker().open_partition("flights", 0).await.unwrap();
     let synced = |stored_end| {
         let local = super::copying::examined(&partition, Default::default(), stored_end, NOW).unwrap();
         local.segments.iter().filter(|segment| segment.is_closed).count()
     };
-    world.produce(8).await;
+    fixture.produce(8).await;
     assert_eq!(synced(None), 2);
-    world.produce(3).await;
+    fixture.produce(3).await;
     assert_eq!([synced(None), synced(Some(3)), synced(Some(6))], [2, 2, 3]);
 }

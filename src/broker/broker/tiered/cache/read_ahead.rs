@@ -1,6 +1,6 @@
-//! Reads from a folder that were begun before their reader requests them, so that it gets them at once.
+//! Prefetched reads from a directory-backed store, which are ready by the time a reader requests them.
 //!
-//! There are few. If there are too many, the oldest are dropped, because their readers may have gone elsewhere.
+//! Their total size is limited. The oldest are dropped first, because their readers may have moved on.
 
 use std::collections::VecDeque;
 
@@ -8,10 +8,10 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
-/// How many bytes are read ahead at most, for all readers together.
-const MOST: u64 = 32 << 20;
+/// The maximum number of prefetched bytes across all readers.
+const MAX_PREFETCH_BYTES: u64 = 32 << 20;
 
-/// The reads that no reader has requested yet.
+/// The prefetches that no reader has claimed yet.
 #[derive(Debug, Default)]
 pub(super) struct RemoteSegmentPrefetcher {
     begun: Mutex<PrefetchQueue>,
@@ -19,7 +19,7 @@ pub(super) struct RemoteSegmentPrefetcher {
 
 #[derive(Debug, Default)]
 struct PrefetchQueue {
-    /// The oldest first.
+    /// Ordered from oldest to newest.
     reads: VecDeque<PendingSegmentPrefetch>,
     bytes: u64,
 }
@@ -33,7 +33,7 @@ struct PendingSegmentPrefetch {
 }
 
 impl RemoteSegmentPrefetcher {
-    /// Adds a read. Returns the sender for its result, or `None` if there is the same read already.
+    /// Registers a prefetch. Returns the sender for its result, or `None` if the same prefetch is already registered.
     pub(super) fn begin(&self, object: &str, position: u64, len: u64) -> Option<oneshot::Sender<Bytes>> {
         let mut begun = self.begun.lock();
         if begun.reads.iter().any(|read| read.position == position && read.object == object) {
@@ -42,7 +42,7 @@ impl RemoteSegmentPrefetcher {
         let (sender, result) = oneshot::channel();
         begun.reads.push_back(PendingSegmentPrefetch { object: object.to_owned(), position, len, result });
         begun.bytes += len;
-        while begun.bytes > MOST
+        while begun.bytes > MAX_PREFETCH_BYTES
             && let Some(oldest) = begun.reads.pop_front()
         {
             begun.bytes -= oldest.len;
@@ -50,7 +50,8 @@ impl RemoteSegmentPrefetcher {
         Some(sender)
     }
 
-    /// Removes the read at a position, and returns where its result arrives. It fails if the read has failed.
+    /// Claims the prefetch at a position, and returns the receiver for its result. The receiver fails if the read
+    /// failed.
     pub(super) fn take(&self, object: &str, position: u64) -> Option<oneshot::Receiver<Bytes>> {
         let mut begun = self.begun.lock();
         let index = begun.reads.iter().position(|read| read.position == position && read.object == object)?;
@@ -65,7 +66,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_read_is_taken_once() {
+    fn prefetch_can_be_claimed_only_once() {
         let ahead = RemoteSegmentPrefetcher::default();
         let sender = ahead.begin("a", 8, 4).unwrap();
         assert!(ahead.begin("a", 8, 4).is_none());
@@ -76,11 +77,12 @@ mod tests {
     }
 
     #[test]
-    fn the_oldest_reads_are_dropped() {
+    fn oldest_prefetches_are_evicted_beyond_the_limit() {
         let ahead = RemoteSegmentPrefetcher::default();
-        let senders: Vec<_> = (0..5).map(|n| ahead.begin("a", n * MOST / 4, MOST / 4).unwrap()).collect();
+        let senders: Vec<_> =
+            (0..5).map(|n| ahead.begin("a", n * MAX_PREFETCH_BYTES / 4, MAX_PREFETCH_BYTES / 4).unwrap()).collect();
         assert!(senders[0].is_closed() && !senders[1].is_closed());
-        assert!(ahead.take("a", 0).is_none() && ahead.take("a", MOST).is_some());
+        assert!(ahead.take("a", 0).is_none() && ahead.take("a", MAX_PREFETCH_BYTES).is_some());
     }
 
     #[test]
@@ -91,7 +93,7 @@ mod tests {
                 scope.spawn(move || {
                     let object = reader.to_string();
                     for position in 0..100 {
-                        drop(ahead.begin(&object, position, MOST / 4).unwrap());
+                        drop(ahead.begin(&object, position, MAX_PREFETCH_BYTES / 4).unwrap());
                         if position < 50 {
                             drop(ahead.take(&object, position));
                         }
@@ -102,6 +104,6 @@ mod tests {
 
         let queue = ahead.begun.lock();
         assert_eq!(queue.reads.len(), 4);
-        assert_eq!(queue.bytes, MOST);
+        assert_eq!(queue.bytes, MAX_PREFETCH_BYTES);
     }
 }
