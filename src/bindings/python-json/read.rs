@@ -6,13 +6,13 @@ use pyo3::types::{PyBool, PyDict, PyFloat, PyInt, PyList, PyString};
 use strandline_json::{MAX_DEPTH, Reader, Strictness, number};
 
 /// How many names are kept, and the largest length of one.
-const NAMES: usize = 1024;
-const LONGEST: usize = 64;
+const NAME_CACHE_SLOTS: usize = 1024;
+const MAX_CACHED_NAME_LEN: usize = 64;
 
 /// Recent names of fields, by their hash. Records repeat their names, and a string that is used again knows its own hash.
-type Names = [Option<(Box<[u8]>, Py<PyString>)>; NAMES];
+type Names = [Option<(Box<[u8]>, Py<PyString>)>; NAME_CACHE_SLOTS];
 
-static RECENT: Mutex<Names> = Mutex::new([const { None }; NAMES]);
+static RECENT: Mutex<Names> = Mutex::new([const { None }; NAME_CACHE_SLOTS]);
 
 /// Returns the objects of a text in UTF-8; `None` if it is invalid, has half of a surrogate pair, or is very deep.
 pub fn read<'py>(py: Python<'py>, text: &[u8]) -> Option<Bound<'py, PyAny>> {
@@ -69,11 +69,11 @@ fn other_number<'py>(py: Python<'py>, text: &[u8]) -> Option<Bound<'py, PyAny>> 
 
 #[inline]
 fn name<'py>(py: Python<'py>, text: &[u8], names: &mut Option<&mut Names>) -> Option<Bound<'py, PyString>> {
-    let Some(names) = names.as_mut().filter(|_| text.len() <= LONGEST) else {
+    let Some(names) = names.as_mut().filter(|_| text.len() <= MAX_CACHED_NAME_LEN) else {
         return PyString::from_bytes(py, text).ok();
     };
     let hash = text.iter().fold(0usize, |hash, byte| hash.wrapping_mul(33).wrapping_add(usize::from(*byte)));
-    match &mut names[hash % NAMES] {
+    match &mut names[hash % NAME_CACHE_SLOTS] {
         Some((known, name)) if **known == *text => Some(name.bind(py).clone()),
         recent => {
             let name = PyString::from_bytes(py, text).ok()?;

@@ -106,15 +106,15 @@ impl AsyncDelivery {
     }
 
     /// Returns the function that sets the delivery of a record once the record leaves its topic's line.
-    pub(crate) fn taken(it: Py<AsyncDelivery>) -> RecordAcceptedCallback {
+    pub(crate) fn taken(async_delivery: Py<AsyncDelivery>) -> RecordAcceptedCallback {
         Box::new(move |delivery| {
-            let Ok(sent) = it.get().sent.get() else { return };
+            let Ok(sent) = async_delivery.get().sent.get() else { return };
             // Only the line sets it, once.
             let _ = sent.set(delivery);
-            let mut state = it.get().state.lock();
+            let mut state = async_delivery.get().state.lock();
             if !state.callbacks.is_empty() && !std::mem::replace(&mut state.joined, true) {
                 drop(state);
-                join(it);
+                join(async_delivery);
             }
         })
     }
@@ -437,24 +437,24 @@ struct Groups(Mutex<Vec<Arc<Group>>>);
 
 const GROUPS_LIMIT: usize = 16;
 
-/// Settles `it`, which was sent, when its batch is done. Works without the GIL and in the runtime's threads, because
+/// Settles `delivery`, which was sent, when its batch is done. Works without the GIL and in the runtime's threads, because
 /// the topic's line calls it too. While the interpreter exits it does nothing.
-fn join(it: Py<AsyncDelivery>) {
+fn join(delivery: Py<AsyncDelivery>) {
     let (Ok(awaiting), Ok(groups)) = (runtime::local::<PendingFutures>(), runtime::local::<Groups>()) else { return };
-    let Ok(sent) = it.get().sent.get() else { return };
+    let Ok(sent) = delivery.get().sent.get() else { return };
     let Some(sent) = sent.get() else { return };
     let sent = sent.clone();
     let mut recent = groups.0.lock();
-    let fits = |group: &&Arc<Group>| {
+    let is_match = |group: &&Arc<Group>| {
         let first = group.first.get();
         let same = |first: &Sent| first.same_batch(&sent);
-        first.event_loop.is(&it.get().event_loop) && first.sent.anywhere().get().is_some_and(same)
+        first.event_loop.is(&delivery.get().event_loop) && first.sent.anywhere().get().is_some_and(same)
     };
-    if let Some(group) = recent.iter().rev().find(fits) {
-        group.others.lock().push(it);
+    if let Some(group) = recent.iter().rev().find(is_match) {
+        group.others.lock().push(delivery);
         return;
     }
-    let group = Arc::new(Group { first: it, others: Mutex::default(), groups });
+    let group = Arc::new(Group { first: delivery, others: Mutex::default(), groups });
     let oldest = (recent.len() >= GROUPS_LIMIT).then(|| recent.remove(0));
     recent.push(group.clone());
     drop(recent);
@@ -469,19 +469,19 @@ impl SettleFuture for Group {
     }
 
     fn handed_over(&self) {
-        let mut gone = None;
+        let mut removed = None;
         let mut recent = self.groups.0.lock();
-        if let Some(at) = recent.iter().position(|known| std::ptr::eq(&**known, self)) {
-            gone = Some(recent.remove(at));
+        if let Some(index) = recent.iter().position(|known| std::ptr::eq(&**known, self)) {
+            removed = Some(recent.remove(index));
         }
         drop(recent);
-        drop(gone);
+        drop(removed);
     }
 
     fn abandon(&self) {
         let others = std::mem::take(&mut *self.others.lock());
-        for it in std::iter::once(&self.first).chain(&others) {
-            let callbacks = it.get().take_callbacks();
+        for delivery in std::iter::once(&self.first).chain(&others) {
+            let callbacks = delivery.get().take_callbacks();
             drop(callbacks);
         }
     }
@@ -489,8 +489,8 @@ impl SettleFuture for Group {
     fn settle(&self, py: Python<'_>) -> PyResult<()> {
         let mut result = AsyncDelivery::settle(self.first.bind(py));
         let others = std::mem::take(&mut *self.others.lock());
-        for it in others {
-            result = result.and(AsyncDelivery::settle(it.bind(py)));
+        for delivery in others {
+            result = result.and(AsyncDelivery::settle(delivery.bind(py)));
         }
         result
     }

@@ -18,7 +18,7 @@ use crate::producer_state::ProducerState;
 use crate::{objects, send_table};
 
 /// How many schemas are kept for one topic. A program may create a new object for each call.
-const KEPT: usize = 16;
+const MAX_SCHEMAS_PER_TOPIC: usize = 16;
 
 /// The arguments for the keys or the values of a call.
 #[derive(Clone, Copy)]
@@ -102,17 +102,19 @@ pub(crate) struct Schemas {
 
 impl Schemas {
     fn known(&self, topic: &str, encoding: Encoding<'_, '_>) -> Option<Arc<DeclaredSchema>> {
-        let own = (encoding.is_key, encoding.format, encoding.schema.map(Bound::as_ptr));
-        let is_same = |it: &&Entry| (it.is_key, it.format.as_deref(), it.schema.as_ref().map(Py::as_ptr)) == own;
-        self.by_topic.lock().get(topic)?.iter().rfind(is_same).map(|it| it.declared.clone())
+        let key = (encoding.is_key, encoding.format, encoding.schema.map(Bound::as_ptr));
+        let is_same =
+            |entry: &&Entry| (entry.is_key, entry.format.as_deref(), entry.schema.as_ref().map(Py::as_ptr)) == key;
+        self.by_topic.lock().get(topic)?.iter().rfind(is_same).map(|entry| entry.declared.clone())
     }
 
     fn keep(&self, topic: &str, encoding: Encoding<'_, '_>, declared: &Arc<DeclaredSchema>) {
-        let (format, schema) = (encoding.format.map(str::to_owned), encoding.schema.map(|it| it.clone().unbind()));
+        let (format, schema) =
+            (encoding.format.map(str::to_owned), encoding.schema.map(|object| object.clone().unbind()));
         let mut all = self.by_topic.lock();
         let entries = all.entry(topic.to_owned()).or_default();
         entries.push(Entry { is_key: encoding.is_key, format, schema, declared: declared.clone() });
-        let oldest = (entries.len() > KEPT).then(|| entries.remove(0));
+        let oldest = (entries.len() > MAX_SCHEMAS_PER_TOPIC).then(|| entries.remove(0));
         // Dropping an object may run Python code, so it happens after the lock is released.
         drop(all);
         drop(oldest);
@@ -264,11 +266,11 @@ fn array_as_json(value: &Bound<'_, PyAny>, is_key: bool) -> PyResult<Option<Stri
 fn write_object(declared: &DeclaredSchema, value: &Bound<'_, PyAny>, what: &str) -> PyResult<PyResult<Vec<u8>>> {
     let mut out = Vec::with_capacity(512);
     out.extend_from_slice(declared.prefix());
-    let misfit = |problem| PyValueError::new_err(format!("the {what} does not match its schema: {problem}"));
+    let mismatch = |problem| PyValueError::new_err(format!("the {what} does not match its schema: {problem}"));
     let mut warnings = FieldWarnings::new();
     let written = objects::write(declared, value, TypeCoercion::Exact, &mut out, &mut warnings)?;
     if written.is_ok() && !warnings.is_empty() {
         source::warn(value.py(), &Vec::from_iter(warnings.into_values()))?;
     }
-    Ok(written.map(|()| out).map_err(misfit))
+    Ok(written.map(|()| out).map_err(mismatch))
 }

@@ -360,7 +360,7 @@ impl Message {
             let advice = if data.as_bytes().first() == Some(&0) { "; decode() reads values with a schema" } else { "" };
             PyValueError::new_err(format!(
                 "the {part} at offset {offset} of {topic}-{partition} is not JSON: it is {} ({}){advice}",
-                shown(Some(data.as_bytes())),
+                bytes_repr(Some(data.as_bytes())),
                 cause.value(py)
             ))
         })
@@ -410,21 +410,21 @@ impl Message {
         let Some(value) = data.in_body(body) else { return Ok(py.None().into_bound(py)) };
         let header = place.headers.iter().find(|(key, _)| key.in_body(body) == Some(name));
         let (topic, partition, offset) = self.parts();
-        let wrong = |reason: &str| {
+        let decode_error = |reason: &str| {
             let sentence = format!("the {part} at offset {offset} of {topic}-{partition} cannot be decoded: {reason}");
             PyValueError::new_err(sentence)
         };
-        let (key, framed) = framing::split(value, header.and_then(|(_, id)| id.in_body(body))).map_err(wrong)?;
+        let (key, framed) = framing::split(value, header.and_then(|(_, id)| id.in_body(body))).map_err(decode_error)?;
         let subject = format!("{topic}-{part}");
         let schema =
             runtime::wait(py, async move { registry.schema_of(&key, &subject).await })?.map_err(errors::registry)?;
-        match single(&schema.parsed, framed).map_err(|reason| wrong(&reason))? {
+        match single(&schema.parsed, framed).map_err(|reason| decode_error(&reason))? {
             Some(row) => objects::object(py, &row, 0),
             None => objects::json(py, framed.data, &json_type(&schema.parsed)).map_err(|error| match error
                 .is_instance_of::<PyArithmeticError>(
                 py,
             ) {
-                true => wrong("the exponent of a number is too large for a Decimal: a scan returns it as text"),
+                true => decode_error("the exponent of a number is too large for a Decimal: a scan returns it as text"),
                 false => error,
             }),
         }
@@ -458,8 +458,8 @@ impl Message {
         format!(
             "Message(topic='{topic}', partition={partition}, offset={offset}, timestamp={}, key={}, value={}{headers})",
             place.timestamp,
-            shown(place.key.in_body(body)),
-            shown(place.value.in_body(body)),
+            bytes_repr(place.key.in_body(body)),
+            bytes_repr(place.value.in_body(body)),
         )
     }
 
@@ -485,7 +485,7 @@ impl Message {
 }
 
 /// Returns bytes in Python's notation, shortened if they are long.
-fn shown(bytes: Option<&[u8]>) -> String {
+fn bytes_repr(bytes: Option<&[u8]>) -> String {
     const LIMIT: usize = 48;
     let Some(bytes) = bytes else { return "None".to_owned() };
     let text: String =

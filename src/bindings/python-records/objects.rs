@@ -30,12 +30,12 @@ static EPOCHS: PyOnceLock<[Py<PyAny>; 2]> = PyOnceLock::new();
 pub(crate) fn write(
     declared: &DeclaredSchema,
     value: &Bound<'_, PyAny>,
-    fit: TypeCoercion,
+    coercion: TypeCoercion,
     out: &mut Vec<u8>,
     warnings: &mut FieldWarnings,
 ) -> PyResult<Written> {
     let visit = Visit { is_json: declared.is_json(), interrupt: RefCell::new(None) };
-    let written = Object(value, &visit).visit(|datum| declared.write(datum, fit, out, warnings));
+    let written = Object(value, &visit).visit(|datum| declared.write(datum, coercion, out, warnings));
     visit.interrupt.into_inner().map_or(Ok(written), Err)
 }
 
@@ -98,11 +98,11 @@ impl CompositeDatum for Model<'_, '_> {
 
     /// A schema that was not generated from the model may have a field under its own name, may lack a computed one, and may
     /// require an excluded one.
-    fn each_field(&self, place: &dyn Fn(&str) -> FieldLookup, each: EntryVisitor<'_>) -> Written {
-        let is_named = |name: &&String| matches!(place(name), FieldLookup::Required | FieldLookup::Optional);
+    fn each_field(&self, lookup: &dyn Fn(&str) -> FieldLookup, each: EntryVisitor<'_>) -> Written {
+        let is_named = |name: &&String| matches!(lookup(name), FieldLookup::Required | FieldLookup::Optional);
         for field in &self.0 {
             let name = [&field.written_name, &field.name].into_iter().find(is_named).unwrap_or(&field.written_name);
-            let is_left_out = match place(name) {
+            let is_left_out = match lookup(name) {
                 FieldLookup::Required => false,
                 FieldLookup::Optional | FieldLookup::Unnamed => field.is_excluded,
                 FieldLookup::Lacking => field.is_excluded || field.is_computed,
@@ -121,7 +121,7 @@ struct Object<'a, 'py>(&'a Bound<'py, PyAny>, &'a Visit);
 impl CompositeDatum for Object<'_, '_> {
     fn each(&self, each: EntryVisitor<'_>) -> Written {
         if let Some(items) = exact::<PyList>(self.0) {
-            return items.iter().try_for_each(|it| Object(&it, self.1).visit(|item| each(Datum::Null, item)));
+            return items.iter().try_for_each(|element| Object(&element, self.1).visit(|item| each(Datum::Null, item)));
         }
         let Some(dict) = exact::<PyDict>(self.0) else { return Ok(()) };
         for (key, value) in dict {

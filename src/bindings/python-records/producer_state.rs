@@ -73,11 +73,11 @@ impl ProducerState {
 }
 
 impl ProducerState {
-    pub(crate) async fn end(&self, within: Duration) {
+    pub(crate) async fn end(&self, timeout: Duration) {
         self.closed.store(true, Ordering::Release);
         // A second call waits for the first. If its own time is over before, it gives the records up.
-        let mut close = SlowClose::new("producer", within);
-        let _turn = tokio::time::timeout(within, self.closing.lock()).await;
+        let mut close = SlowClose::new("producer", timeout);
+        let _turn = tokio::time::timeout(timeout, self.closing.lock()).await;
         let closing = self.line.close(close.remaining());
         close.wait(closing, || self.describe_pending()).await;
         if !self.sender().failures().is_empty() {

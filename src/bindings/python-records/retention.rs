@@ -14,11 +14,11 @@ use strandline_python_runtime::log::{self, Level};
 use strandline_python_source::ClusterSource;
 
 /// The age in milliseconds below which a record is not checked.
-const RECENT: i64 = 60_000;
+const MIN_CHECKED_AGE_MS: i64 = 60_000;
 /// How many milliseconds the configs of a topic count as known.
-const KNOWN: i64 = 2_000;
+const CONFIG_TTL_MS: i64 = 2_000;
 /// After how many milliseconds configs that were not available are requested again.
-const UNKNOWN: i64 = 60_000;
+const LOOKUP_RETRY_MS: i64 = 60_000;
 const HOUR: i64 = 3_600_000;
 
 /// For each topic, the age and the time from which its records are checked; `i64::MAX` if no more are.
@@ -32,7 +32,7 @@ impl Retention {
         let timestamp = timestamp.filter(|timestamp| *timestamp >= 0)?;
         let now = source.now();
         let age = now.saturating_sub(timestamp);
-        if age <= RECENT {
+        if age <= MIN_CHECKED_AGE_MS {
             return None;
         }
         let mut limits = self.0.lock();
@@ -65,13 +65,13 @@ impl Retention {
 
     async fn look_up(&self, source: &ClusterSource, topic: &str, age: i64) -> Option<String> {
         let admin = source.admin().ok()?;
-        let (limit, lasts, setting) = match admin.topic_retention(topic).await {
-            Some(TopicRetention { max_age_ms: limit, .. }) => (limit, KNOWN, format!("is {limit}")),
+        let (limit, ttl_ms, setting) = match admin.topic_retention(topic).await {
+            Some(TopicRetention { max_age_ms: limit, .. }) => (limit, CONFIG_TTL_MS, format!("is {limit}")),
             None if source.is_cluster_closed() => return None,
-            None => (DEFAULT_RETENTION_MS, UNKNOWN, "could not be read (its default is 7 days)".to_owned()),
+            None => (DEFAULT_RETENTION_MS, LOOKUP_RETRY_MS, "could not be read (its default is 7 days)".to_owned()),
         };
         if age <= limit {
-            self.0.lock().insert(topic.to_owned(), (limit, source.now().saturating_add(lasts)));
+            self.0.lock().insert(topic.to_owned(), (limit, source.now().saturating_add(ttl_ms)));
             return None;
         }
         let old = match age / HOUR {

@@ -48,13 +48,13 @@ pub(crate) fn options(
         None => PartitioningStrategy::ByKey,
         Some(name) if name.is_instance_of::<PyString>() => PartitioningStrategy::Column(name.extract()?),
         Some(number) if convert::is_integer(number)? => {
-            let wrong = |_: PyErr| {
+            let out_of_range = |_: PyErr| {
                 PyValueError::new_err(format!(
                     "partition is {number}: it must be from 0 to \
                                                                   2147483647"
                 ))
             };
-            PartitioningStrategy::At(number.extract().map_err(wrong)?)
+            PartitioningStrategy::At(number.extract().map_err(out_of_range)?)
         }
         Some(other) => {
             let kind = other.get_type().name()?;
@@ -62,8 +62,8 @@ pub(crate) fn options(
         }
     };
     Ok(ArrowProduceOptions {
-        key: made(key, "key", KeyOrValueColumnMapping::Null)?,
-        value: made(value, "value", KeyOrValueColumnMapping::Rest)?,
+        key: column_mapping(key, "key", KeyOrValueColumnMapping::Null)?,
+        value: column_mapping(value, "value", KeyOrValueColumnMapping::Rest)?,
         partition,
         timestamp,
         headers,
@@ -71,24 +71,24 @@ pub(crate) fn options(
     })
 }
 
-fn made(
-    given: Option<&Bound<'_, PyAny>>,
+fn column_mapping(
+    argument: Option<&Bound<'_, PyAny>>,
     what: &str,
     default: KeyOrValueColumnMapping,
 ) -> PyResult<KeyOrValueColumnMapping> {
-    let Some(given) = given else { return Ok(default) };
-    if given.is_instance_of::<PyString>() {
-        return given.extract().map(KeyOrValueColumnMapping::Column);
+    let Some(argument) = argument else { return Ok(default) };
+    if argument.is_instance_of::<PyString>() {
+        return argument.extract().map(KeyOrValueColumnMapping::Column);
     }
-    let kind = given.get_type().name()?;
-    let wrong = |_: PyErr| {
+    let kind = argument.get_type().name()?;
+    let type_error = |_: PyErr| {
         PyTypeError::new_err(format!("{what} is {kind}: it must be a column's name, a list of them, or None"))
     };
-    given.extract().map(KeyOrValueColumnMapping::Object).map_err(wrong)
+    argument.extract().map(KeyOrValueColumnMapping::Object).map_err(type_error)
 }
 
 /// How long a thread sends a table before it checks whether the call was cancelled.
-const STEP: Duration = Duration::from_millis(100);
+const CANCEL_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Where the schema of a table's keys or values comes from.
 enum Schema {
@@ -180,7 +180,9 @@ impl Table {
         let mut spec = TableSpec::new(options, key_format, keep_key, value.format.unwrap_or("json"))?.at_pace(pace)?;
         let schema = |encoding: Encoding<'_, '_>| {
             let (declared, language) = (schemas.declared(&inner.source, &topic, encoding)?, encoding.language()?);
-            if declared.as_ref().map_or(language.is_some(), |it| it.needs_id()) && inner.source.registry().is_none() {
+            if declared.as_ref().map_or(language.is_some(), |schema| schema.needs_id())
+                && inner.source.registry().is_none()
+            {
                 return Err(source::no_registry());
             }
             Ok(declared.map(Schema::Declared).or(language.map(Schema::OfTopic)).unwrap_or(Schema::None))
@@ -192,13 +194,13 @@ impl Table {
                 let fields = declared.fields().unwrap_or_default();
                 if spec.options.value == KeyOrValueColumnMapping::Rest
                     && key_format != "binary"
-                    && spec.options.key.names().iter().any(|it| fields.contains(it))
+                    && spec.options.key.names().iter().any(|column| fields.contains(column))
                 {
                     spec.options.value = KeyOrValueColumnMapping::RestAndKey;
                 }
                 // Unlike for plain JSON, each object in a column keeps its own type.
                 (if declared.is_json() { "json-schema" } else { "avro" }).clone_into(&mut spec.format);
-                let read = if is_list { of_objects(data, &spec, declared, TypeCoercion::Exact)? } else { None };
+                let read = if is_list { encode_object_rows(data, &spec, declared, TypeCoercion::Exact)? } else { None };
                 read.map(Rows::Read)
             }
             Schema::OfTopic(kind)
@@ -227,8 +229,9 @@ impl Table {
             }
         };
         let admin = matches!(schemas[1], Schema::OfTopic(_)).then(|| inner.source.admin()).transpose()?;
-        let records = admin
-            .map(|it| Arc::new(KafkaFetchSource::new(it.network().clone(), &topic, it.timeout())) as SharedScanSource);
+        let records = admin.map(|client| {
+            Arc::new(KafkaFetchSource::new(client.network().clone(), &topic, client.timeout())) as SharedScanSource
+        });
         Ok(Table { inner: inner.clone(), topic, rows, schemas, records, pace: spec.pace, has_default_key_format })
     }
 
@@ -274,7 +277,7 @@ impl Table {
                 Python::attach(|py| {
                     let rows = rows.into_bound(py);
                     if let Some(latest) = latest
-                        && let Some(read) = of_objects(&rows, &spec, &latest, TypeCoercion::SchemaOrigin)?
+                        && let Some(read) = encode_object_rows(&rows, &spec, &latest, TypeCoercion::SchemaOrigin)?
                     {
                         schemas[1] = Schema::Declared(latest);
                         return Ok(read);
@@ -291,8 +294,9 @@ impl Table {
                 Schema::Declared(own) => Some(own.clone()),
                 Schema::OfTopic(kind) if at == 0 => {
                     let latest = thread.wait(DeclaredSchema::latest(registry()?, (&topic, true), *kind))??;
-                    let lacks = || format!("topic {topic} has no {kind} schema for its keys: pass key_schema=");
-                    Some(Arc::new(latest.ok_or_else(|| ArrowProduceError::Invalid(lacks()))?))
+                    let missing_schema_message =
+                        || format!("topic {topic} has no {kind} schema for its keys: pass key_schema=");
+                    Some(Arc::new(latest.ok_or_else(|| ArrowProduceError::Invalid(missing_schema_message()))?))
                 }
                 _ => None,
             };
@@ -302,7 +306,7 @@ impl Table {
             plan = plan.with_values(values, has_timestamp);
         }
         for (own, is_key) in declared.iter().zip([true, false]) {
-            if let Some(own) = own.as_ref().filter(|it| it.needs_id()) {
+            if let Some(own) = own.as_ref().filter(|schema| schema.needs_id()) {
                 thread.wait(own.register(registry()?, (&topic, is_key)))??;
             }
         }
@@ -458,7 +462,7 @@ impl Thread<'_> {
             Thread::Pool(caller) => caller,
         };
         while caller.strong_count() > 0 && runtime::running().is_some() {
-            if let Some(done) = step(STEP) {
+            if let Some(done) = step(CANCEL_CHECK_INTERVAL) {
                 return Ok(done?);
             }
         }
@@ -468,20 +472,20 @@ impl Thread<'_> {
 
 /// Writes the values of rows that are objects. Returns them with the columns that have other uses; `None` if
 /// inference must decide about a row.
-fn of_objects(
+fn encode_object_rows(
     rows: &Bound<'_, PyAny>,
     spec: &TableSpec,
     declared: &Arc<DeclaredSchema>,
-    fit: TypeCoercion,
+    coercion: TypeCoercion,
 ) -> PyResult<Option<Read>> {
     let (py, given) = (rows.py(), &spec.options);
     let mut others = spec.clone();
     others.options.value = KeyOrValueColumnMapping::Null;
     others.options.keeps_timestamp = false;
     let (used, left_out) = (Vec::from_iter(others.options.used()), Vec::from_iter(given.used()));
-    let kept = declared.fields().filter(|_| fit == TypeCoercion::Exact).unwrap_or_default();
+    let kept = declared.fields().filter(|_| coercion == TypeCoercion::Exact).unwrap_or_default();
     let (is_alone, is_declared) =
-        (matches!(given.value, KeyOrValueColumnMapping::Column(_)), fit == TypeCoercion::Exact);
+        (matches!(given.value, KeyOrValueColumnMapping::Column(_)), coercion == TypeCoercion::Exact);
     let split = names::declared::split
         .call(py, (rows, &used, (given.value.names(), is_alone), (left_out, &kept), is_declared))?;
     let Some((values, rest)) = split.extract::<Option<(Bound<'_, PyList>, Bound<'_, PyAny>)>>()? else {
@@ -492,7 +496,9 @@ fn of_objects(
         py.check_signals()?;
         if value.is_none() {
             encoded.push_null();
-        } else if !encoded.push(|out, warnings| objects::write(declared, &value, fit, out, warnings))? && !is_declared {
+        } else if !encoded.push(|out, warnings| objects::write(declared, &value, coercion, out, warnings))?
+            && !is_declared
+        {
             return Ok(None);
         }
     }
@@ -547,7 +553,7 @@ pub(crate) fn error(error: impl Into<ArrowProduceError>) -> PyErr {
         ArrowProduceError::Client(error) => errors::client(error),
         ArrowProduceError::Registry(error) => errors::registry(error),
         ArrowProduceError::Data { row, source } => match arrow_input::exception(source) {
-            Ok(exception) => raised(exception, row),
+            Ok(exception) => input_error(exception, row),
             Err(source) => PyValueError::new_err(ArrowProduceError::Data { row, source }.to_string()),
         },
         error @ ArrowProduceError::Invalid(_) => PyValueError::new_err(error.to_string()),
@@ -556,7 +562,7 @@ pub(crate) fn error(error: impl Into<ArrowProduceError>) -> PyErr {
 
 /// Converts an exception of the code that reads the table: an error becomes the cause of a `ValueError` that names the row,
 /// and an interrupt is raised as it is.
-fn raised(exception: PyErr, row: u64) -> PyErr {
+fn input_error(exception: PyErr, row: u64) -> PyErr {
     Python::attach(|py| {
         if !exception.is_instance_of::<PyException>(py) {
             return exception;

@@ -71,14 +71,14 @@ impl Shared {
         Shared { inner: ProcessLocal::new("transaction", inner.clone()), is_open: Arc::default() }
     }
 
-    fn begin(&self, it: Py<PyAny>) -> PyResult<Call> {
+    fn begin(&self, transaction: Py<PyAny>) -> PyResult<Call> {
         let (inner, is_open) = (self.inner.get()?.clone(), self.is_open.clone());
         let beginning = async move {
             inner.sender().begin_transaction().await?;
             is_open.store(true, Ordering::Release);
             Ok(())
         };
-        Ok(Call::new(beginning, move |_, ()| Ok(it)))
+        Ok(Call::new(beginning, move |_, ()| Ok(transaction)))
     }
 
     /// Ends the transaction after its block, which may have raised an exception.

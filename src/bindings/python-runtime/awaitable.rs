@@ -45,10 +45,10 @@ pub struct PendingFutures {
 }
 
 impl PendingFutures {
-    /// Passes `it` to its event loop soon. Any thread may call this, with the GIL or without.
-    pub fn ready(&'static self, it: Arc<dyn SettleFuture>) {
+    /// Passes `future` to its event loop soon. Any thread may call this, with the GIL or without.
+    pub fn ready(&'static self, future: Arc<dyn SettleFuture>) {
         let mut ready = self.ready.lock();
-        ready.push(it);
+        ready.push(future);
         if ready.len() > 1 {
             return; // the first entry has started the thread
         }
@@ -64,18 +64,21 @@ impl PendingFutures {
         let _ = Python::try_attach(|py| {
             let ready = std::mem::take(&mut *self.ready.lock());
             let mut loops: Vec<Vec<Arc<dyn SettleFuture>>> = Vec::new();
-            for it in ready {
-                it.handed_over();
-                match loops.iter_mut().find(|these| these.iter().any(|one| one.event_loop().is(it.event_loop()))) {
-                    Some(these) => these.push(it),
-                    None => loops.push(vec![it]),
+            for future in ready {
+                future.handed_over();
+                match loops
+                    .iter_mut()
+                    .find(|futures| futures.iter().any(|other| other.event_loop().is(future.event_loop())))
+                {
+                    Some(futures) => futures.push(future),
+                    None => loops.push(vec![future]),
                 }
             }
             for ready in loops {
-                let Some(event_loop) = ready.first().map(|one| one.event_loop().clone_ref(py)) else { continue };
+                let Some(event_loop) = ready.first().map(|other| other.event_loop().clone_ref(py)) else { continue };
                 let callback = Ready { ready: ready.clone() };
                 if event_loop.call_method1(py, intern!(py, "call_soon_threadsafe"), (callback,)).is_err() {
-                    ready.iter().for_each(|it| it.abandon());
+                    ready.iter().for_each(|future| future.abandon());
                 }
             }
         });
@@ -92,9 +95,9 @@ struct Ready {
 impl Ready {
     fn __call__(&self, py: Python<'_>) -> PyResult<()> {
         let mut result = Ok(());
-        for it in &self.ready {
+        for future in &self.ready {
             // An error in one does not prevent the others from being settled.
-            result = result.and(it.settle(py));
+            result = result.and(future.settle(py));
         }
         result
     }
@@ -152,11 +155,11 @@ impl<T: Send> Drop for Notifier<T> {
 }
 
 impl<T: Send + 'static> RunningFuture<T> {
-    /// Runs `future` for the event loop of this thread. With `whole` the future continues when this is dropped.
+    /// Runs `future` for the event loop of this thread. With `run_to_completion` the future continues when this is dropped.
     pub fn start(
         py: Python<'_>,
         future: impl Future<Output = T> + Send + 'static,
-        whole: bool,
+        run_to_completion: bool,
     ) -> PyResult<RunningFuture<T>> {
         let event_loop = running_loop(py)?;
         let awaited = event_loop.call_method0(intern!(py, "create_future"))?.unbind();
@@ -168,7 +171,10 @@ impl<T: Send + 'static> RunningFuture<T> {
         };
         // Boxed, because the runtime's code for a task is compiled for each type of future.
         let task = crate::handle()?.spawn(task.boxed());
-        Ok(RunningFuture(ProcessLocal::new("call", Started { end, task: (!whole).then(|| task.abort_handle()) })))
+        Ok(RunningFuture(ProcessLocal::new(
+            "call",
+            Started { end, task: (!run_to_completion).then(|| task.abort_handle()) },
+        )))
     }
 
     /// Returns the asyncio future to await.

@@ -71,13 +71,13 @@ impl Call {
     /// Returns a coroutine that awaits the call, and keeps `owner` (the object of the method) alive until it ends.
     /// Cancelling the coroutine aborts the future.
     pub fn later<T: PyClass>(self, name: &'static str, owner: &Bound<'_, T>) -> Coroutine {
-        let mut later = Later { call: Some(self), awaited: None, failed: None, running: None };
+        let mut later = AsyncCallState { call: Some(self), awaited: None, failed: None, running: None };
         Coroutine::of(name, owner, move |py| later.step(py))
     }
 }
 
 /// The state of the coroutine of a call.
-struct Later {
+struct AsyncCallState {
     call: Option<Call>,
     /// The callback whose result is awaited.
     awaited: Option<LastCallback>,
@@ -86,7 +86,7 @@ struct Later {
     running: Option<RunningFuture<Conversion>>,
 }
 
-impl Later {
+impl AsyncCallState {
     fn step(&mut self, py: Python<'_>) -> PyResult<CoroutineStep> {
         if let Some(callback) = self.awaited.take() {
             callback.succeed();
@@ -113,7 +113,7 @@ impl Later {
     }
 }
 
-impl Drop for Later {
+impl Drop for AsyncCallState {
     /// Runs the future in the background if an awaited callback has failed or was cancelled.
     fn drop(&mut self) {
         if let (Some(_), Some(call), Some(handle)) = (self.awaited.take(), self.call.take(), crate::running()) {

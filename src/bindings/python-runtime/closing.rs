@@ -109,7 +109,7 @@ impl MessageRecipient {
     }
 
     /// Returns whether this end shows that the taker has finished its messages.
-    pub fn has_finished(&self, py: Python<'_>, ending: CloseCause) -> PyResult<bool> {
+    pub fn has_finished(&self, py: Python<'_>, cause: CloseCause) -> PyResult<bool> {
         if self.watch.has_raised() {
             return Ok(false);
         }
@@ -120,14 +120,14 @@ impl MessageRecipient {
             return Ok(false);
         }
         let task = self.task.lock().as_ref().map(|task| task.clone_ref(py));
-        let is_taker = match task.filter(|task| !task.is_none(py)) {
+        let is_recipient = match task.filter(|task| !task.is_none(py)) {
             Some(task) => task.call_method0(py, "is_here_or_has_returned")?.is_truthy(py)?,
             None => self.thread.load(Ordering::Relaxed) == this_thread(),
         };
-        match ending {
-            CloseCause::Call if is_taker => names::closing::is_orderly_call.call(py, ())?.is_truthy(),
-            CloseCause::Exit if is_taker => names::closing::has_program_returned.call(py, ())?.is_truthy(),
-            CloseCause::Block => Ok(is_taker),
+        match cause {
+            CloseCause::Call if is_recipient => names::closing::is_orderly_call.call(py, ())?.is_truthy(),
+            CloseCause::Exit if is_recipient => names::closing::has_program_returned.call(py, ())?.is_truthy(),
+            CloseCause::Block => Ok(is_recipient),
             CloseCause::Call | CloseCause::Exit | CloseCause::Error => Ok(false),
         }
     }
@@ -214,17 +214,17 @@ pub struct CloseRegistry(Mutex<Vec<Weak<dyn Close>>>);
 
 impl CloseRegistry {
     /// Adds an object.
-    pub fn add(&self, it: &Arc<impl Close + 'static>) {
-        let it: Weak<dyn Close> = Arc::downgrade(&(it.clone() as Arc<dyn Close>));
+    pub fn add(&self, resource: &Arc<impl Close + 'static>) {
+        let resource: Weak<dyn Close> = Arc::downgrade(&(resource.clone() as Arc<dyn Close>));
         let mut open = self.0.lock();
         open.retain(|known| known.strong_count() > 0);
-        open.push(it);
+        open.push(resource);
     }
 
     /// Begins to close all objects, and returns their callbacks.
-    pub fn begin_close(&self, py: Python<'_>, ending: CloseCause) -> PyResult<Vec<LastCallback>> {
+    pub fn begin_close(&self, py: Python<'_>, cause: CloseCause) -> PyResult<Vec<LastCallback>> {
         let open: Vec<_> = self.0.lock().iter().filter_map(Weak::upgrade).collect();
-        open.into_iter().filter_map(|it| it.begin_close(py, ending).transpose()).collect()
+        open.into_iter().filter_map(|resource| resource.begin_close(py, cause).transpose()).collect()
     }
 
     /// Tells all objects why their cluster has failed.
@@ -240,9 +240,9 @@ impl CloseRegistry {
         let open: Vec<_> = registered.iter().filter_map(Weak::upgrade).collect();
         let (brokers, clients): (Vec<_>, Vec<_>) = open.into_iter().partition(|open| open.is_broker());
         let end = Instant::now() + within;
-        for (them, share) in [(clients, 2), (brokers, 1)] {
+        for (resources, share) in [(clients, 2), (brokers, 1)] {
             let within = end.saturating_duration_since(Instant::now()) / share;
-            let all = futures_util::future::join_all(them.into_iter().map(|it| it.close(within)));
+            let all = futures_util::future::join_all(resources.into_iter().map(|resource| resource.close(within)));
             let _ = tokio::time::timeout(within + GRACE, all).await;
         }
         self.0.lock().retain(|object| !registered.iter().any(|closed| closed.ptr_eq(object)));

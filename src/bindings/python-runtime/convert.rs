@@ -112,13 +112,13 @@ fn borrowed_bytes<'a>(value: &'a Bound<'_, PyAny>) -> PyResult<Option<&'a [u8]>>
 }
 
 #[cold]
-fn other_bytes(value: &Bound<'_, PyAny>, what: &str, takes: &str) -> PyResult<Vec<u8>> {
+fn other_bytes(value: &Bound<'_, PyAny>, what: &str, expected: &str) -> PyResult<Vec<u8>> {
     if let Ok(array) = value.cast::<PyByteArray>() {
         return Ok(array.to_vec());
     }
-    let refused = || {
+    let type_error = || {
         let kind = value.get_type().name().map_or_else(|_| "?".to_owned(), |name| name.to_string());
-        PyTypeError::new_err(format!("{what} is {kind}: it must be {takes}"))
+        PyTypeError::new_err(format!("{what} is {kind}: it must be {expected}"))
     };
     // A number of numpy has a buffer, with the bytes in the order of this machine.
     let number = plain(value)?;
@@ -126,13 +126,13 @@ fn other_bytes(value: &Bound<'_, PyAny>, what: &str, takes: &str) -> PyResult<Ve
         return Err(PyTypeError::new_err(format!(
             "{}. Write struct.pack('>q', {number}) to match the int64 keys of send_table and Kafka's serializers ('>i' \
              for int32). A text key matches only `strandline load` and send_table(key_format=\"text\")",
-            refused().value(value.py()),
+            type_error().value(value.py()),
         )));
     }
     if number.is_instance_of::<PyInt>() || number.is_instance_of::<PyFloat>() {
         return Err(PyTypeError::new_err(format!(
             "{}. Write str({number}) for text, or struct.pack('>{}', {number}) for the bytes of Kafka's serializers",
-            refused().value(value.py()),
+            type_error().value(value.py()),
             if number.is_instance_of::<PyInt>() { 'q' } else { 'd' }
         )));
     }
@@ -141,7 +141,7 @@ fn other_bytes(value: &Bound<'_, PyAny>, what: &str, takes: &str) -> PyResult<Ve
         // The canonical text form, as Kafka's `UUIDSerializer` writes it.
         return match value.is_instance(UUID.import(value.py(), "uuid", "UUID")?)? {
             true => Ok(value.str()?.to_str()?.as_bytes().to_vec()),
-            false => Err(refused()),
+            false => Err(type_error()),
         };
     };
     // The names of the fields of a struct are between colons.
@@ -179,7 +179,7 @@ pub fn untracked<T: PyClass + Into<PyClassInitializer<T>>>(py: Python<'_>, value
 }
 
 /// The ends of the names of configs that are paths.
-const PATHS: [&str; 5] = ["location", "dir", "dirs", "file", "keytab"];
+const PATH_SUFFIXES: [&str; 5] = ["location", "dir", "dirs", "file", "keytab"];
 
 /// Returns config keys and values in Kafka's spelling: first the dotted keys of `config`, then the keywords, with dots
 /// instead of underscores. A keyword that is `None` is left out.
@@ -221,7 +221,7 @@ pub fn config_value(name: &str, value: &Bound<'_, PyAny>) -> PyResult<String> {
         return Ok(truth.is_true().to_string());
     }
     if let Ok(text) = value.cast::<PyString>()
-        && !PATHS.iter().any(|end| name.ends_with(end))
+        && !PATH_SUFFIXES.iter().any(|end| name.ends_with(end))
     {
         return Ok(units::config_text(name, text.to_str()?));
     }
@@ -294,10 +294,10 @@ pub fn timestamp(value: &Bound<'_, PyAny>) -> PyResult<Timestamp> {
     let py = value.py();
     let module = py.import("datetime")?;
     let class = module.getattr("datetime")?;
-    let refused = || {
-        let takes =
+    let type_error = || {
+        let expected =
             "an int (milliseconds since 1970), a datetime, a date, or an ISO 8601 string such as '2026-01-31T12:00'";
-        kinds::refused("timestamp", value, takes)
+        kinds::refused("timestamp", value, expected)
     };
     let moment = if let Ok(text) = value.cast::<PyString>() {
         let digits = text.to_str()?;
@@ -315,7 +315,7 @@ pub fn timestamp(value: &Bound<'_, PyAny>) -> PyResult<Timestamp> {
         }
         // Python would read the zone of a date as its time of day.
         if matches!(digits.as_bytes(), [_, _, _, _, b'-', _, _, b'-', _, _, b'+' | b'-', ..]) {
-            return Err(refused());
+            return Err(type_error());
         }
         // It would also read the fraction of an hour or a minute as that of a second.
         let whole = digits.split_once(['.', ',']).map_or("", |(whole, _)| whole);
@@ -325,7 +325,7 @@ pub fn timestamp(value: &Bound<'_, PyAny>) -> PyResult<Timestamp> {
             )));
         }
         // Python accepts more forms of ISO 8601, such as weeks.
-        class.call_method1("fromisoformat", (text,)).map_err(|_| refused())?
+        class.call_method1("fromisoformat", (text,)).map_err(|_| type_error())?
     } else if value.is_instance(&class)? {
         value.clone()
     } else if value.is_instance(&module.getattr("date")?)? {
@@ -333,11 +333,11 @@ pub fn timestamp(value: &Bound<'_, PyAny>) -> PyResult<Timestamp> {
     } else if value.get_type().name()? == "datetime64" {
         let millis: Timestamp =
             value.call_method1("astype", ("datetime64[ms]",))?.call_method1("astype", ("int64",))?.extract()?;
-        return if millis == Timestamp::MIN { Err(refused()) } else { Ok(millis) };
+        return if millis == Timestamp::MIN { Err(type_error()) } else { Ok(millis) };
     } else if !value.is_instance_of::<PyBool>() && value.hasattr("__index__")? {
         return millis(py, value.extract()?);
     } else {
-        return Err(refused());
+        return Err(type_error());
     };
     let utc = module.getattr("timezone")?.getattr("utc")?;
     let zone = PyDict::new(py);
@@ -349,7 +349,7 @@ pub fn timestamp(value: &Bound<'_, PyAny>) -> PyResult<Timestamp> {
     // Uses integers, because a float would round.
     let since = moment.sub(class.call1((1970, 1, 1, 0, 0, 0, 0, utc))?)?;
     let millisecond = module.getattr("timedelta")?.call1((0, 0, 1000))?;
-    since.floor_div(millisecond)?.extract().map_err(|_| refused())
+    since.floor_div(millisecond)?.extract().map_err(|_| type_error())
 }
 
 /// Returns a number of milliseconds, with a warning if it looks like another unit.
@@ -392,16 +392,16 @@ pub fn header_pairs(headers: &Bound<'_, PyAny>) -> PyResult<Vec<(String, Option<
         Ok(dict) => dict.items().into_any(),
         Err(_) => headers.clone(),
     };
-    let wrong = |what: &str, it: &Bound<'_, PyAny>| {
-        let kind = it.get_type().name().map_or_else(|_| "?".to_owned(), |name| name.to_string());
+    let type_error = |what: &str, object: &Bound<'_, PyAny>| {
+        let kind = object.get_type().name().map_or_else(|_| "?".to_owned(), |name| name.to_string());
         PyTypeError::new_err(format!("{what} is {kind}: headers are (str, bytes or None) pairs, or a dict"))
     };
     let pair = |pair: Bound<'_, PyAny>| -> PyResult<_> {
         let (key, value): (Bound<'_, PyAny>, Bound<'_, PyAny>) =
-            pair.extract().map_err(|_| wrong("one of the headers", &pair))?;
-        let key = key.cast::<PyString>().map_err(|_| wrong("a header's key", &key))?.to_str()?.to_owned();
+            pair.extract().map_err(|_| type_error("one of the headers", &pair))?;
+        let key = key.cast::<PyString>().map_err(|_| type_error("a header's key", &key))?.to_str()?.to_owned();
         let value = if value.is_none() { None } else { Some(bytes(&value, "a header's value")?.into_owned()) };
         Ok((key, value))
     };
-    pairs.try_iter().map_err(|_| wrong("headers", headers))?.map(|item| pair(item?)).collect()
+    pairs.try_iter().map_err(|_| type_error("headers", headers))?.map(|item| pair(item?)).collect()
 }

@@ -61,8 +61,8 @@ impl Coroutine {
 
     /// Creates the coroutine of `__aenter__`, which waits for nothing and returns its owner.
     pub fn enters<T: PyClass>(name: &'static str, owner: &Bound<'_, T>) -> Coroutine {
-        let it = owner.as_any().clone().unbind();
-        Coroutine::of(name, owner, move |py| Ok(CoroutineStep::Done(it.clone_ref(py))))
+        let entered = owner.as_any().clone().unbind();
+        Coroutine::of(name, owner, move |py| Ok(CoroutineStep::Done(entered.clone_ref(py))))
     }
 
     fn drive<'py>(&self, py: Python<'py>, how: Drive) -> PyResult<Bound<'py, PyAny>> {
@@ -110,7 +110,9 @@ fn run<'py>(
         }
         how = Drive::On;
         match steps(py) {
-            Ok(CoroutineStep::Await(it)) => *awaited = Some(it.call_method0(py, intern!(py, "__await__"))?),
+            Ok(CoroutineStep::Await(awaitable)) => {
+                *awaited = Some(awaitable.call_method0(py, intern!(py, "__await__"))?)
+            }
             Ok(CoroutineStep::Done(value)) => return Err(PyStopIteration::new_err((value,))),
             // A `StopIteration` would look like the coroutine's normal end.
             Err(error) if error.is_instance_of::<PyStopIteration>(py) => {

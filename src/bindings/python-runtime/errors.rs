@@ -219,7 +219,7 @@ pub fn storage(error: StorageError) -> PyErr {
 
 /// Converts the error of a broker's start to an exception.
 pub fn started(mut sentence: String, error: &StartError) -> PyErr {
-    sentence.extend(of_earlier_cluster(error));
+    sentence.extend(earlier_cluster_hint(error));
     if let StartError::Open(BrokerStartError::Log(cause)) = error {
         sentence.extend(connect_advice(cause));
     }
@@ -231,7 +231,7 @@ pub fn started(mut sentence: String, error: &StartError) -> PyErr {
 
 /// Returns what to do if an earlier cluster of this process may hold what a new one needs, as after a notebook's cell was run
 /// again.
-fn of_earlier_cluster(error: &StartError) -> Option<&'static str> {
+fn earlier_cluster_hint(error: &StartError) -> Option<&'static str> {
     match error {
         StartError::Bind { source, .. } if source.kind() == ErrorKind::AddrInUse => {
             Some(". If another cluster in this process is using the address, close() it first")

@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 /// How long the exit waits for the threads that are behind the gate.
-const LEAVING: Duration = Duration::from_secs(5);
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 
 static IS_CLOSED: AtomicBool = AtomicBool::new(false);
 /// The number of threads behind the gate.
@@ -20,17 +20,17 @@ thread_local! {
 }
 
 /// Counts this thread as behind the gate until it is dropped.
-struct Visit;
+struct InsideGuard;
 
-impl Visit {
-    fn begin() -> Visit {
+impl InsideGuard {
+    fn begin() -> InsideGuard {
         INSIDE.fetch_add(1, Ordering::SeqCst);
         IS_INSIDE.set(true);
-        Visit
+        InsideGuard
     }
 }
 
-impl Drop for Visit {
+impl Drop for InsideGuard {
     fn drop(&mut self) {
         IS_INSIDE.set(false);
         INSIDE.fetch_sub(1, Ordering::SeqCst);
@@ -38,7 +38,7 @@ impl Drop for Visit {
 }
 
 /// Returns whether Python knows this thread: it has started the thread, or the thread is within a call of Python.
-fn is_thread_of_python() -> bool {
+fn is_python_thread() -> bool {
     // SAFETY: the function needs no GIL, and returns null if this thread has no state. The pointer is not followed.
     #[allow(unsafe_code)]
     let state = unsafe { pyo3::ffi::PyGILState_GetThisThreadState() };
@@ -47,7 +47,7 @@ fn is_thread_of_python() -> bool {
 
 /// Returns whether this is a thread of another library, and the interpreter exits.
 pub fn is_shut_out() -> bool {
-    IS_CLOSED.load(Ordering::SeqCst) && !is_thread_of_python()
+    IS_CLOSED.load(Ordering::SeqCst) && !is_python_thread()
 }
 
 /// Holds the GIL on a thread of Python until it is dropped.
@@ -91,17 +91,17 @@ impl<T> ForeignOwned<T> {
 impl<T> Drop for ForeignOwned<T> {
     fn drop(&mut self) {
         // On other threads, PyO3 releases the objects later.
-        let _gil = is_thread_of_python().then(Gil::take);
+        let _gil = is_python_thread().then(Gil::take);
         self.0 = None;
     }
 }
 
 /// Runs `f`, which may call Python. Returns `None` instead if this thread [is shut out](is_shut_out), or Python has ended.
 pub fn unless_exiting<T>(f: impl FnOnce() -> T) -> Option<T> {
-    if is_thread_of_python() {
+    if is_python_thread() {
         return Gil::take().map(|_gil| f());
     }
-    let _visit = Visit::begin();
+    let _visit = InsideGuard::begin();
     (!IS_CLOSED.load(Ordering::SeqCst)).then(f)
 }
 
@@ -113,7 +113,7 @@ pub(crate) fn must_leave() -> bool {
 /// Closes the gate, and waits until no thread is behind it. The caller must not hold the GIL.
 pub(crate) fn close() {
     IS_CLOSED.store(true, Ordering::SeqCst);
-    let end = Instant::now() + LEAVING;
+    let end = Instant::now() + DRAIN_TIMEOUT;
     while INSIDE.load(Ordering::SeqCst) > 0 && Instant::now() < end {
         std::thread::sleep(Duration::from_millis(1));
     }

@@ -71,7 +71,7 @@ static OUTSIDE: AtomicUsize = AtomicUsize::new(0);
 
 thread_local! {
     /// Whether this thread runs the interpreter's exit.
-    static ENDS: Cell<bool> = const { Cell::new(false) };
+    static IS_EXIT_THREAD: Cell<bool> = const { Cell::new(false) };
 }
 
 /// Registers the hooks for fork and exit; called once, by the module.
@@ -109,7 +109,7 @@ pub fn _at_exit(py: Python<'_>) {
         errors.into_iter().for_each(|error| error.write_unraisable(py, None));
     }
     py.detach(foreign::close);
-    ENDS.set(true);
+    IS_EXIT_THREAD.set(true);
     let is_first = !ENDING.swap(true, Ordering::SeqCst);
     let Some(process) = process().filter(|_| is_first) else { return };
     py.detach(|| {
@@ -207,20 +207,20 @@ pub fn local<T: Any + Default + Send + Sync>() -> PyResult<&'static T> {
     Ok(new)
 }
 
-/// Registers `it` to be closed at the interpreter's exit, if it still exists then.
-pub fn close_at_exit(it: &Arc<impl Close + 'static>) -> PyResult<()> {
+/// Registers `resource` to be closed at the interpreter's exit, if it still exists then.
+pub fn close_at_exit(resource: &Arc<impl Close + 'static>) -> PyResult<()> {
     handle()?;
     if let Some(process) = process() {
-        process.open.add(it);
+        process.open.add(resource);
     }
     Ok(())
 }
 
 /// Closes an object that was dropped, in the background.
-pub fn close_behind(it: Arc<impl Close + 'static>, within: Duration) {
+pub fn close_behind(resource: Arc<impl Close + 'static>, timeout: Duration) {
     // Without a runtime the interpreter is exiting, and has closed the object.
     if let Some(handle) = running() {
-        handle.spawn(it.close(within));
+        handle.spawn(resource.close(timeout));
     }
 }
 
@@ -228,7 +228,7 @@ pub fn close_behind(it: Arc<impl Close + 'static>, within: Duration) {
 /// nothing except write errors to stderr. The thread that runs the exit does not sleep, and neither do the runtime's
 /// own threads, which close open objects.
 pub(crate) fn sleep_if_ending() {
-    if ENDING.load(Ordering::Relaxed) && !ENDS.get() && Handle::try_current().is_err() {
+    if ENDING.load(Ordering::Relaxed) && !IS_EXIT_THREAD.get() && Handle::try_current().is_err() {
         Python::attach(|py| {
             py.detach(|| {
                 loop {

@@ -14,7 +14,7 @@ use strandline_security::token::{OAuthToken, OAuthTokenError, OAuthTokenFuture, 
 use crate::convert;
 
 /// Numbers from here on are milliseconds since 1970; smaller ones are seconds.
-const MILLISECONDS: f64 = 1e11;
+const MIN_MILLIS_TIMESTAMP: f64 = 1e11;
 
 /// A callable that returns tokens, or an object with a method `token`.
 pub struct PyTokenProvider(Arc<Py<PyAny>>);
@@ -75,16 +75,16 @@ impl OAuthTokenSource for PyTokenProvider {
 /// Calls the provider. It may return a token, or a tuple that begins with a token and its expiry.
 fn ask(provider: &Bound<'_, PyAny>) -> PyResult<OAuthToken> {
     let py = provider.py();
-    let mut answer = match provider.hasattr("token")? {
+    let mut returned = match provider.hasattr("token")? {
         true => provider.call_method0("token")?,
         false => provider.call0()?,
     };
-    if py.import("inspect")?.call_method1("iscoroutine", (&answer,))?.is_truthy()? {
-        answer = py.import("asyncio")?.call_method1("run", (answer,))?;
+    if py.import("inspect")?.call_method1("iscoroutine", (&returned,))?.is_truthy()? {
+        returned = py.import("asyncio")?.call_method1("run", (returned,))?;
     }
-    let (token, expires) = match answer.cast::<PyTuple>() {
+    let (token, expires) = match returned.cast::<PyTuple>() {
         Ok(parts) => (parts.get_item(0)?, parts.get_item(1).ok().filter(|expires| !expires.is_none())),
-        Err(_) => (answer.clone(), None),
+        Err(_) => (returned.clone(), None),
     };
     let token = match token.cast::<PyBytes>() {
         Ok(bytes) => String::from_utf8_lossy(bytes.as_bytes()).into_owned(),
@@ -94,13 +94,13 @@ fn ask(provider: &Bound<'_, PyAny>) -> PyResult<OAuthToken> {
             Err(_) => return Err(PyTypeError::new_err("it must return a str, or a tuple of a str and its expiry")),
         },
     };
-    Ok(OAuthToken::new(token, expires.map(|expires| moment(&expires)).transpose()?))
+    Ok(OAuthToken::new(token, expires.map(|expires| expiry_timestamp(&expires)).transpose()?))
 }
 
 /// Returns an expiry: a datetime, or a number of seconds or milliseconds since 1970.
-fn moment(expires: &Bound<'_, PyAny>) -> PyResult<Timestamp> {
+fn expiry_timestamp(expires: &Bound<'_, PyAny>) -> PyResult<Timestamp> {
     match expires.extract::<f64>() {
-        Ok(number) if number < MILLISECONDS => Ok((number * 1000.0) as Timestamp),
+        Ok(number) if number < MIN_MILLIS_TIMESTAMP => Ok((number * 1000.0) as Timestamp),
         Ok(number) => Ok(number as Timestamp),
         Err(_) => convert::timestamp(expires),
     }

@@ -110,7 +110,7 @@ impl ClusterSource {
         log::show(py)?;
         closing::watch_exit(py)?;
         let values = |scope| {
-            let pairs = std::iter::once((SERVERS, bootstrap.as_str())).chain(of_scope(scope, &config));
+            let pairs = std::iter::once((SERVERS, bootstrap.as_str())).chain(settings_for_scope(scope, &config));
             ConfigValues::client(scope, pairs).map_err(|error| errors::config(&error))
         };
         // A wrong value is refused here, where the user wrote it. What has no effect on a client is reported with it.
@@ -175,7 +175,7 @@ impl ClusterSource {
             return ClusterSource::with_services(py, scope, None, services, Some(&all), keywords);
         }
         let tokens = PyTokenProvider::among(config, keywords)?;
-        let NormalizedClientSettings { pairs, registry: mut of_registry, notices } =
+        let NormalizedClientSettings { pairs, registry: mut service_config, notices } =
             settings::adopted(scope, config, keywords)?;
         warn(py, &notices)?;
         let (servers, config): (Vec<_>, Vec<_>) = pairs.into_iter().partition(|(name, _)| *name == SERVERS);
@@ -184,12 +184,12 @@ impl ClusterSource {
                 kinds::refused("bootstrap_servers", given, "'host:port', a list of those, or a dict of settings")
             })?,
             None => servers.into_iter().next_back().map(|(_, servers)| servers).ok_or_else(|| {
-                let must = "pass a broker address, as in connect(\"host:9092\"), or set bootstrap.servers in config";
-                errors::invalid(format!("bootstrap_servers is missing: {must}"))
+                let hint = "pass a broker address, as in connect(\"host:9092\"), or set bootstrap.servers in config";
+                errors::invalid(format!("bootstrap_servers is missing: {hint}"))
             })?,
         };
-        of_registry.extend(runtime::paths::resolve_configs(services)?);
-        let config = config.into_iter().map(|(name, value)| (name.to_owned(), value)).chain(of_registry).collect();
+        service_config.extend(runtime::paths::resolve_configs(services)?);
+        let config = config.into_iter().map(|(name, value)| (name.to_owned(), value)).chain(service_config).collect();
         ClusterSource::new(py, bootstrap, config, None, tokens)
     }
 
@@ -296,7 +296,7 @@ impl ClusterSource {
         let given = settings::adopted(scope, config, keywords)?;
         let servers = self.bootstrap();
         let mut all = vec![(SERVERS, servers.as_str())];
-        all.extend(of_scope(scope, &self.config));
+        all.extend(settings_for_scope(scope, &self.config));
         all.extend(own);
         all.extend(given.pairs.iter().map(|(key, value)| (*key, value.as_str())));
         if scope == ConfigScope::Consumer && COMMITS_SOON.load(Ordering::Relaxed) {
@@ -382,7 +382,7 @@ fn connector(
 const SERVERS: &str = "bootstrap.servers";
 
 /// Returns the settings that a client of this scope has, among those for all clients.
-fn of_scope(scope: ConfigScope, config: &[(String, String)]) -> impl Iterator<Item = (&str, &str)> {
+fn settings_for_scope(scope: ConfigScope, config: &[(String, String)]) -> impl Iterator<Item = (&str, &str)> {
     let own = config.iter().filter(move |(name, _)| find(scope, name).is_some());
     own.map(|(name, value)| (name.as_str(), value.as_str()))
 }

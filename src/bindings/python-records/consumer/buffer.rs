@@ -24,7 +24,7 @@ pub(crate) struct Buffer {
     /// The partitions that the callbacks know as assigned.
     pub(crate) announced: BTreeSet<TopicPartition>,
     /// The messages that Python has taken last: each batch with the index of the first of them.
-    in_work: Vec<(Arc<MessageBatch>, usize)>,
+    in_progress: Vec<(Arc<MessageBatch>, usize)>,
     /// Whether an end has shown that those are not finished.
     is_unfinished: bool,
 }
@@ -34,8 +34,8 @@ impl Buffer {
     pub(crate) fn pop(&mut self) -> Option<Message> {
         let batch = self.batches.front()?;
         let message = Message::new(batch, self.next);
-        if !self.in_work.last().is_some_and(|(last, _)| Arc::ptr_eq(last, batch)) {
-            self.in_work.push((batch.clone(), self.next));
+        if !self.in_progress.last().is_some_and(|(last, _)| Arc::ptr_eq(last, batch)) {
+            self.in_progress.push((batch.clone(), self.next));
         }
         self.next += 1;
         if self.next >= batch.len() {
@@ -77,13 +77,13 @@ impl Buffer {
     #[inline]
     pub(crate) fn finish(&mut self) {
         if !self.is_unfinished {
-            self.in_work.clear();
+            self.in_progress.clear();
         }
     }
 
     /// Notes that the messages before these offsets are finished.
     pub(crate) fn finish_before(&mut self, offsets: &HashMap<TopicPartition, CommittedOffset>) {
-        self.in_work.retain_mut(|(batch, first)| {
+        self.in_progress.retain_mut(|(batch, first)| {
             let Some(end) = offsets.get(&batch.partition()) else { return true };
             *first = (*first..batch.len()).find(|index| batch.offset(*index) >= end.offset).unwrap_or(batch.len());
             *first < batch.len()
@@ -93,12 +93,12 @@ impl Buffer {
     /// Drops all messages of these partitions, also those in work, because the program has set their positions.
     pub(crate) fn restart(&mut self, partitions: &[TopicPartition]) {
         self.forget(partitions);
-        self.in_work.retain(|(batch, _)| !partitions.contains(&batch.partition()));
+        self.in_progress.retain(|(batch, _)| !partitions.contains(&batch.partition()));
         self.sought.extend(partitions.iter().cloned());
     }
 
     pub(crate) fn has_work(&self) -> bool {
-        !self.in_work.is_empty()
+        !self.in_progress.is_empty()
     }
 
     /// Notes what an end has shown about the messages in work.
@@ -114,8 +114,8 @@ impl Buffer {
 
     /// Returns the first unfinished message of each partition, if an end has shown that there are any.
     pub(crate) fn unfinished(&self) -> HashMap<TopicPartition, CommittedOffset> {
-        let in_work = self.in_work.iter().rev().filter(|_| self.is_unfinished);
-        in_work.map(|(batch, first)| (batch.partition(), position(batch, *first))).collect()
+        let in_progress = self.in_progress.iter().rev().filter(|_| self.is_unfinished);
+        in_progress.map(|(batch, first)| (batch.partition(), position(batch, *first))).collect()
     }
 
     /// Returns the first message in work of each partition, and forgets the assignment.
@@ -123,7 +123,7 @@ impl Buffer {
         self.is_unfinished = true;
         let unfinished = self.unfinished();
         self.is_unfinished = false;
-        self.in_work.clear();
+        self.in_progress.clear();
         self.announced.clear();
         self.events.clear();
         unfinished

@@ -29,12 +29,12 @@ pub(crate) enum Revoking {
 
 impl Inner {
     /// Returns the call that closes the consumer.
-    pub(crate) fn closing(self: &Arc<Self>, py: Python<'_>, ending: CloseCause, within: Duration) -> PyResult<Call> {
+    pub(crate) fn closing(self: &Arc<Self>, py: Python<'_>, cause: CloseCause, timeout: Duration) -> PyResult<Call> {
         // A handler of `process` cannot wait for its own end. The processor closes the consumer then.
         let is_outside =
             self.processor(py).map_or(Ok(true), |processor| processor.call_method0("close_requested")?.is_truthy())?;
-        let callback = self.clone().begin_close(py, ending)?;
-        let closing = self.clone().close(within);
+        let callback = self.clone().begin_close(py, cause)?;
+        let closing = self.clone().close(timeout);
         let closing = async move {
             if is_outside {
                 closing.await;
@@ -62,9 +62,9 @@ impl Inner {
     }
 
     /// Decides whether the messages in work are finished, and returns the call of `on_revoke` if it is due.
-    fn last_callback(self: &Arc<Self>, py: Python<'_>, ending: CloseCause) -> PyResult<Option<LastCallback>> {
+    fn last_callback(self: &Arc<Self>, py: Python<'_>, cause: CloseCause) -> PyResult<Option<LastCallback>> {
         let is_working = self.buffer.lock().has_work();
-        let is_finished = !is_working || self.taker.has_finished(py, ending)?;
+        let is_finished = !is_working || self.taker.has_finished(py, cause)?;
         self.buffer.lock().settle(is_finished);
         let callbacks = self.callbacks.lock().clone();
         let Some(callback) = callbacks.revoke.as_ref().filter(|_| self.is_revoke_due()) else { return Ok(None) };
@@ -121,23 +121,23 @@ impl Inner {
 }
 
 impl Close for Inner {
-    fn begin_close(self: Arc<Self>, py: Python<'_>, ending: CloseCause) -> PyResult<Option<LastCallback>> {
+    fn begin_close(self: Arc<Self>, py: Python<'_>, cause: CloseCause) -> PyResult<Option<LastCallback>> {
         if self.processing.borrow().is_some() || self.is_ending.load(Ordering::Acquire) {
             return Ok(None);
         }
         runtime::handlers::end_interrupted_waits(py);
         // At the exit, other threads get no error to print unless a callback needs the consumer.
-        if ending != CloseCause::Exit || self.is_revoke_due() {
+        if cause != CloseCause::Exit || self.is_revoke_due() {
             self.stop_reading();
         }
-        self.last_callback(py, ending)
+        self.last_callback(py, cause)
     }
 
-    fn close(self: Arc<Self>, within: Duration) -> CloseFuture {
+    fn close(self: Arc<Self>, timeout: Duration) -> CloseFuture {
         Box::pin(async move {
-            let mut close = SlowClose::new("consumer", within);
+            let mut close = SlowClose::new("consumer", timeout);
             // Messages that take longer are not committed.
-            let idle = tokio::time::timeout(within.mul_f64(0.8), self.until_idle());
+            let idle = tokio::time::timeout(timeout.mul_f64(0.8), self.until_idle());
             let waited = close.wait(idle, || "running handlers and callbacks to finish and commit".to_owned()).await;
             if waited.is_err() {
                 let message =

@@ -35,11 +35,11 @@ use crate::consumer::seeks::EarlySeek;
 use crate::message::{Message, MessageBatch};
 
 /// How long an iteration with an end waits before it checks again whether it has reached the end.
-const LOOK: Duration = Duration::from_millis(50);
+const END_CHECK_INTERVAL: Duration = Duration::from_millis(50);
 /// How long an iteration without an end waits at a time.
 pub(crate) const WAIT: Duration = Duration::from_secs(10);
 /// How long a call that does not wait for the broker waits for another task that closes or unsubscribes the consumer.
-const PATIENCE: Duration = Duration::from_secs(1);
+const READER_LOCK_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The callbacks for rebalances.
 #[derive(Default)]
@@ -131,7 +131,7 @@ impl Inner {
         if !self.is_shared() {
             return Err(errors::client(busy()));
         }
-        match runtime::wait_for(py, self.claim(), Some(PATIENCE))? {
+        match runtime::wait_for(py, self.claim(), Some(READER_LOCK_TIMEOUT))? {
             Some(reader) => Ok(reader),
             None => Err(errors::invalid(
                 "another task is closing or unsubscribing this consumer: await that task \
@@ -200,14 +200,14 @@ impl Inner {
     }
 
     /// Fetches messages into the buffer, unless it has messages or rebalances already.
-    async fn fetch(&self, reader: &mut Reader, most: Option<usize>, timeout: Duration) -> client::Result<()> {
+    async fn fetch(&self, reader: &mut Reader, max_records: Option<usize>, timeout: Duration) -> client::Result<()> {
         {
             let buffer = self.buffer.lock();
             if !buffer.is_empty() || !buffer.events.is_empty() {
                 return Ok(());
             }
         }
-        let polled = reader.poll(most, timeout).await?;
+        let polled = reader.poll(max_records, timeout).await?;
         let registry = self.source.registry();
         let read = |batch| Arc::new(MessageBatch::read(batch, registry.cloned()));
         let batches: Vec<_> = polled.batches.iter().map(read).collect();
@@ -247,7 +247,7 @@ impl Inner {
     /// reader.
     pub(super) async fn advance(
         self: Arc<Self>,
-        most: Option<usize>,
+        max_records: Option<usize>,
         timeout: Duration,
         to_end: bool,
     ) -> client::Result<Advanced> {
@@ -264,7 +264,7 @@ impl Inner {
                 tokio::task::yield_now().await;
                 continue;
             }
-            let left = deadline.saturating_duration_since(Instant::now());
+            let remaining = deadline.saturating_duration_since(Instant::now());
             let work = async {
                 self.resolve(&mut reader).await?;
                 if to_end && self.is_empty() && self.at_end(&mut reader).await? {
@@ -277,7 +277,7 @@ impl Inner {
                     self.explain_end(&reader);
                     return Ok(Advanced::AtEnd);
                 }
-                self.fetch(&mut reader, most, if to_end { LOOK } else { left }).await?;
+                self.fetch(&mut reader, max_records, if to_end { END_CHECK_INTERVAL } else { remaining }).await?;
                 Ok(Advanced::Look)
             };
             tokio::select! {
@@ -360,9 +360,9 @@ impl Inner {
             if let Some((place, _)) = self.buffer.lock().places().get(name) {
                 return Ok(place.offset);
             }
-            let left = deadline.saturating_duration_since(Instant::now());
+            let remaining = deadline.saturating_duration_since(Instant::now());
             tokio::select! {
-                found = reader.position(name, left) => return found,
+                found = reader.position(name, remaining) => return found,
                 () = self.wanted.notified() => {}
             }
         }
@@ -428,10 +428,10 @@ impl Inner {
         advanced.unwrap_or(Ok(Advanced::Look)).map_err(errors::client)
     }
 
-    /// Takes up to `most` messages from the buffer.
-    pub(super) fn take(&self, most: usize) -> Vec<Message> {
+    /// Takes up to `max_messages` messages from the buffer.
+    pub(super) fn take(&self, max_messages: usize) -> Vec<Message> {
         let mut buffer = self.buffer.lock();
-        std::iter::from_fn(|| buffer.pop()).take(most).collect()
+        std::iter::from_fn(|| buffer.pop()).take(max_messages).collect()
     }
 }
 

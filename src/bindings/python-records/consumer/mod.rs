@@ -198,15 +198,15 @@ impl ConsumerSpec<'_, '_> {
 
 impl Consumer {
     /// Creates a consumer for the cluster of `source`.
-    pub fn make(py: Python<'_>, source: &Arc<ClusterSource>, wanted: ConsumerSpec<'_, '_>) -> PyResult<Consumer> {
-        wanted.make(py, source, false).map(Consumer)
+    pub fn make(py: Python<'_>, source: &Arc<ClusterSource>, spec: ConsumerSpec<'_, '_>) -> PyResult<Consumer> {
+        spec.make(py, source, false).map(Consumer)
     }
 }
 
 impl AsyncConsumer {
     /// Creates a consumer for the cluster of `source`.
-    pub fn make(py: Python<'_>, source: &Arc<ClusterSource>, wanted: ConsumerSpec<'_, '_>) -> PyResult<AsyncConsumer> {
-        wanted.make(py, source, true).map(AsyncConsumer)
+    pub fn make(py: Python<'_>, source: &Arc<ClusterSource>, spec: ConsumerSpec<'_, '_>) -> PyResult<AsyncConsumer> {
+        spec.make(py, source, true).map(AsyncConsumer)
     }
 }
 
@@ -550,8 +550,8 @@ faces! {
         ) -> PyResult<Consumer> {
             let configs = with_start(py, start, configs)?;
             let source = ClusterSource::with_configs(py, ConfigScope::Consumer, bootstrap_servers, config.as_deref(), Some(&configs))?;
-            let wanted = ConsumerSpec { topics: topics.0, group_id, stop_at_end, config: None, keywords: None };
-            Consumer::make(py, &source, wanted)
+            let spec = ConsumerSpec { topics: topics.0, group_id, stop_at_end, config: None, keywords: None };
+            Consumer::make(py, &source, spec)
         }
 
         /// Return the next batch of messages, waiting if none are available.
@@ -632,8 +632,8 @@ faces! {
         ) -> PyResult<AsyncConsumer> {
             let configs = with_start(py, start, configs)?;
             let source = ClusterSource::with_configs(py, ConfigScope::Consumer, bootstrap_servers, config.as_deref(), Some(&configs))?;
-            let wanted = ConsumerSpec { topics: topics.0, group_id, stop_at_end, config: None, keywords: None };
-            AsyncConsumer::make(py, &source, wanted)
+            let spec = ConsumerSpec { topics: topics.0, group_id, stop_at_end, config: None, keywords: None };
+            AsyncConsumer::make(py, &source, spec)
         }
 
         /// Return the next batch of messages, waiting if none are available.
@@ -661,9 +661,9 @@ faces! {
         fn poll(
             slf: &Bound<'_, Self>, max_records: Option<Most>, #[pyo3(from_py_with = arg::timeout)] timeout: Option<f64>,
         ) -> PyResult<Coroutine> {
-            let (most, timeout) = (shared::most(max_records)?, convert::timeout(timeout)?);
+            let (limit, timeout) = (shared::most(max_records)?, convert::timeout(timeout)?);
             slf.get().0.inner()?.check_not_processing()?;
-            later("AsyncConsumer.poll", slf, most, Some(timeout))
+            later("AsyncConsumer.poll", slf, limit, Some(timeout))
         }
 
         fn __aiter__(slf: &Bound<'_, Self>) -> PyResult<AsyncLoop> {
@@ -676,9 +676,9 @@ faces! {
         }
 
         fn __aenter__(slf: &Bound<'_, Self>) -> PyResult<Coroutine> {
-            let (inner, it) = (slf.get().0.inner()?.clone(), slf.as_any().clone().unbind());
+            let (inner, consumer) = (slf.get().0.inner()?.clone(), slf.as_any().clone().unbind());
             let resolving = async move { inner.acquire_resolved().await.map(drop) };
-            Ok(Call::new(resolving, move |_, ()| Ok(it)).later("AsyncConsumer.__aenter__", slf))
+            Ok(Call::new(resolving, move |_, ()| Ok(consumer)).later("AsyncConsumer.__aenter__", slf))
         }
 
         #[pyo3(signature = (*_exception))]

@@ -56,11 +56,11 @@ impl Polling {
         if !messages.is_empty() {
             return messages.into_iter().try_for_each(|message| inbox.bind(py).append(message)).map(|()| None);
         }
-        let left = self.deadline.saturating_duration_since(Instant::now());
-        if left.is_zero() && has_waited {
+        let remaining = self.deadline.saturating_duration_since(Instant::now());
+        if remaining.is_zero() && has_waited {
             return Ok(None);
         }
-        Ok(Some(Box::pin(self.inner.clone().advance(None, left, self.inner.stop_at_end))))
+        Ok(Some(Box::pin(self.inner.clone().advance(None, remaining, self.inner.stop_at_end))))
     }
 }
 

@@ -14,11 +14,11 @@ use crate::consumer::AsyncConsumer;
 use crate::consumer::inner::{Advanced, Inner, WAIT};
 use crate::message::Message;
 
-/// Returns up to `most` messages, or waits for some until the timeout.
+/// Returns up to `max_records` messages, or waits for some until the timeout.
 pub(super) fn poll(
     py: Python<'_>,
     inner: &Arc<Inner>,
-    most: Option<usize>,
+    max_records: Option<usize>,
     timeout: Option<Duration>,
 ) -> PyResult<Py<PyAny>> {
     inner.taker.note_thread();
@@ -29,13 +29,13 @@ pub(super) fn poll(
         inner.check_reading()?;
         inner.check_not_processing()?;
         inner.run_callbacks(py)?;
-        let messages = inner.take(most.unwrap_or(usize::MAX));
-        let left = deadline.map_or(WAIT, |deadline| deadline.saturating_duration_since(Instant::now()));
-        if !messages.is_empty() || (left.is_zero() && waited) {
+        let messages = inner.take(max_records.unwrap_or(usize::MAX));
+        let remaining = deadline.map_or(WAIT, |deadline| deadline.saturating_duration_since(Instant::now()));
+        if !messages.is_empty() || (remaining.is_zero() && waited) {
             return inner.taker.polled(messages.into_pyobject(py)?);
         }
         waited = true;
-        Inner::wait(py, inner.clone().advance(most, left, false))?;
+        Inner::wait(py, inner.clone().advance(max_records, remaining, false))?;
     }
 }
 
@@ -72,12 +72,12 @@ fn wait_for_next(py: Python<'_>, inner: &Arc<Inner>) -> PyResult<Option<Message>
     }
 }
 
-/// Returns the coroutine of `poll` (with `most` and a timeout) or of an iteration (without a timeout), which end
+/// Returns the coroutine of `poll` (with `max_records` and a timeout) or of an iteration (without a timeout), which end
 /// differently.
 pub(super) fn later(
     name: &'static str,
     consumer: &Bound<'_, AsyncConsumer>,
-    most: Option<usize>,
+    max_records: Option<usize>,
     poll: Option<Option<Duration>>,
 ) -> PyResult<Coroutine> {
     let inner = consumer.get().0.inner()?.clone();
@@ -109,14 +109,15 @@ pub(super) fn later(
                 running.insert(RunningFuture::start(py, inner.clone().advance(None, WAIT, inner.stop_at_end), false)?);
             return Ok(CoroutineStep::Await(started.awaited(py)));
         };
-        let messages = inner.take(most.unwrap_or(usize::MAX));
+        let messages = inner.take(max_records.unwrap_or(usize::MAX));
         let deadline = *deadline.get_or_insert_with(|| timeout.map(|timeout| Instant::now() + timeout));
-        let left = deadline.map_or(WAIT, |deadline| deadline.saturating_duration_since(Instant::now()));
-        if !messages.is_empty() || (left.is_zero() && std::mem::replace(&mut waited, true)) {
+        let remaining = deadline.map_or(WAIT, |deadline| deadline.saturating_duration_since(Instant::now()));
+        if !messages.is_empty() || (remaining.is_zero() && std::mem::replace(&mut waited, true)) {
             return Ok(CoroutineStep::Done(inner.taker.polled(messages.into_pyobject(py)?)?));
         }
         waited = true;
-        let started = running.insert(RunningFuture::start(py, inner.clone().advance(most, left, false), false)?);
+        let started =
+            running.insert(RunningFuture::start(py, inner.clone().advance(max_records, remaining, false), false)?);
         Ok(CoroutineStep::Await(started.awaited(py)))
     }))
 }

@@ -131,11 +131,11 @@ pub fn with_start<'py>(
 
 /// Returns the largest number of messages that `poll` may return.
 pub(crate) fn most(max_records: Option<Most>) -> PyResult<Option<usize>> {
-    match max_records.map(|most| most.0) {
-        Some(most) if most < 1 => Err(errors::invalid(format!(
-            "max_records is {most}: it must be at least 1; poll(timeout=0) returns without waiting"
+    match max_records.map(|limit| limit.0) {
+        Some(limit) if limit < 1 => Err(errors::invalid(format!(
+            "max_records is {limit}: it must be at least 1; poll(timeout=0) returns without waiting"
         ))),
-        most => Ok(most.map(|most| usize::try_from(most).unwrap_or(usize::MAX))),
+        limit => Ok(limit.map(|limit| usize::try_from(limit).unwrap_or(usize::MAX))),
     }
 }
 

@@ -15,7 +15,7 @@ use super::NativeQueue;
 use crate::message::{Message, MessageBatch};
 
 /// How long an interrupt may take from a loop to the `close` of its queue.
-const UNWINDING: Duration = Duration::from_secs(1);
+const UNWIND_GRACE: Duration = Duration::from_secs(1);
 
 /// Returns what becomes of a job whose work an exception has ended. Ctrl-C, a cancellation and an exit with success are
 /// orderly stops, and not failures of the job. The end of a generator may hide a failure of its caller.
@@ -86,7 +86,7 @@ impl Held {
     pub(super) fn release_soon(&self) -> PyResult<()> {
         let (opened, id) = (Arc::downgrade(self.queue.get().opened.get()?), self.id);
         runtime::handle()?.spawn(async move {
-            tokio::time::sleep(UNWINDING).await;
+            tokio::time::sleep(UNWIND_GRACE).await;
             if let Some(opened) = opened.upgrade().filter(|opened| opened.reclaim(id)) {
                 opened.queue.decide(id, ShareRecordOutcome::Release);
             }

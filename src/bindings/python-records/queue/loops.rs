@@ -29,10 +29,10 @@ use super::job::{Job, after_error};
 
 /// The state of a loop over a queue.
 #[derive(Clone, Default)]
-pub(super) struct Current(Arc<Mutex<Turn>>);
+pub(super) struct Current(Arc<Mutex<Iteration>>);
 
 #[derive(Default)]
-struct Turn {
+struct Iteration {
     job: Option<Py<Job>>,
     /// The code and the instruction that have asked for the job.
     caller: Option<(usize, i64)>,
@@ -114,7 +114,7 @@ impl Current {
                 Some(error) => job.get().0.decide(after_error(error.value(py))).map(drop),
                 None => self.end_without_error(job.bind(py)),
             };
-            let ended = ended.map_err(|error| pass_on(py, error)).ok();
+            let ended = ended.map_err(|error| handle_drop_error(py, error)).ok();
             error.into_iter().for_each(|error| error.restore(py));
             ended
         });
@@ -146,7 +146,7 @@ impl Current {
         let pending = PyErr::take(py);
         match watcher.call_method1("has_finished", (job,)).and_then(|has_left| has_left.is_truthy()) {
             Ok(has_left) => self.0.lock().has_left |= has_left,
-            Err(error) => pass_on(py, error),
+            Err(error) => handle_drop_error(py, error),
         }
         pending.into_iter().for_each(|error| error.restore(py));
     }
@@ -164,7 +164,7 @@ fn accept(job: &Bound<'_, Job>) -> PyResult<()> {
 }
 
 /// Handles an error during a drop, which cannot raise it: Ctrl-C comes again, and others are printed.
-fn pass_on(py: Python<'_>, error: PyErr) {
+fn handle_drop_error(py: Python<'_>, error: PyErr) {
     if !error.is_instance_of::<PyKeyboardInterrupt>(py)
         || py.import("_thread").and_then(|thread| thread.call_method0("interrupt_main")).is_err()
     {

@@ -54,14 +54,14 @@ pub fn make<'py>(
     py: Python<'py>,
     source: &Arc<ClusterSource>,
     class: &names::LazyAttribute,
-    wanted: QueueSpec<'_, 'py>,
+    spec: QueueSpec<'_, 'py>,
 ) -> PyResult<Bound<'py, PyAny>> {
-    if wanted.topics.is_empty() || wanted.group_id.is_empty() {
+    if spec.topics.is_empty() || spec.group_id.is_empty() {
         return Err(PyValueError::new_err(
             "a queue needs a topic and a group_id: queue(\"emails\", group_id=\"senders\")",
         ));
     }
-    let is_explicit = match wanted.acknowledgement {
+    let is_explicit = match spec.acknowledgement {
         "explicit" => true,
         "implicit" => false,
         other => {
@@ -69,13 +69,13 @@ pub fn make<'py>(
             return Err(PyValueError::new_err(sentence));
         }
     };
-    let values = source.values(py, ConfigScope::Client, wanted.config, wanted.keywords, &[])?;
-    let mut config = ShareConsumerConfig::new(wanted.group_id, wanted.topics);
-    config.start = wanted.start;
+    let values = source.values(py, ConfigScope::Client, spec.config, spec.keywords, &[])?;
+    let mut config = ShareConsumerConfig::new(spec.group_id, spec.topics);
+    config.start = spec.start;
     let queue = ShareConsumer::new(source.connector()?, &values, config).map_err(errors::client)?;
     let opened = Arc::new(Opened { queue, is_running: watch::Sender::new(false), unfinished: Mutex::default() });
     source.register(&opened)?;
-    let idle = convert::timeout(wanted.idle_timeout)?;
+    let idle = convert::timeout(spec.idle_timeout)?;
     let native = NativeQueue {
         opened: ProcessLocal::new("queue", opened),
         idle,
@@ -114,11 +114,11 @@ impl Opened {
         unfinished.iter().position(|known| *known == id).map(|at| unfinished.remove(at)).is_some()
     }
 
-    async fn close_now(self: Arc<Self>, within: Duration) {
+    async fn close_now(self: Arc<Self>, timeout: Duration) {
         // Without an answer in time, the brokers release the jobs when the connections end.
-        let closing = tokio::time::timeout(within, self.queue.close());
+        let closing = tokio::time::timeout(timeout, self.queue.close());
         let describe = || "the brokers, to acknowledge finished jobs and leave the group".to_owned();
-        let _ = SlowClose::new("queue", within).wait(closing, describe).await;
+        let _ = SlowClose::new("queue", timeout).wait(closing, describe).await;
     }
 }
 
@@ -176,7 +176,7 @@ impl NativeQueue {
             if let Some(job) = NativeQueue::taken(slf)? {
                 return Ok(Some(job));
             }
-            let arrival = arrival(slf.get().queue()?.clone(), slf.get().idle, deadline);
+            let arrival = wait_for_job(slf.get().queue()?.clone(), slf.get().idle, deadline);
             if runtime::wait(slf.py(), arrival)?.map_err(errors::client)? != ShareConsumerPollStatus::Job {
                 slf.get().source.failure().check()?;
                 return Ok(None);
@@ -213,14 +213,14 @@ impl NativeQueue {
                 current.iter().for_each(|current| current.set(py, &job));
                 return Ok(CoroutineStep::Done(job.into_any()));
             }
-            let started = running.insert(RunningFuture::start(py, arrival(queue.clone(), idle, deadline), false)?);
+            let started = running.insert(RunningFuture::start(py, wait_for_job(queue.clone(), idle, deadline), false)?);
             Ok(CoroutineStep::Await(started.awaited(py)))
         }))
     }
 }
 
 /// Waits until a job has arrived, none has for the time `idle`, or the deadline is over.
-async fn arrival(
+async fn wait_for_job(
     queue: ShareConsumer,
     idle: Option<Duration>,
     deadline: Option<Instant>,

@@ -134,17 +134,17 @@ pub fn local_path(name: &str, value: &Bound<'_, PyAny>) -> PyResult<PathBuf> {
 
 /// Returns the folder in which brokers start. Text that is the address of a broker does not become a new folder.
 pub fn data_dir(name: &str, value: &Bound<'_, PyAny>) -> PyResult<PathBuf> {
-    let folder = unresolved_path(name, value)?;
-    match folder.to_str() {
-        Some(text) if value.is_instance_of::<PyString>() && text.split(',').all(is_address) && !folder.exists() => {
+    let directory = unresolved_path(name, value)?;
+    match directory.to_str() {
+        Some(text) if value.is_instance_of::<PyString>() && text.split(',').all(is_address) && !directory.exists() => {
             Err(PyValueError::new_err(format!(
                 "{name} is '{text}', which is an address: Cluster starts new brokers in a directory. To connect to \
                  running brokers, use strandline.connect('{text}'); for a directory with this name, use './{text}'"
             )))
         }
         _ => {
-            strandline_config::rules::check_data_dir(name, &folder).map_err(PyValueError::new_err)?;
-            Ok(resolve(&folder)?)
+            strandline_config::rules::check_data_dir(name, &directory).map_err(PyValueError::new_err)?;
+            Ok(resolve(&directory)?)
         }
     }
 }
@@ -156,18 +156,20 @@ pub fn local_data_dir(name: &str, value: &Bound<'_, PyAny>) -> PyResult<PathBuf>
 
 /// Returns the data dir or the object store that `open_log` reads.
 pub fn stored_data_dir(name: &str, value: &Bound<'_, PyAny>) -> PyResult<PathBuf> {
-    let folder = unresolved_path(name, value)?;
+    let directory = unresolved_path(name, value)?;
     // The URL of a store may have a port too.
     let is_broker = |text: &str| {
         let protocol = text.split_once("://").map(|(protocol, _)| protocol.trim().to_ascii_uppercase());
-        is_address(text) && protocol.is_none_or(|it| it == "KAFKA" || it.ends_with("PLAINTEXT") || it.ends_with("SSL"))
+        is_address(text)
+            && protocol
+                .is_none_or(|scheme| scheme == "KAFKA" || scheme.ends_with("PLAINTEXT") || scheme.ends_with("SSL"))
     };
-    match folder.to_str() {
-        Some(text) if text.split(',').all(is_broker) && !folder.exists() => Err(PyValueError::new_err(format!(
+    match directory.to_str() {
+        Some(text) if text.split(',').all(is_broker) && !directory.exists() => Err(PyValueError::new_err(format!(
             "{name} is '{text}', which is an address: it must be the data directory of a stopped broker, a snapshot, \
              or the URL of an object store. To connect to running brokers, use strandline.connect('{text}')"
         ))),
-        _ => Ok(resolve(&folder)?),
+        _ => Ok(resolve(&directory)?),
     }
 }
 
@@ -253,12 +255,12 @@ pub fn partitions(name: &str, value: &Bound<'_, PyAny>) -> PyResult<Vec<TopicPar
     each(name, value, is_one, PARTITION, partition)
 }
 
-/// Converts one item, or each item of a list. `takes` describes an item.
+/// Converts one item, or each item of a list. `expected` describes an item.
 fn each<'py, T>(
     name: &str,
     value: &Bound<'py, PyAny>,
     is_one: bool,
-    takes: &str,
+    expected: &str,
     convert: impl Fn(&str, &Bound<'py, PyAny>) -> PyResult<T>,
 ) -> PyResult<Vec<T>> {
     if is_one {
@@ -267,7 +269,7 @@ fn each<'py, T>(
     // The values of a mapping would be dropped.
     let is_list = !value.is_instance_of::<PyString>() && value.cast::<PyMapping>().is_err();
     let items = value.try_iter().ok().filter(|_| is_list);
-    let items = items.ok_or_else(|| refused(name, value, &format!("{takes}, or a list of those")))?;
+    let items = items.ok_or_else(|| refused(name, value, &format!("{expected}, or a list of those")))?;
     let name = format!("an item of {name}");
     items.map(|item| convert(&name, &item?)).collect()
 }

@@ -62,13 +62,13 @@ impl Moving {
 
     async fn watch(self, mut moves: impl Future<Output = PyResult<BalanceReport>> + Unpin) -> PyResult<BalanceReport> {
         let mut changes = self.options.progress.subscribe();
-        let mut late = Box::pin(tokio::time::sleep(self.within.unwrap_or_default()));
+        let mut timeout_timer = Box::pin(tokio::time::sleep(self.within.unwrap_or_default()));
         loop {
             let report = tokio::select! {
                 biased;
                 Ok(()) = changes.changed() => None,
                 report = &mut moves => Some(report?),
-                () = &mut late, if self.within.is_some() => {
+                () = &mut timeout_timer, if self.within.is_some() => {
                     let (within, progress) = (self.within.unwrap_or_default(), changes.borrow().clone());
                     let sentence = format!("partitions are still moving after {within:?} (repeat the call to keep \
                                             waiting): {progress}");
@@ -100,8 +100,16 @@ impl Moving {
 }
 
 fn plan(py: Python<'_>, report: &BalanceReport) -> PyResult<Py<PyAny>> {
-    let moves = list(py, &report.moves, |one| {
-        names::types::Move.call(py, (types::partition(py, &one.partition)?, &one.before, &one.after, one.bytes))
+    let moves = list(py, &report.moves, |replica_move| {
+        names::types::Move.call(
+            py,
+            (
+                types::partition(py, &replica_move.partition)?,
+                &replica_move.before,
+                &replica_move.after,
+                replica_move.bytes,
+            ),
+        )
     })?;
     let (before, after) = (PyDict::new(py), PyDict::new(py));
     let load = |load: &BrokerLoad| names::types::BrokerLoad.call(py, (load.bytes, load.replicas, load.leaders));

@@ -110,9 +110,9 @@ pub(crate) fn connect(
 }
 
 /// Returns the config keys of a schema registry from the forms that Python callers use.
-fn registry_keys(given: &Bound<'_, PyAny>) -> PyResult<Vec<(String, String)>> {
-    let Ok(dict) = given.cast::<PyDict>() else {
-        let url = convert::config_value("schema_registry", given)?;
+fn registry_keys(argument: &Bound<'_, PyAny>) -> PyResult<Vec<(String, String)>> {
+    let Ok(dict) = argument.cast::<PyDict>() else {
+        let url = convert::config_value("schema_registry", argument)?;
         return Ok(vec![("schema.registry.url".to_owned(), url)]);
     };
     let pairs = dict.iter().map(|(key, value)| {
@@ -125,9 +125,9 @@ fn registry_keys(given: &Bound<'_, PyAny>) -> PyResult<Vec<(String, String)>> {
 }
 
 /// Returns the config keys of an object store from the forms that Python callers use.
-fn store_keys(given: &Bound<'_, PyAny>) -> PyResult<Vec<(String, String)>> {
-    let Ok(dict) = given.cast::<PyDict>() else {
-        return store_keys::client_keys(&kinds::path("store", given)?.to_string_lossy(), []);
+fn store_keys(argument: &Bound<'_, PyAny>) -> PyResult<Vec<(String, String)>> {
+    let Ok(dict) = argument.cast::<PyDict>() else {
+        return store_keys::client_keys(&kinds::path("store", argument)?.to_string_lossy(), []);
     };
     let mut options: BTreeMap<String, String> = dict.extract()?;
     match options.remove("url") {
@@ -147,9 +147,9 @@ impl Client {
         self.source.get()
     }
 
-    fn closing(&self, py: Python<'_>, ending: CloseCause) -> PyResult<Call> {
+    fn closing(&self, py: Python<'_>, cause: CloseCause) -> PyResult<Call> {
         let source = self.source.get()?.clone();
-        let callbacks = source.begin_close(py, ending)?;
+        let callbacks = source.begin_close(py, cause)?;
         let closed = source.clone();
         let closing = async move {
             source.close(CLOSE_CLIENTS).await;

@@ -46,9 +46,10 @@ impl Console {
         listen: &str,
         allow_changes: bool,
     ) -> PyResult<Console> {
-        let wrong = || errors::invalid(format!("listen is {listen:?}: it must be 'host:port', such as '127.0.0.1:0'"));
-        let (host, port) = listen.rsplit_once(':').ok_or_else(wrong)?;
-        let port: u16 = port.parse().map_err(|_| wrong())?;
+        let invalid_address =
+            || errors::invalid(format!("listen is {listen:?}: it must be 'host:port', such as '127.0.0.1:0'"));
+        let (host, port) = listen.rsplit_once(':').ok_or_else(invalid_address)?;
+        let port: u16 = port.parse().map_err(|_| invalid_address())?;
         let host = host.trim_start_matches('[').trim_end_matches(']').to_owned();
         let values = source.values(py, ConfigScope::Admin, None, None, &[TIMEOUT])?;
         let admin = Admin::new(source.connector()?, &values).map_err(errors::client)?;

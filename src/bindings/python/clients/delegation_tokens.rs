@@ -103,7 +103,7 @@ faces! {
         fn renew_delegation_token(&self, py, token: TokenArgument, period: Option<Bound<'_, PyAny>>) -> Call {
             let period = period.as_ref().map(|given| length("period", given)).transpose()?;
             let admin = self.source()?.asker()?;
-            Ok(Call::new(async move { admin.renew_delegation_token(&token.0, period).await }, moment))
+            Ok(Call::new(async move { admin.renew_delegation_token(&token.0, period).await }, clamped_datetime))
         }
 
         /// Expire a delegation token immediately or after a delay.
@@ -135,7 +135,7 @@ faces! {
         fn expire_delegation_token(&self, py, token: TokenArgument, after: Option<Bound<'_, PyAny>>) -> Call {
             let after = after.as_ref().map(|given| length("after", given)).transpose()?;
             let admin = self.source()?.asker()?;
-            Ok(Call::new(async move { admin.expire_delegation_token(&token.0, after).await }, moment))
+            Ok(Call::new(async move { admin.expire_delegation_token(&token.0, after).await }, clamped_datetime))
         }
 
         /// List the delegation tokens that the current user owns or is allowed to renew or describe.
@@ -178,14 +178,15 @@ fn principals(texts: Vec<String>) -> PyResult<Vec<Principal>> {
 }
 
 /// Returns a time as a `datetime`. A time after the year 9999 becomes the last one that it can represent.
-fn moment(py: Python<'_>, timestamp: Timestamp) -> PyResult<Py<PyAny>> {
+fn clamped_datetime(py: Python<'_>, timestamp: Timestamp) -> PyResult<Py<PyAny>> {
     Ok(convert::datetime(py, timestamp.min(LAST))?.into_pyobject(py)?.unbind())
 }
 
 fn convert_token<'py>(py: Python<'py>, token: &DelegationToken) -> PyResult<Bound<'py, PyAny>> {
     let renewers: Vec<String> = token.renewers.iter().map(Principal::to_string).collect();
     let (owner, requester) = (token.owner.to_string(), token.requester.as_ref().map(Principal::to_string));
-    let times = (moment(py, token.issued)?, moment(py, token.expires)?, moment(py, token.max)?);
+    let times =
+        (clamped_datetime(py, token.issued)?, clamped_datetime(py, token.expires)?, clamped_datetime(py, token.max)?);
     let fields = (&token.id, token.hmac.reveal(), owner, requester, renewers, times.0, times.1, times.2);
     names::types::DelegationToken.call(py, fields)
 }

@@ -14,22 +14,22 @@ use strandline_python_names as names;
 use strandline_python_runtime::types;
 
 /// Returns the result of each item, or the first error.
-pub(crate) fn all<K, T>(each: client::Result<PerItemResults<K, T>>) -> client::Result<Vec<(K, T)>> {
-    each?.into_iter().map(|(name, result)| Ok((name, result?))).collect()
+pub(crate) fn all<K, T>(results: client::Result<PerItemResults<K, T>>) -> client::Result<Vec<(K, T)>> {
+    results?.into_iter().map(|(name, result)| Ok((name, result?))).collect()
 }
 
 /// Returns the first error, if there is one.
-pub(crate) fn done<K>(each: client::Result<PerItemResults<K, ()>>) -> client::Result<()> {
-    all(each).map(drop)
+pub(crate) fn done<K>(results: client::Result<PerItemResults<K, ()>>) -> client::Result<()> {
+    all(results).map(drop)
 }
 
-/// Returns a Python list of the results of `one` for each item.
+/// Returns a Python list of the results of `convert` for each item.
 pub(crate) fn list<'py, T>(
     py: Python<'py>,
     items: &[T],
-    one: impl FnMut(&T) -> PyResult<Bound<'py, PyAny>>,
+    convert: impl FnMut(&T) -> PyResult<Bound<'py, PyAny>>,
 ) -> PyResult<Py<PyAny>> {
-    Ok(PyList::new(py, items.iter().map(one).collect::<PyResult<Vec<_>>>()?)?.into_any().unbind())
+    Ok(PyList::new(py, items.iter().map(convert).collect::<PyResult<Vec<_>>>()?)?.into_any().unbind())
 }
 
 /// Returns a topic's description from the metadata.
@@ -83,10 +83,18 @@ pub(crate) fn group<'py>(py: Python<'py>, group: &GroupDescription) -> PyResult<
 }
 
 /// Returns a `TransactionDescription`.
-pub(crate) fn transaction<'py>(py: Python<'py>, one: &TransactionDescription) -> PyResult<Bound<'py, PyAny>> {
-    let partitions = types::partitions(py, &one.partitions)?;
-    let timeout = one.timeout.as_secs_f64();
-    let fields = (&one.id, &one.state, one.producer_id, one.producer_epoch, timeout, one.started, partitions);
+pub(crate) fn transaction<'py>(py: Python<'py>, description: &TransactionDescription) -> PyResult<Bound<'py, PyAny>> {
+    let partitions = types::partitions(py, &description.partitions)?;
+    let timeout = description.timeout.as_secs_f64();
+    let fields = (
+        &description.id,
+        &description.state,
+        description.producer_id,
+        description.producer_epoch,
+        timeout,
+        description.started,
+        partitions,
+    );
     names::types::TransactionDescription.call(py, fields)
 }
 

@@ -12,7 +12,7 @@ use strandline_python_source::{ClusterSource, SourceHandle};
 use strandline_snapshot::{DiffError, DiffOptions, Difference, diff_table};
 
 /// How many differences are printed.
-const SHOWN: usize = 20;
+const MAX_PRINTED_ROWS: usize = 20;
 
 /// Returns the cells of a difference as text.
 pub(crate) fn texts(difference: &Difference) -> Vec<String> {
@@ -56,7 +56,7 @@ pub(crate) fn diff<'py>(
             _ => Vec::new(),
         };
         let found = strandline_snapshot::diff((&here, &there), &options, &shared)?;
-        let first: Vec<Vec<String>> = found.iter().take(SHOWN).map(texts).collect();
+        let first: Vec<Vec<String>> = found.iter().take(MAX_PRINTED_ROWS).map(texts).collect();
         Ok::<_, DiffError>((diff_table(&found)?, first))
     })?;
     let (table, first) = runtime::join(py, &mut work)?.map_err(|error| match error {

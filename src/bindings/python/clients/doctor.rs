@@ -16,8 +16,8 @@ use crate::clients::described::list;
 /// Returns the examination of a cluster, and of this topic and group.
 pub(crate) fn examination(source: &Arc<ClusterSource>, topic: Option<String>, group: Option<String>) -> PyResult<Call> {
     let (connector, admin) = (source.connector()?, source.asker()?);
-    let question = DiagnosisScope { topics: topic.into_iter().collect(), group, reader: None };
-    let examining = async move { examine(&connector, admin.network().config(), &question).await };
+    let scope = DiagnosisScope { topics: topic.into_iter().collect(), group, reader: None };
+    let examining = async move { examine(&connector, admin.network().config(), &scope).await };
     Ok(Call::raw(examining, |py, report| {
         let findings = list(py, &report.findings, |finding| {
             names::types::Finding.call(py, (finding.severity.name(), finding.code.name(), &finding.text))

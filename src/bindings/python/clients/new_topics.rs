@@ -21,14 +21,14 @@ pub(crate) fn counted(topics: &Bound<'_, PyAny>) -> PyResult<BTreeMap<String, i3
 }
 
 /// Creates topics with the same replication factor and configs. Gives Python the list of topics, or the only topic if
-/// `alone` is set.
+/// `is_single` is set.
 pub(crate) fn create_topics(
     source: &Arc<ClusterSource>,
     topics: impl IntoIterator<Item = (String, i32)>,
     replication_factor: Option<i16>,
     configs: Vec<(String, String)>,
     exist_ok: bool,
-    alone: bool,
+    is_single: bool,
 ) -> PyResult<Call> {
     let configs: BTreeMap<_, _> = configs.into_iter().collect();
     let topics = topics.into_iter().map(|(name, partitions)| NewTopic {
@@ -40,12 +40,12 @@ pub(crate) fn create_topics(
     let (admin, source) = (source.asker()?, source.clone());
     let brokers = source.brokers().cloned();
     let making = async move {
-        let each = match &brokers {
+        let results = match &brokers {
             Some(brokers) => brokers.local().create_topics(&admin, &topics).await,
             None => admin.create_topics(&topics, false).await,
         }?;
         let mut names = Vec::new();
-        for (name, created) in each {
+        for (name, created) in results {
             if let Err(error) = created
                 && !(exist_ok && admin.already_exists(&name, &error).await)
             {
@@ -61,7 +61,7 @@ pub(crate) fn create_topics(
     Ok(Call::new(making, move |py, made| {
         let mut made = made.into_iter().map(|name| Topic::new(&source, &name));
         match made.next() {
-            Some(first) if alone => Ok(Py::new(py, first)?.into_any()),
+            Some(first) if is_single => Ok(Py::new(py, first)?.into_any()),
             first => Ok(PyList::new(py, first.into_iter().chain(made).collect::<Vec<_>>())?.into_any().unbind()),
         }
     }))

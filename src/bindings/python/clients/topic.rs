@@ -48,9 +48,9 @@ pub(crate) struct Topic {
 }
 
 /// Returns the result of a call with a single item.
-fn only<K, T>(each: Result<Vec<(K, Result<T>)>>) -> Result<T> {
+fn only<K, T>(results: Result<Vec<(K, Result<T>)>>) -> Result<T> {
     let unanswered = || Err(ClientError::kafka(ErrorCode::UNKNOWN_SERVER_ERROR, "the broker did not respond"));
-    each?.into_iter().next().map_or_else(unanswered, |(_, result)| result)
+    results?.into_iter().next().map_or_else(unanswered, |(_, result)| result)
 }
 
 impl Topic {

@@ -142,8 +142,8 @@ pub(crate) fn client_config<'py>(
                 trusted.set_item("cadata", authority)?;
                 let context = py.import("ssl")?.call_method("create_default_context", (), Some(&trusted))?;
                 if let Some(certificate) = certificate {
-                    let folder = TemporaryDir::new()?;
-                    context.call_method1("load_cert_chain", (write_certificate(folder.path(), certificate)?,))?;
+                    let directory = TemporaryDir::new()?;
+                    context.call_method1("load_cert_chain", (write_certificate(directory.path(), certificate)?,))?;
                 }
                 config.set_item("ssl_context", context)?;
             }

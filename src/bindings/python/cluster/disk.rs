@@ -64,7 +64,7 @@ impl Disk {
         acting.whole().wait(py).map(drop)
     }
 
-    fn breaks(
+    fn inject_fault(
         &self,
         py: Python<'_>,
         breakage: DiskFaultKind,
@@ -115,7 +115,7 @@ impl Disk {
                 return Err(PyValueError::new_err("reads and writes are both False: set at least one to True"));
             }
         };
-        self.breaks(py, breakage, files, times)
+        self.inject_fault(py, breakage, files, times)
     }
 
     /// Simulate a full disk.
@@ -138,7 +138,7 @@ impl Disk {
     #[pyo3(signature = (files=None, times=None))]
     fn fill(&self, py: Python<'_>, files: Option<String>, times: Option<u64>) -> PyResult<()> {
         let breakage = if files.is_none() && times.is_none() { DiskFaultKind::Filled } else { DiskFaultKind::Full };
-        self.breaks(py, breakage, files, times)
+        self.inject_fault(py, breakage, files, times)
     }
 
     /// Clear all faults on this disk. If the broker has died, restart it with `Broker.start`.

@@ -92,7 +92,7 @@ impl Cluster {
             Some(_) => None,
         };
         let data_dir = match (&temporary, data_dir) {
-            (Some(folder), _) => folder.path().to_owned(),
+            (Some(directory), _) => directory.path().to_owned(),
             (None, given) => given.unwrap_or_default(),
         };
         let mut options = ForkOptions { topics, clock: None, durable: temporary.is_none() };

@@ -180,10 +180,10 @@ impl Cluster {
 }
 
 impl Cluster {
-    fn closing(&self, py: Python<'_>, ending: CloseCause) -> PyResult<Call> {
+    fn closing(&self, py: Python<'_>, cause: CloseCause) -> PyResult<Call> {
         let (brokers, source) = self.inner.get()?;
         let (brokers, source) = (brokers.clone(), source.clone());
-        let callbacks = source.begin_close(py, ending)?;
+        let callbacks = source.begin_close(py, cause)?;
         let closing = async move {
             source.close(CLOSE_CLIENTS).await;
             match brokers.take() {
@@ -288,8 +288,8 @@ impl Cluster {
             _ => None,
         };
         let data_dir = match (&temporary, data_dir) {
-            (Some(folder), _) => folder.path().to_owned(),
-            (None, Some(folder)) => folder,
+            (Some(directory), _) => directory.path().to_owned(),
+            (None, Some(directory)) => directory,
             (None, None) => PathBuf::new(),
         };
         if !named {

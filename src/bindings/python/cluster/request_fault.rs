@@ -68,7 +68,7 @@ fn check_times(times: Option<u64>) -> PyResult<()> {
 }
 
 /// Returns the words for the topic and the client of a fault.
-fn limits(topic: Option<&str>, client_id: Option<&str>) -> String {
+fn describe_filters(topic: Option<&str>, client_id: Option<&str>) -> String {
     let of_topic = topic.map(|topic| format!(" of topic '{topic}'")).unwrap_or_default();
     let by_client = client_id.map(|client| format!(" by client '{client}'")).unwrap_or_default();
     format!("{of_topic}{by_client}")
@@ -86,7 +86,7 @@ impl RequestFault {
         let (api, code) = (api(name)?, code(error)?);
         check_times(times)?;
         let local = brokers.local().clone();
-        let limits = limits(topic.as_deref(), client_id.as_deref());
+        let limits = describe_filters(topic.as_deref(), client_id.as_deref());
         let requests = RefusedRequests { api, code, times, topic, client_id };
         let fault = runtime::wait(py, async move { local.refuse(id, requests).await })?.map_err(errors::local)?;
         brokers.refusals.lock().push((id, fault));
@@ -104,7 +104,7 @@ impl RequestFault {
         let api = api(name)?;
         check_times(times)?;
         let local = brokers.local().clone();
-        let limits = limits(topic.as_deref(), client_id.as_deref());
+        let limits = describe_filters(topic.as_deref(), client_id.as_deref());
         let requests = InterruptedRequests { api, interruption, times, topic, client_id, selection };
         let fault = runtime::wait(py, async move { local.interrupt(id, requests).await })?.map_err(errors::local)?;
         brokers.refusals.lock().push((id, fault));

@@ -26,12 +26,12 @@ fn takes_headers(function: &Bound<'_, PyAny>) -> bool {
 }
 
 /// Returns a mask that calls a Python function, or names fields.
-fn mask(given: Bound<'_, PyAny>) -> PyResult<Mask> {
-    if !given.is_callable() {
-        return Ok(Mask::fields(given.extract()?));
+fn mask(argument: Bound<'_, PyAny>) -> PyResult<Mask> {
+    if !argument.is_callable() {
+        return Ok(Mask::fields(argument.extract()?));
     }
-    let takes_headers = takes_headers(&given);
-    let function = given.unbind();
+    let takes_headers = takes_headers(&argument);
+    let function = argument.unbind();
     Ok(Mask::with(Box::new(move |topic, content| {
         let call = |py: Python<'_>| -> PyResult<RecordKeyValueHeaders> {
             let bytes = |bytes: &Option<Vec<u8>>| bytes.as_ref().map(|bytes| PyBytes::new(py, bytes));
