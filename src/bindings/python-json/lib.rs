@@ -1,4 +1,4 @@
-//! Python's objects as JSON, and back, without a call of Python code for the usual types.
+//! Conversion between Python objects and JSON. Common types are converted without calling any Python code.
 
 mod read;
 mod write;

@@ -1,22 +1,25 @@
-//! Reads JSON as the objects that Python's `json.loads` returns.
+//! Parses JSON into the same objects that Python's `json.loads` returns.
 
 use parking_lot::Mutex;
 use pyo3::prelude::*;
 use pyo3::types::{PyBool, PyDict, PyFloat, PyInt, PyList, PyString};
 use strandline_json::{MAX_DEPTH, Reader, Strictness, number};
 
-/// How many names are kept, and the largest length of one.
+/// The number of slots in the field name cache, and the maximum length of a cached name in bytes.
 const NAME_CACHE_SLOTS: usize = 1024;
 const MAX_CACHED_NAME_LEN: usize = 64;
 
-/// Recent names of fields, by their hash. Records repeat their names, and a string that is used again knows its own hash.
+/// A cache of recent field names, indexed by hash. Records repeat their field names, and a reused Python string does
+/// not have to be hashed again.
 type Names = [Option<(Box<[u8]>, Py<PyString>)>; NAME_CACHE_SLOTS];
 
 static RECENT: Mutex<Names> = Mutex::new([const { None }; NAME_CACHE_SLOTS]);
 
-/// Returns the objects of a text in UTF-8; `None` if it is invalid, has half of a surrogate pair, or is very deep.
+/// Parses UTF-8 JSON into Python objects. Returns `None` if the JSON is invalid, contains an unpaired surrogate, or is
+/// nested too deeply.
 pub fn read<'py>(py: Python<'py>, text: &[u8]) -> Option<Bound<'py, PyAny>> {
-    // The garbage collector may run code that reads too, or that lets another thread run.
+    // Blocking on the lock could deadlock: the garbage collector may run code that also parses JSON, or that yields to
+    // another thread.
     let (mut json, mut names) = (Reader::with(text, Strictness::Python), RECENT.try_lock());
     value(py, &mut json, &mut names.as_deref_mut(), 0).filter(|_| json.end().is_some())
 }

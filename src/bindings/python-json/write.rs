@@ -1,4 +1,5 @@
-//! Writes Python's objects as JSON. `plain` in `python/strandline/_sending/reduction.py` reduces other types to those that are known here.
+//! Serializes Python objects as JSON. Types that are not handled here are first converted to supported types by `plain`
+//! in `python/strandline/_sending/reduction.py`.
 
 use pyo3::exceptions::{PyRecursionError, PyRuntimeError, PyValueError};
 use pyo3::prelude::*;
@@ -13,10 +14,10 @@ static DATE: PyOnceLock<Py<PyType>> = PyOnceLock::new();
 static DATETIME: PyOnceLock<Py<PyType>> = PyOnceLock::new();
 static UTC: PyOnceLock<Py<PyAny>> = PyOnceLock::new();
 
-/// Returns an object as JSON.
+/// Serializes an object as JSON.
 ///
 /// # Errors
-/// `TypeError` for an object that JSON lacks, and `RecursionError` for one that contains itself.
+/// `TypeError` if the object has no JSON representation, and `RecursionError` if it contains itself.
 pub fn write(value: &Bound<'_, PyAny>, style: Style) -> PyResult<Vec<u8>> {
     let mut writer = Writer { out: Vec::with_capacity(512), options: style.into() };
     writer.value(value, 0).map(|()| writer.out)
@@ -40,7 +41,8 @@ pub fn _json_texts<'py>(cells: &Bound<'py, PyList>, style: &str, allow_nan: bool
     Ok(texts)
 }
 
-/// Appends a text in quotes. Most names and many values are so short that a loop and a call to copy them cost the most.
+/// Appends a quoted string. Short strings have a fast path, because most field names and many values are so short that
+/// loop and call overhead would dominate.
 #[inline(always)]
 fn write_text(text: &str, out: &mut Vec<u8>) {
     let is_written = match text.len() {
@@ -55,8 +57,8 @@ fn write_text(text: &str, out: &mut Vec<u8>) {
     }
 }
 
-/// Appends a text of `N` to `2 * N` bytes as its first and its last `N`, which may overlap. Returns false, and appends
-/// nothing, if it needs an escape.
+/// Appends a quoted string of `N` to `2 * N` bytes by copying its first and last `N` bytes, which may overlap. Returns
+/// false, and appends nothing, if the string needs escaping.
 #[inline(always)]
 fn write_short<const N: usize>(text: &[u8], out: &mut Vec<u8>) -> bool {
     const ONES: u64 = u64::MAX / 0xFF;
@@ -65,7 +67,7 @@ fn write_short<const N: usize>(text: &[u8], out: &mut Vec<u8>) -> bool {
         let mut word = [b'a'; 8];
         word[..N].copy_from_slice(bytes);
         let word = u64::from_le_bytes(word);
-        // With its second bit flipped, a quote follows the control characters directly.
+        // Flipping bit 1 maps `"` to 0x20, right after the control characters, so one range check finds both.
         ((word ^ (ONES * 2)).wrapping_sub(ONES * 0x21) | (word ^ (ONES * u64::from(b'\\'))).wrapping_sub(ONES)) & !word
     };
     if (escapes(first) | escapes(last)) & (ONES << 7) != 0 {
@@ -97,7 +99,7 @@ struct Writer {
 
 #[allow(unsafe_code)]
 impl Writer {
-    /// Appends a value that is within `depth` others.
+    /// Appends a value at nesting level `depth`.
     #[inline(always)]
     fn value(&mut self, value: &Bound<'_, PyAny>, depth: usize) -> PyResult<()> {
         // SAFETY: `value` keeps the object alive, and proves that this thread holds the GIL.
@@ -194,7 +196,7 @@ impl Writer {
         Ok(())
     }
 
-    /// Appends any value that is no plain scalar. The loops over its parts contain the code for scalars.
+    /// Appends any value that `scalar` does not handle. The scalar fast path is inlined into the loops over elements.
     #[inline(never)]
     fn compound(&mut self, value: &Bound<'_, PyAny>, depth: usize) -> PyResult<()> {
         if value.is_exact_instance_of::<PyInt>() {
@@ -213,7 +215,7 @@ impl Writer {
         Ok(())
     }
 
-    /// Appends parts between brackets, with commas.
+    /// Appends comma-separated elements between a pair of brackets.
     #[inline]
     fn parts<T>(
         &mut self,
@@ -238,7 +240,7 @@ impl Writer {
             return self.parts(*b"[]", items.iter(), |writer, item| writer.value(&item, depth + 1));
         }
         let isoformat = |time: &Bound<'_, PyAny>| time.call_method0(intern!(py, "isoformat"))?.extract::<String>();
-        // It fails for a time that is outside of Python's years in UTC, which `plain` converts.
+        // This fails if the time in UTC is outside Python's range of years. `plain` handles that case.
         let in_utc = || {
             let utc = UTC.get_or_try_init(py, || {
                 py.import("datetime")?.getattr("timezone")?.getattr("utc").map(Bound::unbind)

@@ -1,13 +1,13 @@
-//! The names in the Python package that the bindings use.
+//! The functions, classes and other attributes of the Python package that the bindings look up by name.
 //!
-//! The compiler cannot check a name in a string, so this table is the only place where the bindings spell one.
-//! `tests/python/docs/test_package.py` resolves each row.
+//! The compiler cannot check names in strings, so the bindings list all of them in this one table.
+//! `tests/python/docs/test_package.py` checks that every entry resolves.
 
 use pyo3::call::PyCallArgs;
 use pyo3::prelude::*;
 use pyo3::sync::PyOnceLock;
 
-/// An attribute of a module of the package, which is imported at its first use.
+/// An attribute of one of the package's modules, imported on first use.
 pub struct LazyAttribute {
     module: &'static str,
     attribute: &'static str,
@@ -15,7 +15,7 @@ pub struct LazyAttribute {
 }
 
 impl LazyAttribute {
-    /// Returns the object.
+    /// Returns the attribute's value, importing its module if necessary.
     pub fn get<'a, 'py>(&'a self, py: Python<'py>) -> PyResult<&'a Bound<'py, PyAny>> {
         let import = || py.import(self.module)?.getattr(self.attribute).map(Bound::unbind);
         Ok(self.value.get_or_try_init(py, import)?.bind(py))

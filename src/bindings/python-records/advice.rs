@@ -1,6 +1,7 @@
-//! Names of other Kafka clients: using one raises an `AttributeError` that says what to write here.
+//! Hints for users of other Kafka clients: accessing one of those clients' method names raises an `AttributeError` that
+//! names the Strandline equivalent.
 //!
-//! Classes that are used once for each record have properties for this, because `__getattr__` slows down every call.
+//! Classes on the per-record path define these names as properties, because a `__getattr__` slows down every call.
 
 use pyo3::exceptions::PyAttributeError;
 use pyo3::prelude::*;
@@ -11,7 +12,8 @@ use crate::delivery::Delivery;
 use crate::message::Message;
 use crate::producer::Producer;
 
-/// Returns the error for a name that a class lacks; `python/strandline/_base/advice.py` has the texts.
+/// Raises the `AttributeError` for a missing attribute. The messages are defined in
+/// `python/strandline/_base/advice.py`.
 pub fn missing(py: Python<'_>, class: &str, name: &str) -> PyResult<()> {
     let text: String = names::advice::missing.call(py, (class, name))?.extract()?;
     Err(PyAttributeError::new_err(text))

@@ -1,12 +1,12 @@
-//! The result of a record that was sent from an event loop: a future with very little cost in asyncio.
+//! A lightweight asyncio future for the result of a record sent from an event loop.
 //!
-//! An [`AsyncDelivery`] is a future to asyncio: `gather`, `wait_for`, `shield` and tasks accept it because it has
-//! `_asyncio_future_blocking`. It is also a coroutine, for `create_task` (`asyncio.wait` accepts only tasks). Unlike
-//! asyncio's own future it is one small object that the garbage collector does not track, and its callbacks run without
-//! one loop handle each.
+//! asyncio treats an [`AsyncDelivery`] as a future: `gather`, `wait_for`, `shield` and tasks accept it because it
+//! defines `_asyncio_future_blocking`. It is also a coroutine, so that `create_task` accepts it (`asyncio.wait` accepts
+//! only tasks). Unlike asyncio's own future, it is a single small object that the garbage collector does not track, and
+//! it does not allocate an event loop handle per callback.
 //!
-//! Deliveries of one batch that are awaited in one loop share a [`Group`]. When the batch is done, the group is passed
-//! to the loop, which settles all its deliveries in one call.
+//! Deliveries that belong to the same batch and event loop share a [`Group`]. When the batch completes, the group is
+//! passed to the event loop, which settles all of the group's deliveries in one call.
 
 use std::sync::{Arc, OnceLock};
 
@@ -48,7 +48,7 @@ use crate::delivery::{Delivery, Progress, RecordMetadata, outcome, reduce};
 #[pyclass(frozen, module = "strandline")]
 pub struct AsyncDelivery {
     event_loop: Py<PyAny>,
-    /// Unset while the record waits in its topic's line.
+    /// Unset while the record is waiting in its topic's queue.
     sent: ProcessLocal<OnceLock<Sent>>,
     state: Mutex<DeliveryState>,
 }
@@ -57,22 +57,23 @@ pub struct AsyncDelivery {
 struct DeliveryState {
     blocking: bool,
     cancelled: Option<Option<Py<PyAny>>>,
-    /// Whether a group will settle this delivery.
+    /// Whether this delivery has joined a [`Group`], which will settle it.
     joined: bool,
     callbacks: Vec<Callback>,
-    /// The exception that encoding the record in the background raised.
+    /// The exception raised while encoding the record in the background, if any.
     encoding_error: Option<Py<PyAny>>,
 }
 
 struct Callback {
     call: Py<PyAny>,
-    /// `None` if the context does not matter.
+    /// The `contextvars` context to run in, or `None` if the callback does not need one.
     context: Option<Py<PyAny>>,
 }
 
 impl Callback {
-    /// Uses the current context, unless another is given. Copying the context for each delivery would cost more than
-    /// everything else, and the callbacks of asyncio's own functions (`gather`, `shield`) do not use it.
+    /// Creates a callback that runs in `context`, or by default in a copy of the current context. asyncio's own
+    /// callbacks (from `gather` and `shield`) do not use the context, so they skip the copy, which would dominate the
+    /// cost of a delivery.
     fn new(call: Py<PyAny>, context: Option<Py<PyAny>>, py: Python<'_>) -> PyResult<Callback> {
         let context = match context {
             None if is_asyncio(call.bind(py))? => None,
@@ -98,18 +99,18 @@ fn is_asyncio(call: &Bound<'_, PyAny>) -> PyResult<bool> {
 }
 
 impl AsyncDelivery {
-    /// Creates the delivery of a record. `sent` is `None` while the record waits in its topic's line.
+    /// Creates the delivery of a record. `sent` is `None` while the record is waiting in its topic's queue.
     #[inline]
     pub fn new(event_loop: Py<PyAny>, sent: Option<Sent>) -> AsyncDelivery {
         let sent = sent.map_or_else(OnceLock::new, OnceLock::from);
         AsyncDelivery { event_loop, sent: ProcessLocal::new("delivery", sent), state: Mutex::default() }
     }
 
-    /// Returns the function that sets the delivery of a record once the record leaves its topic's line.
+    /// Returns the callback that sets `sent` when the record leaves its topic's queue.
     pub(crate) fn taken(async_delivery: Py<AsyncDelivery>) -> RecordAcceptedCallback {
         Box::new(move |delivery| {
             let Ok(sent) = async_delivery.get().sent.get() else { return };
-            // Only the line sets it, once.
+            // This cannot fail: only the topic's queue sets the value, and only once.
             let _ = sent.set(delivery);
             let mut state = async_delivery.get().state.lock();
             if !state.callbacks.is_empty() && !std::mem::replace(&mut state.joined, true) {
@@ -131,13 +132,13 @@ impl AsyncDelivery {
         exception.map_or_else(|| errors::client(error), |exception| PyErr::from_value(exception.into_bound(py)))
     }
 
-    /// Returns the result of the record, if it is known.
+    /// Returns the record's result, or `None` if it is still pending.
     #[inline]
     fn known(&self) -> PyResult<Option<client::Result<DeliveredRecord>>> {
         Ok(self.sent.get()?.get().and_then(Sent::result))
     }
 
-    /// Returns the same as `known`, or `CancelledError` if the wait was cancelled.
+    /// Like `known`, but raises `CancelledError` if the delivery was cancelled.
     fn ended(&self, py: Python<'_>) -> PyResult<Option<client::Result<DeliveredRecord>>> {
         if self.cancelled() { Err(PyErr::from_value(self.cancelled_error(py)?)) } else { self.known() }
     }
@@ -155,8 +156,8 @@ impl AsyncDelivery {
         event_loop.call_method(intern!(py, "call_soon"), (callback.call.bind(py), slf), Some(&keywords)).map(drop)
     }
 
-    /// Takes the callbacks, so that no group settles them any more. They run, or are dropped, only after the lock is
-    /// released, because both can run Python code.
+    /// Removes and returns the callbacks, so that no group runs them. The caller calls or drops them outside the lock,
+    /// because both can run Python code.
     fn take_callbacks(&self) -> Vec<Callback> {
         let mut state = self.state.lock();
         state.joined = false;
@@ -168,7 +169,7 @@ impl AsyncDelivery {
         let (py, this) = (slf.py(), slf.get());
         // Reading the result here would mark an error as observed, even if the wait was cancelled.
         if !this.sent.get()?.get().is_some_and(Sent::is_done) {
-            // It joined while its batch was being split, and its part is not done yet.
+            // The delivery joined while its batch was being split, and the new batch with its record is still pending.
             join(slf.clone().unbind());
             return Ok(());
         }
@@ -283,12 +284,12 @@ impl AsyncDelivery {
         if this.cancelled() {
             return AsyncDelivery::call_soon(slf, &callback);
         }
-        // A delivery that is already done also joins a group, because a loop handle for each would cost more.
+        // Even a completed delivery joins a group, which is cheaper than one event loop handle per delivery.
         let sent = this.sent.get()?.get().is_some();
         let mut state = this.state.lock();
         state.callbacks.push(callback);
-        // A record that waits in line joins its batch when it gets one. Read `sent` again under the lock: the line sets
-        // it before it locks, so either this thread or the line sees the other's change.
+        // A queued record joins a group once it is added to a batch. Read `sent` again under the lock: the topic's
+        // queue sets `sent` before it takes the lock, so at least one of the two sees the other's change.
         let sent = sent || this.sent.get()?.get().is_some();
         if sent && !std::mem::replace(&mut state.joined, true) {
             drop(state);
@@ -310,7 +311,7 @@ impl AsyncDelivery {
     ///     The number of registrations removed.
     fn remove_done_callback(&self, r#fn: &Bound<'_, PyAny>) -> PyResult<usize> {
         let py = r#fn.py();
-        // Comparing may run Python, so not under the lock.
+        // Comparing callbacks may run Python code, so do it outside the lock.
         let callbacks = std::mem::take(&mut self.state.lock().callbacks);
         let (mut kept, before) = (Vec::with_capacity(callbacks.len()), callbacks.len());
         for callback in callbacks {
@@ -437,8 +438,8 @@ struct Groups(Mutex<Vec<Arc<Group>>>);
 
 const GROUPS_LIMIT: usize = 16;
 
-/// Settles `delivery`, which was sent, when its batch is done. Works without the GIL and in the runtime's threads, because
-/// the topic's line calls it too. While the interpreter exits it does nothing.
+/// Adds a sent delivery to a group, which settles it when its batch completes. The topic's queue also calls this, so it
+/// must work on runtime threads without the GIL. Does nothing during interpreter shutdown.
 fn join(delivery: Py<AsyncDelivery>) {
     let (Ok(awaiting), Ok(groups)) = (runtime::local::<PendingFutures>(), runtime::local::<Groups>()) else { return };
     let Ok(sent) = delivery.get().sent.get() else { return };
@@ -458,7 +459,7 @@ fn join(delivery: Py<AsyncDelivery>) {
     let oldest = (recent.len() >= GROUPS_LIMIT).then(|| recent.remove(0));
     recent.push(group.clone());
     drop(recent);
-    // This may run Python code, so not under the lock.
+    // Dropping a group may run Python code, so do it outside the lock.
     drop(oldest);
     sent.on_batch_done(move || awaiting.ready(group));
 }

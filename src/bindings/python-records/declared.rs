@@ -1,4 +1,4 @@
-//! The schemas under which a producer writes keys and values. Each is compiled and registered once.
+//! The schemas that a producer uses to encode keys and values. Each schema is compiled and registered once.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -17,10 +17,10 @@ use strandline_registry::SchemaType;
 use crate::producer_state::ProducerState;
 use crate::{objects, send_table};
 
-/// How many schemas are kept for one topic. A program may create a new object for each call.
+/// The maximum number of cached schemas per topic. An application may create a new schema object for every call.
 const MAX_SCHEMAS_PER_TOPIC: usize = 16;
 
-/// The arguments for the keys or the values of a call.
+/// The format and schema arguments of a send call, for either the key or the value.
 #[derive(Clone, Copy)]
 pub(crate) struct Encoding<'a, 'py> {
     pub(crate) is_key: bool,
@@ -37,19 +37,19 @@ impl<'a, 'py> Encoding<'a, 'py> {
         Encoding { is_key: false, format, schema }
     }
 
-    /// Returns whether an object is written as without these arguments.
+    /// Returns whether these arguments select the default encoding: plain JSON without a schema.
     #[inline]
     pub(crate) fn is_plain(&self) -> bool {
         self.schema.is_none() && matches!(self.format, None | Some("json"))
     }
 
-    /// Returns the language of the format; `None` if it names none.
+    /// Returns the schema type that the format implies, or `None` if it implies none.
     pub(crate) fn language(&self) -> PyResult<Option<SchemaType>> {
         let what = if self.is_key { "key_format" } else { "value_format" };
         self.format.map_or(Ok(None), |format| language(what, format).map_err(PyValueError::new_err))
     }
 
-    /// Rejects an object that does not match its schema, whichever format the topic's subject turns out to have.
+    /// Rejects an object that would not match its schema in any of the formats that the topic's subject could use.
     fn check_any_format(
         &self,
         plain: &DeclaredSchema,
@@ -86,17 +86,17 @@ impl<'a, 'py> Encoding<'a, 'py> {
 struct Entry {
     is_key: bool,
     format: Option<String>,
-    /// The object that was given; `None` for the latest schema of the subject.
+    /// The schema object that the caller passed, or `None` for the subject's latest schema.
     schema: Option<Py<PyAny>>,
     declared: Arc<DeclaredSchema>,
 }
 
-/// The schemas of a producer.
+/// A producer's schema cache.
 #[derive(Default)]
 pub(crate) struct Schemas {
-    /// Each record looks up its topic, and comparing a few names costs less than hashing one.
+    /// A `BTreeMap`, because every record looks up its topic, and comparing a few names is cheaper than hashing one.
     by_topic: Mutex<BTreeMap<String, Vec<Entry>>>,
-    /// The format of each subject that was requested, by its topic and whether it is for keys.
+    /// The format of each subject that was looked up in the registry, keyed by `(topic, is_key)`.
     formats: Mutex<BTreeMap<(String, bool), Option<&'static str>>>,
 }
 
@@ -120,7 +120,7 @@ impl Schemas {
         drop(oldest);
     }
 
-    /// Returns the format of a subject's latest schema, if there is one. It is requested once.
+    /// Returns the format of a subject's latest schema, if it has one. The registry is queried only once per subject.
     fn format(
         &self,
         py: Python<'_>,
@@ -138,8 +138,9 @@ impl Schemas {
         Ok(format)
     }
 
-    /// Returns the declared schema, if there is one. It may lack its id. Without a format, a schema that has no language of its
-    /// own gets that of the topic's subject, and is plain JSON if there is none.
+    /// Returns the compiled schema if the caller passed one. It may not be registered yet. If neither the format
+    /// argument nor the schema implies a format, the format of the topic's subject is used, or plain JSON if there is
+    /// no subject.
     pub(crate) fn declared(
         &self,
         cluster: &ClusterSource,
@@ -161,7 +162,7 @@ impl Schemas {
         Ok(Some(declared))
     }
 
-    /// Returns the bytes of a key or a value.
+    /// Encodes a key or value.
     #[inline]
     pub(crate) fn payload<'a>(
         &self,
@@ -183,7 +184,7 @@ impl Schemas {
         }
     }
 
-    /// Encodes an object without a registry request. Returns `None` if one is required.
+    /// Encodes an object without contacting the registry. Returns `None` if a registry request is needed.
     pub(crate) fn encode_offline(
         &self,
         cluster: &ClusterSource,
@@ -219,8 +220,8 @@ impl Schemas {
         }
     }
 
-    /// Returns an object under its declared schema, or else under the latest one of its subject. That one is requested again only
-    /// if an object does not fit it.
+    /// Encodes an object with its declared schema, or else with its subject's latest schema. The latest schema is
+    /// cached, and is fetched again only if an object does not match it.
     fn encode(
         &self,
         cluster: &ClusterSource,
@@ -253,7 +254,7 @@ impl Schemas {
     }
 }
 
-/// Returns the JSON of an array, whose memory would otherwise be sent. Returns `None` for any other value.
+/// Serializes an array as JSON, so that it is not sent as raw bytes. Returns `None` for any other value.
 fn array_as_json(value: &Bound<'_, PyAny>, is_key: bool) -> PyResult<Option<String>> {
     let is_builtin = value.is_instance_of::<PyDict>()
         || value.is_instance_of::<PyList>()

@@ -1,4 +1,4 @@
-//! The result of a record that was sent: it can be polled, waited for, or awaited.
+//! The result of sending a record, which can be polled, waited for, or awaited.
 
 use std::sync::Arc;
 
@@ -93,7 +93,7 @@ pub struct Delivery(pub(super) Progress);
 
 pub(super) enum Progress {
     Sent(ProcessLocal<Sent>),
-    /// The result in another process: a `RecordMetadata`, or an exception.
+    /// The result of an unpickled delivery: a `RecordMetadata` or an exception.
     Known(Py<PyAny>),
 }
 
@@ -104,7 +104,7 @@ impl Delivery {
     }
 }
 
-/// Returns what pickle stores for a delivery that is done; both classes are restored as a `Delivery`.
+/// Implements `__reduce__` for a completed delivery. Both `Delivery` and `AsyncDelivery` are unpickled as a `Delivery`.
 pub(crate) fn reduce(
     py: Python<'_>,
     result: Option<strandline_client::Result<DeliveredRecord>>,
@@ -211,7 +211,7 @@ impl Delivery {
     }
 }
 
-/// Returns the partition and the result of a record, for the repr.
+/// Describes a record's destination and result, for `__repr__`.
 pub fn shown(sent: &Sent) -> String {
     let (topic, partition) = (sent.topic(), sent.partition());
     let state = match sent.peek() {

@@ -1,6 +1,6 @@
-//! The Python classes that each record passes: producers, consumers and queues, with their messages and deliveries.
+//! The Python classes on the per-record hot path: producers, consumers and queues, with their messages and deliveries.
 //!
-//! This crate is always optimized, so it holds nothing else. Each file binds the concept of its name.
+//! This crate is optimized in every build profile, so it contains only hot-path code.
 
 pub mod advice;
 pub mod async_delivery;
@@ -21,8 +21,8 @@ pub mod transaction;
 
 use pyo3::prelude::*;
 
-/// Adds the classes to the extension module. The code that frees an object is compiled in the crate that adds its class, with
-/// the optimization of that crate.
+/// Adds the classes to the extension module. This must happen here, because a class's deallocation code is compiled in
+/// the crate that registers the class, at that crate's optimization level.
 pub fn add_classes(module: &Bound<'_, PyModule>) -> PyResult<()> {
     module.add_function(wrap_pyfunction!(send_table::_first_misfit, module)?)?;
     module.add_class::<async_delivery::AsyncDelivery>()?;

@@ -1,8 +1,8 @@
 //! The messages that a consumer returns: each is an index into a fetched batch.
 //!
-//! A fetched batch is parsed once, without the GIL, into a [`MessageBatch`], which has the positions of each record's
-//! key and value in the batch's body. A [`Message`] refers to that batch by an index; its `bytes` objects are created
-//! on access. So a message keeps its whole batch in memory.
+//! A fetched batch is parsed once, without the GIL, into a [`MessageBatch`], which stores the location of each record's
+//! key and value in the batch body. A [`Message`] is a reference to that batch plus an index, and creates its `bytes`
+//! objects on access. A message therefore keeps its whole batch in memory.
 
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::sync::{Arc, OnceLock};
@@ -24,7 +24,7 @@ use strandline_record::records::RecordView;
 use strandline_registry::client::RegistryClient;
 use strandline_registry::framing::{self, KEY_HEADER, VALUE_HEADER};
 
-/// The position of a record in its batch's body.
+/// A record's offset and timestamp, and the location of its key, value and headers in the batch body.
 struct Position {
     offset: Offset,
     timestamp: Timestamp,
@@ -46,7 +46,7 @@ impl Position {
     }
 }
 
-/// A slice of the body; null if `len` is [`NULL`].
+/// A byte range in the batch body, or a null value if `len` is [`NULL`].
 #[derive(Clone, Copy)]
 struct Span {
     start: u32,
@@ -79,7 +79,7 @@ impl Span {
     }
 }
 
-/// The bytes of a message that was created by its constructor.
+/// The batch body of a message that was constructed from Python.
 #[derive(Default)]
 struct Body(Vec<u8>);
 
@@ -101,7 +101,7 @@ pub struct MessageBatch {
     next_offset: Offset,
     body: ProcessLocal<Bytes>,
     places: Vec<Position>,
-    /// The registry with the schemas of the values, if the client has one.
+    /// The client's schema registry, if it has one.
     registry: Option<Arc<RegistryClient>>,
     /// The registry's URLs, if the message was unpickled.
     registry_urls: OnceLock<String>,
@@ -135,12 +135,12 @@ impl MessageBatch {
         TopicPartition::clone(&self.partition)
     }
 
-    /// Returns the commit of an offset in or after these records.
+    /// Returns `offset` as a `CommittedOffset` with this batch's leader epoch and topic ID.
     pub(crate) fn commit_of(&self, offset: Offset) -> CommittedOffset {
         CommittedOffset { leader_epoch: self.leader_epoch, topic_id: self.topic_id, ..CommittedOffset::new(offset) }
     }
 
-    /// Returns the offset of a record; for an index after the last record, the next offset.
+    /// Returns the offset of the record at `index`, or `next_offset` if `index` is past the last record.
     pub(crate) fn offset(&self, index: usize) -> Offset {
         self.places.get(index).map_or(self.next_offset, |place| place.offset)
     }
@@ -198,7 +198,7 @@ impl Message {
     }
 
     fn place(&self) -> &Position {
-        // Created only for an existing index, and batches never shrink.
+        // A `Message` is created only with a valid index, and batches never shrink.
         &self.batch.places[self.index as usize]
     }
 
@@ -352,8 +352,8 @@ impl Message {
         if let Some(objects) = strandline_python_json::read(py, data) {
             return Ok(objects);
         }
-        // The result is that of `json.loads`, which also reads UTF-16, a byte-order mark, half of a surrogate pair and
-        // deeper values. The reader of scans refuses those.
+        // Fall back to `json.loads`, so that the result always matches it. Unlike the native reader that scans use, it
+        // accepts UTF-16, a byte order mark, unpaired surrogates and deeper nesting.
         let data = PyBytes::new(py, data);
         py.import("json")?.call_method1("loads", (&data,)).map_err(|cause| {
             let (topic, partition, offset) = self.parts();
@@ -484,7 +484,7 @@ impl Message {
     }
 }
 
-/// Returns bytes in Python's notation, shortened if they are long.
+/// Formats bytes as a Python literal, truncating long values.
 fn bytes_repr(bytes: Option<&[u8]>) -> String {
     const LIMIT: usize = 48;
     let Some(bytes) = bytes else { return "None".to_owned() };

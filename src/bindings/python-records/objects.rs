@@ -1,5 +1,5 @@
-//! Python's objects as the data that a declared schema writes. The usual types need no call of Python code; `reduced` in
-//! `python/strandline/_sending/declared.py` reduces the others.
+//! Adapts Python objects to the [`Datum`] values that a declared schema encodes. Common types are handled without
+//! calling Python code. Other types are converted by `reduced` in `python/strandline/_sending/declared.py`.
 
 use std::cell::RefCell;
 
@@ -16,14 +16,14 @@ use strandline_python_names as names;
 type Written = Result<(), String>;
 type Take<'a> = &'a mut dyn FnMut(Datum<'_>) -> Written;
 
-/// How deep [`copied`] follows dicts and lists, which may contain themselves.
+/// The maximum nesting depth for [`copied`]. Dicts and lists can contain themselves.
 const COPIED_DEPTH: usize = 32;
 
 static DATETIME: PyOnceLock<Py<PyType>> = PyOnceLock::new();
-/// The beginning of 1970, without a zone and in UTC.
+/// The Unix epoch as a naive `datetime` and as a UTC `datetime`.
 static EPOCHS: PyOnceLock<[Py<PyAny>; 2]> = PyOnceLock::new();
 
-/// Appends an object under a schema. Returns why it does not fit, if so.
+/// Encodes an object with a schema and appends it to `out`. The inner error describes a schema mismatch.
 ///
 /// # Errors
 /// An interrupt, such as Ctrl-C.
@@ -39,8 +39,8 @@ pub(crate) fn write(
     visit.interrupt.into_inner().map_or(Ok(written), Err)
 }
 
-/// Returns a copy that later changes of the dicts and lists in a value do not reach. Returns `None` if the value has another
-/// object that may change, which Python marks by giving it no hash, or if it is nested too deep.
+/// Deep-copies the dicts and lists in a value, so that later mutations do not affect the copy. Returns `None` if the
+/// value is nested too deeply or contains any other mutable object, which is detected by its being unhashable.
 pub(crate) fn copied<'py>(value: &Bound<'py, PyAny>, depth: usize) -> Option<Bound<'py, PyAny>> {
     let part = |part: Bound<'py, PyAny>| (depth < COPIED_DEPTH).then(|| copied(&part, depth + 1))?;
     if let Some(dict) = exact::<PyDict>(value) {
@@ -54,21 +54,21 @@ pub(crate) fn copied<'py>(value: &Bound<'py, PyAny>, depth: usize) -> Option<Bou
     }
 }
 
-/// Returns the value if it has exactly this type. Unlike `cast_exact`, it creates no error otherwise.
+/// Returns the value if it has exactly this type. Unlike `cast_exact`, this does not allocate an error on a mismatch.
 #[inline(always)]
 fn exact<'a, 'py, T: PyTypeInfo>(value: &'a Bound<'py, PyAny>) -> Option<&'a Bound<'py, T>> {
     value.is_exact_instance_of::<T>().then(|| value.cast_exact().ok())?
 }
 
-/// What all parts of one value share.
+/// State for the traversal of one value.
 struct Visit {
-    /// Whether it is written as JSON.
+    /// Whether the value is encoded as JSON.
     is_json: bool,
-    /// An interrupt that has occurred while it was read.
+    /// An interrupt, such as Ctrl-C, that was raised during the traversal.
     interrupt: RefCell<Option<PyErr>>,
 }
 
-/// The bytes of an array of float32.
+/// The bytes of a `float32` array.
 struct Floats<'a>(&'a [u8], &'a Visit);
 
 impl CompositeDatum for Floats<'_> {
@@ -78,7 +78,7 @@ impl CompositeDatum for Floats<'_> {
     }
 }
 
-/// A field of a pydantic model, as `ModelField` in `python/strandline/_sending/models.py` has it.
+/// A field of a pydantic model. Mirrors `ModelField` in `python/strandline/_sending/models.py`.
 #[derive(FromPyObject)]
 struct ModelField<'py> {
     name: String,
@@ -88,7 +88,7 @@ struct ModelField<'py> {
     value: Bound<'py, PyAny>,
 }
 
-/// A model that is written with other fields or names than it has in Python.
+/// A pydantic model whose serialized fields or field names differ from its Python attributes.
 struct Model<'a, 'py>(Vec<ModelField<'py>>, &'a Visit);
 
 impl CompositeDatum for Model<'_, '_> {
@@ -96,8 +96,8 @@ impl CompositeDatum for Model<'_, '_> {
         self.each_field(&|_| FieldLookup::Unnamed, each)
     }
 
-    /// A schema that was not generated from the model may have a field under its own name, may lack a computed one, and may
-    /// require an excluded one.
+    /// A schema that was not generated from the model may use a field's Python name instead of its alias, omit a
+    /// computed field, or require an excluded field.
     fn each_field(&self, lookup: &dyn Fn(&str) -> FieldLookup, each: EntryVisitor<'_>) -> Written {
         let is_named = |name: &&String| matches!(lookup(name), FieldLookup::Required | FieldLookup::Optional);
         for field in &self.0 {
@@ -115,7 +115,7 @@ impl CompositeDatum for Model<'_, '_> {
     }
 }
 
-/// An object within a value.
+/// A Python object at any nesting level of a value.
 struct Object<'a, 'py>(&'a Bound<'py, PyAny>, &'a Visit);
 
 impl CompositeDatum for Object<'_, '_> {
@@ -136,7 +136,8 @@ impl CompositeDatum for Object<'_, '_> {
 }
 
 impl Object<'_, '_> {
-    /// Calls `take` with the object. It is inlined into the loops over the parts, so a scalar costs no further call.
+    /// Calls `take` with the object as a [`Datum`]. This is inlined into the loops over elements, so a scalar costs no
+    /// extra call.
     #[inline(always)]
     fn visit(&self, mut take: impl FnMut(Datum<'_>) -> Written) -> Written {
         let value = self.0;
@@ -164,7 +165,8 @@ impl Object<'_, '_> {
         take(datum)
     }
 
-    /// Returns the description of an object that could not be read, and keeps the error if it is an interrupt.
+    /// Describes an object whose conversion raised an error. An interrupt is saved, so that [`write()`] can re-raise
+    /// it.
     #[cold]
     fn failure(&self, error: PyErr) -> String {
         let shown = format!("an object that raises {error}");

@@ -1,7 +1,7 @@
-//! The producer, for threads and for asyncio. `send` borrows Python's bytes. It costs one copy into the batch and one
-//! small object.
+//! The sync and asyncio producers. `send` borrows Python's bytes, so it costs one copy into the batch and one small
+//! object.
 //!
-//! In an event loop `send` does not wait: a record that cannot be accepted at once waits in its topic's line, see
+//! The asyncio `send` never blocks: a record that cannot be accepted immediately waits in its topic's queue. See
 //! [`ProducerBacklog`].
 
 mod deferred;
@@ -103,7 +103,7 @@ pub struct Producer(Shared);
 #[pyclass(frozen, module = "strandline")]
 pub struct AsyncProducer(Shared);
 
-/// The state of both classes.
+/// The implementation that both `Producer` and `AsyncProducer` wrap.
 struct Shared {
     inner: ProcessLocal<Arc<ProducerState>>,
     schemas: Arc<Schemas>,
@@ -204,7 +204,7 @@ faces! {
             let (inner, timeout) = (self.inner()?.clone(), convert::timeout(timeout)?);
             let flushed = inner.clone();
             let flushing = async move {
-                // The largest duration is longer than any interpreter runs.
+                // `Duration::MAX` is effectively no timeout.
                 tokio::time::timeout(timeout.unwrap_or(Duration::MAX), inner.line.flush()).await
             };
             Ok(Call::raw(flushing, move |py, done| {
@@ -606,7 +606,7 @@ faces! {
     }
 }
 
-/// Calls `send` with a record of Python's values.
+/// Builds a `ProducerRecord` from the Python arguments and passes it to `send`.
 #[inline]
 fn with_record<T>(
     topic: &str,

@@ -1,4 +1,4 @@
-//! The state of `Producer` and `AsyncProducer`, which their transactions and tables share.
+//! The state behind `Producer` and `AsyncProducer`, shared with their transactions and `send_table` calls.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -17,15 +17,16 @@ use crate::retention::Retention;
 use crate::send_failures::SendFailureReporter;
 use crate::slow_close::SlowClose;
 
-/// Extra time for closing after the delivery timeout, because the last response may arrive just then.
+/// Extra time allowed for closing beyond the delivery timeout, because the last response may arrive right at the
+/// timeout.
 pub(crate) const GRACE: Duration = Duration::from_secs(1);
 
-/// A producer, and the cluster that it may be the last user of.
+/// A producer and its cluster connection, which the producer keeps alive.
 pub struct ProducerState {
     pub(crate) line: Arc<ProducerBacklog>,
-    /// Set when closing begins.
+    /// Set when the producer starts closing.
     pub(crate) closed: AtomicBool,
-    /// Held during closing.
+    /// Held while closing, to serialize concurrent `close` calls.
     pub(crate) closing: tokio::sync::Mutex<()>,
     pub(crate) source: Arc<ClusterSource>,
     pub(crate) retention: Retention,
@@ -33,25 +34,25 @@ pub struct ProducerState {
 }
 
 impl ProducerState {
-    /// Returns the producer.
+    /// Returns the underlying Rust producer.
     #[inline]
     pub(crate) fn sender(&self) -> &Sender {
         self.line.producer()
     }
 
-    /// Warns if retention deletes a record with this timestamp at once.
+    /// Warns if a record with this timestamp is already older than the topic's retention period.
     pub(crate) fn warn_if_old(&self, py: Python<'_>, topic: &str, timestamp: Option<Timestamp>) -> PyResult<()> {
         let Some(age) = self.retention.claim(&self.source, topic, timestamp) else { return Ok(()) };
         let warning = runtime::wait(py, self.retention.check(&self.source, topic, age))?;
         source::warn(py, warning.as_slice())
     }
 
-    /// Logs the same warning from the background, for an event loop.
+    /// Like `warn_if_old`, but checks and logs in the background, so that it does not block an event loop.
     pub(crate) fn log_if_old(self: &Arc<Self>, topic: &str, timestamp: Option<Timestamp>) -> PyResult<()> {
         let Some(age) = self.retention.claim(&self.source, topic, timestamp) else { return Ok(()) };
         let (inner, topic) = (self.clone(), topic.to_owned());
         runtime::handle()?.spawn(async move {
-            // The record may be about to create its topic.
+            // Wait for the topic's metadata first, because this record may be about to auto-create the topic.
             if inner.sender().partitions(&topic, inner.sender().config().max_block).await.is_ok()
                 && let Some(warning) = inner.retention.check(&inner.source, &topic, age).await
             {
@@ -66,7 +67,8 @@ impl ProducerState {
         self.line.flush().await;
     }
 
-    /// Waits until no record is queued for its topic, while the producer refuses records.
+    /// Waits for the per-topic queues to drain. Call this while the producer is rejecting records, so that queued
+    /// records fail.
     pub(crate) async fn let_queued_records_fail(&self) {
         self.line.empty().await;
     }
@@ -75,7 +77,8 @@ impl ProducerState {
 impl ProducerState {
     pub(crate) async fn end(&self, timeout: Duration) {
         self.closed.store(true, Ordering::Release);
-        // A second call waits for the first. If its own time is over before, it gives the records up.
+        // A second call waits for the first. If the second call's timeout expires earlier, it abandons the pending
+        // records.
         let mut close = SlowClose::new("producer", timeout);
         let _turn = tokio::time::timeout(timeout, self.closing.lock()).await;
         let closing = self.line.close(close.remaining());
@@ -102,7 +105,7 @@ impl ProducerState {
         format!("{records} to be written to {topics}{cause}. Use close(timeout=...) to give up sooner")
     }
 
-    /// Logs the unobserved failures, and raises them if the cluster has failed.
+    /// Logs the unobserved send failures, and also raises them if the cluster has failed.
     pub(crate) fn report(&self, py: Python<'_>) -> PyResult<()> {
         self.reporter.report(py)
     }
@@ -118,7 +121,7 @@ impl Close for ProducerState {
     fn close(self: Arc<Self>, within: Duration) -> CloseFuture {
         Box::pin(async move {
             self.end(within).await;
-            // Unless the program is exiting, it may be about to check the deliveries that it has kept.
+            // Unless the interpreter is exiting, the application may still check the deliveries that it holds.
             match runtime::running() {
                 Some(_) => self.reporter.log_soon(UnreportedSendFailures::take_abandoned),
                 None => self.reporter.log_soon(UnreportedSendFailures::take_all),

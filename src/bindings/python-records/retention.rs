@@ -1,7 +1,8 @@
-//! Warns a producer whose records are older than the retention of their topic: brokers accept and soon delete them.
+//! Warns when a producer sends records that are older than their topic's retention period. Brokers accept such records
+//! and soon delete them.
 //!
-//! The configs of a topic are requested at a record with an old timestamp, and again after a while, because they may
-//! change. If they are not available, for example without the permission, the default retention is assumed.
+//! A record with an old timestamp triggers a lookup of the topic's config. The result expires, because the config may
+//! change. If the lookup fails, for example for lack of permission, the default retention is assumed.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -13,21 +14,22 @@ use strandline_python_runtime as runtime;
 use strandline_python_runtime::log::{self, Level};
 use strandline_python_source::ClusterSource;
 
-/// The age in milliseconds below which a record is not checked.
+/// Records up to this age, in milliseconds, are not checked.
 const MIN_CHECKED_AGE_MS: i64 = 60_000;
-/// How many milliseconds the configs of a topic count as known.
+/// How long a topic's retention setting is cached, in milliseconds.
 const CONFIG_TTL_MS: i64 = 2_000;
-/// After how many milliseconds configs that were not available are requested again.
+/// The delay before a failed config lookup is retried, in milliseconds.
 const LOOKUP_RETRY_MS: i64 = 60_000;
 const HOUR: i64 = 3_600_000;
 
-/// For each topic, the age and the time from which its records are checked; `i64::MAX` if no more are.
+/// Each topic's cached retention limit and the cache entry's expiry time. Both are `i64::MAX` while a check is running,
+/// and after a warning.
 #[derive(Clone, Default)]
 pub(crate) struct Retention(Arc<Mutex<HashMap<String, (i64, Timestamp)>>>);
 
 impl Retention {
-    /// Returns the age of a record, if it needs a call of [`Retention::check`]. No other record of the topic needs one
-    /// until then.
+    /// Returns the record's age if the caller must call [`Retention::check`]. Until that check completes, this returns
+    /// `None` for the topic's other records.
     pub(crate) fn claim(&self, source: &ClusterSource, topic: &str, timestamp: Option<Timestamp>) -> Option<i64> {
         let timestamp = timestamp.filter(|timestamp| *timestamp >= 0)?;
         let now = source.now();
@@ -43,9 +45,10 @@ impl Retention {
         Some(age)
     }
 
-    /// Returns the warning, if retention deletes a record of this age.
+    /// Returns a warning if a record of this age exceeds the topic's retention period.
     ///
-    /// A slow lookup says nothing about the topic. It continues in the background, and logs the warning if one is due.
+    /// If the lookup is slow, this returns `None`. The lookup then continues in the background and logs any warning
+    /// itself.
     pub(crate) async fn check(&self, source: &Arc<ClusterSource>, topic: &str, age: i64) -> Option<String> {
         let retention = self.clone();
         let source = source.clone();

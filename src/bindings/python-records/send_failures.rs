@@ -1,7 +1,8 @@
-//! Reports the failed sends that the program has not observed.
+//! Reports failed sends whose results the application has not checked.
 //!
-//! They are logged and not raised, because programs may check deliveries after `flush` or `close`. If the whole cluster
-//! has failed, the next `flush` or `close` raises as well, so that a script cannot lose records and exit successfully.
+//! These failures are logged instead of raised, because applications may check deliveries after `flush` or `close`. If
+//! the whole cluster has failed, the next `flush` or `close` also raises, so that a script cannot lose records and
+//! still exit successfully.
 
 use std::sync::Arc;
 
@@ -19,7 +20,7 @@ type FailureSelector = fn(&mut UnreportedSendFailures) -> Vec<TopicSendFailureSu
 pub(crate) struct SendFailureReporter {
     backlog: Arc<ProducerBacklog>,
     cluster_failure: FailureCheck,
-    /// The messages that have yet to be raised.
+    /// Error messages that the next `report` call raises.
     unraised: Mutex<Vec<String>>,
 }
 
@@ -35,7 +36,7 @@ impl SendFailureReporter {
         }
     }
 
-    /// Logs all failures, and raises those of a failed cluster.
+    /// Logs all unreported failures, and raises any that were collected after the cluster failed.
     pub(crate) fn report(&self, py: Python<'_>) -> PyResult<()> {
         log::all(py)?;
         for message in self.take(UnreportedSendFailures::take_all) {
@@ -47,7 +48,8 @@ impl SendFailureReporter {
     }
 
     fn take(&self, select: FailureSelector) -> Vec<String> {
-        // Locked first, so that a concurrent report finds each failure in one of the two lists.
+        // Lock `unraised` first, so that a concurrent `report` sees each failure either there or in the producer's
+        // list.
         let mut unraised = self.unraised.lock();
         let summaries = select(&mut self.backlog.producer().failures());
         let messages: Vec<String> = summaries.iter().map(ToString::to_string).collect();

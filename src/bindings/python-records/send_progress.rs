@@ -1,11 +1,11 @@
-//! Reports how far `send_table` has got: while it runs, and when it stops early.
+//! Progress reporting for `send_table`, both while it runs and when it stops early.
 
 use pyo3::prelude::*;
 use strandline_client::producer::bulk::BulkSendCounts;
 use strandline_common::numbers::grouped;
 use strandline_python_names as names;
 
-/// The status line of a blocking call.
+/// The progress line of a blocking `send_table` call.
 pub(crate) struct SendDisplay<'py>(Bound<'py, PyAny>);
 
 impl<'py> SendDisplay<'py> {

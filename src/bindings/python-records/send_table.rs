@@ -1,4 +1,4 @@
-//! A table as records: the implementation of `Producer.send_table`.
+//! The implementation of `Producer.send_table`, which sends each row of a table as a record.
 
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -36,7 +36,7 @@ use crate::objects;
 use crate::producer_state::ProducerState;
 use crate::send_progress::{SendDisplay, describe_partial_send, with_note};
 
-/// Converts Python's arguments, which say what each column is used for.
+/// Converts the Python arguments that map columns to record fields.
 pub(crate) fn options(
     key: Option<&Bound<'_, PyAny>>,
     value: Option<&Bound<'_, PyAny>>,
@@ -87,31 +87,33 @@ fn column_mapping(
     argument.extract().map(KeyOrValueColumnMapping::Object).map_err(type_error)
 }
 
-/// How long a thread sends a table before it checks whether the call was cancelled.
+/// How often a sending thread checks whether the call was cancelled.
 const CANCEL_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Where the schema of a table's keys or values comes from.
 enum Schema {
     None,
     Declared(Arc<DeclaredSchema>),
-    /// The subject has it. For values it is inferred if they do not fit.
+    /// The schema registered for the topic's subject. For values, a new schema is inferred if the rows do not match it.
     OfTopic(SchemaType),
 }
 
-/// The data of a table.
+/// The input rows of a table.
 enum Rows {
     Read(Read),
-    /// A scan that is checked before it is read, which takes too long for an event loop.
+    /// A scan whose column types must be checked before it is read. The check is deferred, because it would block an
+    /// event loop.
     Scan(Py<PyAny>, TableSpec),
-    /// A list that is read once the latest schema of its topic is known, because it needs no inference if it fits that schema.
+    /// A list of objects. Conversion is deferred until the topic's latest schema is known, because a list that matches
+    /// that schema needs no inference.
     Objects(Py<PyAny>, TableSpec, SchemaType),
 }
 
-/// The columns of a table, and their use.
+/// A table's Arrow batches, and the mapping of their columns to record fields.
 struct Read {
     batches: InputBatches,
     options: ArrowProduceOptions,
-    /// The values if the rows were objects, and whether they have the column of timestamps as a field.
+    /// If the rows were objects: their encoded values, and whether the values include the timestamp column as a field.
     values: Option<(EncodedValues, bool)>,
 }
 
@@ -121,7 +123,8 @@ impl Read {
         Ok(Read { batches, options, values: None })
     }
 
-    /// Like [`Read::new`], but a scan gets columns that fit all its values. This may read the whole scan.
+    /// Like [`Read::new`], but first widens a scan's column types to hold all of its values. This may read the whole
+    /// scan.
     fn checked(data: &Bound<'_, PyAny>, spec: &TableSpec) -> PyResult<Read> {
         Read::new(&names::frames::checked.call(data.py(), (data,))?, spec)
     }
@@ -132,15 +135,15 @@ pub(crate) struct Table {
     inner: Arc<ProducerState>,
     topic: String,
     rows: Rows,
-    /// Those of the keys and of the values.
+    /// The key schema and the value schema, in that order.
     schemas: [Schema; 2],
-    /// The records of the topic, which inference may read.
+    /// A source for the topic's existing records, which schema inference may read.
     records: Option<SharedScanSource>,
     pace: Option<ReplayRate>,
     has_default_key_format: bool,
 }
 
-/// The arguments of `send_table`, beside its data.
+/// The arguments of `send_table` other than `data`.
 pub(crate) struct Arguments<'a, 'py> {
     pub(crate) topic: String,
     pub(crate) options: ArrowProduceOptions,
@@ -151,8 +154,8 @@ pub(crate) struct Arguments<'a, 'py> {
 }
 
 impl Table {
-    /// Checks the arguments, and begins to read the data. A caller that `waits` cannot change the data before it is sent,
-    /// and has the time to read a whole scan; an event loop does not wait.
+    /// Validates the arguments and starts reading the data. `waits` is true for a blocking caller, which cannot modify
+    /// the data before it is sent and can afford to read a whole scan. It is false on an event loop.
     pub(crate) fn new(
         (inner, schemas): (&Arc<ProducerState>, &Schemas),
         data: &Bound<'_, PyAny>,
@@ -198,7 +201,7 @@ impl Table {
                 {
                     spec.options.value = KeyOrValueColumnMapping::RestAndKey;
                 }
-                // Unlike for plain JSON, each object in a column keeps its own type.
+                // Unlike with plain JSON, each object in a column keeps its own type.
                 (if declared.is_json() { "json-schema" } else { "avro" }).clone_into(&mut spec.format);
                 let read = if is_list { encode_object_rows(data, &spec, declared, TypeCoercion::Exact)? } else { None };
                 read.map(Rows::Read)
@@ -213,7 +216,8 @@ impl Table {
             }
             _ => None,
         };
-        // The wider columns of a checked scan may not fit a schema that takes those which the scan shows.
+        // Skip the check if the topic's schema is used: it may accept the scan's reported column types but not the
+        // widened types.
         let is_checked = !matches!(schemas[1], Schema::OfTopic(_));
         let rows = match read {
             Some(rows) => rows,
@@ -235,7 +239,8 @@ impl Table {
         Ok(Table { inner: inner.clone(), topic, rows, schemas, records, pace: spec.pace, has_default_key_format })
     }
 
-    /// Sends the table from the caller's thread. Ctrl-C ends it, and the rows that were accepted by then are sent.
+    /// Sends the table from the caller's thread. Ctrl-C stops the call, but rows that were already accepted are still
+    /// sent.
     pub(crate) fn send_now<'py>(self, py: Python<'py>, raised: &SignalException) -> PyResult<Bound<'py, PyAny>> {
         let display = SendDisplay::start(py)?;
         let sent = self.send(&Thread::Caller(py, raised, &display));
@@ -245,8 +250,8 @@ impl Table {
         report(py, sent)
     }
 
-    /// Sends the table from a thread of the runtime, because reading it may run Python code or take long. If the call is
-    /// cancelled, the rows that were accepted by then are sent.
+    /// Sends the table from the runtime's blocking pool, because reading it may run Python code or be slow. If the call
+    /// is cancelled, rows that were already accepted are still sent.
     pub(crate) fn send_later(self) -> Call {
         let sending = async move {
             let waits = Arc::new(());
@@ -269,7 +274,7 @@ impl Table {
             Rows::Read(read) => read,
             Rows::Scan(scan, spec) => Python::attach(|py| Read::checked(&scan.into_bound(py), &spec))?,
             Rows::Objects(rows, spec, kind) => {
-                // Inference reports a registry that refuses, after it has checked the rows.
+                // Ignore other registry errors here. Schema inference reports them after it has checked the rows.
                 let latest = match thread.wait(DeclaredSchema::latest(registry()?, (&topic, false), kind))? {
                     Err(error @ Error::Registry(RegistryError::Unreachable(_))) => return Err(error.into()),
                     latest => latest.ok().flatten().filter(DeclaredSchema::is_unambiguous).map(Arc::new),
@@ -311,7 +316,7 @@ impl Table {
             }
         }
         if let (Schema::OfTopic(kind), Some(records)) = (&schemas[1], records) {
-            // An error of the first batch stays for the sender.
+            // Peek, so that an error in the first batch is left for the sender to report.
             let mut first = None;
             thread.steps(&mut |_| {
                 first = batches.peek().and_then(|batch| batch.as_ref().ok().cloned());
@@ -367,18 +372,18 @@ fn send_rows(
             raised_warning = Python::attach(|py| source::warn(py, &[warning]));
         }
     }
-    // A filter that turns warnings into errors must not leave the table half sent.
+    // Raise only now: a warnings filter that turns warnings into errors must not leave the table half sent.
     Ok(raised_warning?)
 }
 
-/// The failure summary to log, the results of the rows, their oldest timestamp, and the warnings.
+/// The failure summary to log, the per-row results, the oldest row timestamp, and the warnings.
 type Sent = (Option<String>, BulkSendReport, Option<Timestamp>, Vec<String>);
 
-/// Why a table was not sent to its end. It becomes an exception only where the GIL is held.
+/// The reason why sending a table stopped early. It is converted to an exception only where the GIL is held.
 enum Stopped {
     Send(ArrowProduceError),
     Python(PyErr),
-    /// The cause, and what became of the rows before it.
+    /// The cause, and a note on the outcome of the rows that were sent before it.
     Partway(Box<Stopped>, String),
 }
 
@@ -417,7 +422,8 @@ fn cancelled() -> Stopped {
 /// The thread that sends a table.
 enum Thread<'a> {
     Caller(Python<'a>, &'a SignalException, &'a SendDisplay<'a>),
-    /// One of the runtime, with what its caller holds while it waits.
+    /// A thread of the runtime's blocking pool. The caller holds the strong reference while it waits, and drops it on
+    /// cancellation.
     Pool(Weak<()>),
 }
 
@@ -432,14 +438,14 @@ impl Thread<'_> {
         Stopped::Partway(Box::new(cause), note)
     }
 
-    /// Returns batches that end with the caller's Ctrl-C.
+    /// Wraps `batches` so that Ctrl-C in the calling thread stops the iteration.
     fn interruptible(&self, batches: InputBatches) -> InputBatches {
         let Thread::Caller(_, raised, _) = self else { return batches };
         let schema = batches.schema();
         Box::new(RecordBatchIterator::new(InterruptibleIterator { batches, raised: (*raised).clone() }, schema))
     }
 
-    /// Waits for a future, until the call is interrupted or cancelled.
+    /// Blocks on a future. Fails if the call is interrupted or cancelled.
     fn wait<T: Send>(&self, mut future: BoxFuture<'_, T>) -> Result<T, Stopped> {
         if let Thread::Caller(py, ..) = self {
             return Ok(runtime::wait(*py, future)?);
@@ -452,7 +458,7 @@ impl Thread<'_> {
         output.ok_or_else(cancelled)
     }
 
-    /// Calls `step` until it has a result, or the call is interrupted or cancelled.
+    /// Calls `step` repeatedly until it returns a result. Fails if the call is interrupted or cancelled.
     fn steps(
         &self,
         step: &mut (dyn FnMut(Duration) -> Option<Result<(), ArrowProduceError>> + Send),
@@ -470,8 +476,8 @@ impl Thread<'_> {
     }
 }
 
-/// Writes the values of rows that are objects. Returns them with the columns that have other uses; `None` if
-/// inference must decide about a row.
+/// Encodes the values of rows that are Python objects, and returns them along with the columns for the other record
+/// fields. Returns `None` if a row needs schema inference.
 fn encode_object_rows(
     rows: &Bound<'_, PyAny>,
     spec: &TableSpec,
@@ -530,7 +536,8 @@ pub(crate) fn _first_misfit(
     plan.first_misfit(&mut batches).map_err(error)
 }
 
-/// Returns the result. Failed rows are logged too, as by `flush`, because a program may not look at it.
+/// Builds the `SentTable` result. Like `flush`, this also logs failed rows, because the application may ignore the
+/// result.
 fn report(py: Python<'_>, (summary, report, oldest, warnings): Sent) -> PyResult<Bound<'_, PyAny>> {
     oldest.map(|oldest| convert::millis(py, oldest)).transpose()?;
     source::warn(py, &warnings)?;
@@ -560,8 +567,8 @@ pub(crate) fn error(error: impl Into<ArrowProduceError>) -> PyErr {
     }
 }
 
-/// Converts an exception of the code that reads the table: an error becomes the cause of a `ValueError` that names the row,
-/// and an interrupt is raised as it is.
+/// Converts an exception raised while reading the table. A regular exception becomes the cause of a `ValueError` that
+/// names the row, and an interrupt is returned unchanged.
 fn input_error(exception: PyErr, row: u64) -> PyErr {
     Python::attach(|py| {
         if !exception.is_instance_of::<PyException>(py) {

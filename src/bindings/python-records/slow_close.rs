@@ -16,7 +16,8 @@ pub(crate) struct SlowClose {
 }
 
 impl SlowClose {
-    /// Starts the clock for a client, such as "producer", that gives up after `timeout`.
+    /// Starts timing a close that gives up after `timeout`. `client` names the client in warnings, for example
+    /// "producer".
     pub(crate) fn new(client: &'static str, timeout: Duration) -> SlowClose {
         let began = Instant::now();
         SlowClose { client, began, timeout, next_warning: began + FIRST_WARNING }

@@ -1,4 +1,4 @@
-//! Transactions of a producer, as `with` and `async with` blocks.
+//! Producer transactions, used as `with` and `async with` blocks.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -59,10 +59,10 @@ pub struct Transaction(Shared);
 #[pyclass(frozen, module = "strandline")]
 pub struct AsyncTransaction(Shared);
 
-/// The state of both classes.
+/// The implementation that both `Transaction` and `AsyncTransaction` wrap.
 struct Shared {
     inner: ProcessLocal<Arc<ProducerState>>,
-    /// Set between the begin and the end of the transaction.
+    /// True while the transaction is open.
     is_open: Arc<AtomicBool>,
 }
 
@@ -81,7 +81,7 @@ impl Shared {
         Ok(Call::new(beginning, move |_, ()| Ok(transaction)))
     }
 
-    /// Ends the transaction after its block, which may have raised an exception.
+    /// Commits the transaction when its block exits, or aborts it if the block raised an exception.
     fn end(&self, exception: &Bound<'_, PyTuple>) -> PyResult<Call> {
         let has_failed = exception.get_item(0).is_ok_and(|kind| !kind.is_none());
         let (inner, is_open) = (self.inner.get()?.clone(), self.is_open.clone());
@@ -93,7 +93,7 @@ impl Shared {
         };
         let ended = move |py: Python<'_>, ended: Result<()>| match ended {
             Err(error) if has_failed => {
-                // The block's own exception is the one to be raised.
+                // Only log this error, so that it does not replace the block's exception.
                 log::now(py, Level::Warning, &format!("could not abort a transaction: {error}"))?;
                 Ok(py.None())
             }
@@ -109,18 +109,18 @@ impl Shared {
 }
 
 impl ProducerState {
-    /// Returns `PRODUCER_FENCED` instead of an error about an old epoch, if another producer is the reason.
+    /// Replaces an `INVALID_PRODUCER_EPOCH` error with `PRODUCER_FENCED` if another producer caused it.
     async fn with_reason(&self, error: ClientError) -> ClientError {
         if error.code() != Some(ErrorCode::INVALID_PRODUCER_EPOCH) || !self.sender().must_abort() {
             return error;
         }
-        // The commit of a failed transaction commits nothing: it finds out whether the transaction timed out.
+        // Committing a failed transaction commits nothing, but reveals whether it timed out or was fenced.
         self.flush().await;
         let reason = self.sender().commit_transaction().await.err();
         reason.filter(|reason| reason.code() == Some(ErrorCode::PRODUCER_FENCED)).unwrap_or(error)
     }
 
-    /// Commits the transaction. If a record was not written, it is aborted instead, and the error is returned.
+    /// Commits the transaction. If any record failed, aborts the transaction instead and returns the error.
     async fn commit(&self) -> Result<()> {
         self.flush().await;
         let committed = self.sender().commit_transaction().await;
@@ -134,7 +134,7 @@ impl ProducerState {
 
     /// Aborts the transaction.
     async fn abort(&self) -> Result<()> {
-        // No record that waits for its topic may get into the next transaction.
+        // Records that are still queued must not end up in the next transaction.
         self.sender().refuse_records()?;
         self.let_queued_records_fail().await;
         self.sender().abort_transaction().await

@@ -1,7 +1,7 @@
-//! The parameters that have a converter, for `#[pyo3(from_py_with = arg::timeout)] timeout: f64`.
+//! Argument converters, used as in `#[pyo3(from_py_with = arg::timeout)] timeout: f64`.
 //!
-//! pyo3 does not pass the name of a parameter to its converter, so each name has a function here. A parameter of the type
-//! `Option` also takes `None`.
+//! PyO3 does not pass a parameter's name to its converter, so there is one function per parameter name. A parameter of
+//! type `Option` also accepts `None`.
 
 use std::path::PathBuf;
 
@@ -11,7 +11,7 @@ use crate::kinds::{self, Config};
 
 /// The type of a parameter whose converter returns `T`: `T` itself, or `Option<T>`.
 pub trait Parameter<T>: Sized {
-    /// Returns the value of the parameter for an argument.
+    /// Converts the argument `value` with `convert`. For `Option<T>`, Python's `None` skips the conversion.
     fn of(value: &Bound<'_, PyAny>, convert: impl FnOnce() -> PyResult<T>) -> PyResult<Self>;
 }
 

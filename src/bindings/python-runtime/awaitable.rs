@@ -1,12 +1,12 @@
-//! Bridges Rust futures to asyncio: how the runtime wakes an event loop, and what that costs.
+//! Bridges Rust futures to asyncio.
 //!
-//! A Rust future runs on the runtime, never in the event loop and never in a thread of its own. Finished futures are
-//! collected in one list for the whole process. The first entry starts a thread, which takes the GIL once and passes
-//! each event loop all its finished futures in a single `call_soon_threadsafe`. So awaiting a hundred thousand futures
-//! at once costs only a few wakes: while that thread waits for the GIL, the list grows.
+//! Rust futures run on the Tokio runtime, not on the event loop or in dedicated threads. Completed futures are
+//! collected in one process-wide list. The first entry spawns a blocking task, which acquires the GIL once and passes
+//! each event loop all of its completed futures in a single `call_soon_threadsafe`. The list keeps growing while that
+//! task waits for the GIL, so awaiting a hundred thousand futures concurrently costs only a few wakeups.
 //!
-//! Each finished future is [`SettleFuture`]d in its loop's own thread, as asyncio requires. A loop that was closed meanwhile
-//! is left alone, because nothing awaits in it.
+//! [`SettleFuture::settle`] runs on the event loop's own thread, as asyncio requires. A loop that has been closed is
+//! skipped, because nothing can be awaiting in it.
 
 use std::future::Future;
 use std::sync::Arc;
@@ -21,31 +21,31 @@ use tokio::task::AbortHandle;
 
 use crate::ProcessLocal;
 
-/// Something that an event loop waits for.
+/// A pending result that an event loop is waiting for.
 pub trait SettleFuture: Send + Sync {
-    /// The loop.
+    /// Returns the event loop that is waiting.
     fn event_loop(&self) -> &Py<PyAny>;
 
     /// Notifies the waiting tasks. Called in the loop's thread.
     fn settle(&self, py: Python<'_>) -> PyResult<()>;
 
-    /// Called with the GIL when this is passed to its loop.
+    /// Called with the GIL held, just before this result is passed to its event loop.
     fn handed_over(&self) {}
 
-    /// Called with the GIL if the loop is closed: nothing is notified, and the waiting future is released. That future
-    /// may hold a reference to this, and then neither would ever be freed.
+    /// Called with the GIL held instead of `settle` if the event loop is closed. Releases the waiting future, which may
+    /// hold a reference back to `self`. That cycle would otherwise never be freed.
     fn abandon(&self) {}
 }
 
-/// All futures that the event loops of one process wait for.
+/// The process-wide queue of completed futures that have not been passed to their event loops yet.
 #[derive(Default)]
 pub struct PendingFutures {
-    /// Finished futures, for the thread that notifies Python.
+    /// Completed futures, drained by the task that notifies Python.
     ready: Mutex<Vec<Arc<dyn SettleFuture>>>,
 }
 
 impl PendingFutures {
-    /// Passes `future` to its event loop soon. Any thread may call this, with the GIL or without.
+    /// Schedules `future` to be settled on its event loop. Any thread may call this, with or without the GIL.
     pub fn ready(&'static self, future: Arc<dyn SettleFuture>) {
         let mut ready = self.ready.lock();
         ready.push(future);
@@ -96,7 +96,7 @@ impl Ready {
     fn __call__(&self, py: Python<'_>) -> PyResult<()> {
         let mut result = Ok(());
         for future in &self.ready {
-            // An error in one does not prevent the others from being settled.
+            // An error in one future must not prevent the others from being settled.
             result = result.and(future.settle(py));
         }
         result
@@ -115,13 +115,13 @@ pub fn running_loop(py: Python<'_>) -> PyResult<Bound<'_, PyAny>> {
     running.bind(py).call0()
 }
 
-/// A Rust future that runs, together with the asyncio future that is done when it ends. Dropping this aborts the Rust
+/// A running Rust future, paired with an asyncio future that completes when it does. Dropping this aborts the Rust
 /// future.
 pub struct RunningFuture<T>(ProcessLocal<Started<T>>);
 
 struct Started<T> {
     end: Arc<End<T>>,
-    /// `None` if the future runs to its end even if nothing awaits it.
+    /// `None` if the future must run to completion even when nothing awaits it.
     task: Option<AbortHandle>,
 }
 
@@ -145,7 +145,7 @@ impl<T: Send> SettleFuture for End<T> {
     }
 }
 
-/// Notifies the event loop when it is dropped, so that a future that panics is reported too.
+/// Notifies the event loop on drop, so that the loop is woken even if the future panics.
 struct Notifier<T: Send + 'static>(Arc<End<T>>, &'static PendingFutures);
 
 impl<T: Send> Drop for Notifier<T> {
@@ -155,7 +155,8 @@ impl<T: Send> Drop for Notifier<T> {
 }
 
 impl<T: Send + 'static> RunningFuture<T> {
-    /// Runs `future` for the event loop of this thread. With `run_to_completion` the future continues when this is dropped.
+    /// Spawns `future` on behalf of this thread's event loop. If `run_to_completion` is set, dropping the result does
+    /// not abort the future.
     pub fn start(
         py: Python<'_>,
         future: impl Future<Output = T> + Send + 'static,
@@ -169,7 +170,7 @@ impl<T: Send + 'static> RunningFuture<T> {
             let output = future.await;
             *notifier.0.output.lock() = Some(output);
         };
-        // Boxed, because the runtime's code for a task is compiled for each type of future.
+        // Box the future, so that Tokio's task code is not monomorphized for every future type.
         let task = crate::handle()?.spawn(task.boxed());
         Ok(RunningFuture(ProcessLocal::new(
             "call",
@@ -182,7 +183,7 @@ impl<T: Send + 'static> RunningFuture<T> {
         self.0.anywhere().end.future.clone_ref(py)
     }
 
-    /// Returns the output of the future, once it was awaited.
+    /// Takes the output of the Rust future. Call this after the asyncio future has completed.
     ///
     /// # Errors
     /// `RuntimeError` if there is no output because the future panicked; stderr has the message.

@@ -1,8 +1,9 @@
-//! Methods that wait, defined once for two classes: one whose methods block, and one whose methods are awaited.
+//! Defines an I/O method once for both a blocking class and its asyncio counterpart.
 //!
-//! Such a method is written once, as a function that checks its arguments and returns a [`Call`]: a future that borrows
-//! nothing, and the conversion of its output to Python. `Admin.delete_topic` waits for the call without the GIL;
-//! `AsyncAdmin.delete_topic` makes a coroutine of it. So both have the same names, options, errors and documentation.
+//! Each such method is a function that validates its arguments and returns a [`Call`]: a `'static` future, and a
+//! function that converts its output to Python. `Admin.delete_topic` blocks on the call without the GIL, and
+//! `AsyncAdmin.delete_topic` wraps it in a coroutine. Both classes therefore have the same names, options, errors and
+//! documentation.
 
 use std::collections::VecDeque;
 use std::future::Future;
@@ -20,11 +21,11 @@ use crate::errors;
 /// Converts a result to a Python object.
 type Conversion = Box<dyn FnOnce(Python<'_>) -> PyResult<Py<PyAny>> + Send>;
 
-/// A future and the conversion of its output; see the module.
+/// A future and the conversion of its output to Python. See the module documentation.
 pub struct Call {
     future: Pin<Box<dyn Future<Output = Conversion> + Send>>,
     whole: bool,
-    /// The callbacks that run first. The future runs even if one of them fails.
+    /// Callbacks that run before the future. The future runs even if a callback fails.
     callbacks: VecDeque<LastCallback>,
 }
 
@@ -37,7 +38,7 @@ impl Call {
         Call::raw(future, move |py, output| convert(py, output.map_err(errors::client)?))
     }
 
-    /// Like [`Call::new`], for a future with errors of another type, or none.
+    /// Like [`Call::new`], for a future that cannot fail or has a different error type.
     pub fn raw<T: Send + 'static>(
         future: impl Future<Output = T> + Send + 'static,
         convert: impl FnOnce(Python<'_>, T) -> PyResult<Py<PyAny>> + Send + 'static,
@@ -49,7 +50,7 @@ impl Call {
         Call { future: Box::pin(future), whole: false, callbacks: VecDeque::new() }
     }
 
-    /// Lets the future run to its end even if nothing awaits it any more.
+    /// Makes the future run to completion even if its coroutine is cancelled or dropped.
     pub fn whole(mut self) -> Call {
         self.whole = true;
         self
@@ -68,7 +69,7 @@ impl Call {
         called.into_iter().collect::<PyResult<()>>().and(output)
     }
 
-    /// Returns a coroutine that awaits the call, and keeps `owner` (the object of the method) alive until it ends.
+    /// Returns a coroutine that awaits the call, and keeps `owner` (the method's receiver) alive until it completes.
     /// Cancelling the coroutine aborts the future.
     pub fn later<T: PyClass>(self, name: &'static str, owner: &Bound<'_, T>) -> Coroutine {
         let mut later = AsyncCallState { call: Some(self), awaited: None, failed: None, running: None };
@@ -76,12 +77,12 @@ impl Call {
     }
 }
 
-/// The state of the coroutine of a call.
+/// The state of the coroutine that [`Call::later`] returns.
 struct AsyncCallState {
     call: Option<Call>,
-    /// The callback whose result is awaited.
+    /// The callback whose awaitable is currently being awaited.
     awaited: Option<LastCallback>,
-    /// The exception of the first callback that raised one at once.
+    /// The first exception that a callback raised synchronously.
     failed: Option<PyErr>,
     running: Option<RunningFuture<Conversion>>,
 }
@@ -127,9 +128,11 @@ pub fn nothing(py: Python<'_>, (): ()) -> PyResult<Py<PyAny>> {
     Ok(py.None())
 }
 
-/// Defines the methods of two classes with common state: `waits` has the methods that block in the first class and are
-/// awaited in the second, `plain` has those that are the same in both, and each class has a few of its own. `**configs`
-/// means Python's keyword arguments. A parameter may have the attribute of its converter.
+/// Defines the methods of a blocking class and its asyncio counterpart, which wrap the same state type.
+///
+/// Methods in `waits` block in the first class and return coroutines in the second. Methods in `plain` are identical in
+/// both. The last two blocks contain each class's own methods. `**configs` stands for Python keyword arguments, and a
+/// parameter may have a converter attribute.
 #[macro_export]
 macro_rules! faces {
     (

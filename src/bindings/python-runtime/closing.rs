@@ -1,10 +1,11 @@
-//! How clients end. Whatever begins an end (`close()`, the end of a block, the end of the program), it has two steps:
+//! Client shutdown. Whether it is triggered by `close()`, the end of a `with` block or interpreter exit, it has two
+//! steps:
 //!
-//! 1. With the GIL, [`Close::begin_close`] decides whether the messages in work are finished, and returns the callback that
-//!    is due. The caller runs or awaits that callback.
-//! 2. Without the GIL, [`Close::close`] sends, commits and leaves.
+//! 1. With the GIL, [`Close::begin_close`] determines whether the in-progress messages are finished, and returns any
+//!    pending callback. The caller runs or awaits that callback.
+//! 2. Without the GIL, [`Close::close`] flushes records, commits offsets and leaves the group.
 //!
-//! A client that is dropped has only the second step. Without the first, nothing in work counts as finished.
+//! A dropped client goes through only the second step, so none of its in-progress messages count as finished.
 
 use std::pin::Pin;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -18,23 +19,23 @@ use strandline_python_names as names;
 
 use crate::loops::LoopWatch;
 
-/// The time that an object has beyond its limit, to report what it could not do.
+/// Extra time beyond the close timeout, so that a client can report what it failed to complete.
 const GRACE: Duration = Duration::from_millis(500);
 
-/// A future that borrows nothing.
+/// The `'static` future that [`Close::close`] returns.
 pub type CloseFuture = Pin<Box<dyn Future<Output = ()> + Send>>;
 
-/// Something that its owner closes, or otherwise the interpreter's exit.
+/// A resource that is closed by its owner, or else at interpreter exit.
 pub trait Close: Send + Sync {
-    /// Begins to close it, and returns the callback that must run before [`Close::close`].
+    /// Starts closing, and returns the callback that must run before [`Close::close`], if any.
     fn begin_close(self: Arc<Self>, _py: Python<'_>, _ending: CloseCause) -> PyResult<Option<LastCallback>> {
         Ok(None)
     }
 
-    /// Records that it is about to be closed because its cluster has failed.
+    /// Records the cluster failure that is about to cause this resource to be closed.
     fn set_cause(&self, _cause: &str) {}
 
-    /// Closes it, in about the given time; a second call does nothing.
+    /// Closes the resource, taking at most about `within`. A second call does nothing.
     fn close(self: Arc<Self>, within: Duration) -> CloseFuture;
 
     /// Returns whether this is a broker. Clients are closed before brokers.
@@ -43,41 +44,42 @@ pub trait Close: Send + Sync {
     }
 }
 
-/// What began an end.
+/// The event that triggered a close.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum CloseCause {
     /// A call of `close` or `unsubscribe`.
     Call,
     /// The end of a `with` block without an exception.
     Block,
-    /// An exception that leaves a `with` block.
+    /// An exception that propagates out of a `with` block.
     Error,
-    /// The end of the process.
+    /// Process exit.
     Exit,
 }
 
 impl CloseCause {
-    /// Returns the ending for the arguments of `__exit__`.
+    /// Returns the cause that corresponds to the arguments of `__exit__`.
     pub fn of_block(exception: &Bound<'_, PyTuple>) -> CloseCause {
         if exception.iter().all(|part| part.is_none()) { CloseCause::Block } else { CloseCause::Error }
     }
 }
 
-/// The thread or asyncio task that took the last messages of a client.
+/// The thread or asyncio task that received a client's most recent messages.
 #[derive(Default)]
 pub struct MessageRecipient {
     thread: AtomicU64,
-    /// A `TaskEnd` of `_base/closing.py`.
+    /// A `TaskEnd` object from `_base/closing.py`.
     task: Mutex<Option<Py<PyAny>>>,
-    /// The loops over the list of the last poll, which count only if no message was taken since.
+    /// The iterations over the list that the last poll returned. They are relevant only if no message has been received
+    /// since.
     loops: Mutex<Option<Py<PyList>>>,
     has_polled: AtomicBool,
-    /// Gives each loop over the messages its iterator.
+    /// Creates the iterator for each loop over the messages, and detects whether the loop raised.
     pub watch: LoopWatch,
 }
 
 impl MessageRecipient {
-    /// Notes that this thread takes messages.
+    /// Records the current thread as the recipient.
     #[inline]
     pub fn note_thread(&self) {
         self.thread.store(this_thread(), Ordering::Relaxed);
@@ -85,7 +87,7 @@ impl MessageRecipient {
         self.watch.clear();
     }
 
-    /// Returns the result of a poll: a list of these messages that notes the loops over it.
+    /// Wraps the messages of a poll in a list that tracks iterations over it.
     pub fn polled(&self, messages: Bound<'_, PyAny>) -> PyResult<Py<PyAny>> {
         let py = messages.py();
         if messages.is_empty()? {
@@ -93,22 +95,22 @@ impl MessageRecipient {
         }
         let (polled, loops) = (names::closing::Polled.call(py, (messages,))?, PyList::empty(py));
         polled.setattr(pyo3::intern!(py, "_loops"), (&loops, self.watch.clone()))?;
-        // The former object is dropped after the lock is released.
+        // Drop the previous object only after the lock is released.
         let _former = self.loops.lock().replace(loops.unbind());
         self.has_polled.store(true, Ordering::Relaxed);
         Ok(polled.unbind())
     }
 
-    /// Notes that the current task takes messages.
+    /// Records the current asyncio task as the recipient.
     pub fn note_task(&self, py: Python<'_>) -> PyResult<()> {
         self.note_thread();
         let task = names::closing::task_end.call(py, ())?;
-        // The former object is dropped after the lock is released.
+        // Drop the previous object only after the lock is released.
         let _former = self.task.lock().replace(task.unbind());
         Ok(())
     }
 
-    /// Returns whether this end shows that the taker has finished its messages.
+    /// Returns whether a close with this cause implies that the recipient finished processing its messages.
     pub fn has_finished(&self, py: Python<'_>, cause: CloseCause) -> PyResult<bool> {
         if self.watch.has_raised() {
             return Ok(false);
@@ -133,7 +135,7 @@ impl MessageRecipient {
     }
 }
 
-/// Returns a number that no other thread has or had.
+/// Returns an ID for the current thread that is never reused.
 #[inline]
 fn this_thread() -> u64 {
     static NEXT: AtomicU64 = AtomicU64::new(1);
@@ -141,13 +143,14 @@ fn this_thread() -> u64 {
     THIS.with(|this| *this)
 }
 
-/// Makes sure that the end of this process closes its clients, also in a child of `multiprocessing`.
+/// Ensures that clients are closed when this process exits, even in a `multiprocessing` child.
 pub fn watch_exit(py: Python<'_>) -> PyResult<()> {
     names::closing::watch_exit.call(py, (current_frames(py)?,)).map(drop)
 }
 
-/// Returns `sys._current_frames()`. Before Python 3.12 it may collect garbage while it locks the list of threads, which is a
-/// deadlock if a thread starts meanwhile (CPython's gh-106883). No bytecode runs here, so no thread finds the collector paused.
+/// Returns `sys._current_frames()`, with garbage collection paused. Before Python 3.12, that function can trigger a
+/// collection while holding the thread list lock, which deadlocks if a thread starts concurrently (CPython's
+/// gh-106883). No bytecode runs here, so no other thread can observe the paused collector.
 fn current_frames(py: Python<'_>) -> PyResult<Bound<'_, PyAny>> {
     let (gc, sys) = (py.import("gc")?, py.import("sys")?);
     let was_enabled = gc.call_method0("isenabled")?.is_truthy()?;
@@ -159,7 +162,7 @@ fn current_frames(py: Python<'_>) -> PyResult<Bound<'_, PyAny>> {
     frames
 }
 
-/// The call of `on_revoke` with the partitions that a client still has.
+/// The final `on_revoke` call, with the partitions that a closing client still owns.
 pub struct LastCallback {
     callback: Py<PyAny>,
     partitions: Py<PyAny>,
@@ -167,18 +170,18 @@ pub struct LastCallback {
 }
 
 impl LastCallback {
-    /// Creates the call. `ended` is called once, with whether the callback has run to its end.
+    /// Creates the call. `ended` is called exactly once, with whether the callback ran to completion.
     pub fn new(callback: Py<PyAny>, partitions: Py<PyAny>, ended: impl FnOnce(bool) + Send + 'static) -> LastCallback {
         LastCallback { callback, partitions, ended: Some(Box::new(ended)) }
     }
 
-    /// Calls the callback, and returns its result if that must be awaited.
+    /// Calls the callback, and returns its result if the result is awaitable.
     pub(crate) fn start(&self, py: Python<'_>) -> PyResult<Option<Py<PyAny>>> {
         let returned = self.callback.bind(py).call1((&self.partitions,))?;
         Ok(returned.hasattr("__await__")?.then(|| returned.unbind()))
     }
 
-    /// Reports that the callback has run to its end.
+    /// Reports that the callback ran to completion.
     pub(crate) fn succeed(mut self) {
         if let Some(ended) = self.ended.take() {
             ended(true);
@@ -208,12 +211,12 @@ impl Drop for LastCallback {
     }
 }
 
-/// Objects that may have to be closed. It holds only weak references.
+/// Weak references to the resources that may still need to be closed.
 #[derive(Default)]
 pub struct CloseRegistry(Mutex<Vec<Weak<dyn Close>>>);
 
 impl CloseRegistry {
-    /// Adds an object.
+    /// Registers a resource.
     pub fn add(&self, resource: &Arc<impl Close + 'static>) {
         let resource: Weak<dyn Close> = Arc::downgrade(&(resource.clone() as Arc<dyn Close>));
         let mut open = self.0.lock();
@@ -221,21 +224,22 @@ impl CloseRegistry {
         open.push(resource);
     }
 
-    /// Begins to close all objects, and returns their callbacks.
+    /// Starts closing all resources, and returns their pending callbacks.
     pub fn begin_close(&self, py: Python<'_>, cause: CloseCause) -> PyResult<Vec<LastCallback>> {
         let open: Vec<_> = self.0.lock().iter().filter_map(Weak::upgrade).collect();
         open.into_iter().filter_map(|resource| resource.begin_close(py, cause).transpose()).collect()
     }
 
-    /// Tells all objects why their cluster has failed.
+    /// Passes the cause of a cluster failure to all resources.
     pub fn set_cause(&self, cause: &str) {
         let open: Vec<_> = self.0.lock().iter().filter_map(Weak::upgrade).collect();
         open.iter().for_each(|object| object.set_cause(cause));
     }
 
-    /// Closes all objects, clients first; an object that is not closed in time is left as it is.
+    /// Closes all resources, clients before brokers. A resource that does not close in time is abandoned.
     pub async fn close(&self, within: Duration) {
-        // They stay registered meanwhile, so that a cluster failure during their last flush still reaches them.
+        // Keep the resources registered while they close, so that a cluster failure during their final flush still
+        // reaches them.
         let registered = self.0.lock().clone();
         let open: Vec<_> = registered.iter().filter_map(Weak::upgrade).collect();
         let (brokers, clients): (Vec<_>, Vec<_>) = open.into_iter().partition(|open| open.is_broker());

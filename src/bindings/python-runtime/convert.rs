@@ -1,4 +1,4 @@
-//! Conversions between Python's values and Rust's: bytes, configs, times.
+//! Conversions between Python and Rust values: bytes, configs and times.
 
 use std::borrow::Cow;
 use std::time::Duration;
@@ -21,16 +21,16 @@ use strandline_json::write::Style;
 use crate::errors;
 use crate::kinds;
 
-/// The names of the argument with a callable for tokens: those of other clients.
+/// The accepted names of the OAuth token provider option, as spelled by other Kafka clients.
 pub(crate) const TOKEN_PROVIDERS: [&str; 4] =
     ["sasl_oauth_token_provider", "sasl.oauth.token.provider", "oauth_cb", "oauth.cb"];
 
-/// Returns whether a config key is the argument with a callable for tokens.
+/// Returns whether a config key names the OAuth token provider.
 pub fn is_provider(name: &str) -> bool {
     TOKEN_PROVIDERS.contains(&name)
 }
 
-/// Returns the resource whose configs the arguments name.
+/// Returns the config resource that the arguments select.
 pub fn config_resource(
     topic: Option<String>,
     group: Option<String>,
@@ -46,14 +46,15 @@ pub fn config_resource(
     }
 }
 
-/// Returns a scalar of numpy or Arrow as the value of Python that it shows, and any other object unchanged.
+/// Converts a NumPy or Arrow scalar to the equivalent built-in Python value. Any other object is returned unchanged.
 pub fn plain<'py>(value: &Bound<'py, PyAny>) -> PyResult<Bound<'py, PyAny>> {
     let kind = value.get_type();
     let (module, name) = (kind.module()?, kind.name()?);
     if module == "pyarrow.lib" && value.hasattr("as_py")? {
         return value.call_method0("as_py");
     }
-    // The item of a time in nanoseconds is an integer.
+    // With nanosecond precision, `item()` returns an integer, so convert durations to microseconds first and leave
+    // `datetime64` as is.
     match (module == "numpy", name.to_str()?) {
         (true, "timedelta64") => value.call_method1("astype", ("timedelta64[us]",))?.call_method0("item"),
         (true, name) if name != "datetime64" && value.getattr("ndim")?.eq(0)? => value.call_method0("item"),
@@ -61,13 +62,13 @@ pub fn plain<'py>(value: &Bound<'py, PyAny>) -> PyResult<Bound<'py, PyAny>> {
     }
 }
 
-/// Returns whether a value is an integer of any library, and no boolean.
+/// Returns whether a value is a Python, NumPy or Arrow integer. Booleans do not count.
 pub fn is_integer(value: &Bound<'_, PyAny>) -> PyResult<bool> {
     let value = plain(value)?;
     Ok(value.is_instance_of::<PyInt>() && !value.is_instance_of::<PyBool>())
 }
 
-/// Returns the bytes of a key or value to send: like [`bytes`], and a dict, list, dataclass or pydantic model as JSON.
+/// Like [`bytes`], but also serializes a dict, list, dataclass or pydantic model as JSON.
 #[inline]
 pub fn payload<'a>(value: &'a Bound<'_, PyAny>, what: &str) -> PyResult<Cow<'a, [u8]>> {
     match borrowed_bytes(value)? {
@@ -89,8 +90,8 @@ fn other_payload(value: &Bound<'_, PyAny>, what: &str) -> PyResult<Vec<u8>> {
     })
 }
 
-/// Returns the bytes of a key or value: borrowed from `bytes` and `str` (as UTF-8), copied once from any other object
-/// with a buffer.
+/// Returns the bytes of a key or value. `bytes` and `str` (as UTF-8) are borrowed, and any other buffer object is
+/// copied.
 #[inline]
 pub fn bytes<'a>(value: &'a Bound<'_, PyAny>, what: &str) -> PyResult<Cow<'a, [u8]>> {
     match borrowed_bytes(value)? {
@@ -120,7 +121,7 @@ fn other_bytes(value: &Bound<'_, PyAny>, what: &str, expected: &str) -> PyResult
         let kind = value.get_type().name().map_or_else(|_| "?".to_owned(), |name| name.to_string());
         PyTypeError::new_err(format!("{what} is {kind}: it must be {expected}"))
     };
-    // A number of numpy has a buffer, with the bytes in the order of this machine.
+    // Reject numbers first: a NumPy scalar supports the buffer protocol, and would be sent in native byte order.
     let number = plain(value)?;
     if what == "key" && number.is_instance_of::<PyInt>() {
         return Err(PyTypeError::new_err(format!(
@@ -144,7 +145,7 @@ fn other_bytes(value: &Bound<'_, PyAny>, what: &str, expected: &str) -> PyResult
             false => Err(type_error()),
         };
     };
-    // The names of the fields of a struct are between colons.
+    // Format code `O` means Python objects. Skip struct field names, which are enclosed in colons.
     if view.getattr("format")?.extract::<String>()?.split(':').step_by(2).any(|types| types.contains('O')) {
         return Err(PyTypeError::new_err(format!(
             "{what} is an array of Python objects, whose bytes are only their addresses: send its items one by one, or \
@@ -157,18 +158,20 @@ fn other_bytes(value: &Bound<'_, PyAny>, what: &str, expected: &str) -> PyResult
     Ok(view.call_method0("tobytes")?.cast_into::<PyBytes>()?.as_bytes().to_vec())
 }
 
-/// Warns with a text that has no value in it, so that Python shows it once for a loop.
+/// Emits a `UserWarning`. The message is constant, so that Python deduplicates the warning inside a loop.
 #[cold]
 fn warn(py: Python<'_>, text: &std::ffi::CStr) -> PyResult<()> {
     PyErr::warn(py, &py.get_type::<PyUserWarning>(), text, 1)
 }
 
-/// Creates an object that the garbage collector does not track. With a hundred thousand deliveries it would visit each
-/// several times and find nothing, because they hold references to their callbacks only until they are done.
+/// Creates an object that the garbage collector does not track. With a hundred thousand pending deliveries, the
+/// collector would visit each of them several times for no benefit, because a delivery references its callbacks only
+/// until it completes.
 #[inline]
 pub fn untracked<T: PyClass + Into<PyClassInitializer<T>>>(py: Python<'_>, value: T) -> PyResult<Py<T>> {
     let made = Py::new(py, value)?;
-    // SAFETY: the object was created right here, so nothing else refers to it; an untracked object is left alone.
+    // SAFETY: the object was just created, so nothing else refers to it, and it is untracked only if it is currently
+    // tracked.
     #[allow(unsafe_code)]
     unsafe {
         if pyo3::ffi::PyObject_GC_IsTracked(made.as_ptr()) == 1 {
@@ -178,11 +181,11 @@ pub fn untracked<T: PyClass + Into<PyClassInitializer<T>>>(py: Python<'_>, value
     Ok(made)
 }
 
-/// The ends of the names of configs that are paths.
+/// The name suffixes of configs whose values are paths.
 const PATH_SUFFIXES: [&str; 5] = ["location", "dir", "dirs", "file", "keytab"];
 
-/// Returns config keys and values in Kafka's spelling: first the dotted keys of `config`, then the keywords, with dots
-/// instead of underscores. A keyword that is `None` is left out.
+/// Merges `config` and `keywords` into pairs of a Kafka config name and a value. Underscores in keywords become dots,
+/// and keywords override `config`. `None` values and the token provider are skipped.
 pub fn configs(
     config: Option<&Bound<'_, PyDict>>,
     keywords: Option<&Bound<'_, PyDict>>,
@@ -208,9 +211,9 @@ pub fn configs(
     Ok(all)
 }
 
-/// Returns a config value as text: `True` is `true`, and lists are joined with commas. A duration (a `timedelta`, or text
-/// such as "7d") becomes a number in the unit with which the name ends, a size such as "2GiB" becomes bytes, and `~` in
-/// a path becomes the home folder. Other numbers and text are unchanged.
+/// Converts a config value to a string. `True` becomes `true`, and lists are joined with commas. A duration (a
+/// `timedelta`, or a string such as "7d") is converted to the unit in the config name's suffix, a size such as "2GiB"
+/// is converted to bytes, and `~` in a path is expanded. Other numbers and strings are unchanged.
 pub fn config_value(name: &str, value: &Bound<'_, PyAny>) -> PyResult<String> {
     if name.ends_with(".options") && value.cast::<PyMapping>().is_ok() {
         let options = kinds::mapping(name, value)?;
@@ -244,7 +247,7 @@ pub fn config_value(name: &str, value: &Bound<'_, PyAny>) -> PyResult<String> {
         return Ok(parts.join(","));
     }
     if value.is_instance_of::<PyInt>() || value.extract::<f64>().is_ok() {
-        // A product such as `seconds * 1000` is a float, also if it is whole.
+        // Strip ".0", because a product such as `seconds * 1000` may be a float even though it is a whole number.
         let text = value.str()?.to_str()?.to_owned();
         return Ok(text.strip_suffix(".0").map_or_else(|| text.clone(), str::to_owned));
     }
@@ -252,7 +255,7 @@ pub fn config_value(name: &str, value: &Bound<'_, PyAny>) -> PyResult<String> {
     Err(PyTypeError::new_err(format!("{name} is {kind}: it must be str, int, float, bool, or a list of these")))
 }
 
-/// Returns a dict as the text of a config such as `object.store.options`. Values that are `None` are omitted.
+/// Serializes a dict as the value of a config such as `object.store.options`. Entries that are `None` are omitted.
 fn options_text(options: &Bound<'_, PyDict>) -> PyResult<String> {
     let mut pairs = Vec::new();
     for (name, value) in options.iter().filter(|(_, value)| !value.is_none()) {
@@ -268,7 +271,7 @@ pub fn timeout(seconds: Option<f64>) -> PyResult<Option<Duration>> {
     let Some(seconds) = seconds else { return Ok(None) };
     match Duration::try_from_secs_f64(seconds.max(0.0)) {
         Ok(timeout) => Ok(Some(timeout)),
-        // Longer than any interpreter runs.
+        // Too large for a `Duration`, so effectively no limit.
         Err(_) if seconds > 0.0 => Ok(None),
         Err(_) => Err(errors::invalid(format!(
             "timeout is {seconds}: it must be a number of seconds, or None to wait indefinitely"
@@ -276,16 +279,18 @@ pub fn timeout(seconds: Option<f64>) -> PyResult<Option<Duration>> {
     }
 }
 
-/// Returns a timestamp in milliseconds since 1970, as Kafka does. All times that Python passes are converted here.
+/// Converts a Python time to a Kafka timestamp, in milliseconds since the Unix epoch. All time arguments go through
+/// this function.
 ///
-/// | given | read as |
+/// | input | interpreted as |
 /// |---|---|
-/// | `int`, or text of digits | milliseconds since 1970 |
-/// | `datetime`, `pandas.Timestamp`, `numpy.datetime64` | that moment; in UTC if it has no zone |
-/// | `date` | its first moment in UTC |
-/// | text in ISO 8601 | that moment; in UTC if it names no zone |
+/// | `int`, or a string of digits | milliseconds since the Unix epoch |
+/// | `datetime`, `pandas.Timestamp`, `numpy.datetime64` | that instant, in UTC if it has no time zone |
+/// | `date` | midnight UTC |
+/// | ISO 8601 string | that instant, in UTC if it has no time zone |
 ///
-/// Fractions of a millisecond are cut off. A number that looks like seconds, or text that looks like a date, warns.
+/// Fractions of a millisecond are truncated. Warns if a number looks like seconds, or if a string of digits looks like
+/// a date.
 pub fn timestamp(value: &Bound<'_, PyAny>) -> PyResult<Timestamp> {
     if value.is_instance_of::<PyInt>() && !value.is_instance_of::<PyBool>() {
         return millis(value.py(), value.extract()?);
@@ -313,18 +318,18 @@ pub fn timestamp(value: &Bound<'_, PyAny>) -> PyResult<Timestamp> {
         if let Some(moment) = datetime::parse(digits) {
             return Ok(moment);
         }
-        // Python would read the zone of a date as its time of day.
+        // Python would misread a UTC offset that directly follows a date as a time of day.
         if matches!(digits.as_bytes(), [_, _, _, _, b'-', _, _, b'-', _, _, b'+' | b'-', ..]) {
             return Err(type_error());
         }
-        // It would also read the fraction of an hour or a minute as that of a second.
+        // Python would also misread a fractional hour or minute as a fractional second.
         let whole = digits.split_once(['.', ',']).map_or("", |(whole, _)| whole);
         if !whole.contains('W') && matches!(whole.bytes().filter(u8::is_ascii_digit).count(), 10 | 12) {
             return Err(PyValueError::new_err(format!(
                 "the timestamp is {digits:?}: only its seconds may have a fraction"
             )));
         }
-        // Python accepts more forms of ISO 8601, such as weeks.
+        // Python accepts additional ISO 8601 forms, such as week dates.
         class.call_method1("fromisoformat", (text,)).map_err(|_| type_error())?
     } else if value.is_instance(&class)? {
         value.clone()
@@ -346,13 +351,13 @@ pub fn timestamp(value: &Bound<'_, PyAny>) -> PyResult<Timestamp> {
         true => moment.call_method("replace", (), Some(&zone))?,
         false => moment,
     };
-    // Uses integers, because a float would round.
+    // Use integer arithmetic, because a float would lose precision.
     let since = moment.sub(class.call1((1970, 1, 1, 0, 0, 0, 0, utc))?)?;
     let millisecond = module.getattr("timedelta")?.call1((0, 0, 1000))?;
     since.floor_div(millisecond)?.extract().map_err(|_| type_error())
 }
 
-/// Returns a number of milliseconds, with a warning if it looks like another unit.
+/// Returns `number` unchanged, but warns if it looks like a timestamp in a unit other than milliseconds.
 #[inline]
 pub fn millis(py: Python<'_>, number: Timestamp) -> PyResult<Timestamp> {
     match likely_unit(number) {
@@ -378,7 +383,7 @@ pub fn datetime(py: Python<'_>, timestamp: Timestamp) -> PyResult<Option<Bound<'
     let module = py.import("datetime")?;
     let utc = module.getattr("timezone")?.getattr("utc")?;
     let class = module.getattr("datetime")?;
-    // Converts whole seconds and the rest separately, which is exact and also works before 1970.
+    // Convert whole seconds and the remainder separately, which is exact and also works before 1970.
     let (seconds, millis) = (timestamp.div_euclid(1000), timestamp.rem_euclid(1000));
     let moment = class.call_method1("fromtimestamp", (seconds, utc))?;
     let rest = PyDict::new(py);
@@ -386,7 +391,7 @@ pub fn datetime(py: Python<'_>, timestamp: Timestamp) -> PyResult<Option<Bound<'
     moment.call_method("replace", (), Some(&rest)).map(Some)
 }
 
-/// Returns headers as text and bytes; from a mapping, or from pairs.
+/// Converts a dict or an iterable of pairs to record headers.
 pub fn header_pairs(headers: &Bound<'_, PyAny>) -> PyResult<Vec<(String, Option<Vec<u8>>)>> {
     let pairs = match headers.cast::<PyDict>() {
         Ok(dict) => dict.items().into_any(),

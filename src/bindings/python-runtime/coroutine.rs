@@ -1,10 +1,11 @@
-//! A Python coroutine whose steps are Rust code.
+//! A Python coroutine implemented in Rust.
 //!
-//! asyncio treats it like any coroutine: `await` it, or pass it to `create_task`, a `TaskGroup`, `gather` or
-//! `wait_for`. It does nothing before it is first driven. It takes its result only in the step that returns it: a
-//! message is removed from the buffer in that very step. So a task that is cancelled while it waits, or between its
-//! wake and its step, has taken nothing. A closure replaces the body of an `async def`: it returns one [`CoroutineStep`] after
-//! another.
+//! asyncio treats it like any other coroutine: `await` it, or pass it to `create_task`, a `TaskGroup`, `gather` or
+//! `wait_for`. Its body is a closure that returns one [`CoroutineStep`] per call, and does not run until the coroutine
+//! is first resumed.
+//!
+//! The body takes its result, such as a message from the buffer, only in the step that returns it. A task therefore
+//! loses nothing if it is cancelled while waiting, or between its wakeup and its next step.
 
 use parking_lot::Mutex;
 use pyo3::exceptions::{PyRuntimeError, PyRuntimeWarning, PyStopIteration, PyValueError};
@@ -14,9 +15,9 @@ use pyo3::{PyClass, intern};
 
 /// The next action of a coroutine.
 pub enum CoroutineStep {
-    /// Await a Python object, and take the next step when it has completed without an error.
+    /// Await a Python object, and run the next step if the object completes without an error.
     Await(Py<PyAny>),
-    /// End with this result.
+    /// Return this result.
     Done(Py<PyAny>),
 }
 
@@ -31,7 +32,7 @@ pub struct Coroutine {
 
 enum CoroutineState {
     New(Steps),
-    /// The awaited object, as an iterator.
+    /// Suspended on an awaitable. Holds the awaitable's `__await__` iterator.
     Waits(Steps, Py<PyAny>),
     Runs,
     Ended,
@@ -44,8 +45,8 @@ enum Drive {
 }
 
 impl Coroutine {
-    /// Creates the coroutine of a method of `owner`. It keeps `owner` alive until it ends, because an object without
-    /// references is closed. Python's warning about a coroutine that was never awaited has `name`.
+    /// Creates the coroutine for a method of `owner`. It keeps `owner` alive until it completes, because a client is
+    /// closed when its last reference is dropped. `name` appears in the "never awaited" warning.
     pub fn of<T: PyClass>(
         name: &'static str,
         owner: &Bound<'_, T>,
@@ -59,7 +60,7 @@ impl Coroutine {
         Coroutine { name, state: Mutex::new(CoroutineState::New(Box::new(steps))) }
     }
 
-    /// Creates the coroutine of `__aenter__`, which waits for nothing and returns its owner.
+    /// Creates an `__aenter__` coroutine that immediately returns `owner`.
     pub fn enters<T: PyClass>(name: &'static str, owner: &Bound<'_, T>) -> Coroutine {
         let entered = owner.as_any().clone().unbind();
         Coroutine::of(name, owner, move |py| Ok(CoroutineStep::Done(entered.clone_ref(py))))
@@ -86,8 +87,8 @@ impl Coroutine {
     }
 }
 
-/// Takes steps until something has to be awaited. Returns the value to yield to the event loop, or the result as
-/// `StopIteration`.
+/// Runs steps until the coroutine suspends or completes. Returns the value to yield to the event loop, or raises
+/// `StopIteration` with the result.
 fn run<'py>(
     py: Python<'py>,
     steps: &mut Steps,

@@ -1,8 +1,8 @@
-//! Converts Rust's errors to Python's exceptions.
+//! Converts Rust errors to Python exceptions.
 //!
-//! The classes are in `strandline/errors.py`, created from [`ErrorCode`]'s table: each code has one, with `code`,
-//! `name` and `retriable`. The client's own errors have Kafka's codes where Kafka's client would use them (a timeout is
-//! REQUEST_TIMED_OUT); only a few have classes of their own.
+//! `strandline/errors.py` generates one exception class per [`ErrorCode`], with `code`, `name` and `retriable`
+//! attributes. Client-side errors use a Kafka error code wherever Kafka's client would (a timeout is
+//! `REQUEST_TIMED_OUT`). Only a few have dedicated classes.
 
 use std::io::ErrorKind;
 use std::time::Duration;
@@ -29,7 +29,7 @@ pub fn _error_table() -> Vec<(i16, &'static str, bool, &'static str)> {
     errors.map(|code| (code.code(), code.name(), code.retriable(), code.message())).collect()
 }
 
-/// Creates an exception of the class for a code.
+/// Creates an exception of the class that corresponds to a Kafka error code.
 pub fn coded(code: ErrorCode, sentence: String) -> PyErr {
     Python::attach(|py| {
         let make = || -> PyResult<PyErr> {
@@ -47,7 +47,7 @@ pub fn coded(code: ErrorCode, sentence: String) -> PyErr {
     })
 }
 
-/// Creates an exception of a class of `strandline.errors` that has no code of its own.
+/// Creates an exception of a `strandline.errors` class that has no Kafka error code.
 fn named(class: &names::LazyAttribute, sentence: String) -> PyErr {
     if std::ptr::eq(class, &names::errors::ClosedError) || std::ptr::eq(class, &names::errors::ClusterFailedError) {
         crate::sleep_if_ending();
@@ -61,7 +61,7 @@ fn named(class: &names::LazyAttribute, sentence: String) -> PyErr {
     })
 }
 
-/// Converts an error of the client.
+/// Converts a client error.
 pub fn client(error: ClientError) -> PyErr {
     client_with_message(&error, error.to_string())
 }
@@ -106,7 +106,7 @@ pub fn unclean_stop(message: String) -> PyErr {
     }
 }
 
-/// Converts an error of a schema registry.
+/// Converts a schema registry error.
 pub fn registry(error: RegistryError) -> PyErr {
     let sentence = error.to_string();
     match error {
@@ -122,12 +122,12 @@ pub fn config(error: &ConfigError) -> PyErr {
     coded(ErrorCode::INVALID_CONFIG, error.to_string())
 }
 
-/// Creates the exception for a timeout: the condition that was not met, and how long the wait was.
+/// Creates a timeout exception. `what` describes the unmet condition, and `after` is the time spent waiting.
 pub fn timed_out(what: &str, after: Option<Duration>) -> PyErr {
     coded(ErrorCode::REQUEST_TIMED_OUT, format!("{what} after {:?}", after.unwrap_or_default()))
 }
 
-/// Creates the exception for an invalid argument; the sentence says what is valid.
+/// Creates the exception for an invalid argument. The message should state which values are valid.
 pub fn invalid(sentence: impl Into<String>) -> PyErr {
     coded(ErrorCode::INVALID_REQUEST, sentence.into())
 }
@@ -137,7 +137,7 @@ pub fn closed(what: &str) -> PyErr {
     named(&names::errors::ClosedError, format!("the {what} is closed"))
 }
 
-/// Creates the exception for the use of a parent's object in its forked child.
+/// Creates the exception for using an object that a forked child inherited from its parent.
 pub(crate) fn forked(what: &str) -> PyErr {
     named(
         &names::errors::ForkedError,
@@ -145,16 +145,17 @@ pub(crate) fn forked(what: &str) -> PyErr {
     )
 }
 
-/// Creates the subclass of `OSError` for an error number of the system.
+/// Creates the `OSError` subclass that corresponds to an OS error code.
 fn os_error(number: Option<i32>, sentence: String) -> PyErr {
     match number {
-        // The numbers of Windows are not those of `errno`: Python translates its fourth argument.
+        // Windows error codes are not `errno` values. Python translates the code if it is passed as the fourth argument
+        // (`winerror`).
         Some(number) if cfg!(windows) => PyOSError::new_err((0, sentence, None::<String>, number)),
         _ => PyOSError::new_err((number, sentence)),
     }
 }
 
-/// Converts an error of one of the brokers to an exception.
+/// Converts an error from a local cluster.
 pub fn local(error: LocalError) -> PyErr {
     let sentence = error.to_string();
     match error {
@@ -175,7 +176,7 @@ pub fn local(error: LocalError) -> PyErr {
     }
 }
 
-/// Returns the exception for a fork, a snapshot or a restore that failed.
+/// Converts the error of a failed fork, snapshot or restore.
 pub fn copy(error: &CopyError) -> PyErr {
     let sentence = error.to_string();
     match error {
@@ -186,7 +187,7 @@ pub fn copy(error: &CopyError) -> PyErr {
     }
 }
 
-/// Converts an error to an exception.
+/// Converts a scan error.
 pub fn scan(error: ScanError) -> PyErr {
     let sentence = error.to_string();
     match error {
@@ -206,7 +207,7 @@ pub fn scan(error: ScanError) -> PyErr {
     }
 }
 
-/// Returns the exception for an error of a log's files.
+/// Converts a log storage error.
 pub fn storage(error: StorageError) -> PyErr {
     let mut sentence = error.to_string();
     sentence.extend(connect_advice(&error));
@@ -217,7 +218,7 @@ pub fn storage(error: StorageError) -> PyErr {
     }
 }
 
-/// Converts the error of a broker's start to an exception.
+/// Converts a broker startup error.
 pub fn started(mut sentence: String, error: &StartError) -> PyErr {
     sentence.extend(earlier_cluster_hint(error));
     if let StartError::Open(BrokerStartError::Log(cause)) = error {
@@ -229,8 +230,8 @@ pub fn started(mut sentence: String, error: &StartError) -> PyErr {
     }
 }
 
-/// Returns what to do if an earlier cluster of this process may hold what a new one needs, as after a notebook's cell was run
-/// again.
+/// Returns a hint if an earlier cluster in this process may still hold the address or data directory. This typically
+/// happens when a notebook cell is rerun.
 fn earlier_cluster_hint(error: &StartError) -> Option<&'static str> {
     match error {
         StartError::Bind { source, .. } if source.kind() == ErrorKind::AddrInUse => {
@@ -245,7 +246,7 @@ fn earlier_cluster_hint(error: &StartError) -> Option<&'static str> {
     }
 }
 
-/// Returns how to reach the broker whose lock caused an error.
+/// If a running broker's lock caused the error, returns a hint on how to connect to that broker.
 fn connect_advice(error: &StorageError) -> Option<String> {
     let address = strandline_cluster::owner::blocking_address(error)?;
     Some(format!(". To use the running broker, call connect({address:?}), or open_cluster() with the directory"))

@@ -1,25 +1,26 @@
-//! Keeps the threads of other libraries out of Python once the interpreter exits.
+//! Prevents other libraries' threads from entering Python during interpreter shutdown.
 //!
-//! Arrow and DuckDB read a stream on their own threads, and join those threads when the process ends. A thread that sleeps for
-//! ever, as Python's own threads do at the exit, would keep the process from ending. So such a thread enters Python only
-//! through [`unless_exiting`]. The exit closes that gate, ends the waits behind it, and continues once it is empty.
+//! Arrow and DuckDB read streams on their own threads, and join those threads at process exit. If such a thread blocked
+//! forever, as Python's own threads do at shutdown, the process would hang. These threads therefore enter Python only
+//! through [`unless_exiting`], which acts as a gate. Shutdown closes the gate, cancels the waits of the threads inside,
+//! and continues once they have all left.
 
 use std::cell::Cell;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
-/// How long the exit waits for the threads that are behind the gate.
+/// How long shutdown waits for foreign threads to leave [`unless_exiting`].
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 
 static IS_CLOSED: AtomicBool = AtomicBool::new(false);
-/// The number of threads behind the gate.
+/// The number of foreign threads that are inside [`unless_exiting`].
 static INSIDE: AtomicUsize = AtomicUsize::new(0);
 
 thread_local! {
     static IS_INSIDE: Cell<bool> = const { Cell::new(false) };
 }
 
-/// Counts this thread as behind the gate until it is dropped.
+/// A guard that counts the current thread in [`INSIDE`] until it is dropped.
 struct InsideGuard;
 
 impl InsideGuard {
@@ -37,30 +38,32 @@ impl Drop for InsideGuard {
     }
 }
 
-/// Returns whether Python knows this thread: it has started the thread, or the thread is within a call of Python.
+/// Returns whether this thread has a Python thread state: either Python started it, or it is inside a Python call.
 fn is_python_thread() -> bool {
-    // SAFETY: the function needs no GIL, and returns null if this thread has no state. The pointer is not followed.
+    // SAFETY: the function does not require the GIL, and returns null if this thread has no state. The pointer is never
+    // dereferenced.
     #[allow(unsafe_code)]
     let state = unsafe { pyo3::ffi::PyGILState_GetThisThreadState() };
     !state.is_null()
 }
 
-/// Returns whether this is a thread of another library, and the interpreter exits.
+/// Returns whether this is a foreign thread and the interpreter is shutting down.
 pub fn is_shut_out() -> bool {
     IS_CLOSED.load(Ordering::SeqCst) && !is_python_thread()
 }
 
-/// Holds the GIL on a thread of Python until it is dropped.
+/// A guard that holds the GIL on a Python thread.
 ///
-/// If this module calls a library that releases the GIL and then calls back, PyO3 still counts the thread as attached, and
-/// `Python::attach` takes nothing. So a callback asks Python itself.
+/// If the extension calls a library that releases the GIL and then calls back, PyO3 still considers the thread
+/// attached, and `Python::attach` does not reacquire the GIL. Callbacks therefore use the C API directly.
 struct Gil(pyo3::ffi::PyGILState_STATE);
 
 #[allow(unsafe_code)]
 impl Gil {
     /// Returns `None` if the interpreter is being finalized.
     fn take() -> Option<Gil> {
-        // SAFETY: neither function needs the GIL, and the second may be called by a thread that holds it.
+        // SAFETY: neither function requires the GIL, and `PyGILState_Ensure` may also be called by a thread that
+        // already holds it.
         unsafe { (pyo3::ffi::Py_IsInitialized() != 0).then(|| Gil(pyo3::ffi::PyGILState_Ensure())) }
     }
 }
@@ -68,12 +71,12 @@ impl Gil {
 #[allow(unsafe_code)]
 impl Drop for Gil {
     fn drop(&mut self) {
-        // SAFETY: the state is that of the matching call in `take`, on this thread.
+        // SAFETY: the state came from the matching `PyGILState_Ensure` call in `take`, on this thread.
         unsafe { pyo3::ffi::PyGILState_Release(self.0) }
     }
 }
 
-/// A value with objects of Python that another library owns, and may drop with or without the GIL.
+/// A value that contains Python objects but is owned by another library, which may drop it with or without the GIL.
 pub struct ForeignOwned<T>(Option<T>);
 
 impl<T> ForeignOwned<T> {
@@ -82,7 +85,7 @@ impl<T> ForeignOwned<T> {
         ForeignOwned(Some(value))
     }
 
-    /// Runs `f` with the value, [unless the interpreter exits](unless_exiting).
+    /// Runs `f` with the value, [unless the interpreter is shutting down](unless_exiting).
     pub fn with<R>(&mut self, f: impl FnOnce(&mut T) -> R) -> Option<R> {
         unless_exiting(|| self.0.as_mut().map(f)).flatten()
     }
@@ -90,13 +93,14 @@ impl<T> ForeignOwned<T> {
 
 impl<T> Drop for ForeignOwned<T> {
     fn drop(&mut self) {
-        // On other threads, PyO3 releases the objects later.
+        // On foreign threads, PyO3 defers releasing the objects until the GIL is next acquired.
         let _gil = is_python_thread().then(Gil::take);
         self.0 = None;
     }
 }
 
-/// Runs `f`, which may call Python. Returns `None` instead if this thread [is shut out](is_shut_out), or Python has ended.
+/// Runs `f`, which may call Python. Returns `None` instead if this thread [is shut out](is_shut_out), or if Python has
+/// been finalized.
 pub fn unless_exiting<T>(f: impl FnOnce() -> T) -> Option<T> {
     if is_python_thread() {
         return Gil::take().map(|_gil| f());
@@ -105,12 +109,13 @@ pub fn unless_exiting<T>(f: impl FnOnce() -> T) -> Option<T> {
     (!IS_CLOSED.load(Ordering::SeqCst)).then(f)
 }
 
-/// Returns whether the exit waits for this thread to leave Python.
+/// Returns whether shutdown is waiting for this thread to leave Python.
 pub(crate) fn must_leave() -> bool {
     IS_INSIDE.get() && IS_CLOSED.load(Ordering::SeqCst)
 }
 
-/// Closes the gate, and waits until no thread is behind it. The caller must not hold the GIL.
+/// Closes the gate, and waits up to [`DRAIN_TIMEOUT`] for all foreign threads to leave. The caller must not hold the
+/// GIL.
 pub(crate) fn close() {
     IS_CLOSED.store(true, Ordering::SeqCst);
     let end = Instant::now() + DRAIN_TIMEOUT;
@@ -119,7 +124,7 @@ pub(crate) fn close() {
     }
 }
 
-/// Forgets the threads of the parent in the child of a fork.
+/// Resets the thread count in a forked child, where the parent's other threads do not exist.
 pub(crate) fn forget_threads() {
     INSIDE.store(usize::from(IS_INSIDE.get()), Ordering::SeqCst);
 }

@@ -1,12 +1,12 @@
-//! Waits that keep no lock from Python's signal handlers.
+//! Blocking waits that do not deadlock with Python signal handlers.
 //!
-//! Python runs a handler in the middle of a wait, on the same thread, and the handler may use the very client that waits.
-//! A future that may hold a client's lock is therefore awaited in one of two ways:
+//! Python runs a signal handler in the middle of a wait, on the same thread, and the handler may use the client that is
+//! waiting. A future that may hold a client's lock is therefore awaited in one of two ways:
 //!
 //! | function | while a handler runs | for futures that |
 //! |---|---|---|
-//! | [`wait_on_runtime`] | the future goes on as a task | run once, such as a commit |
-//! | [`wait_or_yield`] | the future is dropped as soon as the handler needs a client | take messages, and can begin again |
+//! | [`wait_on_runtime`] | the future continues as a runtime task | run once, such as a commit |
+//! | [`wait_or_yield`] | the future is dropped as soon as the handler needs a client | wait for messages, and can be restarted |
 
 use std::any::Any;
 use std::thread::ThreadId;
@@ -17,7 +17,8 @@ use pyo3::prelude::*;
 
 use crate::{TICK, handle, is_ending, join, outside};
 
-/// The futures whose threads run signal handlers. It is used only with the GIL, and Python runs only between two uses.
+/// The suspended futures of threads that are running signal handlers. The lock is taken only with the GIL, and is never
+/// held while Python runs.
 static INTERRUPTED: Mutex<Vec<(ThreadId, Box<dyn Any + Send>)>> = Mutex::new(Vec::new());
 
 /// Drops the futures of the waits that signal handlers have interrupted, which releases their locks.
@@ -26,20 +27,21 @@ pub fn end_interrupted_waits(_py: Python<'_>) {
     drop(interrupted);
 }
 
-/// Leaks those futures in the child of a fork, because they belong to the parent's runtime.
+/// Leaks the interrupted futures in a forked child, because they belong to the parent's runtime.
 pub(crate) fn forget_interrupted_waits() {
     std::mem::forget(std::mem::take(&mut *INTERRUPTED.lock()));
 }
 
-/// Waits for a future as [`wait`](crate::wait) does. Returns `None` if the future was dropped for a signal handler: the
-/// caller then begins again.
+/// Blocks on a future like [`wait`](crate::wait). Returns `None` if a signal handler caused the future to be dropped,
+/// in which case the caller should retry.
 pub fn wait_or_yield<T: Send + 'static>(py: Python<'_>, future: BoxFuture<'static, T>) -> PyResult<Option<T>> {
     let (handle, mut future) = (handle()?, future);
     end_interrupted_waits(py);
     loop {
         let ticked = outside(py, move || {
             let output = handle.block_on(async { tokio::time::timeout(TICK, &mut future).await.ok() });
-            // If the interpreter ends, this thread will not return, and closing may need what the future holds.
+            // During interpreter shutdown this thread never returns, so drop the future: closing may need the locks
+            // that it holds.
             output.ok_or_else(|| (!is_ending()).then_some(future))
         });
         let pending = match ticked {
@@ -62,7 +64,8 @@ pub fn wait_or_yield<T: Send + 'static>(py: Python<'_>, future: BoxFuture<'stati
     }
 }
 
-/// Waits for a future as [`wait`](crate::wait) does. If it is not done at once, it goes on as a task of the runtime.
+/// Blocks on a future like [`wait`](crate::wait). If the future is still pending after one tick, it continues as a
+/// runtime task.
 pub fn wait_on_runtime<T: Send + 'static>(py: Python<'_>, mut future: BoxFuture<'static, T>) -> PyResult<T> {
     let handle = handle()?;
     end_interrupted_waits(py);
@@ -79,7 +82,7 @@ pub fn wait_on_runtime<T: Send + 'static>(py: Python<'_>, mut future: BoxFuture<
     let joined = py.check_signals().and_then(|()| join(py, &mut task));
     if joined.is_err() && !abort.is_finished() {
         abort.abort();
-        // The program may use the client again at once, so the task must have released its locks.
+        // Wait for the task to release its locks, because the application may use the client again immediately.
         outside(py, || drop(handle.block_on(task)));
     }
     joined

@@ -1,16 +1,16 @@
-//! The tokio runtime behind every Python object, and the only way to wait on it.
+//! The Tokio runtime behind every Python object, and the functions for blocking on it.
 //!
-//! There is one runtime per process, created on first use. Three events in an interpreter's life would break a plain
-//! static, and are handled here:
+//! There is one runtime per process, created on first use. Three interpreter events would break a plain static, and are
+//! handled here:
 //!
-//! | event | what would go wrong | what is done |
+//! | event | problem | solution |
 //! |---|---|---|
-//! | `os.fork()` | the child has none of the runtime's threads, and their locks may be held for ever | the child leaks the old runtime and creates its own; an object from before the fork is a [`ProcessLocal`], which returns an error on use and forgets its value instead of dropping it |
-//! | Ctrl-C | Python runs its handler only in a thread that holds the GIL | a wait takes the GIL back every 100 ms to let the handler run; see [`handlers`] |
-//! | exit | a thread that takes the GIL back from an exiting interpreter is unwound through Rust's frames, which aborts | an `atexit` hook closes what is open ([`closing`]), in bounded time; a thread that comes back after that sleeps for ever, as Python 3.14 itself does. The threads of other libraries get an error instead; see [`foreign`] |
+//! | `os.fork()` | the runtime's threads do not exist in the child, so their locks may never be released | the child leaks the old runtime and creates its own. Objects are wrapped in [`ProcessLocal`], which in the child returns an error on use and leaks its value on drop |
+//! | Ctrl-C | Python runs signal handlers only in a thread that holds the GIL | a blocking wait reacquires the GIL every 100 ms to let handlers run; see [`handlers`] |
+//! | exit | a thread that reacquires the GIL during interpreter shutdown is unwound through Rust frames, which aborts the process | an `atexit` hook closes all open resources ([`closing`]) within a time limit. A thread whose wait ends after that blocks forever, as in Python 3.14. Other libraries' threads get an error instead; see [`foreign`] |
 //!
-//! No lock of Rust may be held while Python can run, which includes creating any object or exception: the garbage collector
-//! may pass the GIL to a thread that then waits for that lock with it.
+//! Never hold a Rust lock while Python code can run, which includes creating any object or exception. The garbage
+//! collector may hand the GIL to another thread, which deadlocks if it then waits for that lock.
 
 pub mod arg;
 pub mod awaitable;
@@ -47,18 +47,18 @@ pub use closing::{Close, CloseFuture, CloseRegistry};
 
 /// The longest delay before Ctrl-C is handled.
 const TICK: Duration = Duration::from_millis(100);
-/// How long all open objects together may take to close at the interpreter's exit,
+/// The total time allowed for closing all open resources at interpreter exit.
 const EXIT_CLOSE: Duration = Duration::from_secs(5);
-/// and how long the runtime's blocking threads may take to end.
+/// The time allowed for the runtime's blocking threads to finish at interpreter exit.
 const EXIT_THREADS: Duration = Duration::from_secs(1);
 
-/// The runtime of one process. Never freed: a thread may hold a reference to it at any moment.
+/// The per-process runtime state. It is never freed, because any thread may hold a reference to it.
 struct Process {
     handle: Handle,
     runtime: Mutex<Option<Runtime>>,
     open: CloseRegistry,
     log: log::LogQueue,
-    /// The values of [`local`].
+    /// The singletons that [`local`] has created.
     locals: Mutex<Vec<&'static (dyn Any + Send + Sync)>>,
 }
 
@@ -66,15 +66,15 @@ static CURRENT: AtomicPtr<Process> = AtomicPtr::new(std::ptr::null_mut());
 /// The number of forks between the process that imported the module and this one.
 static FORKS: AtomicU64 = AtomicU64::new(0);
 static ENDING: AtomicBool = AtomicBool::new(false);
-/// The number of threads that released the GIL here and will take it back.
+/// The number of threads that released the GIL in [`outside`] and have not reacquired it yet.
 static OUTSIDE: AtomicUsize = AtomicUsize::new(0);
 
 thread_local! {
-    /// Whether this thread runs the interpreter's exit.
+    /// Whether this thread is running the exit hook.
     static IS_EXIT_THREAD: Cell<bool> = const { Cell::new(false) };
 }
 
-/// Registers the hooks for fork and exit; called once, by the module.
+/// Registers the fork and exit hooks. Called once, when the extension module is initialized.
 pub fn install(py: Python<'_>, module: &Bound<'_, PyModule>) -> PyResult<()> {
     // Windows has no fork.
     if cfg!(unix) {
@@ -93,7 +93,7 @@ pub fn _after_fork() {
     CURRENT.store(std::ptr::null_mut(), Ordering::Release);
     handlers::forget_interrupted_waits();
     foreign::forget_threads();
-    // The forking thread held the GIL, so no thread of this process is outside of it.
+    // Only the forking thread exists in the child, and it holds the GIL.
     OUTSIDE.store(0, Ordering::Relaxed);
 }
 
@@ -114,8 +114,8 @@ pub fn _at_exit(py: Python<'_>) {
     let Some(process) = process().filter(|_| is_first) else { return };
     py.detach(|| {
         process.handle.block_on(process.open.close(EXIT_CLOSE));
-        // Threads that wait here wake within one tick, notice the exit, and stay outside the GIL. Until then they need
-        // the runtime.
+        // Threads in a blocking wait wake within one tick, notice the exit, and park without the GIL. They need the
+        // runtime until then.
         let end = Instant::now() + 5 * TICK;
         while OUTSIDE.load(Ordering::SeqCst) > 0 && Instant::now() < end {
             std::thread::yield_now();
@@ -124,9 +124,10 @@ pub fn _at_exit(py: Python<'_>) {
             runtime.shutdown_timeout(EXIT_THREADS);
         }
     });
-    // The exception of a signal that came during the wait would interrupt the report of what is lost.
+    // Discard signals that arrived during the wait, because their exceptions would interrupt logging the data loss
+    // warnings.
     while py.check_signals().is_err() {}
-    // If `logging` is shut down already, the warnings are dropped.
+    // If `logging` has already shut down, the warnings are dropped.
     let _ = log::all(py);
 }
 
@@ -156,18 +157,18 @@ fn start() -> PyResult<&'static Process> {
         locals: Mutex::default(),
     }));
     let new = std::ptr::from_ref(process).cast_mut();
-    // If two threads are first at the same time, one runtime is used, and the other stays idle.
+    // If two threads race to start the runtime, one runtime wins and the other stays idle.
     let _ = CURRENT.compare_exchange(std::ptr::null_mut(), new, Ordering::AcqRel, Ordering::Acquire);
     Ok(self::process().unwrap_or(process))
 }
 
-/// Returns this process's runtime, if it exists and the interpreter is not exiting: for threads of the runtime, and for
-/// drops.
+/// Returns this process's runtime, if it exists and the interpreter is not exiting. Use this on runtime threads and in
+/// destructors.
 pub fn running() -> Option<&'static Handle> {
     if ENDING.load(Ordering::Relaxed) { None } else { process().map(|process| &process.handle) }
 }
 
-/// Returns this process's runtime, and creates it on first use. Called with the GIL.
+/// Returns this process's runtime, creating it on first use. Must be called with the GIL.
 pub fn handle() -> PyResult<&'static Handle> {
     if ENDING.load(Ordering::Relaxed) {
         sleep_if_ending();
@@ -194,7 +195,7 @@ fn shutting_down() -> PyErr {
     PyRuntimeError::new_err("the interpreter is shutting down: strandline cannot be used any more")
 }
 
-/// Returns this process's only value of a type. Unlike a static, it begins again in the child of a fork.
+/// Returns the per-process singleton of type `T`. Unlike a static, it is reinitialized in a forked child.
 pub fn local<T: Any + Default + Send + Sync>() -> PyResult<&'static T> {
     handle()?;
     let started = process().ok_or_else(|| PyRuntimeError::new_err("strandline was not started"))?;
@@ -207,7 +208,7 @@ pub fn local<T: Any + Default + Send + Sync>() -> PyResult<&'static T> {
     Ok(new)
 }
 
-/// Registers `resource` to be closed at the interpreter's exit, if it still exists then.
+/// Registers `resource` to be closed at interpreter exit, if it is still alive then.
 pub fn close_at_exit(resource: &Arc<impl Close + 'static>) -> PyResult<()> {
     handle()?;
     if let Some(process) = process() {
@@ -216,17 +217,17 @@ pub fn close_at_exit(resource: &Arc<impl Close + 'static>) -> PyResult<()> {
     Ok(())
 }
 
-/// Closes an object that was dropped, in the background.
+/// Closes a resource in the background after its Python object was dropped.
 pub fn close_behind(resource: Arc<impl Close + 'static>, timeout: Duration) {
-    // Without a runtime the interpreter is exiting, and has closed the object.
+    // If there is no runtime, the interpreter is exiting and the exit hook has closed the resource.
     if let Some(handle) = running() {
         handle.spawn(resource.close(timeout));
     }
 }
 
-/// Puts this thread to sleep for ever if the interpreter is exiting. Such a thread finds everything closed: it could do
-/// nothing except write errors to stderr. The thread that runs the exit does not sleep, and neither do the runtime's
-/// own threads, which close open objects.
+/// Blocks this thread forever if the interpreter is exiting. Everything is closed by then, so the thread could only
+/// print errors to stderr. The thread that runs the exit hook is exempt, as are the runtime's own threads, which close
+/// the open resources.
 pub(crate) fn sleep_if_ending() {
     if ENDING.load(Ordering::Relaxed) && !IS_EXIT_THREAD.get() && Handle::try_current().is_err() {
         Python::attach(|py| {
@@ -239,13 +240,13 @@ pub(crate) fn sleep_if_ending() {
     }
 }
 
-/// Runs `f` without the GIL. Anything that may wait or take long must run this way.
+/// Runs `f` without the GIL. Use this for anything that may block or take a long time.
 pub fn outside<T: Send>(py: Python<'_>, f: impl FnOnce() -> T + Send) -> T {
     OUTSIDE.fetch_add(1, Ordering::SeqCst);
     let result = py.detach(|| {
         let result = f();
         if ENDING.load(Ordering::SeqCst) {
-            // Taking the GIL now may unwind this thread: see the module's documentation.
+            // Reacquiring the GIL could unwind this thread. See the module documentation.
             OUTSIDE.fetch_sub(1, Ordering::SeqCst);
             loop {
                 std::thread::park();
@@ -257,8 +258,8 @@ pub fn outside<T: Send>(py: Python<'_>, f: impl FnOnce() -> T + Send) -> T {
     result
 }
 
-/// Waits for a future without the GIL. Ctrl-C, or any other exception of Python's signal handlers, ends the wait and
-/// drops the future.
+/// Blocks on a future without the GIL. Ctrl-C, or any other exception from a Python signal handler, cancels the wait
+/// and drops the future.
 pub fn wait<F>(py: Python<'_>, future: F) -> PyResult<F::Output>
 where
     F: Future + Send,
@@ -274,7 +275,8 @@ where
                 tokio::time::timeout(TICK, future.as_mut()).await.ok()
             });
             if ENDING.load(Ordering::SeqCst) {
-                // This thread will not return, and closing other objects may need what the future holds.
+                // This thread never returns, so drop the future: closing other resources may need the locks that it
+                // holds.
                 future = None;
             }
             output
@@ -287,8 +289,8 @@ where
     }
 }
 
-/// Runs `step` again and again without the GIL until it returns a result. Its argument is how long it may work or wait;
-/// Ctrl-C is checked between two steps.
+/// Calls `step` repeatedly without the GIL until it returns a result. The argument of `step` is its time budget. Ctrl-C
+/// is checked between calls.
 pub fn step_by_step<T: Send>(py: Python<'_>, mut step: impl FnMut(Duration) -> Option<T> + Send) -> PyResult<T> {
     handle()?;
     loop {
@@ -299,21 +301,21 @@ pub fn step_by_step<T: Send>(py: Python<'_>, mut step: impl FnMut(Duration) -> O
     }
 }
 
-/// Does the work that a blocking call would otherwise delay.
+/// Runs the periodic work of a blocking call: delivers log lines under gevent, and runs signal handlers.
 fn between_ticks(py: Python<'_>) -> PyResult<()> {
     log::flush_for_blocked_hub(py)?;
     py.check_signals()
 }
 
-/// Work that runs on a thread of its own.
+/// A handle to work that runs on the runtime's blocking thread pool.
 pub type BackgroundWork<T> = tokio::task::JoinHandle<T>;
 
-/// Runs `f`, which may block, on a thread of its own.
+/// Runs `f` on the runtime's blocking thread pool.
 pub fn apart<T: Send + 'static>(f: impl FnOnce() -> T + Send + 'static) -> PyResult<BackgroundWork<T>> {
     Ok(handle()?.spawn_blocking(f))
 }
 
-/// Waits for work that [`apart`] started, as [`wait`] does. If Ctrl-C ends the wait, the work continues.
+/// Blocks like [`wait`] on work that [`apart`] started. If Ctrl-C interrupts the wait, the work continues.
 pub fn join<T: Send>(py: Python<'_>, work: &mut BackgroundWork<T>) -> PyResult<T> {
     wait(py, work)?.map_err(|error| match error.try_into_panic() {
         Ok(panic) => std::panic::resume_unwind(panic),
@@ -360,7 +362,7 @@ impl<T> ProcessLocal<T> {
 }
 
 impl<T> ProcessLocal<T> {
-    /// Returns the value, also in a forked child: for data that is only read there.
+    /// Returns the value, even in a forked child. Use this only for read-only data.
     #[inline]
     pub fn anywhere(&self) -> &T {
         // Only `drop` takes the value.

@@ -1,8 +1,8 @@
-//! Passes warnings and errors to Python's `logging`: the clients' to `strandline`, the brokers' to `strandline.broker`.
+//! Forwards warnings and errors to Python's `logging`. Clients log to `strandline`, and brokers to `strandline.broker`.
 //!
-//! Any thread of the runtime may log, and must not wait for the GIL. So lines are queued, and at most one thread at a
-//! time waits for the GIL to deliver them. Under gevent, that thread only wakes the hub, which delivers them: the locks in
-//! `logging` are patched, and must not be taken by a native thread.
+//! Any runtime thread may log, and must not block on the GIL. Lines are therefore queued, and at most one thread at a
+//! time waits for the GIL to deliver them. Under gevent, that thread only wakes the hub, which delivers the lines:
+//! gevent patches the locks in `logging`, so a native thread must not take them.
 
 use std::collections::VecDeque;
 use std::sync::OnceLock;
@@ -28,7 +28,7 @@ struct LogLine {
     message: String,
 }
 
-/// The lines that wait for the GIL. A forked child starts with an empty queue.
+/// Log lines that are waiting to be delivered to Python. A forked child starts with an empty queue.
 #[derive(Default)]
 pub(crate) struct LogQueue {
     state: Mutex<LogQueueState>,
@@ -38,7 +38,7 @@ pub(crate) struct LogQueue {
 /// The event loop of gevent's main thread.
 struct GeventHub {
     thread: ThreadId,
-    /// Runs its argument in a new greenlet. Any thread may call it.
+    /// A callable that runs its argument in a new greenlet. Any thread may call it.
     schedule: Py<PyAny>,
 }
 
@@ -133,7 +133,7 @@ pub fn show(py: Python<'_>) -> PyResult<()> {
     Ok(())
 }
 
-/// Logs the queued lines if this is the thread of gevent's hub, which cannot run during a blocking call.
+/// Logs the queued lines if called on the gevent hub's thread, because the hub cannot run during a blocking call.
 pub(crate) fn flush_for_blocked_hub(py: Python<'_>) -> PyResult<()> {
     let hub = crate::process().and_then(|process| process.log.hub.get());
     if hub.is_some_and(|hub| hub.thread == std::thread::current().id()) { all(py) } else { Ok(()) }

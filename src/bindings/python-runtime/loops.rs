@@ -1,7 +1,8 @@
-//! Notices that an exception leaves a loop over messages, also if the program catches it before it closes the client.
+//! Detects an exception that propagates out of a loop over messages, even if the application catches it before closing
+//! the client.
 //!
-//! Python drops the iterator of a `for` while the exception of its body is on its way. So each loop gets an iterator of its
-//! own, which passes on the items of the real one.
+//! Python drops a `for` loop's iterator while the body's exception is still pending. Each loop therefore gets its own
+//! wrapper iterator, which checks for a pending exception when it is dropped.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -11,7 +12,8 @@ use pyo3::prelude::*;
 use pyo3::types::{PyIterator, PyString};
 use pyo3::{PyTraverseError, PyVisit, intern};
 
-/// Returns whether an exception leaves a loop. The end of a generator is none: its caller may still work on the item.
+/// Returns whether an exception is pending. `GeneratorExit` does not count, because the generator's caller may still be
+/// processing the item.
 pub fn has_raised(py: Python<'_>) -> bool {
     let Some(error) = PyErr::take(py) else { return false };
     let has_raised = !error.is_instance_of::<PyGeneratorExit>(py);
@@ -61,7 +63,7 @@ impl Drop for Watching {
 /// The iterator of one loop over messages.
 #[pyclass(frozen, module = "strandline._strandline")]
 pub struct Loop {
-    // It is dropped first, because dropping the client begins its end.
+    // Declared first so that it is dropped first, because dropping `inner` may start closing the client.
     watch: Watching,
     inner: Py<PyIterator>,
 }
@@ -78,7 +80,7 @@ impl Loop {
 
     fn __getattr__<'py>(&self, name: &Bound<'py, PyString>) -> PyResult<Bound<'py, PyAny>> {
         let found = self.inner.bind(name.py()).getattr(name)?;
-        // `yield from` calls this method if its generator is dropped, which an exception in the caller's loop also does.
+        // `yield from` calls `close` when its generator is dropped, which also happens when the caller's loop raises.
         if name == "close" {
             self.watch.0.0.store(true, Ordering::Relaxed);
         }

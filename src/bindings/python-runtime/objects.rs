@@ -1,8 +1,8 @@
-//! Arrow values as Python objects, as pyarrow's `to_pylist` returns them.
+//! Converts Arrow values to the same Python objects that pyarrow's `to_pylist` returns.
 //!
-//! Python's times end at microseconds. One with further digits is a `Timestamp` or a `Timedelta` of pandas, which are
-//! subclasses of Python's types. Without pandas, and for a time of day, a warning says that the digits are lost. A date
-//! or a timestamp outside Python's years is text.
+//! Python's time types have microsecond precision. A value with nanoseconds becomes a pandas `Timestamp` or
+//! `Timedelta`, which subclass Python's types. For a time of day, or if pandas is not installed, the nanoseconds are
+//! dropped with a warning. A date or timestamp outside Python's range of years becomes a string.
 
 use arrow_array::cast::AsArray;
 use arrow_array::types::{
@@ -20,10 +20,10 @@ use strandline_codecs::alone::distant_time;
 use strandline_columns::types::{field_of, pair_of, per_second};
 use strandline_json::Type;
 
-/// The day with number 0 in Python's calendar that Arrow counts from.
+/// The Python date ordinal of 1970-01-01, which is day 0 in Arrow.
 const EPOCH: i32 = 719_163;
 
-/// Returns the value of a row.
+/// Converts the value at index `row` of `array`.
 pub fn object<'py>(py: Python<'py>, array: &ArrayRef, row: usize) -> PyResult<Bound<'py, PyAny>> {
     if array.is_null(row) {
         return Ok(py.None().into_bound(py));
@@ -127,13 +127,13 @@ pub fn object<'py>(py: Python<'py>, array: &ArrayRef, row: usize) -> PyResult<Bo
     }
 }
 
-/// Returns a value in JSON whose schema has this type. A number with a point or an exponent is a `Decimal` if the type says
-/// so, or if no float holds it.
+/// Parses JSON whose schema has the Arrow type `kind`. A number with a decimal point or an exponent becomes a `Decimal`
+/// if its type is decimal or a float cannot represent it, and a `float` otherwise.
 pub fn json<'py>(py: Python<'py>, data: &[u8], kind: &DataType) -> PyResult<Bound<'py, PyAny>> {
     let (decimal, options) = (py.import("decimal")?.getattr("Decimal")?, PyDict::new(py));
     options.set_item("parse_float", &decimal)?;
     let whole = PyList::new(py, [py.import("json")?.call_method("loads", (PyBytes::new(py, data),), Some(&options))?])?;
-    // Each value with the list or dict that has it, its index or key in that, and its type.
+    // A stack of `(container, index or key, value, type)` entries that remain to be visited.
     let mut waiting = vec![(whole.clone().into_any(), 0usize.into_bound_py_any(py)?, whole.get_item(0)?, kind)];
     while let Some((parent, key, value, kind)) = waiting.pop() {
         if let Ok(items) = value.cast::<PyList>() {
@@ -157,9 +157,10 @@ pub fn json<'py>(py: Python<'py>, data: &[u8], kind: &DataType) -> PyResult<Boun
     whole.get_item(0)
 }
 
-/// Returns pandas if a time in nanoseconds needs it. Warns if it is not installed.
+/// Returns the pandas module if `nanos` has a sub-microsecond part. Warns and returns `None` if pandas is not
+/// installed.
 fn pandas_for(py: Python<'_>, nanos: i64) -> PyResult<Option<Bound<'_, PyModule>>> {
-    // For pandas the smallest number means a missing time.
+    // pandas reserves `i64::MIN` for `NaT`.
     if nanos % 1000 == 0 || nanos == i64::MIN {
         return Ok(None);
     }

@@ -57,7 +57,7 @@ pub fn resolve_config(key: &str, value: &str) -> io::Result<String> {
             Ok(dirs.collect::<io::Result<Vec<_>>>()?.join(","))
         }
         "object.store.options" => resolve_store_options(value),
-        // librdkafka's name for the system's certificates.
+        // In librdkafka, "probe" selects the system's certificates and is not a path.
         key if key.ends_with("ssl.ca.location") && value == "probe" => Ok(value.to_owned()),
         key if key.ends_with("sasl.kerberos.keytab") => resolve_kerberos_name(value),
         key if key.ends_with("sasl.jaas.config") => {

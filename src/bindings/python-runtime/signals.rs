@@ -1,8 +1,8 @@
-//! Records the exceptions of Python's signal handlers, because the Python code that is interrupted may swallow them.
+//! Captures exceptions raised by Python signal handlers, because the interrupted code may swallow them.
 //!
-//! Python runs signal handlers between two steps of any Python code in the main thread. If that code is a callback of a
-//! library, the library handles the exception: pyarrow drops it while it looks for pandas, and an Arrow stream turns it
-//! into text. A [`Watch`] wraps each handler in a [`Noting`], which keeps the exception.
+//! Python runs signal handlers between any two bytecode instructions on the main thread. If the interrupted code is a
+//! library callback, the library handles the exception: pyarrow discards it while checking for pandas, and an Arrow
+//! stream converts it to a string. A [`Watch`] therefore wraps each handler in a [`Noting`], which saves the exception.
 
 use std::sync::Arc;
 
@@ -11,17 +11,17 @@ use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
 use pyo3::types::PyTuple;
 
-/// The exception that a handler raised.
+/// The exception that a signal handler raised, if any.
 #[derive(Clone, Default)]
 pub struct SignalException(Arc<Mutex<Option<PyErr>>>);
 
 impl SignalException {
-    /// Returns whether a handler raised something.
+    /// Returns whether a handler has raised an exception.
     pub fn is_some(&self) -> bool {
         self.0.lock().is_some()
     }
 
-    /// Returns the exception, once.
+    /// Removes and returns the exception.
     pub fn take(&self) -> Option<PyErr> {
         self.0.lock().take()
     }
@@ -48,19 +48,19 @@ impl Noting {
     }
 }
 
-/// Runs `f` and keeps the exceptions of signal handlers meanwhile. Python interrupts only the main thread, so in other
-/// threads there is nothing to keep.
+/// Runs `f`, capturing any exception that a signal handler raises during the call. Nothing is captured outside the main
+/// thread, because Python runs handlers only there.
 pub fn watched<T>(py: Python<'_>, f: impl FnOnce(&SignalException) -> PyResult<T>) -> PyResult<T> {
     let raised = SignalException::default();
     let mut watch = Watch { module: py.import("_signal")?, replaced: Vec::new() };
     let result = watch.begin(&raised).and_then(|()| f(&raised));
-    // An interrupt at this moment must not leave a replaced handler.
+    // Restore the original handlers even if `f` failed or was interrupted.
     watch.end().and(result)
 }
 
 struct Watch<'py> {
     module: Bound<'py, PyModule>,
-    /// The signals whose handlers were replaced: number, replacement, original.
+    /// The replaced handlers, as `(signal number, wrapper, original)`.
     replaced: Vec<(i32, Bound<'py, PyAny>, Bound<'py, PyAny>)>,
 }
 
@@ -71,7 +71,7 @@ impl Watch<'_> {
             self.module.call_method0("valid_signals")?.try_iter()?.map(|s| s?.extract()).collect::<PyResult<_>>()?;
         for number in signals {
             let handler = self.module.call_method1("getsignal", (number,))?;
-            // The default handlers are numbers, and `None` is a handler that Python did not set.
+            // `SIG_DFL` and `SIG_IGN` are integers, and `None` means a handler that was not installed from Python.
             if !handler.is_callable() {
                 continue;
             }
@@ -79,7 +79,7 @@ impl Watch<'_> {
             let noting = Bound::new(py, noting)?.into_any();
             match self.module.call_method1("signal", (number, &noting)) {
                 Ok(_) => self.replaced.push((number, noting, handler)),
-                // Only the main thread sets handlers, and only it runs them.
+                // This is not the main thread, so it can neither install nor run handlers.
                 Err(error) if error.is_instance_of::<PyValueError>(py) => return Ok(()),
                 Err(error) => return Err(error),
             }
@@ -87,15 +87,15 @@ impl Watch<'_> {
         Ok(())
     }
 
-    /// Restores the original handlers, except where the watched code has set others.
+    /// Restores the original handlers, except where the watched code has installed its own.
     fn end(&mut self) -> PyResult<()> {
         let mut interrupted = Ok(());
         for (number, noting, handler) in self.replaced.drain(..) {
             if !self.module.call_method1("getsignal", (number,))?.is(&noting) {
                 continue;
             }
-            // `signal` first runs the handlers of pending signals. Their exception is kept until all handlers are
-            // restored.
+            // `signal` first runs the handlers of pending signals. If one raises, save the exception until all handlers
+            // are restored.
             while let Err(error) = self.module.call_method1("signal", (number, &handler)) {
                 interrupted = Err(error);
             }

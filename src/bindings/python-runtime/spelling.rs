@@ -1,11 +1,11 @@
-//! Parameters with two names: the one that the manual uses, and an older one that programs may have.
+//! Parameters with two names: the documented name, and an older alias that applications may still use.
 //!
-//! Both are in the signature, with the default `None`. Functions that are written in Python call `_Convert.either`.
+//! Both names are in the signature and default to `None`. Functions written in Python use `_Convert.either`.
 
 use pyo3::exceptions::PyTypeError;
 use pyo3::prelude::*;
 
-/// Returns the argument that was given under one of two names.
+/// Returns the argument that was passed under either of its two names.
 ///
 /// # Errors
 /// A `TypeError` if both were given.
@@ -18,7 +18,7 @@ pub fn one_of<T>((name, value): (&str, Option<T>), (other, older): (&str, Option
     Ok(value.or(older))
 }
 
-/// Returns an argument that is required, although its signature has a default.
+/// Unwraps an argument that is required even though the signature gives it a default.
 ///
 /// # Errors
 /// A `TypeError` if it was not given.
@@ -26,7 +26,8 @@ pub fn required<T>(name: &str, value: Option<T>) -> PyResult<T> {
     value.ok_or_else(|| PyTypeError::new_err(format!("the argument {name} is missing")))
 }
 
-/// Returns the one of two parameters that was given: `either!(group_id, group)`. With `required`, one must be given.
+/// Returns whichever of two aliased parameters was passed, as in `either!(group_id, group)`. With `required`, omitting
+/// both is an error.
 #[macro_export]
 macro_rules! either {
     (required $name:ident, $other:ident) => {

@@ -1,4 +1,4 @@
-//! Tokens for logins by OAUTHBEARER that a Python callable returns.
+//! OAUTHBEARER tokens from a Python callable.
 
 use std::fmt;
 use std::sync::Arc;
@@ -13,10 +13,10 @@ use strandline_security::token::{OAuthToken, OAuthTokenError, OAuthTokenFuture, 
 
 use crate::convert;
 
-/// Numbers from here on are milliseconds since 1970; smaller ones are seconds.
+/// Expiry times at or above this value are milliseconds since the Unix epoch. Smaller values are seconds.
 const MIN_MILLIS_TIMESTAMP: f64 = 1e11;
 
-/// A callable that returns tokens, or an object with a method `token`.
+/// A callable that returns a token, or an object with a `token` method.
 pub struct PyTokenProvider(Arc<Py<PyAny>>);
 
 impl fmt::Debug for PyTokenProvider {
@@ -26,7 +26,7 @@ impl fmt::Debug for PyTokenProvider {
 }
 
 impl PyTokenProvider {
-    /// Returns the provider among the arguments of a client.
+    /// Finds the token provider in a client's config arguments, if there is one.
     pub fn among(
         config: Option<&Bound<'_, PyDict>>,
         keywords: Option<&Bound<'_, PyDict>>,
@@ -51,7 +51,7 @@ impl PyTokenProvider {
         Ok(Arc::new(PyTokenProvider(Arc::new(provider.clone().unbind()))))
     }
 
-    /// Returns the object that the user gave.
+    /// Returns the wrapped Python object.
     pub fn object(&self, py: Python<'_>) -> Py<PyAny> {
         self.0.clone_ref(py)
     }
@@ -61,7 +61,7 @@ impl OAuthTokenSource for PyTokenProvider {
     fn fetch<'a>(&'a self, _: &'a SharedTransport, _: &'a SharedClock) -> OAuthTokenFuture<'a> {
         let provider = self.0.clone();
         Box::pin(async move {
-            // The function may take long, and waits for the GIL.
+            // Use a blocking thread, because the provider may be slow and must wait for the GIL.
             let asking = tokio::task::spawn_blocking(move || {
                 let ask = |py: Python<'_>| ask(provider.bind(py)).map_err(|error| error.to_string());
                 Python::try_attach(ask).unwrap_or_else(|| Err("the interpreter is shutting down".to_owned()))
@@ -72,7 +72,7 @@ impl OAuthTokenSource for PyTokenProvider {
     }
 }
 
-/// Calls the provider. It may return a token, or a tuple that begins with a token and its expiry.
+/// Calls the provider, which returns either a token or a tuple that starts with a token and its expiry.
 fn ask(provider: &Bound<'_, PyAny>) -> PyResult<OAuthToken> {
     let py = provider.py();
     let mut returned = match provider.hasattr("token")? {
@@ -90,14 +90,14 @@ fn ask(provider: &Bound<'_, PyAny>) -> PyResult<OAuthToken> {
         Ok(bytes) => String::from_utf8_lossy(bytes.as_bytes()).into_owned(),
         Err(_) => match token.cast::<PyString>() {
             Ok(text) => text.to_str()?.to_owned(),
-            // The value itself may be a secret.
+            // Do not include the value in the message, because it may be a secret.
             Err(_) => return Err(PyTypeError::new_err("it must return a str, or a tuple of a str and its expiry")),
         },
     };
     Ok(OAuthToken::new(token, expires.map(|expires| expiry_timestamp(&expires)).transpose()?))
 }
 
-/// Returns an expiry: a datetime, or a number of seconds or milliseconds since 1970.
+/// Converts an expiry time: a `datetime`, or seconds or milliseconds since the Unix epoch.
 fn expiry_timestamp(expires: &Bound<'_, PyAny>) -> PyResult<Timestamp> {
     match expires.extract::<f64>() {
         Ok(number) if number < MIN_MILLIS_TIMESTAMP => Ok((number * 1000.0) as Timestamp),

@@ -10,7 +10,7 @@ use strandline_python_names as names;
 
 use crate::kinds;
 
-/// Returns the epoch; `None` if the broker did not return it.
+/// Returns the leader epoch, or `None` if the broker did not report it.
 pub fn epoch(epoch: LeaderEpoch) -> Option<LeaderEpoch> {
     (epoch >= 0).then_some(epoch)
 }
@@ -32,7 +32,7 @@ pub fn committed<'py>(py: Python<'py>, committed: &CommittedOffset) -> PyResult<
     names::types::CommittedOffset.call(py, (committed.offset, &committed.metadata, epoch(committed.leader_epoch)))
 }
 
-/// Returns a dict by partition, in the order of the partitions.
+/// Converts a map to a dict that is keyed and sorted by `TopicPartition`.
 pub fn by_partition<'py, T>(
     py: Python<'py>,
     values: &HashMap<TopicPartition, T>,
@@ -47,7 +47,7 @@ pub fn by_partition<'py, T>(
     Ok(dict)
 }
 
-/// A partition in an argument: a `TopicPartition` or any (topic, partition) pair.
+/// A partition argument: a `TopicPartition` or any `(topic, partition)` pair.
 #[derive(PartialEq, Eq, Hash)]
 pub struct PartitionArgument(pub TopicPartition);
 
@@ -59,7 +59,7 @@ impl<'py> FromPyObject<'_, 'py> for PartitionArgument {
     }
 }
 
-/// The argument `partitions`: one partition, or a list of them.
+/// The `partitions` argument: one partition or a list of partitions.
 #[derive(Default)]
 pub struct PartitionsArgument(Vec<TopicPartition>);
 
@@ -71,7 +71,7 @@ impl<'py> FromPyObject<'_, 'py> for PartitionsArgument {
     }
 }
 
-/// Returns the partitions of an argument.
+/// Unwraps the list of partitions.
 pub fn names(partitions: PartitionsArgument) -> Vec<TopicPartition> {
     partitions.0
 }

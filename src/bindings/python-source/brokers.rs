@@ -1,4 +1,4 @@
-//! The brokers of a cluster, which stop with the cluster or with the interpreter.
+//! The brokers of a local cluster. They are stopped when the cluster is closed or the interpreter exits.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -16,10 +16,10 @@ use strandline_python_runtime::{Close, CloseFuture};
 use crate::store_keys;
 use crate::time::ClusterTime;
 
-/// The data of a cluster that is deleted when the cluster is closed.
+/// A cluster's temporary data, which is deleted when the cluster is closed.
 pub struct TemporaryData {
     dir: TemporaryDir,
-    /// Whether its remote segments and tables are deleted too.
+    /// Whether the cluster is a fork, whose remote segments and tables are deleted too.
     is_fork: bool,
 }
 
@@ -27,20 +27,20 @@ pub struct TemporaryData {
 pub struct LocalBrokers {
     /// The running brokers.
     pub local: Arc<LocalCluster>,
-    /// Dropped, and so deleted, once the brokers have stopped.
+    /// The temporary data, if any. It is deleted after the brokers have stopped.
     temporary: Mutex<Option<TemporaryData>>,
-    /// The folder with the data of all brokers.
+    /// The directory that contains the data of all brokers.
     pub data_dir: PathBuf,
     /// The certificates and users of the cluster.
     pub access: ClusterAccess,
     pub(crate) time: ClusterTime,
-    /// The faults that refuse requests, each with its broker.
+    /// The injected faults that reject requests, as pairs of a broker ID and a fault ID.
     pub refusals: Mutex<Vec<(NodeId, u64)>>,
     closed: AtomicBool,
 }
 
 impl LocalBrokers {
-    /// Holds the brokers of a cluster that has started.
+    /// Wraps the brokers of a started cluster, and registers them to be closed at interpreter exit.
     pub fn new(
         local: Arc<LocalCluster>,
         temporary: Option<TemporaryDir>,
@@ -56,7 +56,8 @@ impl LocalBrokers {
         Ok(brokers)
     }
 
-    /// Holds the brokers of a shared directory. The caller closes them at exit, which may have begun already.
+    /// Wraps the brokers of a shared directory. The caller must close them at interpreter exit, which may already be
+    /// under way.
     pub(crate) fn of_shared_dir(local: Arc<LocalCluster>, data_dir: PathBuf) -> Arc<LocalBrokers> {
         Arc::new(LocalBrokers {
             local,
@@ -86,24 +87,25 @@ impl LocalBrokers {
         Ok(config)
     }
 
-    /// Lets a temporary cluster delete what it has in the object store when it is closed.
+    /// Marks a temporary cluster as a fork, so that closing it also deletes its data in the object store.
     pub fn mark_as_fork(&self) {
         if let Some(temporary) = self.temporary.lock().as_mut() {
             temporary.is_fork = true;
         }
     }
 
-    /// What a client needs to connect.
+    /// Returns the certificates and credentials that a client needs to connect.
     pub fn access(&self) -> &ClusterAccess {
         &self.access
     }
 
-    /// The folder with the data.
+    /// Returns the data directory.
     pub fn data_dir(&self) -> &Path {
         &self.data_dir
     }
 
-    /// Returns the folder for files that clients need: the temporary one if there is one, and otherwise the data dir.
+    /// Returns the directory for files that clients need: the temporary directory if there is one, or else the data
+    /// directory.
     pub fn folder_for_clients(&self) -> PathBuf {
         self.temporary.lock().as_ref().map_or(self.data_dir.as_path(), |temporary| temporary.dir.path()).to_owned()
     }
@@ -118,12 +120,12 @@ impl LocalBrokers {
         &self.time
     }
 
-    /// Returns the brokers themselves.
+    /// Returns the underlying [`LocalCluster`].
     pub fn local(&self) -> &Arc<LocalCluster> {
         &self.local
     }
 
-    /// Stops the brokers, then deletes a temporary data dir.
+    /// Stops the brokers, then deletes the temporary data directory, if any.
     pub async fn stop(local: Arc<LocalCluster>, temporary: Option<TemporaryData>) -> Result<(), String> {
         let failure = local.failure().or_else(|| local.panic());
         let stopped = match temporary.as_ref().is_some_and(|temporary| temporary.is_fork) {
@@ -131,7 +133,7 @@ impl LocalBrokers {
             false => local.stop_all().await,
         };
         let stopped = failure.map_or(stopped.map_err(|error| error.to_string()), Err);
-        // Deleting files may wait for the disk.
+        // Deleting files may block on disk I/O.
         let deleted =
             tokio::task::spawn_blocking(move || temporary.map_or(Ok(()), |temporary| temporary.dir.close())).await;
         stopped?;
@@ -140,7 +142,8 @@ impl LocalBrokers {
             .map_err(|error| format!("could not remove the temporary data directory: {error}"))
     }
 
-    /// Returns the brokers and the temporary data dir to close, on the first call only.
+    /// Marks the cluster as closed. The first call returns the arguments for [`LocalBrokers::stop`], and later calls
+    /// return `None`.
     pub fn take(&self) -> Option<(Arc<LocalCluster>, Option<TemporaryData>)> {
         let first = !self.closed.swap(true, Ordering::AcqRel);
         first.then(|| (self.local.clone(), self.temporary.lock().take()))

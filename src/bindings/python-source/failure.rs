@@ -1,4 +1,4 @@
-//! The permanent failure of an embedded cluster, which closes its clients and is raised by their calls.
+//! Handles the permanent failure of an embedded cluster: its clients are closed, and their calls raise the failure.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,7 +19,8 @@ impl FailureCheck {
         self.cause().map_or(Ok(()), |cause| Err(errors::cluster_failed(cause.to_string())))
     }
 
-    /// Returns the exception for the use of a closed client: the cluster's failure, if there is one.
+    /// Returns the exception for using a closed client: `ClusterFailedError` if the cluster has failed, or else
+    /// `ClosedError`.
     pub fn closed_error(&self, client: &str) -> PyErr {
         self.check().err().unwrap_or_else(|| errors::closed(client))
     }
@@ -30,7 +31,7 @@ impl FailureCheck {
     }
 }
 
-/// Raises if a producer has lost records to its cluster's failure.
+/// A check that raises if a producer lost records because its cluster failed.
 pub type UnsentCheck = Box<dyn FnOnce() -> PyResult<()> + Send>;
 
 impl ClusterSource {
@@ -46,18 +47,19 @@ impl ClusterSource {
         &self.failure
     }
 
-    /// Adds a producer's check to [`ClusterSource::raise_unsent`].
+    /// Registers a producer's check, for [`ClusterSource::raise_unsent`] to run.
     pub fn add_unsent_check(&self, check: UnsentCheck) {
         self.unsent.lock().push(check);
     }
 
-    /// Raises `ClusterFailedError` if a producer has lost records, and has not raised that itself.
+    /// Raises `ClusterFailedError` if a producer has lost records and has not already raised an error for them.
     pub fn raise_unsent(&self) -> PyResult<()> {
         let unsent = std::mem::take(&mut *self.unsent.lock());
         unsent.into_iter().try_for_each(|check| check())
     }
 
-    /// Closes all clients, because they would wait for the brokers forever. Pending calls fail with `cause`.
+    /// Marks the cluster as failed and closes all clients, which would otherwise wait for the brokers forever. Pending
+    /// calls fail with `cause`.
     pub(crate) fn fail(self: Arc<Self>, cause: &str) {
         if self.failure.cause().is_some() {
             return;
@@ -67,7 +69,7 @@ impl ClusterSource {
         tokio::spawn(async move { self.close(Duration::ZERO).await });
     }
 
-    /// Fails this source when its embedded brokers fail.
+    /// Spawns a task that marks this source as failed when its embedded brokers fail.
     pub(crate) fn watch_brokers(self: &Arc<Self>) -> PyResult<()> {
         let Some(brokers) = &self.brokers else { return Ok(()) };
         let failed = brokers.local.failed();

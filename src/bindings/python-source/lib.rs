@@ -1,5 +1,5 @@
-//! The state that all clients of one cluster share: its address, their common config keys, and the clients to close
-//! with it.
+//! The state shared by all clients of one cluster: the bootstrap servers, the common config, and the clients to close
+//! along with the cluster.
 
 pub mod brokers;
 pub mod failure;
@@ -52,11 +52,12 @@ pub fn _commit_soon() {
     COMMITS_SOON.store(true, Ordering::Relaxed);
 }
 
-/// A cluster, as its clients see it.
+/// The client-side state of a cluster, shared by all of its clients.
 pub struct ClusterSource {
     bootstrap: String,
     config: Vec<(String, String)>,
-    /// The brokers, if they run in this process: they keep running while a client exists, unless they are closed.
+    /// The brokers, if they run in this process. This reference keeps them running while any client exists, unless they
+    /// are closed explicitly.
     brokers: Option<Arc<LocalBrokers>>,
     /// The clock of the clients.
     clock: SharedClock,
@@ -64,12 +65,12 @@ pub struct ClusterSource {
     consoles: Mutex<Vec<Arc<OpenConsole>>>,
     admin: Admin,
     tokens: Option<Arc<PyTokenProvider>>,
-    /// The client of the schema registry, if one is configured.
+    /// The schema registry client, if a registry is configured.
     registry: Option<Arc<RegistryClient>>,
-    /// The object store with remote records of the topics, if it is known.
+    /// The object store that contains the topics' remote segments, if known.
     store: Option<RemoteSegmentStore>,
     transport: Arc<SourceTransport>,
-    /// The directory of a client from `open_cluster`.
+    /// The lease on the shared directory, for a client from `open_cluster`.
     lease: Option<Arc<DirectoryLease>>,
     failure: FailureCheck,
     unsent: Mutex<Vec<UnsentCheck>>,
@@ -80,12 +81,12 @@ pub struct ClusterSource {
 pub struct SourceHandle(pub Arc<ClusterSource>);
 
 impl ClusterSource {
-    /// Returns the state that the clients of the cluster share.
+    /// Creates the shared client state for a local cluster.
     pub fn of_brokers(brokers: &Arc<LocalBrokers>, py: Python<'_>) -> PyResult<Arc<ClusterSource>> {
         ClusterSource::new(py, brokers.local.bootstrap_servers(), brokers.client_config()?, Some(brokers.clone()), None)
     }
 
-    /// Creates the state for the cluster at these servers, with config keys for all its clients.
+    /// Creates the shared client state for the cluster at `bootstrap`. `config` applies to all of its clients.
     pub fn new(
         py: Python<'_>,
         bootstrap: String,
@@ -105,7 +106,8 @@ impl ClusterSource {
         tokens: Option<Arc<PyTokenProvider>>,
         lease: Option<Arc<DirectoryLease>>,
     ) -> PyResult<Arc<ClusterSource>> {
-        // An unpickled lease can redirect only the addresses that were pickled with it.
+        // Prefer the lease's addresses, because an unpickled lease can redirect only the addresses that were pickled
+        // with it.
         let bootstrap = lease.as_ref().and_then(|lease| lease.bootstrap_servers()).unwrap_or(bootstrap);
         log::show(py)?;
         closing::watch_exit(py)?;
@@ -113,7 +115,8 @@ impl ClusterSource {
             let pairs = std::iter::once((SERVERS, bootstrap.as_str())).chain(settings_for_scope(scope, &config));
             ConfigValues::client(scope, pairs).map_err(|error| errors::config(&error))
         };
-        // A wrong value is refused here, where the user wrote it. What has no effect on a client is reported with it.
+        // Validate the config for every client type now, so that errors point at the user's call. Warnings about
+        // settings that have no effect on a producer or consumer are emitted when that client is created.
         values(ConfigScope::Producer)?;
         values(ConfigScope::Consumer)?;
         let (values, notices) = values(ConfigScope::Admin)?;
@@ -147,8 +150,8 @@ impl ClusterSource {
         Ok(source)
     }
 
-    /// Creates the state for a cluster from the arguments of Python callers. The settings are those of one kind of client, or
-    /// with [`ConfigScope::Client`] those of all. The servers may be among them.
+    /// Creates the shared client state from Python arguments. `scope` is the client type that the settings are for, or
+    /// [`ConfigScope::Client`] for all types. The settings may include the bootstrap servers.
     pub fn with_configs(
         py: Python<'_>,
         scope: ConfigScope,
@@ -159,7 +162,8 @@ impl ClusterSource {
         ClusterSource::with_services(py, scope, bootstrap_servers, Vec::new(), config, keywords)
     }
 
-    /// Does the same with keys for the schema registry and the object store, which override those in the settings.
+    /// Like [`ClusterSource::with_configs`], with extra schema registry and object store settings in `services`, which
+    /// take precedence.
     pub fn with_services(
         py: Python<'_>,
         scope: ConfigScope,
@@ -168,7 +172,7 @@ impl ClusterSource {
         config: Option<&Bound<'_, PyDict>>,
         keywords: Option<&Bound<'_, PyDict>>,
     ) -> PyResult<Arc<ClusterSource>> {
-        // The clients of confluent-kafka take their settings as the first argument.
+        // confluent-kafka clients take their settings as the first argument.
         if let Some(first) = bootstrap_servers.filter(|first| first.cast::<PyMapping>().is_ok()) {
             let all = kinds::mapping("bootstrap_servers", first)?.copy()?;
             config.map(|config| all.update(config.as_mapping())).transpose()?;
@@ -193,29 +197,29 @@ impl ClusterSource {
         ClusterSource::new(py, bootstrap, config, None, tokens)
     }
 
-    /// Returns the callable that provides tokens, if the user gave one.
+    /// Returns the user's OAuth token provider, if any.
     pub fn token_provider(&self, py: Python<'_>) -> Option<Py<PyAny>> {
         self.tokens.as_ref().map(|tokens| tokens.object(py))
     }
 
-    /// Returns the servers: `host:port,...`. Those of a cluster on this machine change with its brokers.
+    /// Returns the bootstrap servers as `host:port,...`. For a local cluster, the list tracks the current brokers.
     pub fn bootstrap(&self) -> String {
         let embedded = self.brokers.as_ref().map(|brokers| brokers.local.bootstrap_servers());
         embedded.or_else(|| self.lease.as_ref()?.bootstrap_servers()).unwrap_or_else(|| self.bootstrap.clone())
     }
 
-    /// Returns the config keys for all clients.
+    /// Returns the config that applies to all clients.
     pub fn config(&self) -> &[(String, String)] {
         &self.config
     }
 
-    /// Returns the client of the schema registry; `None` if there is none.
+    /// Returns the schema registry client, if a registry is configured.
     pub fn registry(&self) -> Option<&Arc<RegistryClient>> {
         self.registry.as_ref()
     }
 
-    /// Returns the object store with remote records of the topics, if it is known. If the brokers run in this process, it has
-    /// their current keys.
+    /// Returns the object store that contains the topics' remote segments, if known. If the brokers run in this
+    /// process, the store is first updated with their current options, such as credentials.
     pub fn store(&self) -> PyResult<Option<&RemoteSegmentStore>> {
         if let (Some(files), Some(brokers)) = (&self.store, &self.brokers) {
             store_keys::use_keys_of(&brokers.local, files)?;
@@ -228,7 +232,7 @@ impl ClusterSource {
         self.brokers.as_ref().is_some_and(|brokers| brokers.is_closed())
     }
 
-    /// Returns the clock, network and runtime that its clients use.
+    /// Returns the connection factory for this cluster's clients, which bundles their clock, transport and runtime.
     pub fn connector(&self) -> PyResult<ConnectionFactory> {
         if self.is_cluster_closed() {
             return Err(errors::closed("cluster"));
@@ -242,7 +246,7 @@ impl ClusterSource {
         self.brokers.as_ref()
     }
 
-    /// Returns the logs of a topic, if the brokers run in this process.
+    /// Returns a future that opens a topic's logs for direct reading, if the brokers run in this process.
     pub fn log_source(
         &self,
         topic: &str,
@@ -261,12 +265,12 @@ impl ClusterSource {
         Ok(if is_embedded { runtime::paths::resolve_configs(configs)? } else { configs })
     }
 
-    /// Returns the current time of its clients.
+    /// Returns the current time according to the clients' clock.
     pub fn now(&self) -> Timestamp {
         self.clock.now()
     }
 
-    /// Returns the admin client that everything of this cluster shares.
+    /// Returns the cluster's shared admin client.
     pub fn admin(&self) -> PyResult<&Admin> {
         if let Some(brokers) = &self.brokers {
             if brokers.is_closed() {
@@ -278,13 +282,13 @@ impl ClusterSource {
         Ok(&self.admin)
     }
 
-    /// Returns the same admin client, for a call that may outlive its caller.
+    /// Returns an owned handle to the shared admin client, for a call that may outlive its caller.
     pub fn asker(self: &Arc<Self>) -> PyResult<SourceAdmin> {
         self.admin().map(|_| SourceAdmin(self.clone()))
     }
 
-    /// Returns a client's configuration. In order of precedence: the keywords, `config`, `own`, the settings for all
-    /// clients.
+    /// Builds a client's configuration. From highest to lowest precedence: `keywords`, `config`, `own`, and the
+    /// settings common to all clients.
     pub fn values(
         &self,
         py: Python<'_>,
@@ -319,7 +323,7 @@ impl ClusterSource {
         runtime::close_at_exit(client)
     }
 
-    /// Keeps a console open until it, the cluster or the client is closed, even if Python drops its object.
+    /// Keeps a console running until it is closed, or its cluster or client is, even if its Python object is dropped.
     pub fn keep(&self, console: &Arc<OpenConsole>) -> PyResult<()> {
         let mut consoles = self.consoles.lock();
         consoles.retain(|known| !known.is_closed());
@@ -327,7 +331,7 @@ impl ClusterSource {
         self.register(console)
     }
 
-    /// Begins to close all registered clients, and returns their callbacks.
+    /// Starts closing all registered clients, and returns their pending callbacks.
     pub fn begin_close(&self, py: Python<'_>, ending: CloseCause) -> PyResult<Vec<LastCallback>> {
         self.clients.begin_close(py, ending)
     }
@@ -378,16 +382,16 @@ fn connector(
     })
 }
 
-/// The key of the brokers' addresses.
+/// The config key for the bootstrap servers.
 const SERVERS: &str = "bootstrap.servers";
 
-/// Returns the settings that a client of this scope has, among those for all clients.
+/// Filters the common settings down to those that apply to a client of this scope.
 fn settings_for_scope(scope: ConfigScope, config: &[(String, String)]) -> impl Iterator<Item = (&str, &str)> {
     let own = config.iter().filter(move |(name, _)| find(scope, name).is_some());
     own.map(|(name, value)| (name.as_str(), value.as_str()))
 }
 
-/// Shows sentences to the user as warnings.
+/// Emits each notice as a `UserWarning`.
 pub fn warn(py: Python<'_>, notices: &[String]) -> PyResult<()> {
     for notice in notices {
         let text = std::ffi::CString::new(notice.as_str()).unwrap_or_default();
@@ -396,16 +400,16 @@ pub fn warn(py: Python<'_>, notices: &[String]) -> PyResult<()> {
     Ok(())
 }
 
-/// A page that is served until it is closed, or its cluster or client is.
+/// A running web console. It is served until it is closed, or its cluster or client is.
 pub struct OpenConsole {
-    /// The address of the page.
+    /// The console's URL.
     pub url: String,
-    /// The server of the page; `None` once it is closed.
+    /// The HTTP server, or `None` once the console is closed.
     pub served: Mutex<Option<ConsoleServer>>,
 }
 
 impl OpenConsole {
-    /// Returns whether the page was closed.
+    /// Returns whether the console was closed.
     pub fn is_closed(&self) -> bool {
         self.served.lock().is_none()
     }
@@ -425,8 +429,8 @@ impl Close for OpenConsole {
 /// The result of `__reduce__`: a callable that recreates the object, and its arguments.
 pub type PickleReduction<'py> = (Bound<'py, PyAny>, Bound<'py, PyTuple>);
 
-/// Returns what pickle stores for an object that `method` of a `Client` creates: another process opens its own
-/// connections.
+/// Implements `__reduce__` for an object that is recreated by calling `method` on a `Client`. The unpickled object
+/// opens its own connections.
 pub fn reduced<'py>(
     py: Python<'py>,
     source: &Arc<ClusterSource>,
@@ -438,5 +442,5 @@ pub fn reduced<'py>(
     Ok((client.getattr(method)?, PyTuple::new(py, name)?))
 }
 
-/// How long the clients of a cluster that is closed may take to send their accepted records and to leave their groups.
+/// The time that clients are given to flush their records and leave their groups when their cluster is closed.
 pub const CLOSE_CLIENTS: Duration = Duration::from_secs(30);

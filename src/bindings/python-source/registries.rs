@@ -1,7 +1,7 @@
 //! Finds the schema registry of an unpickled message.
 //!
-//! A pickle contains only the registry's URLs, because messages are passed to places where credentials do not belong.
-//! The locks here are taken only with the GIL, so a fork never inherits one that is held.
+//! A pickle contains only the registry's URLs, because messages may be passed to places that must not see credentials.
+//! The locks in this module are taken only with the GIL, so a forked child never inherits a held lock.
 
 use std::sync::{Arc, Weak};
 

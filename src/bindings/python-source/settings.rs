@@ -1,5 +1,5 @@
-//! The settings of clients, in the forms in which Python programs have them: keywords, a dict that other clients take too,
-//! the path of a properties file, an `ssl.SSLContext`.
+//! Parses client settings in the forms that Python applications use: keyword arguments, a dict shared with other Kafka
+//! clients, the path of a properties file, or an `ssl.SSLContext`.
 
 use pyo3::exceptions::PyTypeError;
 use pyo3::prelude::*;
@@ -11,8 +11,8 @@ use strandline_python_runtime::{convert, errors, paths};
 
 pub use strandline_python_runtime::kinds::Config;
 
-/// Returns the settings of a client of this scope; [`ConfigScope::Client`] means all clients together. Keywords override
-/// `config`, and `None` counts as not given.
+/// Normalizes the settings for a client of this scope. [`ConfigScope::Client`] means all client types. Keywords
+/// override `config`, and `None` values are ignored.
 pub(crate) fn adopted(
     scope: ConfigScope,
     config: Option<&Bound<'_, PyDict>>,
@@ -23,7 +23,7 @@ pub(crate) fn adopted(
         push(&mut shared, &name, &value)?;
     }
     for (name, value) in keywords.into_iter().flatten() {
-        // A name with a dot comes from the dict of another client: connect(**config).
+        // A dotted keyword comes from another client's config dict, as in `connect(**config)`.
         let is_shared = name.cast::<PyString>()?.to_str()?.contains('.');
         push(if is_shared { &mut shared } else { &mut own }, &name, &value)?;
     }
@@ -54,7 +54,7 @@ fn push(pairs: &mut Vec<(String, String)>, name: &Bound<'_, PyAny>, value: &Boun
         )));
     }
     let text = match is_foreign(&name) {
-        // Only its name matters: it may be a callback or a class.
+        // This is another client library's setting. Ignore its value, which may be a callback or a class.
         Some(_) => String::new(),
         None => paths::resolve_config(&name, &convert::config_value(&name, value)?)?,
     };
@@ -62,7 +62,7 @@ fn push(pairs: &mut Vec<(String, String)>, name: &Bound<'_, PyAny>, value: &Boun
     Ok(())
 }
 
-/// Returns the settings in an `ssl.SSLContext`, as far as it shows them: not the own certificate.
+/// Extracts the settings that an `ssl.SSLContext` exposes. It does not expose the client certificate.
 fn context(context: &Bound<'_, PyAny>) -> PyResult<Vec<(String, String)>> {
     let ssl = context.py().import("ssl")?;
     if !context.is_instance(&ssl.getattr("SSLContext")?)? {
@@ -75,7 +75,7 @@ fn context(context: &Bound<'_, PyAny>) -> PyResult<Vec<(String, String)>> {
     for der in context.call_method1("get_ca_certs", (true,))?.try_iter()? {
         authorities += ssl.call_method1("DER_cert_to_PEM_cert", (der?,))?.cast::<PyString>()?.to_str()?;
     }
-    // Without any, the system's CAs are trusted.
+    // If the context lists no CA certificates, the system's CAs are trusted.
     if !authorities.is_empty() {
         set("ssl.truststore.certificates", &authorities);
     }

@@ -1,7 +1,7 @@
-//! The clients of `open_cluster`, whose broker runs in whichever process needed it first.
+//! Clients created by `open_cluster`. Their broker runs in whichever process needed it first.
 //!
-//! A takeover is part of opening a connection. So every kind of client sees an ordinary broker restart, an idle client
-//! takes nothing over, and no step needs the GIL.
+//! If that process exits, another process takes over the directory as part of opening a connection. Every client type
+//! therefore sees an ordinary broker restart, an idle client never takes over, and no step needs the GIL.
 
 mod host;
 mod lease;
@@ -59,7 +59,8 @@ impl ClusterSource {
         self.lease.is_some()
     }
 
-    /// Stops the brokers of a shared directory if they run in this process, and this was their last client here.
+    /// Releases the lease on a shared directory. Stops its brokers if they run in this process and have no other client
+    /// here.
     pub async fn release(&self) -> Result<(), String> {
         let Some(lease) = &self.lease else { return Ok(()) };
         let was_held = lease.release().await?;
@@ -97,7 +98,8 @@ async fn wait_for_brokers(lease: &Arc<DirectoryLease>) -> Result<Result<BrokerLo
     Ok(Err(lease.describe_unreachable(OPEN_TIMEOUT)))
 }
 
-/// Returns an error message if the owner runs in another container or on another host, where waiting cannot help.
+/// Returns an error message if the directory's owner runs in another container or on another host, in which case
+/// retrying cannot help.
 fn describe_other_network(lease: &DirectoryLease) -> Option<String> {
     let owner = lease.routes.lock().first_owner().cloned()?;
     owner.network.filter(|network| *network != network_identity())?;
@@ -116,7 +118,7 @@ async fn is_listening(lease: &DirectoryLease) -> bool {
     matches!(tokio::time::timeout(Duration::from_secs(5), TcpTransport.connect(&host, port)).await, Ok(Ok(_)))
 }
 
-/// Returns the settings for a client of brokers that run elsewhere.
+/// Returns the settings for connecting to brokers that run in another process.
 fn guest_config(lease: &DirectoryLease) -> PyResult<Vec<(String, String)>> {
     let owner = lease.routes.lock().first_owner().cloned();
     if let Some(owner) = owner.as_ref().filter(|owner| !owner.is_plaintext) {

@@ -1,4 +1,4 @@
-//! The config keys with which a client reads remote segments from the object store.
+//! The client settings for reading remote segments directly from the object store.
 
 use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
@@ -7,22 +7,22 @@ use strandline_python_runtime::paths;
 use strandline_store::{ObjectStoreOptions, OpenStoreError, Store};
 use strandline_tiered::RemoteSegmentStore;
 
-/// The names of a client's settings for the object store of its cluster. Kafka's clients have none.
+/// The names of the client's object store settings. Kafka's clients have no equivalent.
 const URL: &str = "object.store.url";
 const OPTION: &str = "object.store.option.";
 
-/// Returns the settings of a client whose cluster has remote records in the store at `url`, or in a folder.
+/// Returns the client settings for reading remote segments from `url`, which is an object store URL or a directory.
 pub fn client_keys(url: &str, options: impl IntoIterator<Item = (String, String)>) -> PyResult<Vec<(String, String)>> {
     let options = options.into_iter().map(|(name, value)| (format!("{OPTION}{name}"), value));
     Ok(paths::resolve_configs([(URL.to_owned(), url.to_owned())].into_iter().chain(options))?)
 }
 
-/// Parses the options of a store from a broker's config.
+/// Parses the object store options in a broker's config.
 pub fn options(text: &str) -> PyResult<Vec<(String, String)>> {
     strandline_store::parse(text).map(ObjectStoreOptions::into_pairs).map_err(invalid)
 }
 
-/// Opens the store that a client's settings name, if there is one.
+/// Opens the object store that a client's settings specify, if any.
 pub(crate) fn of_client(config: &[(String, String)]) -> PyResult<Option<RemoteSegmentStore>> {
     let Some((_, url)) = config.iter().find(|(name, _)| name == URL) else { return Ok(None) };
     let option = |(name, value): &(String, String)| Some((name.strip_prefix(OPTION)?.to_owned(), value.clone()));
@@ -30,7 +30,7 @@ pub(crate) fn of_client(config: &[(String, String)]) -> PyResult<Option<RemoteSe
     Ok(Some(RemoteSegmentStore::new(store)))
 }
 
-/// Gives the client's access to a store the current options of the cluster's brokers.
+/// Updates the client's object store with the brokers' current options, such as credentials.
 pub(crate) fn use_keys_of(cluster: &LocalCluster, files: &RemoteSegmentStore) -> PyResult<()> {
     let Some((_, options)) = cluster.store_of_remote_segments() else { return Ok(()) };
     strandline_store::parse(&options).and_then(|options| files.store().set_options(&options)).map_err(invalid)

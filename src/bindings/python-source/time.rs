@@ -1,4 +1,4 @@
-//! The time of a cluster: the machine's, or a clock that a test moves.
+//! A cluster's clock: either the system clock, or a manual clock that a test advances.
 
 use std::sync::Arc;
 
@@ -7,15 +7,15 @@ use pyo3::prelude::*;
 use strandline_common::clock::{Clock as _, ManualClock, SharedClock, SystemClock, WallClockOverride};
 use strandline_common::ids::Timestamp;
 
-/// The last millisecond of the year 9999, where Python's `datetime` ends.
+/// The last millisecond of the year 9999, which is the maximum of Python's `datetime`.
 pub const LAST: Timestamp = 253_402_300_799_999;
 
 /// The clock that a cluster uses.
 #[derive(Clone)]
 pub enum ClusterTime {
-    /// The machine's clock.
+    /// The system clock.
     System,
-    /// A clock that only `advance` moves.
+    /// A clock that moves only when `advance` is called.
     Manual(Arc<ManualClock>),
 }
 
@@ -32,7 +32,8 @@ impl ClusterTime {
         }
     }
 
-    /// Returns the clock of the cluster's clients: the cluster's time of day, but waits in the machine's time.
+    /// Returns the clock for the cluster's clients. Wall-clock time comes from the cluster's clock, but timers run in
+    /// real time.
     pub(crate) fn of_clients(&self) -> SharedClock {
         match self {
             ClusterTime::System => SystemClock::shared(),

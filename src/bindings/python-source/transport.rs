@@ -1,4 +1,5 @@
-//! The transport of a cluster's clients: TCP that follows a shared directory's broker, and stops once the cluster fails.
+//! The transport for a cluster's clients. It uses TCP, follows a shared directory's broker across takeovers, and stops
+//! connecting once the cluster has failed.
 
 use std::io;
 use std::sync::{Arc, OnceLock, Weak};
@@ -11,7 +12,7 @@ use crate::failure::FailureCheck;
 use crate::sharing::DirectoryLease;
 
 pub(crate) struct SourceTransport {
-    /// The source to fail if a takeover fails. A scan may outlive it.
+    /// The source to mark as failed if a takeover fails. The reference is weak, because a scan may outlive the source.
     pub(crate) source: OnceLock<Weak<ClusterSource>>,
     lease: Option<Arc<DirectoryLease>>,
     failure: FailureCheck,
@@ -46,7 +47,7 @@ impl Transport for SourceTransport {
         }
 
         Box::pin(async move {
-            // Another broker may have reused the port.
+            // Do not connect after a failure, because another broker may have reused the port.
             if let Some(cause) = self.failure.cause() {
                 return Err(io::Error::other(ClientError::ClusterUnavailable(cause)));
             }

@@ -1,4 +1,4 @@
-//! The converters of arguments, for the functions that are written in Python.
+//! Exposes the argument converters to functions that are written in Python.
 
 use std::ffi::OsString;
 use std::path::PathBuf;

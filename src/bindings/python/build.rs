@@ -1,4 +1,4 @@
-//! Refuses a free-threaded Python before the rest is compiled: the module relies on the global lock.
+//! Fails the build early on a free-threaded Python, because the extension relies on the GIL.
 
 fn main() {
     println!("cargo::rerun-if-changed=build.rs");

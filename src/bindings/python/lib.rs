@@ -1,21 +1,22 @@
 //! The Python bindings: the extension module `strandline._strandline`.
 //!
-//! They convert values, release the GIL and call the Rust API. They hold no logic that a Rust user would miss. Each
-//! file binds one concept (the producer, the consumer, the cluster ...), and the module below lists everything that
-//! Python sees. `python/strandline/_strandline.pyi` declares the types, and a test checks that the two agree.
+//! The bindings convert values, release the GIL and call the Rust API. Logic that would also be useful from Rust
+//! belongs in the other crates. Each file binds one concept, such as the producer or the cluster, and the module below
+//! lists everything that Python sees. `python/strandline/_strandline.pyi` declares the types, and a test checks that
+//! the two agree.
 //!
-//! The bindings are seven crates, so that only those which each record passes need to be optimized. Each uses only those
-//! above it in this table.
+//! The bindings are split into seven crates, so that only those on the per-record hot path need to be optimized. Each
+//! crate depends only on those above it in this table.
 //!
-//! | crate | what is in it |
+//! | crate | contents |
 //! |---|---|
-//! | `python-names` | each name in the Python package that the bindings use |
-//! | `python-json` | Python's objects as JSON, and back |
-//! | `python-runtime` | tokio, waiting, Ctrl-C, fork and exit; awaitables; conversions of arguments, results and errors |
-//! | `python-source` | what all clients of one cluster share: address, settings, clock, and the brokers if they run here |
-//! | `python-scan` | scans and streams, `open_log`, Arrow data from and for Python |
+//! | `python-names` | the names that the bindings look up in the Python package |
+//! | `python-json` | conversion between Python objects and JSON |
+//! | `python-runtime` | Tokio, blocking waits, Ctrl-C, fork and exit; awaitables; conversion of arguments, results and errors |
+//! | `python-source` | state shared by all clients of a cluster: address, settings, clock, and any embedded brokers |
+//! | `python-scan` | scans and streams, `open_log`, Arrow import and export |
 //! | `python-records` | producers, consumers and queues |
-//! | this one | in `clients`: `Client`, admin, topic, console; in `cluster`: `Cluster`, its brokers, faults, forks and snapshots |
+//! | this crate | in `clients`: `Client`, admin, topic, console; in `cluster`: `Cluster`, its brokers, faults, forks and snapshots |
 
 mod arguments;
 mod clients;
@@ -100,7 +101,7 @@ mod _strandline {
 /// Runs the query of `strandline sql` in DuckDB.
 fn sql(query: strandline_cli::Query) -> Result<strandline_cli::QueryResults, String> {
     let strandline_cli::Query { text, keywords, data_dir, options, limit } = query;
-    // As a `pathlib.Path`, a URL would lose a slash.
+    // Pass a string, because `pathlib.Path` would collapse the `//` in a URL.
     let data_dir = data_dir.map(std::path::PathBuf::into_os_string);
     let results = Python::attach(|py| {
         let results =
@@ -124,8 +125,8 @@ pub fn main(py: Python<'_>, argv: Vec<OsString>) -> i32 {
     py.detach(|| {
         let python = strandline_cli::PythonCommands { sql, delete_job: crate::clients::jobs::delete_with_database };
         let code = strandline_cli::run_with(argv, Some(python));
-        // Rust's exit handler does not run inside an interpreter, so output that is still buffered would be lost. A
-        // closed pipe is the reader's choice.
+        // Rust's exit handler does not run inside an interpreter, so buffered output would be lost. Errors are ignored,
+        // because the reader may have closed the pipe deliberately.
         let _ = std::io::stdout().flush();
         code
     })

@@ -8,7 +8,7 @@ use pyo3::prelude::*;
 use strandline_cluster::BrokerSettings;
 use strandline_python_runtime::errors;
 
-/// A topic: its name, its number of partitions, and its configs.
+/// A topic's name, partition count and configs.
 type TopicSpec = (String, i32, BTreeMap<String, String>);
 
 type Pairs = Vec<(String, String)>;

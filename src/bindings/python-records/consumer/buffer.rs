@@ -1,6 +1,8 @@
-//! The messages between the Rust client's consumer and Python: those that Python has yet to take, and those in work.
+//! Tracks messages between the Rust consumer and Python: buffered messages that Python has not received yet, and
+//! messages that Python is still processing.
 //!
-//! A message is in work from when Python takes it until Python asks for more, commits it, or ends in an orderly way.
+//! A message is in progress from the time Python receives it until Python polls again, commits it, or closes the
+//! consumer cleanly.
 
 use std::collections::{BTreeSet, HashMap, HashSet, VecDeque};
 use std::sync::Arc;
@@ -19,13 +21,13 @@ pub(crate) struct Buffer {
     next: usize,
     /// Rebalances that were not passed to the callbacks yet.
     pub(crate) events: VecDeque<RebalanceEvent>,
-    /// The partitions in which the program has set the position. `process` leaves out none of their messages.
+    /// The partitions in which the application has called seek. `process` does not skip any of their messages.
     pub(crate) sought: HashSet<TopicPartition>,
-    /// The partitions that the callbacks know as assigned.
+    /// The partitions that have been reported to the rebalance callbacks as assigned.
     pub(crate) announced: BTreeSet<TopicPartition>,
-    /// The messages that Python has taken last: each batch with the index of the first of them.
+    /// The in-progress messages, as pairs of a batch and the index of its first in-progress message.
     in_progress: Vec<(Arc<MessageBatch>, usize)>,
-    /// Whether an end has shown that those are not finished.
+    /// Whether a close or unsubscribe determined that the in-progress messages were not fully processed.
     is_unfinished: bool,
 }
 
@@ -73,7 +75,7 @@ impl Buffer {
         self.batches.retain(|batch| !partitions.contains(&batch.partition()));
     }
 
-    /// Notes that the messages in work are finished, unless an end has shown the opposite.
+    /// Marks the in-progress messages as finished, unless `is_unfinished` is set.
     #[inline]
     pub(crate) fn finish(&mut self) {
         if !self.is_unfinished {
@@ -81,7 +83,7 @@ impl Buffer {
         }
     }
 
-    /// Notes that the messages before these offsets are finished.
+    /// Marks the messages before these offsets as finished.
     pub(crate) fn finish_before(&mut self, offsets: &HashMap<TopicPartition, CommittedOffset>) {
         self.in_progress.retain_mut(|(batch, first)| {
             let Some(end) = offsets.get(&batch.partition()) else { return true };
@@ -90,7 +92,7 @@ impl Buffer {
         });
     }
 
-    /// Drops all messages of these partitions, also those in work, because the program has set their positions.
+    /// Drops all messages of these partitions, including in-progress messages, after a seek by the application.
     pub(crate) fn restart(&mut self, partitions: &[TopicPartition]) {
         self.forget(partitions);
         self.in_progress.retain(|(batch, _)| !partitions.contains(&batch.partition()));
@@ -101,24 +103,25 @@ impl Buffer {
         !self.in_progress.is_empty()
     }
 
-    /// Notes what an end has shown about the messages in work.
+    /// Records, on close or unsubscribe, whether the in-progress messages were fully processed.
     pub(crate) fn settle(&mut self, is_finished: bool) {
         self.is_unfinished |= !is_finished;
         self.finish();
     }
 
-    /// Returns whether there are messages in work about which no end has shown anything.
+    /// Returns whether there are in-progress messages that have not been marked as either finished or unfinished.
     pub(crate) fn is_undecided(&self) -> bool {
         self.has_work() && !self.is_unfinished
     }
 
-    /// Returns the first unfinished message of each partition, if an end has shown that there are any.
+    /// Returns the position of each partition's first in-progress message if `is_unfinished` is set, or else an empty
+    /// map.
     pub(crate) fn unfinished(&self) -> HashMap<TopicPartition, CommittedOffset> {
         let in_progress = self.in_progress.iter().rev().filter(|_| self.is_unfinished);
         in_progress.map(|(batch, first)| (batch.partition(), position(batch, *first))).collect()
     }
 
-    /// Returns the first message in work of each partition, and forgets the assignment.
+    /// Clears the assignment state, and returns the position of each partition's first in-progress message.
     pub(crate) fn end_subscription(&mut self) -> HashMap<TopicPartition, CommittedOffset> {
         self.is_unfinished = true;
         let unfinished = self.unfinished();

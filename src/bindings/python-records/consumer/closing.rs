@@ -1,8 +1,9 @@
-//! How a consumer ends, by `close` or `unsubscribe`: `on_revoke`, the commit, and leaving the group.
+//! The shutdown sequence for `close` and `unsubscribe`: call `on_revoke`, commit, and leave the group.
 //!
-//! The commit covers only finished messages. The last messages that the program took are finished if it has committed
-//! them, or if [`MessageRecipient::has_finished`](runtime::closing::Taker::has_finished) says so. Nothing is committed while
-//! `on_revoke` has not run to its end, because that is where programs store what they have collected.
+//! The commit covers only finished messages. The messages that the application received last count as finished if it
+//! committed them, or if [`MessageRecipient::has_finished`](runtime::closing::MessageRecipient::has_finished) returns
+//! true. Nothing is committed until `on_revoke` has completed, because that is where applications flush buffered
+//! results.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -19,7 +20,7 @@ use strandline_python_runtime::{Close, CloseFuture, log, types};
 use crate::consumer::inner::Inner;
 use crate::slow_close::SlowClose;
 
-/// The state of the call of `on_revoke` at an end.
+/// The state of the final `on_revoke` call during a close or unsubscribe.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Revoking {
     Idle,
@@ -30,7 +31,8 @@ pub(crate) enum Revoking {
 impl Inner {
     /// Returns the call that closes the consumer.
     pub(crate) fn closing(self: &Arc<Self>, py: Python<'_>, cause: CloseCause, timeout: Duration) -> PyResult<Call> {
-        // A handler of `process` cannot wait for its own end. The processor closes the consumer then.
+        // A `process` handler that waited for the close would wait for itself, so the processor closes the consumer
+        // instead.
         let is_outside =
             self.processor(py).map_or(Ok(true), |processor| processor.call_method0("close_requested")?.is_truthy())?;
         let callback = self.clone().begin_close(py, cause)?;
@@ -43,7 +45,7 @@ impl Inner {
         Ok(Call::raw(closing, nothing).whole().after(callback))
     }
 
-    /// Returns the call that ends the subscription.
+    /// Returns the call that unsubscribes the consumer.
     pub(crate) fn unsubscribing(self: &Arc<Self>, py: Python<'_>) -> PyResult<Call> {
         self.check_open()?;
         let callback =
@@ -61,7 +63,8 @@ impl Inner {
         Ok(Call::new(leaving, nothing).whole().after(callback))
     }
 
-    /// Decides whether the messages in work are finished, and returns the call of `on_revoke` if it is due.
+    /// Determines whether the in-progress messages are finished, and returns the final `on_revoke` call if one is
+    /// needed.
     fn last_callback(self: &Arc<Self>, py: Python<'_>, cause: CloseCause) -> PyResult<Option<LastCallback>> {
         let is_working = self.buffer.lock().has_work();
         let is_finished = !is_working || self.taker.has_finished(py, cause)?;
@@ -86,8 +89,8 @@ impl Inner {
         has_callback && !self.buffer.lock().announced.is_empty()
     }
 
-    /// Sets the positions back to the first unfinished messages. Without the call of `on_revoke` that is due, it turns the
-    /// last commit off. Returns the interval of the consumer's own commits.
+    /// Rewinds each partition to its first unfinished message. Disables the final auto-commit if `on_revoke` is
+    /// pending, running or has failed. Returns the previous auto-commit interval.
     fn prepare_last_commit(&self, reader: &mut Reader) -> Option<Duration> {
         let (auto_commit, revoking) = (reader.config().auto_commit, *self.revoking.borrow());
         if revoking != Revoking::Idle || self.is_revoke_due() {
@@ -100,7 +103,8 @@ impl Inner {
         auto_commit
     }
 
-    /// Waits until `process` has ended, and until `on_revoke` has run, which another thread or the processor may call.
+    /// Waits for `process` to return and for `on_revoke` to complete. Another thread or the processor may be the one
+    /// that calls `on_revoke`.
     async fn until_idle(&self) {
         let (mut processing, mut revoking) = (self.processing.subscribe(), self.revoking.subscribe());
         let running = processing.borrow().clone();
@@ -112,7 +116,7 @@ impl Inner {
         let _ = revoking.wait_for(|state| *state != Revoking::Running && !is_expected()).await;
     }
 
-    /// Ends the waits for messages. Returns whether this is the first call.
+    /// Cancels all waits for messages. Returns whether this is the first call.
     fn stop_reading(&self) -> bool {
         let is_first = !self.is_ending.swap(true, Ordering::AcqRel);
         self.closing.notify_waiters();
@@ -126,7 +130,7 @@ impl Close for Inner {
             return Ok(None);
         }
         runtime::handlers::end_interrupted_waits(py);
-        // At the exit, other threads get no error to print unless a callback needs the consumer.
+        // At interpreter exit, avoid raising errors in other threads, unless `on_revoke` needs the consumer.
         if cause != CloseCause::Exit || self.is_revoke_due() {
             self.stop_reading();
         }
@@ -136,7 +140,7 @@ impl Close for Inner {
     fn close(self: Arc<Self>, timeout: Duration) -> CloseFuture {
         Box::pin(async move {
             let mut close = SlowClose::new("consumer", timeout);
-            // Messages that take longer are not committed.
+            // Messages that are still being processed after this timeout are not committed.
             let idle = tokio::time::timeout(timeout.mul_f64(0.8), self.until_idle());
             let waited = close.wait(idle, || "running handlers and callbacks to finish and commit".to_owned()).await;
             if waited.is_err() {

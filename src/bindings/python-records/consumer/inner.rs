@@ -1,15 +1,15 @@
 //! The state behind `Consumer` and `AsyncConsumer`: the Rust client's consumer, and a buffer of fetched messages that
 //! Python has not received yet.
 //!
-//! The client's positions advance when it passes a batch to the buffer; Python's positions advance with each message.
-//! All calls that read a position, commit, pause or close use Python's positions, which the buffer knows for each
-//! partition. The buffer is filled only while it is empty, so the client's own commits cover only messages that Python
-//! has received.
+//! The Rust consumer's positions advance when it adds a batch to the buffer, whereas Python's positions advance with
+//! each message. Reading a position, committing, pausing and closing all use Python's positions, which the buffer
+//! tracks per partition. The buffer is refilled only when empty, so auto-commit covers only messages that Python has
+//! received.
 //!
 //! | | `Consumer` | `AsyncConsumer` |
 //! |---|---|---|
 //! | concurrent use | one thread at a time, otherwise an error | any task; waits for messages yield to other calls |
-//! | topics without a group | partitions looked up at once | by the first task that waits: see [`Inner::resolve`] |
+//! | topics without a group | partitions looked up immediately | by the first task that waits: see [`Inner::resolve`] |
 
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
@@ -34,11 +34,11 @@ use crate::consumer::closing::Revoking;
 use crate::consumer::seeks::EarlySeek;
 use crate::message::{Message, MessageBatch};
 
-/// How long an iteration with an end waits before it checks again whether it has reached the end.
+/// How often an iteration with `stop_at_end` checks whether it has reached the end.
 const END_CHECK_INTERVAL: Duration = Duration::from_millis(50);
-/// How long an iteration without an end waits at a time.
+/// The timeout of each poll in an iteration without `stop_at_end`.
 pub(crate) const WAIT: Duration = Duration::from_secs(10);
-/// How long a call that does not wait for the broker waits for another task that closes or unsubscribes the consumer.
+/// How long a call that makes no broker request waits for another task to finish closing or unsubscribing the consumer.
 const READER_LOCK_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The callbacks for rebalances.
@@ -49,18 +49,18 @@ pub(crate) struct Callbacks {
     pub(crate) lost: Option<Py<PyAny>>,
 }
 
-/// The state of both classes; see the module.
+/// The state behind `Consumer` and `AsyncConsumer`. See the module documentation.
 pub(super) struct Inner {
     pub(crate) reader: tokio::sync::Mutex<Reader>,
     pub(crate) buffer: Mutex<Buffer>,
     pub(crate) callbacks: Mutex<Arc<Callbacks>>,
     pub(crate) stop_at_end: bool,
     pub(crate) ends: Mutex<Ends>,
-    /// The thread or task that has the messages in work.
+    /// The thread or task that received the in-progress messages.
     pub(crate) taker: MessageRecipient,
-    /// The seeks that wait for an assignment.
+    /// Seeks that are deferred until the first assignment.
     pub(crate) early_seeks: Mutex<Vec<EarlySeek>>,
-    /// Set when an end begins. No more messages are returned then, but `on_revoke` can still commit.
+    /// Set when the consumer starts closing. It returns no more messages after that, but `on_revoke` can still commit.
     pub(crate) is_ending: AtomicBool,
     pub(crate) revoking: tokio::sync::watch::Sender<Revoking>,
     pub(crate) closed: AtomicBool,
@@ -70,23 +70,23 @@ pub(super) struct Inner {
     pub(crate) source: Arc<ClusterSource>,
     /// Whether several tasks may use the consumer.
     pub(crate) shared: bool,
-    /// Notified when a task needs the reader that a task waiting for messages holds.
+    /// Notified to make a task that is waiting for messages release the `reader` lock.
     pub(crate) wanted: Notify,
-    /// The number of such tasks.
+    /// The number of tasks that are waiting for the `reader` lock in [`Inner::claim`].
     pub(crate) claims: AtomicUsize,
     /// Topics whose partitions still have to be looked up and assigned.
     pub(crate) unresolved: Mutex<Vec<String>>,
-    /// The call of `process` that is running.
+    /// The running `process` call, if any.
     pub(crate) processing: tokio::sync::watch::Sender<Option<Arc<Processing>>>,
 }
 
-/// The offsets at which an iteration with an end stops.
+/// The offsets at which an iteration with `stop_at_end` stops.
 #[derive(Default)]
 pub(crate) struct Ends {
-    /// Whether the group has assigned its partitions.
+    /// Whether the consumer has received its partition assignment.
     pub(crate) shared: bool,
     pub(crate) at: HashMap<TopicPartition, Offset>,
-    /// The warnings that are not logged yet; `None` until an iteration has reached its end.
+    /// Warnings that have not been logged yet. `None` until an iteration first reaches the end.
     pub(crate) warnings: Option<Vec<String>>,
 }
 
@@ -103,7 +103,7 @@ impl Inner {
         if self.closed.load(Ordering::Acquire) { Err(self.closed_error()) } else { Ok(()) }
     }
 
-    /// Fails unless the consumer may return messages.
+    /// Fails if the consumer is closing or closed, and so must not return messages.
     pub(crate) fn check_reading(&self) -> PyResult<()> {
         if self.is_ending.load(Ordering::Acquire) { Err(self.closed_error()) } else { Ok(()) }
     }
@@ -113,13 +113,13 @@ impl Inner {
         self.source.failure().closed_error("consumer")
     }
 
-    /// Returns whether several tasks or threads may use the consumer. The handlers of `process` may, and so may
-    /// `on_revoke` in the thread that closes it.
+    /// Returns whether several tasks or threads may use the consumer. This is the case for an `AsyncConsumer`, while
+    /// `process` runs its handlers, and during a close, when `on_revoke` runs in the closing thread.
     fn is_shared(&self) -> bool {
         self.shared || self.processing.borrow().is_some() || self.is_ending.load(Ordering::Acquire)
     }
 
-    /// Returns the client's consumer, for calls that do not wait for the broker.
+    /// Locks the Rust consumer for a call that makes no broker request.
     pub(super) fn reader(&self, py: Python<'_>) -> PyResult<MutexGuard<'_, Reader>> {
         self.check_open()?;
         runtime::handlers::end_interrupted_waits(py);
@@ -140,7 +140,7 @@ impl Inner {
         }
     }
 
-    /// Returns the client's consumer, for calls that wait for the broker.
+    /// Locks the Rust consumer for a call that waits for the broker.
     pub(crate) async fn acquire(&self) -> client::Result<MutexGuard<'_, Reader>> {
         let reader = match self.reader.try_lock() {
             Ok(reader) => reader,
@@ -152,8 +152,8 @@ impl Inner {
         if self.closed.load(Ordering::Acquire) { Err(ClientError::Closed("consumer")) } else { Ok(reader) }
     }
 
-    /// Waits for the reader. A task that waits for messages releases it, and so does a task that is about to wait for
-    /// messages.
+    /// Locks the reader with priority over polls: a task that is waiting for messages, or is about to, releases the
+    /// lock.
     pub(crate) async fn claim(&self) -> MutexGuard<'_, Reader> {
         let _claim = Claim::new(&self.claims);
         let ask = async {
@@ -161,22 +161,24 @@ impl Inner {
             std::future::pending().await
         };
         tokio::select! {
-            // Queue for the lock before asking for it. Otherwise the task that releases the reader takes it again.
+            // Queue for the lock before notifying its holder. Otherwise the holder releases it and immediately
+            // reacquires it.
             biased;
             reader = self.reader.lock() => reader,
             reader = ask => reader,
         }
     }
 
-    /// Like [`Inner::acquire`], and assigns the partitions first.
+    /// Like [`Inner::acquire`], but also assigns the partitions of unresolved topics.
     pub(crate) async fn acquire_resolved(&self) -> client::Result<MutexGuard<'_, Reader>> {
         let mut reader = self.acquire().await?;
         self.resolve(&mut reader).await?;
         Ok(reader)
     }
 
-    /// Assigns all partitions of the topics that were given without a group. If the future is dropped before it ends,
-    /// nothing has changed. Topics that do not exist are read once they are created, unless the iteration has an end.
+    /// Assigns all partitions of the topics that were subscribed to without a group. This is cancellation safe:
+    /// dropping the future changes nothing. A missing topic is read once it is created, but is an error with
+    /// `stop_at_end`.
     pub(crate) async fn resolve(&self, reader: &mut Reader) -> client::Result<()> {
         let topics = self.unresolved.lock().clone();
         if topics.is_empty() {
@@ -199,7 +201,7 @@ impl Inner {
         Ok(())
     }
 
-    /// Fetches messages into the buffer, unless it has messages or rebalances already.
+    /// Fetches messages into the buffer, unless it already contains messages or rebalance events.
     async fn fetch(&self, reader: &mut Reader, max_records: Option<usize>, timeout: Duration) -> client::Result<()> {
         {
             let buffer = self.buffer.lock();
@@ -216,7 +218,7 @@ impl Inner {
         Ok(())
     }
 
-    /// Takes part in the group without fetching messages.
+    /// Processes rebalance events without fetching messages.
     pub(crate) async fn poll_events(self: Arc<Self>) -> client::Result<Advanced> {
         let mut reader = self.acquire().await?;
         if self.buffer.lock().events.is_empty() {
@@ -232,7 +234,7 @@ impl Inner {
             self.apply_early_seeks(reader);
         }
         for event in &events {
-            // An iteration is not at its end while the partitions that it had may come back.
+            // An iteration must not stop at the end while revoked partitions may still be reassigned to this consumer.
             match event {
                 RebalanceEvent::Assigned(_) => self.ends.lock().shared = true,
                 RebalanceEvent::Revoked(_) if reader.config().follows_coordinator => {}
@@ -242,9 +244,9 @@ impl Inner {
         self.buffer.lock().events.extend(events);
     }
 
-    /// Waits until there is a message or a rebalance, or the timeout expires. With `to_end` it also checks, first and
-    /// then regularly, whether the iteration is at its end. Dropping the future loses no message and releases the
-    /// reader.
+    /// Waits for a message, a rebalance or the timeout. With `to_end`, first checks whether the iteration has reached
+    /// the end, and waits only briefly so that the caller checks again. Dropping the future releases the reader and
+    /// loses no messages.
     pub(super) async fn advance(
         self: Arc<Self>,
         max_records: Option<usize>,
@@ -346,7 +348,8 @@ impl Inner {
         ends.warnings = Some(warnings);
     }
 
-    /// Logs the warnings of [`Inner::explain_end`] on the caller's thread, so that they appear before its loop ends.
+    /// Logs the warnings from [`Inner::explain_end`] on the caller's thread, so that they appear before the caller's
+    /// loop exits.
     pub(crate) fn log_end_warnings(&self, py: Python<'_>) -> PyResult<()> {
         let warnings = self.ends.lock().warnings.as_mut().map(std::mem::take);
         warnings.iter().flatten().try_for_each(|warning| log::now(py, log::Level::Warning, warning))
@@ -368,7 +371,8 @@ impl Inner {
         }
     }
 
-    /// Returns the positions after all messages that Python has received, except those that an end has left unfinished.
+    /// Returns the positions after all messages that Python has received, excluding messages marked as unfinished by a
+    /// close.
     pub(crate) fn handed_out(&self, reader: &Reader) -> HashMap<TopicPartition, CommittedOffset> {
         let mut all = reader.positions();
         let buffer = self.buffer.lock();
@@ -380,8 +384,8 @@ impl Inner {
         all
     }
 
-    /// Sets the client's positions to Python's, and drops the messages of these partitions (of all, if `None`) from the
-    /// buffer.
+    /// Rewinds the Rust consumer to Python's positions, and drops the buffered messages of these partitions (`None`
+    /// means all partitions).
     pub(crate) fn give_back(&self, reader: &mut Reader, partitions: Option<&[TopicPartition]>) {
         let mut buffer = self.buffer.lock();
         for (name, (place, _)) in buffer.places() {
@@ -392,8 +396,8 @@ impl Inner {
         }
     }
 
-    /// Calls the callbacks for rebalances, each once, until one returns an awaitable. No lock is held while Python
-    /// runs, because a callback may commit or seek.
+    /// Runs the callback for each pending rebalance event, stopping early if a callback returns an awaitable. No lock
+    /// is held while Python runs, because a callback may commit or seek.
     pub(crate) fn run_callbacks<'py>(&self, py: Python<'py>) -> PyResult<Option<Bound<'py, PyAny>>> {
         loop {
             let Some(event) = self.buffer.lock().events.pop_front() else { return Ok(None) };
@@ -419,7 +423,8 @@ impl Inner {
         }
     }
 
-    /// Waits as [`Inner::advance`] does, in a thread. A signal handler may use the consumer meanwhile.
+    /// Blocks the calling thread on a future such as [`Inner::advance`]. A signal handler may use the consumer during
+    /// the wait.
     pub(crate) fn wait(
         py: Python<'_>,
         advancing: impl Future<Output = client::Result<Advanced>> + Send + 'static,
@@ -435,7 +440,7 @@ impl Inner {
     }
 }
 
-/// Counts as one claim until it is dropped.
+/// A guard that increments [`Inner::claims`] for as long as it lives.
 struct Claim<'a>(&'a AtomicUsize);
 
 impl Claim<'_> {
@@ -455,12 +460,12 @@ fn busy() -> ClientError {
     ClientError::Invalid("another thread is using this consumer: a consumer serves one thread at a time".into())
 }
 
-/// A call of `process`. While it runs, the consumer commits only what the processor reports as done.
+/// A running `process` call, during which the consumer commits only what the processor reports as done.
 pub(crate) struct Processing {
-    /// The `Processor` of `_workers/process.py`.
+    /// The `Processor` object from `_workers/process.py`.
     pub(crate) processor: Py<PyAny>,
-    /// The interval in which the consumer commits by itself afterwards.
+    /// The auto-commit interval to restore when `process` returns.
     pub(crate) auto_commit: Option<Duration>,
-    /// Set when the consumer's client is closed. The next poll passes that to the processor.
+    /// Set when the consumer's client is closed. The next poll reports this to the processor.
     pub(crate) must_close: AtomicBool,
 }

@@ -1,14 +1,14 @@
-//! The consumer, for threads and for asyncio. Batches are fetched without the GIL. Messages are returned one by one
-//! from a buffer, so that the GIL changes hands only once for hundreds of messages.
+//! The sync and asyncio consumers. Batches are fetched without the GIL, and messages are returned one by one from a
+//! buffer, so the GIL is released only once per several hundred messages.
 //!
-//! | file | what is in it |
+//! | file | contents |
 //! |---|---|
-//! | this one | the two classes |
-//! | `inner` | the state of both |
-//! | `buffer` | the messages that Python has yet to take, and those in work |
-//! | `reading`, `seeks`, `closing` | polls and iteration, seeks, and the end |
+//! | `mod.rs` | the `Consumer` and `AsyncConsumer` classes |
+//! | `inner` | the state behind both classes |
+//! | `buffer` | buffered and in-progress messages |
+//! | `reading`, `seeks`, `closing` | polling and iteration, seeks, and shutdown |
 //! | `positioning` | the methods that seek, pause and resume |
-//! | `shared` | functions that both use |
+//! | `shared` | functions used by both classes |
 //! | `process` | `process`: the native part of `strandline/_workers/process.py` |
 
 mod buffer;
@@ -210,7 +210,7 @@ impl AsyncConsumer {
     }
 }
 
-/// Returns the offsets that a transaction commits for a consumer's group, and the identity to commit them with.
+/// Returns the group metadata and the offsets that a transaction commits on behalf of a consumer.
 pub fn group_offsets(
     consumer: &Bound<'_, PyAny>,
     offsets: Option<&Bound<'_, PyAny>>,

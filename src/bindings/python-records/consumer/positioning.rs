@@ -1,4 +1,4 @@
-//! The consumers' methods that control where reading continues: seeking, pausing and resuming.
+//! The consumer methods that control the read position: seek, pause and resume.
 
 use pyo3::prelude::*;
 use pyo3::types::PyList;

@@ -1,4 +1,5 @@
-//! Processing messages side by side: the methods that `python/strandline/_workers/process.py` builds on.
+//! The native methods behind `Consumer.process`, which `python/strandline/_workers/process.py` uses to process messages
+//! concurrently.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -27,11 +28,11 @@ use crate::consumer::{AsyncConsumer, Consumer, shared};
 use crate::producer::{AsyncProducer, Producer};
 use crate::queue::letter_configs;
 
-/// One call of `_poll`.
+/// The state of one `_poll` call.
 struct Polling {
     inner: Arc<Inner>,
-    /// The list for the messages. The processor has it before the call, so that an interrupt after the call loses none.
-    /// Without it, the consumer only takes part in its group.
+    /// The list that receives the messages. The processor owns it before the call, so an interrupt after the call loses
+    /// no messages. If `None`, the consumer only handles rebalance events.
     inbox: Option<Py<PyList>>,
     deadline: Instant,
     has_waited: bool,
@@ -43,7 +44,7 @@ impl Polling {
         Ok(Polling { inner: inner.clone(), inbox, deadline, has_waited: false })
     }
 
-    /// Moves the fetched messages to the inbox. Returns what to wait for next; `None` if the call is over.
+    /// Moves the fetched messages to the inbox. Returns the next future to wait for, or `None` if the call is complete.
     fn step(&mut self, py: Python<'_>) -> PyResult<Option<BoxFuture<'static, client::Result<Advanced>>>> {
         self.inner.update_processor(py)?;
         let has_waited = std::mem::replace(&mut self.has_waited, true);
@@ -51,7 +52,7 @@ impl Polling {
             return Ok((!has_waited).then(|| Box::pin(self.inner.clone().poll_events()) as BoxFuture<'static, _>));
         };
         let messages = self.inner.take(usize::MAX);
-        // The processor keeps its own account of the messages in work.
+        // The processor tracks in-progress messages itself.
         self.inner.buffer.lock().finish();
         if !messages.is_empty() {
             return messages.into_iter().try_for_each(|message| inbox.bind(py).append(message)).map(|()| None);
@@ -65,7 +66,8 @@ impl Polling {
 }
 
 impl Inner {
-    /// Refuses to return messages while `process` is running, which would commit them.
+    /// Fails while `process` is running, because the processor would commit messages that were returned to another
+    /// caller.
     pub(crate) fn check_not_processing(&self) -> PyResult<()> {
         match *self.processing.borrow() {
             Some(_) => Err(errors::invalid(
@@ -75,7 +77,7 @@ impl Inner {
         }
     }
 
-    /// Prepares a loop over the messages, which reads up to the current ends with `stop_at_end`.
+    /// Starts an iteration. Clears the cached end offsets, so that `stop_at_end` reads up to the current end.
     pub(crate) fn begin_loop(&self) -> PyResult<&LoopWatch> {
         self.check_not_processing()?;
         self.ends.lock().at.clear();
@@ -87,7 +89,8 @@ impl Inner {
         self.processing.borrow().as_ref().map(|processing| processing.processor.bind(py).clone())
     }
 
-    /// Returns the offsets that a commit was called with. By default they are those of the processor, or `None` without one.
+    /// Converts the `offsets` argument of `commit`. Defaults to the processor's offsets, or to `None` if `process` is
+    /// not running.
     pub(crate) fn offsets_to_commit(
         &self,
         py: Python<'_>,
@@ -99,7 +102,7 @@ impl Inner {
         }
     }
 
-    /// Passes the seeks of the program, and the end of the consumer's client, to the processor.
+    /// Notifies the processor of the application's seeks, and of a close of the consumer's client.
     fn update_processor(&self, py: Python<'_>) -> PyResult<()> {
         let processing = self.processing.borrow().clone();
         let Some(processing) = processing else { return Ok(()) };
@@ -114,7 +117,8 @@ impl Inner {
         Ok(())
     }
 
-    /// Like [`Inner::offsets_to_commit`], for a transaction: that of a handler includes the handler's message.
+    /// Like [`Inner::offsets_to_commit`], but for a transaction. Inside a handler, the default includes the handler's
+    /// current message.
     pub(crate) fn offsets_to_send(
         &self,
         py: Python<'_>,
@@ -127,7 +131,7 @@ impl Inner {
         }
     }
 
-    /// Returns given offsets with the ids of their topics. The ledger of `process` has only numbers.
+    /// Fills in the topic IDs of explicit offsets. The ledger of `process` stores offsets without topic IDs.
     pub(crate) fn with_topic_ids(
         &self,
         reader: &client::consumer::Consumer,
@@ -137,7 +141,7 @@ impl Inner {
         reader.with_topic_ids(offsets, is_processing)
     }
 
-    /// Sets the positions, and drops the fetched messages of these partitions.
+    /// Sets the positions of these partitions and drops their buffered messages.
     fn rewind(&self, reader: &mut client::consumer::Consumer, positions: HashMap<PartitionArgument, Offset>) {
         for (PartitionArgument(name), offset) in positions {
             reader.rewind(&name, offset);

@@ -1,4 +1,5 @@
-//! Polls and iteration, for threads and for asyncio. Asking for messages finishes those that were taken before.
+//! Polling and iteration for the sync and asyncio consumers. Requesting more messages marks the previous messages as
+//! finished.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -14,7 +15,7 @@ use crate::consumer::AsyncConsumer;
 use crate::consumer::inner::{Advanced, Inner, WAIT};
 use crate::message::Message;
 
-/// Returns up to `max_records` messages, or waits for some until the timeout.
+/// Returns up to `max_records` messages, waiting until the timeout if none are buffered.
 pub(super) fn poll(
     py: Python<'_>,
     inner: &Arc<Inner>,
@@ -39,7 +40,7 @@ pub(super) fn poll(
     }
 }
 
-/// Returns the next message; `None` at the end of an iteration with an end.
+/// Returns the next message, or `None` when a `stop_at_end` iteration has reached the end.
 #[inline]
 pub(super) fn next(py: Python<'_>, inner: &Arc<Inner>) -> PyResult<Option<Message>> {
     inner.taker.note_thread();
@@ -72,8 +73,8 @@ fn wait_for_next(py: Python<'_>, inner: &Arc<Inner>) -> PyResult<Option<Message>
     }
 }
 
-/// Returns the coroutine of `poll` (with `max_records` and a timeout) or of an iteration (without a timeout), which end
-/// differently.
+/// Returns the coroutine for `poll` or `__anext__`. If `poll` is `Some(timeout)`, the coroutine returns a list of up to
+/// `max_records` messages. Otherwise it returns the iteration's next message.
 pub(super) fn later(
     name: &'static str,
     consumer: &Bound<'_, AsyncConsumer>,

@@ -1,4 +1,4 @@
-//! Seeks. One that comes before the consumer has partitions applies to its next assignment.
+//! Seeking. A seek made before the consumer has any partitions is deferred until its next assignment.
 
 use pyo3::prelude::*;
 use strandline_client as client;
@@ -9,7 +9,7 @@ use strandline_python_runtime::{errors, log};
 
 use crate::consumer::inner::Inner;
 
-/// Where a seek leads.
+/// The position to seek to.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum Target {
     Offset(Offset),
@@ -19,7 +19,7 @@ pub(crate) enum Target {
 }
 
 impl Target {
-    /// Seeks in these partitions.
+    /// Seeks each of `partitions` to this target.
     fn apply(self, reader: &mut Reader, partitions: &[TopicPartition]) -> client::Result<()> {
         match self {
             Target::Offset(offset) => partitions.iter().try_for_each(|name| reader.seek(name, offset)),
@@ -30,11 +30,11 @@ impl Target {
     }
 }
 
-/// A seek that waits for an assignment: in these partitions, or in all if there are none.
+/// A seek that is deferred until the next assignment. An empty list means all assigned partitions.
 pub(crate) type EarlySeek = (Vec<TopicPartition>, Target);
 
 impl Inner {
-    /// Seeks in these partitions, or in all if there are none, and drops the messages of the old positions.
+    /// Seeks `partitions` (all assigned partitions if empty), and drops the messages fetched from the old positions.
     pub(crate) fn seek(&self, py: Python<'_>, partitions: Vec<TopicPartition>, target: Target) -> PyResult<()> {
         let mut reader = self.reader(py)?;
         let assigned = reader.assignment();
@@ -51,7 +51,7 @@ impl Inner {
         Ok(())
     }
 
-    /// Carries out the seeks that wait for an assignment, if there is one.
+    /// Applies the deferred seeks. Does nothing if the consumer has no assignment yet.
     pub(crate) fn apply_early_seeks(&self, reader: &mut Reader) {
         let assigned = reader.assignment();
         if assigned.is_empty() {

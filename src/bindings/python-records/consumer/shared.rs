@@ -1,4 +1,4 @@
-//! Functions that both consumer classes use.
+//! Functions used by both `Consumer` and `AsyncConsumer`.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -19,7 +19,7 @@ use strandline_python_runtime::{ProcessLocal, convert, errors, spelling, types};
 use crate::consumer::inner::{Callbacks, Ends, Inner};
 use crate::message::Message;
 
-/// The state of both classes.
+/// The implementation that both `Consumer` and `AsyncConsumer` wrap.
 pub(crate) struct Shared {
     pub(crate) inner: ProcessLocal<Arc<Inner>>,
 }
@@ -72,7 +72,7 @@ impl Shared {
         }
     }
 
-    /// Looks up offsets by time.
+    /// Returns a call that looks up offsets by timestamp and converts each result with `value`.
     pub(super) fn listed(
         &self,
         wanted: HashMap<TopicPartition, Timestamp>,
@@ -113,7 +113,7 @@ impl Drop for Shared {
     }
 }
 
-/// Returns the keywords of a consumer, with the argument `start` under Kafka's name.
+/// Returns a copy of the config keywords, with the `start` argument added as `auto_offset_reset`.
 pub fn with_start<'py>(
     py: Python<'py>,
     start: Option<String>,
@@ -129,7 +129,7 @@ pub fn with_start<'py>(
     Ok(keywords)
 }
 
-/// Returns the largest number of messages that `poll` may return.
+/// Validates the `max_records` argument of `poll`.
 pub(crate) fn most(max_records: Option<Most>) -> PyResult<Option<usize>> {
     match max_records.map(|limit| limit.0) {
         Some(limit) if limit < 1 => Err(errors::invalid(format!(
@@ -139,7 +139,8 @@ pub(crate) fn most(max_records: Option<Most>) -> PyResult<Option<usize>> {
     }
 }
 
-/// The first argument of `poll`, where confluent-kafka has the timeout.
+/// The first argument of `poll`. A float gets a specific error, because confluent-kafka takes the timeout in this
+/// position.
 pub(crate) struct Most(i64);
 
 impl<'py> FromPyObject<'_, 'py> for Most {
@@ -157,7 +158,7 @@ impl<'py> FromPyObject<'_, 'py> for Most {
     }
 }
 
-/// Returns the offsets that `commit` was called with; `None` for all returned messages.
+/// Converts the `offsets` argument of `commit`. `None` means all messages returned so far.
 pub(super) fn offsets(
     offsets: Option<&Bound<'_, PyAny>>,
 ) -> PyResult<Option<HashMap<TopicPartition, CommittedOffset>>> {
@@ -177,7 +178,7 @@ pub fn wanted_times(
     timestamps.into_iter().map(|(named, time)| Ok((named.0, convert::timestamp(&time)?))).collect()
 }
 
-/// Converts the result of a lookup by time to an `OffsetAndTimestamp`.
+/// Converts the result of a timestamp lookup to an `OffsetAndTimestamp`, or to `None` if no record matched.
 pub fn found_time(py: Python<'_>, listed: &ListedOffset) -> PyResult<Py<PyAny>> {
     if listed.offset < 0 {
         return Ok(py.None());
@@ -191,5 +192,5 @@ pub fn found_offset(py: Python<'_>, listed: &ListedOffset) -> PyResult<Py<PyAny>
     Ok(listed.offset.into_pyobject(py)?.into_any().unbind())
 }
 
-/// How long a consumer may take to commit and to leave its group: the deadline of a stop by SIGTERM.
+/// The default timeout for committing and leaving the group on close. It matches the shutdown deadline after SIGTERM.
 pub(crate) const CLOSE: Duration = Duration::from_secs(25);

@@ -77,7 +77,8 @@ impl Shared {
             if let Some(bytes) = self.schemas.encode_offline(&inner.source, topic, encoding, object)? {
                 return Ok(RecordPart::Encoded(Some(Cow::Owned(bytes))));
             }
-            // The caller may modify the object after `send` returns, so one that cannot be copied is encoded here.
+            // Copy the object, because the caller may modify it after `send` returns. If it cannot be copied, encode it
+            // now.
             if let Ok(copy) = object.py().import("copy")?.call_method1("deepcopy", (object,)) {
                 return Ok(RecordPart::Deferred(DeferredObject {
                     object: copy.unbind(),

@@ -1,4 +1,4 @@
-//! A job of a queue, and the decision about it.
+//! A job from a queue, and its acknowledgement.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -14,11 +14,12 @@ use strandline_python_runtime::errors;
 use super::NativeQueue;
 use crate::message::{Message, MessageBatch};
 
-/// How long an interrupt may take from a loop to the `close` of its queue.
+/// The time allowed for an interrupt to propagate from a loop body to the queue's `close` call.
 const UNWIND_GRACE: Duration = Duration::from_secs(1);
 
-/// Returns what becomes of a job whose work an exception has ended. Ctrl-C, a cancellation and an exit with success are
-/// orderly stops, and not failures of the job. The end of a generator may hide a failure of its caller.
+/// Returns the outcome of a job whose processing raised an exception. Ctrl-C, cancellation and a successful
+/// `SystemExit` are clean shutdowns, not job failures. `GeneratorExit` counts as a failure, because it may hide an
+/// exception in the generator's caller.
 pub(super) fn after_error(error: &Bound<'_, PyAny>) -> ShareRecordOutcome {
     let is_failure = match error.is_instance_of::<PySystemExit>() {
         true => error.getattr("code").and_then(|code| code.is_truthy()).unwrap_or(true),
@@ -27,7 +28,7 @@ pub(super) fn after_error(error: &Bound<'_, PyAny>) -> ShareRecordOutcome {
     if is_failure { ShareRecordOutcome::Release } else { ShareRecordOutcome::HandBack }
 }
 
-/// A job that this process has taken. If it is dropped without a decision, it is released.
+/// A job that this process has acquired. Dropping it without an acknowledgement releases it.
 pub(super) struct Held {
     /// Keeps the queue open.
     pub(super) queue: Py<NativeQueue>,
@@ -36,14 +37,14 @@ pub(super) struct Held {
     is_suspect: bool,
     is_last: bool,
     decided: Mutex<Option<ShareRecordOutcome>>,
-    /// Whether it was rejected, and the broker learns that only after its dead letter is written.
+    /// Whether the job was rejected, but the acknowledgement is deferred until its dead letter is written.
     awaits_letter: AtomicBool,
-    /// Whether its loop has ended without a decision; see [`Held::set_aside`].
+    /// Whether the job's loop exited without acknowledging it. See [`AcquiredJob::set_aside`].
     is_aside: AtomicBool,
 }
 
 impl Held {
-    /// Decides about the job, unless that was done before.
+    /// Acknowledges the job. Repeating the same outcome has no effect, and a different outcome is an error.
     pub(super) fn decide(&self, decision: ShareRecordOutcome) -> PyResult<bool> {
         let queue = self.queue.get().queue()?;
         let mut decided = self.decided.lock();
@@ -74,15 +75,15 @@ impl Held {
         }
     }
 
-    /// Releases the job when its queue is used again, unless the program decides about it before. If an interrupt closes
-    /// the queue, the job is handed back.
+    /// Defers the job's release until the queue is next used, so that the application can still acknowledge it. If an
+    /// interrupt closes the queue first, the job is handed back.
     pub(super) fn set_aside(&self) -> PyResult<()> {
         self.queue.get().opened.get()?.unfinished.lock().push(self.id);
         self.is_aside.store(true, Ordering::Release);
         Ok(())
     }
 
-    /// Releases a job that was set aside after a moment, also if its queue is not used again.
+    /// Releases a set-aside job after [`UNWIND_GRACE`], even if the queue is never used again.
     pub(super) fn release_soon(&self) -> PyResult<()> {
         let (opened, id) = (Arc::downgrade(self.queue.get().opened.get()?), self.id);
         runtime::handle()?.spawn(async move {
@@ -102,7 +103,7 @@ impl Held {
 impl Drop for Held {
     fn drop(&mut self) {
         if self.decided.get_mut().is_none() && *self.is_aside.get_mut() {
-            // In a forked child the queue does not exist.
+            // This fails in a forked child, where the queue does not exist.
             let _ = self.release_soon();
             return;
         }
@@ -140,7 +141,7 @@ impl Drop for Held {
 pub struct Job(pub(super) Held);
 
 impl Job {
-    /// Creates the object for a job that the queue has taken.
+    /// Creates the Python object for an acquired record.
     pub(super) fn create(native: &Bound<'_, NativeQueue>, job: &queue::ShareConsumerRecord) -> PyResult<Py<Job>> {
         let batch = Arc::new(MessageBatch::read(&job.record, native.get().source.registry().cloned()));
         let held = Held {

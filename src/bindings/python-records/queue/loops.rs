@@ -1,14 +1,14 @@
-//! Loops over a queue, and what becomes of a job that the body has not decided.
+//! Iteration over a queue, and the outcome of a job that the loop body did not acknowledge.
 //!
-//! | the loop | explicit | implicit |
+//! | the loop | explicit acknowledgement | implicit acknowledgement |
 //! |---|---|---|
 //! | asks for the next job | an error | accepted |
 //! | ends with `break` or `return` | set aside | accepted |
 //! | ends with an exception | released | released |
 //! | ends for an unknown reason | set aside | set aside, with a warning |
 //!
-//! A job that is set aside is released, unless the program decides about it in time. Only the implicit loop needs to know
-//! why it has ended, which `python/strandline/queue/_loops.py` finds out.
+//! A job that is set aside is released unless the application acknowledges it in time. Only implicit mode needs to know
+//! why the loop exited, which `python/strandline/queue/_loops.py` determines.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -34,11 +34,11 @@ pub(super) struct Current(Arc<Mutex<Iteration>>);
 #[derive(Default)]
 struct Iteration {
     job: Option<Py<Job>>,
-    /// The code and the instruction that have asked for the job.
+    /// The code object address and bytecode offset of the caller that requested the job.
     caller: Option<(usize, i64)>,
-    /// The `Loop` of `queue/_loops.py` for that caller. An explicit loop has none.
+    /// The `Loop` object from `queue/_loops.py` that watches the caller. Always `None` in explicit mode.
     watcher: Option<Py<PyAny>>,
-    /// Whether a `for` over a kept iterator has ended without an exception while it had this job.
+    /// Whether a `for` loop over a stored iterator exited without an exception while this job was current.
     has_left: bool,
 }
 
@@ -51,10 +51,10 @@ impl Current {
         drop(before);
     }
 
-    /// Begins a turn. An implicit loop accepts the last job, unless the body has decided about it.
+    /// Starts the next iteration. In implicit mode, accepts the previous job unless the loop body acknowledged it.
     ///
     /// # Errors
-    /// The loop is explicit, and its last job is undecided.
+    /// Fails in explicit mode if the previous job was not acknowledged.
     pub(super) fn turn(&self, py: Python<'_>, queue: &NativeQueue) -> PyResult<()> {
         match (self.take_undecided(), queue.is_explicit) {
             (None, true) => Ok(()),
@@ -82,7 +82,7 @@ impl Current {
         self.0.lock().watcher.as_ref().map(|watcher| watcher.bind(py).clone())
     }
 
-    /// Creates the watcher for the code that asks for a job, unless it has also asked for the last one.
+    /// Creates a watcher for the code that is requesting a job, unless the same call site requested the previous job.
     fn watch(&self, py: Python<'_>) -> PyResult<()> {
         let caller = caller(py).ok();
         let turn = self.0.lock();
@@ -99,10 +99,11 @@ impl Current {
         Ok(())
     }
 
-    /// Ends the last turn. Python drops the iterator of a loop while an exception of the body leaves the loop, and after
-    /// `break` or `return` without one. But a generator hides the exception, and a variable or a traceback delays the drop.
+    /// Settles the last job when the loop exits. Python drops a loop's iterator with the exception pending if the body
+    /// raised, and with no exception after `break` or `return`. However, a generator hides the exception, and a
+    /// reference from a variable or traceback delays the drop.
     fn end(&self) {
-        // The traceback may keep the job for long.
+        // Do not rely on the job being dropped: a traceback may keep it alive for a long time.
         let Some(job) = self.take_undecided() else { return };
         // In a forked child the queue does not exist.
         if job.get().0.queue.get().queue().is_err() {
@@ -119,7 +120,7 @@ impl Current {
             ended
         });
         if ended.flatten().is_none() {
-            // This fails only if the job is decided.
+            // This fails only if the job was already acknowledged.
             let _ = job.get().0.decide(ShareRecordOutcome::Release);
         }
     }
@@ -132,14 +133,15 @@ impl Current {
             return accept(job);
         }
         held.set_aside()?;
-        // The result of a call may have the job. Otherwise a traceback may keep it, and it would stay locked.
+        // A call in progress may return the job to its caller. Otherwise release it soon, because a traceback could
+        // keep it alive and locked.
         if !watcher.call_method0("is_in_call")?.is_truthy()? {
             held.release_soon()?;
         }
         names::loops::warn.call(job.py(), (job,)).map(drop)
     }
 
-    /// Notes whether a `for` over a kept iterator is seen to end without an exception.
+    /// Records whether a `for` loop over a stored iterator exited without an exception.
     fn leave(&self, py: Python<'_>) {
         let job = self.0.lock().job.as_ref().map(|job| job.clone_ref(py));
         let Some((watcher, job)) = self.watcher(py).zip(job) else { return };
@@ -152,7 +154,7 @@ impl Current {
     }
 }
 
-/// Accepts a job for an implicit loop. The first time, it logs how to be explicit.
+/// Accepts a job in implicit mode. The first call per queue logs a hint about explicit acknowledgement.
 fn accept(job: &Bound<'_, Job>) -> PyResult<()> {
     let held = &job.get().0;
     held.decide(ShareRecordOutcome::Accept)?;
@@ -163,7 +165,8 @@ fn accept(job: &Bound<'_, Job>) -> PyResult<()> {
     Ok(())
 }
 
-/// Handles an error during a drop, which cannot raise it: Ctrl-C comes again, and others are printed.
+/// Handles an error in a destructor, which cannot raise. A `KeyboardInterrupt` is signaled again, and other errors are
+/// reported as unraisable.
 fn handle_drop_error(py: Python<'_>, error: PyErr) {
     if !error.is_instance_of::<PyKeyboardInterrupt>(py)
         || py.import("_thread").and_then(|thread| thread.call_method0("interrupt_main")).is_err()
@@ -172,7 +175,7 @@ fn handle_drop_error(py: Python<'_>, error: PyErr) {
     }
 }
 
-/// Returns the address of the running Python code, and the offset of its instruction.
+/// Returns the address of the calling Python code object, and the offset of its current instruction.
 fn caller(py: Python<'_>) -> PyResult<(usize, i64)> {
     static GET_FRAME: PyOnceLock<Py<PyAny>> = PyOnceLock::new();
     let frame = GET_FRAME.import(py, "sys", "_getframe")?.call0()?;
@@ -180,7 +183,7 @@ fn caller(py: Python<'_>) -> PyResult<(usize, i64)> {
     Ok((code.as_ptr().addr(), frame.getattr(intern!(py, "f_lasti"))?.extract()?))
 }
 
-/// Ends the last turn when no iterator can continue the loop.
+/// Settles the last job when all of the loop's iterators have been dropped.
 #[derive(Default)]
 struct Loop(Current);
 
@@ -190,8 +193,8 @@ impl Drop for Loop {
     }
 }
 
-/// An iterator's part in a loop. A `for` over an iterator that the program keeps gets another one for the same loop, because
-/// only the drop of an iterator shows that the body has raised.
+/// An iterator's handle on its loop. A `for` statement over a stored iterator gets a second iterator for the same loop,
+/// because dropping an iterator is the only way to detect that the body raised.
 #[derive(Default)]
 struct LoopEntry {
     of: Arc<Loop>,

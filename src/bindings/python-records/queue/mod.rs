@@ -1,4 +1,4 @@
-//! The native part of queues: the jobs of a share group, one by one.
+//! The native implementation of queues, which return the records of a share group as individual jobs.
 //!
 //! The public classes, `strandline.Queue` and `strandline.AsyncQueue`, are written in Python
 //! (`python/strandline/queue/__init__.py`).
@@ -34,7 +34,7 @@ use strandline_python_runtime::coroutine::{Coroutine, CoroutineStep};
 use strandline_python_runtime::{Close, CloseFuture, ProcessLocal, arg, convert, errors};
 use strandline_python_source::ClusterSource;
 
-/// How long a queue that was dropped or closed may take to report its jobs and to leave its group.
+/// The timeout for sending acknowledgements and leaving the group when a queue is closed or dropped.
 const CLOSE: Duration = Duration::from_secs(30);
 
 /// The options of a new queue.
@@ -49,7 +49,7 @@ pub struct QueueSpec<'a, 'py> {
     pub keywords: Option<&'a Bound<'py, PyDict>>,
 }
 
-/// Creates a queue; `class` is the name of its public class.
+/// Creates a queue and wraps it in the public Python class `class`.
 pub fn make<'py>(
     py: Python<'py>,
     source: &Arc<ClusterSource>,
@@ -94,28 +94,30 @@ pub(crate) fn letter_configs(py: Python<'_>) -> PyResult<Bound<'_, PyDict>> {
 
 struct Opened {
     queue: ShareConsumer,
-    /// Whether `run` may have jobs in work.
+    /// Whether `run` may still be processing jobs.
     is_running: watch::Sender<bool>,
-    /// The last jobs of loops that have ended without a decision. If Ctrl-C was the reason, `close` hands them back.
+    /// Jobs left unacknowledged by loops that have exited. If a loop exited because of Ctrl-C, `close` hands its job
+    /// back.
     unfinished: Mutex<Vec<ShareConsumerRecordId>>,
 }
 
 impl Opened {
-    /// Releases the undecided last jobs of loops: the program goes on, so no interrupt has ended these loops.
+    /// Releases the jobs in `unfinished`. The application is still using the queue, so their loops were not
+    /// interrupted.
     fn release_unfinished(&self) {
         for id in std::mem::take(&mut *self.unfinished.lock()) {
             self.queue.decide(id, ShareRecordOutcome::Release);
         }
     }
 
-    /// Removes a job from the unfinished ones. Returns `false` if it was released already.
+    /// Removes a job from `unfinished`. Returns `false` if the job was already released.
     fn reclaim(&self, id: ShareConsumerRecordId) -> bool {
         let mut unfinished = self.unfinished.lock();
         unfinished.iter().position(|known| *known == id).map(|at| unfinished.remove(at)).is_some()
     }
 
     async fn close_now(self: Arc<Self>, timeout: Duration) {
-        // Without an answer in time, the brokers release the jobs when the connections end.
+        // If this times out, the brokers release the jobs when the connections close.
         let closing = tokio::time::timeout(timeout, self.queue.close());
         let describe = || "the brokers, to acknowledge finished jobs and leave the group".to_owned();
         let _ = SlowClose::new("queue", timeout).wait(closing, describe).await;
@@ -123,7 +125,7 @@ impl Opened {
 }
 
 impl Close for Opened {
-    /// Closes the queue with its client, after the jobs that `run` has in work.
+    /// Closes the queue when its client closes, after waiting for the jobs that `run` is processing.
     fn close(self: Arc<Self>, within: Duration) -> CloseFuture {
         Box::pin(async move {
             let (began, mut running) = (Instant::now(), self.is_running.subscribe());
@@ -145,17 +147,18 @@ pub struct NativeQueue {
     opened: ProcessLocal<Arc<Opened>>,
     idle: Option<Duration>,
     source: Arc<ClusterSource>,
-    /// Set when `run` has begun.
+    /// Set when `run` starts.
     run: OnceLock<Run>,
-    /// Whether its loops never accept a job.
+    /// Whether acknowledgement is explicit, so that loops never accept a job automatically.
     is_explicit: bool,
-    /// Whether a loop has accepted a job, and has logged how to be explicit.
+    /// Whether the hint about explicit acknowledgement has been logged.
     has_advised: AtomicBool,
 }
 
-/// A call of `run`. It decides about each job itself, so one that is dropped was interrupted, and is handed back.
+/// A `run` call. `run` acknowledges every job itself, so a job that is dropped unacknowledged was interrupted and is
+/// handed back.
 struct Run {
-    /// Whether a job that its handler rejects stays locked until it is in the dead-letter topic.
+    /// Whether a rejected job stays locked until it has been written to the dead-letter topic.
     has_dead_letters: bool,
 }
 
@@ -164,13 +167,13 @@ impl NativeQueue {
         Ok(&self.opened.get()?.queue)
     }
 
-    /// Returns the next job if it has arrived.
+    /// Returns the next job if one is available, without waiting.
     fn taken(slf: &Bound<'_, Self>) -> PyResult<Option<Py<Job>>> {
         slf.get().release_unfinished()?;
         slf.get().queue()?.take().map(|job| Job::create(slf, &job)).transpose()
     }
 
-    /// Waits for the next job until the deadline. Returns `None` if there is none, or if the queue was closed.
+    /// Waits for the next job until the deadline. Returns `None` on a timeout or if the queue was closed.
     fn awaited(slf: &Bound<'_, Self>, deadline: Option<Instant>) -> PyResult<Option<Py<Job>>> {
         loop {
             if let Some(job) = NativeQueue::taken(slf)? {
@@ -184,7 +187,7 @@ impl NativeQueue {
         }
     }
 
-    /// Returns the coroutine of `next`, or with `current` that of a loop's next turn.
+    /// Returns the coroutine for `next`, or for a loop's `__anext__` if `current` is given.
     fn later(
         slf: &Bound<'_, Self>,
         name: &'static str,
@@ -208,7 +211,7 @@ impl NativeQueue {
                 deadline = timeout.map(|timeout| Instant::now() + timeout);
                 current.iter().try_for_each(|current| current.turn(py, native.get()))?;
             }
-            // A task that is cancelled while it waits has taken no job.
+            // Take the job only after the wait, so that a task that is cancelled while waiting holds no job.
             if let Some(job) = NativeQueue::taken(native.bind(py))? {
                 current.iter().for_each(|current| current.set(py, &job));
                 return Ok(CoroutineStep::Done(job.into_any()));
@@ -219,7 +222,7 @@ impl NativeQueue {
     }
 }
 
-/// Waits until a job has arrived, none has for the time `idle`, or the deadline is over.
+/// Waits until a job arrives, the queue has been idle for `idle`, or the deadline passes.
 async fn wait_for_job(
     queue: ShareConsumer,
     idle: Option<Duration>,

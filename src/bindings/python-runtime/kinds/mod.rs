@@ -1,15 +1,15 @@
-//! One converter for each kind of argument. Each takes the name of the parameter for its error.
+//! One converter for each kind of argument. Every converter takes the parameter's name, for use in error messages.
 //!
-//! | kind | what it takes |
+//! | kind | accepted values |
 //! |---|---|
-//! | duration | seconds, a `timedelta`, or text such as "5s", "1min" or "2 hours" |
-//! | size | bytes, or text such as "2GiB" or "2G" |
+//! | duration | seconds, a `timedelta`, or a string such as "5s", "1min" or "2 hours" |
+//! | size | bytes, or a string such as "2GiB" or "2G" |
 //! | path | `str` or `os.PathLike`; `~` is the home directory, and a relative path is resolved immediately |
 //! | topics | a name or a `Topic`, or a list of those |
 //! | partitions | a `TopicPartition` or a pair, or a list of those; in a known topic, a number or a list of numbers |
 //! | settings | a mapping, or the path of a properties file |
 //!
-//! A list is any iterable except text and mappings. [`crate::arg`] applies the converters to the parameters of the bindings.
+//! A list is any iterable other than a string or mapping. [`crate::arg`] binds these converters to parameter names.
 
 use std::borrow::Cow;
 use std::ops::Deref;
@@ -36,11 +36,11 @@ const TOPIC: &str = "a topic: its name or a Topic";
 const PARTITION: &str = "a partition: a TopicPartition or a pair such as ('orders', 0)";
 const SETTINGS: &str = "a dict of settings";
 
-/// Returns the error for an argument that is not of its kind. It is both a `TypeError` and a `ValueError`.
+/// Returns the error for an invalid argument. The exception is both a `TypeError` and a `ValueError`.
 #[cold]
 pub fn refused(name: &str, value: &Bound<'_, PyAny>, takes: &str) -> PyErr {
     let make = || -> PyResult<PyErr> {
-        // The repr of other objects may be long, contain secrets or send requests.
+        // Show only scalars: the `repr` of other objects may be long, contain secrets or send requests.
         let is_scalar = value.is_none()
             || value.is_instance_of::<PyString>()
             || value.is_instance_of::<PyInt>()
@@ -52,7 +52,7 @@ pub fn refused(name: &str, value: &Bound<'_, PyAny>, takes: &str) -> PyErr {
     make().unwrap_or_else(|error| error)
 }
 
-/// Extracts a value, and replaces the `TypeError` of pyo3 with one that names the parameter.
+/// Extracts a value, and replaces PyO3's `TypeError` with an error that names the parameter.
 fn extracted<'py, T>(name: &str, value: &Bound<'py, PyAny>, takes: &str) -> PyResult<T>
 where
     T: for<'a> FromPyObject<'a, 'py, Error = PyErr>,
@@ -80,14 +80,14 @@ pub fn seconds(name: &str, value: &Bound<'_, PyAny>) -> PyResult<f64> {
     }
 }
 
-/// Returns a duration that is finite and not negative. Its text must have a unit.
+/// Returns a finite, non-negative duration. A string must include a unit.
 pub fn duration(name: &str, value: &Bound<'_, PyAny>) -> PyResult<Duration> {
     let duration = Duration::try_from_secs_f64(seconds(name, value)?).ok();
     let lacks_unit = value.cast::<PyString>().is_ok_and(|text| units::millis(&text.to_string_lossy()).is_none());
     duration.filter(|_| !lacks_unit && !value.is_instance_of::<PyBool>()).ok_or_else(|| refused(name, value, DURATION))
 }
 
-/// Returns a size in bytes. A fraction of a byte is cut off.
+/// Returns a size in bytes, truncating any fraction.
 pub fn size(name: &str, value: &Bound<'_, PyAny>) -> PyResult<i64> {
     let bytes = if let Ok(text) = value.cast::<PyString>() {
         let text = text.to_str()?;
@@ -100,7 +100,7 @@ pub fn size(name: &str, value: &Bound<'_, PyAny>) -> PyResult<i64> {
     bytes.ok_or_else(|| refused(name, value, SIZE))
 }
 
-/// Returns whether a value has the type of a path.
+/// Returns whether a value is a `str` or an `os.PathLike`.
 pub fn is_path(value: &Bound<'_, PyAny>) -> PyResult<bool> {
     Ok(value.is_instance_of::<PyString>() || value.hasattr("__fspath__")?)
 }
@@ -110,8 +110,8 @@ pub fn path(name: &str, value: &Bound<'_, PyAny>) -> PyResult<PathBuf> {
     Ok(resolve(&unresolved_path(name, value)?)?)
 }
 
-/// Returns a path, with the home folder in place of `~`. A path that exists as it is written stays unchanged, because the
-/// data is there.
+/// Returns a path with a leading `~` expanded to the home directory. If the literal path exists, it is returned
+/// unchanged, because it may already contain data.
 pub(crate) fn unresolved_path(name: &str, value: &Bound<'_, PyAny>) -> PyResult<PathBuf> {
     let path: PathBuf = extracted(name, value, PATH)?;
     if !path.as_os_str().as_encoded_bytes().starts_with(b"~") || path.exists() {
@@ -125,14 +125,15 @@ pub fn paths(name: &str, value: &Bound<'_, PyAny>) -> PyResult<Vec<PathBuf>> {
     each(name, value, is_path(value)?, PATH, path)
 }
 
-/// Returns the path of a data dir or a snapshot, which must be no URL.
+/// Returns the local path of a data directory or snapshot. URLs are rejected.
 pub fn local_path(name: &str, value: &Bound<'_, PyAny>) -> PyResult<PathBuf> {
     let path = path(name, value)?;
     strandline_config::rules::check_folder(name, &path).map_err(PyValueError::new_err)?;
     Ok(path)
 }
 
-/// Returns the folder in which brokers start. Text that is the address of a broker does not become a new folder.
+/// Returns the data directory for new brokers. A string that looks like a broker address is rejected, unless such a
+/// directory exists.
 pub fn data_dir(name: &str, value: &Bound<'_, PyAny>) -> PyResult<PathBuf> {
     let directory = unresolved_path(name, value)?;
     match directory.to_str() {
@@ -149,15 +150,15 @@ pub fn data_dir(name: &str, value: &Bound<'_, PyAny>) -> PyResult<PathBuf> {
     }
 }
 
-/// As [`data_dir`], for a copy, which cannot be in an object store.
+/// Like [`data_dir`], for the target of a copy, which cannot be in an object store.
 pub fn local_data_dir(name: &str, value: &Bound<'_, PyAny>) -> PyResult<PathBuf> {
     data_dir(name, value).and_then(|_| local_path(name, value))
 }
 
-/// Returns the data dir or the object store that `open_log` reads.
+/// Returns the data directory or object store URL that `open_log` reads.
 pub fn stored_data_dir(name: &str, value: &Bound<'_, PyAny>) -> PyResult<PathBuf> {
     let directory = unresolved_path(name, value)?;
-    // The URL of a store may have a port too.
+    // An object store URL can also contain a port, so check the protocol.
     let is_broker = |text: &str| {
         let protocol = text.split_once("://").map(|(protocol, _)| protocol.trim().to_ascii_uppercase());
         is_address(text)
@@ -173,14 +174,14 @@ pub fn stored_data_dir(name: &str, value: &Bound<'_, PyAny>) -> PyResult<PathBuf
     }
 }
 
-/// Returns the end of the log at which a consumer or a queue begins.
+/// Returns the start position of a consumer or queue: "earliest" or "latest".
 pub fn log_end(name: &str, value: &Bound<'_, PyAny>) -> PyResult<String> {
     let text = value.extract::<String>().ok().filter(|text| text == "earliest" || text == "latest");
     text.ok_or_else(|| refused(name, value, "'earliest' or 'latest'"))
 }
 
-/// Returns whether text has the form `[PROTOCOL://]HOST:PORT`. A port has at least three digits, unlike the end of "run:1" or
-/// of a time of day.
+/// Returns whether `text` has the form `[PROTOCOL://]HOST:PORT`. The port must be at least 100, so that "run:1" and
+/// times of day do not match.
 fn is_address(text: &str) -> bool {
     let text = text.split_once("://").map_or(text, |(_, rest)| rest).trim();
     let Some((host, port)) = text.rsplit_once(':') else { return false };
@@ -188,7 +189,8 @@ fn is_address(text: &str) -> bool {
     (is_name || host.starts_with('[') && host.ends_with(']')) && port.parse::<u16>().is_ok_and(|port| port >= 100)
 }
 
-/// Returns whether a value is a `Topic` or a `DataDirTopic`. Higher crates define both classes.
+/// Returns whether a value is a `Topic` or a `DataDirTopic`. Both are looked up by name, because they are defined in
+/// crates that depend on this one.
 fn is_topic_object(value: &Bound<'_, PyAny>) -> PyResult<bool> {
     let py = value.py();
     Ok(value.is_instance(names::extension::Topic.get(py)?)?
@@ -199,7 +201,7 @@ fn is_topic(value: &Bound<'_, PyAny>) -> PyResult<bool> {
     Ok(value.is_instance_of::<PyString>() || is_topic_object(value)?)
 }
 
-/// Returns the name of a topic, without a copy if it is given as text.
+/// Returns a topic name, borrowing it if the argument is a string.
 #[inline]
 pub fn borrowed_topic<'a>(name: &str, value: &'a Bound<'_, PyAny>) -> PyResult<Cow<'a, str>> {
     match value.cast::<PyString>() {
@@ -223,19 +225,19 @@ pub fn topics(name: &str, value: &Bound<'_, PyAny>) -> PyResult<Vec<String>> {
     each(name, value, is_topic(value)?, TOPIC, topic)
 }
 
-/// Returns one or more names of something else, such as groups or users.
+/// Returns one or more plain names, such as group IDs or user names.
 pub fn names(name: &str, value: &Bound<'_, PyAny>) -> PyResult<Vec<String>> {
     const NAME: &str = "a name (str)";
     each(name, value, value.is_instance_of::<PyString>(), NAME, |name, item| extracted(name, item, NAME))
 }
 
-/// Returns one or more numbers of partitions or brokers.
+/// Returns one or more partition numbers or broker IDs.
 pub fn numbers(name: &str, value: &Bound<'_, PyAny>) -> PyResult<Vec<i32>> {
     const NUMBER: &str = "a number (int)";
     each(name, value, is_integer(value)?, NUMBER, |name, item| extracted(name, item, NUMBER))
 }
 
-/// Returns a partition with its topic.
+/// Converts a `TopicPartition` or a `(topic, partition)` pair.
 pub fn partition(name: &str, value: &Bound<'_, PyAny>) -> PyResult<TopicPartition> {
     let pair = value.cast::<PyTuple>().ok().filter(|pair| pair.len() == 2);
     let pair = pair.ok_or_else(|| refused(name, value, PARTITION))?;
@@ -246,7 +248,7 @@ pub fn partition(name: &str, value: &Bound<'_, PyAny>) -> PyResult<TopicPartitio
     Ok(TopicPartition { topic: topic(name, &first)?, partition: second.extract()? })
 }
 
-/// Returns one or more partitions with their topics.
+/// Converts one topic partition or a list of them.
 pub fn partitions(name: &str, value: &Bound<'_, PyAny>) -> PyResult<Vec<TopicPartition>> {
     let is_one = match value.cast::<PyTuple>() {
         Ok(tuple) if !tuple.is_empty() => is_topic(&tuple.get_item(0)?)?,
@@ -255,7 +257,7 @@ pub fn partitions(name: &str, value: &Bound<'_, PyAny>) -> PyResult<Vec<TopicPar
     each(name, value, is_one, PARTITION, partition)
 }
 
-/// Converts one item, or each item of a list. `expected` describes an item.
+/// Converts a single item, or each item of a list. `expected` describes a valid item, for the error message.
 fn each<'py, T>(
     name: &str,
     value: &Bound<'py, PyAny>,
@@ -266,7 +268,7 @@ fn each<'py, T>(
     if is_one {
         return Ok(vec![convert(name, value)?]);
     }
-    // The values of a mapping would be dropped.
+    // Reject mappings, because iterating over one would silently ignore its values.
     let is_list = !value.is_instance_of::<PyString>() && value.cast::<PyMapping>().is_err();
     let items = value.try_iter().ok().filter(|_| is_list);
     let items = items.ok_or_else(|| refused(name, value, &format!("{expected}, or a list of those")))?;
@@ -274,7 +276,7 @@ fn each<'py, T>(
     items.map(|item| convert(&name, &item?)).collect()
 }
 
-/// Returns the dict with the items of a mapping.
+/// Converts any mapping to a dict.
 pub fn mapping<'py>(name: &str, value: &Bound<'py, PyAny>) -> PyResult<Config<'py>> {
     if let Ok(dict) = value.cast::<PyDict>() {
         return Ok(Config(dict.clone()));
@@ -284,7 +286,7 @@ pub fn mapping<'py>(name: &str, value: &Bound<'py, PyAny>) -> PyResult<Config<'p
     Ok(Config(dict))
 }
 
-/// Returns the settings of a mapping, or of the properties file at a path.
+/// Returns the settings in a mapping, or in the properties file at a path.
 pub fn settings<'py>(name: &str, value: &Bound<'py, PyAny>) -> PyResult<Config<'py>> {
     if value.cast::<PyMapping>().is_ok() {
         return mapping(name, value);
@@ -301,7 +303,7 @@ pub fn settings<'py>(name: &str, value: &Bound<'py, PyAny>) -> PyResult<Config<'
     Ok(Config(dict))
 }
 
-/// Settings by their keys. As the type of a parameter, it is the argument `config`.
+/// A dict of settings. As a parameter type, it converts the `config` argument.
 pub struct Config<'py>(Bound<'py, PyDict>);
 
 impl<'py> Deref for Config<'py> {
@@ -320,7 +322,7 @@ impl<'py> FromPyObject<'_, 'py> for Config<'py> {
     }
 }
 
-/// The arguments `*topics`, each of which is a topic or a list of topics.
+/// The `*topics` arguments, each of which is a topic or a list of topics.
 pub struct TopicsArgument(pub Vec<String>);
 
 impl<'py> FromPyObject<'_, 'py> for TopicsArgument {

@@ -1,4 +1,5 @@
-//! This process's part in a shared directory: the brokers that it may run, and the clients that keep them running.
+//! This process's state for a shared directory: the brokers that it may be running, and the clients that keep them
+//! running.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
@@ -15,7 +16,7 @@ use crate::brokers::LocalBrokers;
 #[derive(Default)]
 struct DirectoryHosts(Mutex<Vec<Weak<DirectoryHost>>>);
 
-/// A shared directory. All of this process's clients of the directory use the same host.
+/// The per-process state of a shared directory, used by all of the process's clients of that directory.
 pub(super) struct DirectoryHost {
     pub(super) dir: SharedDir,
     /// Locked while the brokers are looked up, started or stopped.
@@ -33,11 +34,11 @@ struct HostedBrokers {
 }
 
 impl DirectoryHost {
-    /// Returns this process's host for a directory.
+    /// Returns this process's host for a directory, creating it if necessary.
     pub(super) fn of(py: Python<'_>, dir: SharedDir) -> PyResult<Arc<DirectoryHost>> {
         let hosts = &runtime::local::<DirectoryHosts>()?.0;
 
-        // If the directory was renamed, its previous brokers may not have noticed yet.
+        // If the directory was renamed, its previous brokers may not have detected that yet, so wait for them to fail.
         let known: Vec<_> = hosts.lock().iter().filter_map(Weak::upgrade).collect();
         for host in known.iter().filter(|host| host.dir.id() == dir.id() && host.dir.check().is_err()) {
             runtime::wait(py, host.wait_until_failed())?;
@@ -72,7 +73,8 @@ impl DirectoryHost {
         self.hosted.lock().await.as_ref().map(|hosted| hosted.brokers.clone())
     }
 
-    /// Looks for the brokers once, and starts them if none is running and `may_start` agrees. Must not be cancelled.
+    /// Looks up the brokers once, and starts them if none is running and `may_start` returns true. This is not
+    /// cancellation safe.
     pub(super) async fn find_or_start(
         self: &Arc<Self>,
         may_start: impl FnOnce() -> bool,

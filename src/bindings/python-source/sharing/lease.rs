@@ -1,4 +1,4 @@
-//! One client's use of a shared directory.
+//! A client's lease on a shared directory.
 
 use std::io;
 use std::path::PathBuf;
@@ -24,7 +24,7 @@ pub(super) const CONNECT_WAIT: Duration = Duration::from_secs(5);
 
 type PickledLease = (PathBuf, SharedDirId, DirectoryOwners);
 
-/// Connects a client to its directory's brokers, and starts them if their process has ended.
+/// Connects a client to its directory's brokers, and restarts them in this process if their process has exited.
 pub(crate) struct DirectoryLease {
     pub(super) host: Arc<DirectoryHost>,
     pub(super) routes: Mutex<BrokerRoutes>,
@@ -34,9 +34,9 @@ pub(crate) struct DirectoryLease {
 enum LeaseState {
     /// Keeps this process's brokers running.
     Held { _token: Arc<()> },
-    /// Unpickled objects are rarely closed, so they keep the brokers running only after starting them.
+    /// Unpickled objects are rarely closed, so an unpickled lease keeps the brokers running only if it started them.
     Unpickled,
-    /// The client is closed, and starts no brokers.
+    /// The client is closed, and must not start brokers.
     Released,
 }
 
@@ -53,7 +53,8 @@ impl DirectoryLease {
         Ok((PICKLE_KEY.to_owned(), serde_json::to_string(&lease)?))
     }
 
-    /// Restores a lease. A process that cannot see the directory gets none, and connects by address.
+    /// Restores a lease from `config`. Returns `None` if this process cannot see the directory, in which case the
+    /// client connects by address.
     pub(crate) fn unpickle(py: Python<'_>, config: &[(String, String)]) -> PyResult<Option<Arc<DirectoryLease>>> {
         let Some((_, json)) = config.iter().find(|(key, _)| key == PICKLE_KEY) else { return Ok(None) };
         let (path, id, owners): PickledLease = serde_json::from_str(json).map_err(io::Error::from)?;
@@ -80,10 +81,10 @@ impl DirectoryLease {
         self.host.stop_if_unused().await.map(|()| true)
     }
 
-    /// Looks for the brokers once. With `may_start`, starts them if none is running.
+    /// Looks up the brokers once. With `may_start`, starts them if none is running.
     pub(super) async fn look_up(self: &Arc<Self>, may_start: bool) -> Result<BrokerLookup, LocalError> {
         let lease = self.clone();
-        // In a task, because a timeout or Ctrl-C must not abandon a broker halfway through its startup.
+        // Run this in a task, so that a timeout or Ctrl-C cannot abandon a broker halfway through startup.
         let task = tokio::spawn(async move {
             let is_open = || !matches!(*lease.state.lock(), LeaseState::Released);
             let lookup = lease.host.find_or_start(|| may_start && is_open()).await?;
@@ -101,7 +102,8 @@ impl DirectoryLease {
             .map_err(|error| LocalError::DataDir { path: self.host.dir.path().to_owned(), source: error.into() })?
     }
 
-    /// Connects to the listener that is or was at an address. A permanent failure wraps a [`ClientError`].
+    /// Connects to the listener that is or was at `host:port`. For a permanent failure, the I/O error wraps a
+    /// [`ClientError`].
     pub(crate) async fn connect(self: &Arc<Self>, host: &str, port: u16) -> io::Result<BoxStream> {
         let requested = (host.to_owned(), port);
         let deadline = Instant::now() + CONNECT_WAIT;
@@ -146,13 +148,14 @@ impl DirectoryLease {
         Err(ClientError::ClusterUnavailable(cause.into()))
     }
 
-    /// Only brokers that `open_cluster` started are taken over. Others may depend on settings that the directory does not
-    /// store, such as their retention, and must find the directory unlocked when they restart.
+    /// Returns whether this process may take over, which is allowed only for brokers that `open_cluster` started. Other
+    /// brokers may depend on settings that the directory does not store, such as retention, and need the directory to
+    /// be unlocked when they restart.
     fn may_take_over(&self) -> bool {
         self.routes.lock().first_owner().is_none_or(|owner| owner.shared_dir.is_some())
     }
 
-    /// Names the process that must be resumed, if the brokers run in another process.
+    /// If the brokers run in another process, returns a hint that the process may be suspended.
     pub(crate) fn explain_silence(&self) -> Option<String> {
         let process = self.routes.lock().first_owner()?.process.clone();
         (process != std::process::id().to_string()).then(|| {

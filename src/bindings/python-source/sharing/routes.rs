@@ -8,7 +8,7 @@ use strandline_cluster::shared_dir::DirectoryOwners;
 
 pub(super) type Address = (String, u16);
 
-/// What a client has learned about its directory's brokers.
+/// A client's cached view of its directory's brokers.
 #[derive(Default)]
 pub(super) struct BrokerRoutes {
     owners: DirectoryOwners,
@@ -32,7 +32,7 @@ impl BrokerRoutes {
         &self.owners
     }
 
-    /// Returns one of those brokers.
+    /// Returns the first of the brokers that were running at the last update.
     pub(super) fn first_owner(&self) -> Option<&DirectoryOwner> {
         self.owners.first().map(|(_, owner)| owner)
     }
@@ -45,7 +45,7 @@ impl BrokerRoutes {
         owner.addresses()[*index].take()
     }
 
-    /// Returns the brokers' addresses, or `None` if a full disk has kept them from publishing any.
+    /// Returns the brokers' addresses, or `None` if a full disk prevented them from publishing any.
     pub(super) fn bootstrap_servers(&self) -> Option<String> {
         let servers: Vec<_> = self.owners.iter().map(|(_, owner)| owner.bootstrap_servers.as_str()).collect();
         (!servers.is_empty()).then(|| servers.join(","))

@@ -1,4 +1,4 @@
-//! ACLs: the calls of the admin client, and the named tuple `Acl` of `strandline.types`.
+//! The admin client's ACL methods, and conversions for the `strandline.types.Acl` named tuple.
 
 use pyo3::exceptions::{PyTypeError, PyValueError};
 use pyo3::prelude::*;
@@ -141,7 +141,7 @@ faces! {
     AsyncAdmin {}
 }
 
-/// Converts an entry.
+/// Converts an ACL to a `strandline.types.Acl`.
 pub(crate) fn acl<'py>(py: Python<'py>, acl: &Acl) -> PyResult<Bound<'py, PyAny>> {
     let principal = acl.principal.to_string();
     let resource = (acl.kind.name(), &acl.name, acl.pattern.name());
@@ -150,12 +150,12 @@ pub(crate) fn acl<'py>(py: Python<'py>, acl: &Acl) -> PyResult<Bound<'py, PyAny>
     names::types::Acl.call(py, fields)
 }
 
-/// Converts text; the error is a ValueError.
+/// Parses a string, and raises `ValueError` on failure.
 pub(crate) fn parse<T: std::str::FromStr<Err: std::fmt::Display>>(text: &str) -> PyResult<T> {
     text.parse().map_err(|error: T::Err| PyValueError::new_err(error.to_string()))
 }
 
-/// An entry in an argument.
+/// An ACL passed as an argument.
 pub(crate) struct AclArgument(pub(crate) Acl);
 
 impl<'py> FromPyObject<'_, 'py> for AclArgument {
@@ -183,7 +183,7 @@ impl<'py> FromPyObject<'_, 'py> for AclArgument {
     }
 }
 
-/// Returns the filter with these fields of an entry, in the order of `Acl`.
+/// Builds an ACL filter from optional field values, given in the field order of `strandline.types.Acl`.
 pub(crate) fn filter(texts: [Option<String>; 7]) -> PyResult<AclFilter> {
     let [principal, operation, kind, name, pattern, host, permission] = texts;
     Ok(AclFilter {

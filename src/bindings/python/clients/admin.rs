@@ -1,4 +1,4 @@
-//! The admin client: each call is defined once, for [`Admin`] and [`AsyncAdmin`], and returns named tuples of
+//! The admin client. Each method is defined once for both [`Admin`] and [`AsyncAdmin`], and returns named tuples from
 //! `strandline.types`.
 
 use std::collections::{BTreeMap, HashMap};
@@ -83,7 +83,7 @@ pub(crate) struct Admin(pub(crate) AdminState);
 #[pyclass(frozen, module = "strandline")]
 pub(crate) struct AsyncAdmin(pub(crate) AdminState);
 
-/// The state of both classes.
+/// The implementation that both [`Admin`] and [`AsyncAdmin`] wrap.
 pub(crate) struct AdminState {
     source: ProcessLocal<Arc<ClusterSource>>,
 }

@@ -1,4 +1,4 @@
-//! The calls of the admin client that move replicas: balance, drain and reassignments.
+//! The admin client's methods for moving replicas: balance, drain and reassign.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -17,7 +17,7 @@ use strandline_python_runtime::{arg, convert, either, errors, kinds, types};
 use crate::clients::admin::{Admin, AdminState, AsyncAdmin};
 use crate::clients::described::{done, list};
 
-/// The arguments that all calls with moves have.
+/// The arguments common to all methods that move replicas.
 pub(crate) struct Moving {
     options: ReassignmentOptions,
     within: Option<Duration>,
@@ -51,7 +51,7 @@ impl Moving {
         Ok(Moving { options, within: convert::timeout(timeout)?, callback })
     }
 
-    /// Returns the call that runs the moves with these options.
+    /// Returns a call that runs `moves` with these options, reports its progress and enforces the timeout.
     pub(crate) fn call<F>(self, moves: impl FnOnce(ReassignmentOptions) -> F) -> Call
     where
         F: Future<Output = PyResult<BalanceReport>> + Send + 'static,
@@ -85,7 +85,8 @@ impl Moving {
         }
     }
 
-    /// Calls the user's function, which may take long and may itself wait for the cluster.
+    /// Calls the user's progress callback on a blocking thread, because it may be slow or may itself wait for the
+    /// cluster.
     async fn report(&self, progress: ReassignmentProgress) -> PyResult<()> {
         let Some(callback) = self.callback.clone() else { return Ok(()) };
         let calling = tokio::task::spawn_blocking(move || {

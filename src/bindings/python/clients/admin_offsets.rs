@@ -1,4 +1,4 @@
-//! The calls of the admin client about offsets and the records between them.
+//! The admin client's methods for looking up offsets, and for counting and deleting records.
 
 use std::collections::HashMap;
 

@@ -1,4 +1,4 @@
-//! The calls of the admin client about queues: their jobs, and their dead-letter records.
+//! The admin client's methods for queues: counting jobs and redriving dead-letter records.
 
 use pyo3::prelude::*;
 use strandline_client::consumer::Consumer;

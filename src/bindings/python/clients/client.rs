@@ -1,5 +1,5 @@
-//! A client of a cluster that runs elsewhere: it has the same producers, consumers, topics and admin client as a
-//! [`Cluster`] in this process.
+//! A client for an external cluster. It offers the same producers, consumers, topics and admin client as an embedded
+//! [`Cluster`].
 //!
 //! [`Cluster`]: crate::cluster::Cluster
 
@@ -109,7 +109,7 @@ pub(crate) fn connect(
     Ok(Client::new(source))
 }
 
-/// Returns the config keys of a schema registry from the forms that Python callers use.
+/// Converts the `schema_registry` argument (URLs or a dict) to client settings.
 fn registry_keys(argument: &Bound<'_, PyAny>) -> PyResult<Vec<(String, String)>> {
     let Ok(dict) = argument.cast::<PyDict>() else {
         let url = convert::config_value("schema_registry", argument)?;
@@ -124,7 +124,7 @@ fn registry_keys(argument: &Bound<'_, PyAny>) -> PyResult<Vec<(String, String)>>
     pairs.collect()
 }
 
-/// Returns the config keys of an object store from the forms that Python callers use.
+/// Converts the `store` argument (a URL, path or dict) to client settings.
 fn store_keys(argument: &Bound<'_, PyAny>) -> PyResult<Vec<(String, String)>> {
     let Ok(dict) = argument.cast::<PyDict>() else {
         return store_keys::client_keys(&kinds::path("store", argument)?.to_string_lossy(), []);

@@ -1,4 +1,4 @@
-//! The web page that shows a cluster, served by this process.
+//! The web console for a cluster, served from this process.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,7 +19,7 @@ use strandline_python_runtime::{Close, ProcessLocal, errors};
 use strandline_python_source::time::ClusterTime;
 use strandline_python_source::{ClusterSource, OpenConsole};
 
-/// How long the page waits for a request to the cluster, so that it can say what is wrong.
+/// The timeout for the console's requests to the cluster. It is short, so that the page can show an error promptly.
 const TIMEOUT: (&str, &str) = ("default.api.timeout.ms", "10000");
 
 /// A running web console, returned by `Cluster.console` or `Client.console`.
@@ -39,7 +39,7 @@ pub(crate) struct Console {
 }
 
 impl Console {
-    /// Serves the page at `listen` (`host:port`).
+    /// Starts the console on `listen` (`host:port`).
     pub(crate) fn open(
         py: Python<'_>,
         source: &Arc<ClusterSource>,

@@ -1,4 +1,4 @@
-//! Admin client calls for delegation tokens, which they return as `strandline.types.DelegationToken`.
+//! The admin client's methods for delegation tokens. Tokens are returned as `strandline.types.DelegationToken`.
 
 use pyo3::exceptions::PyTypeError;
 use pyo3::prelude::*;
@@ -177,7 +177,7 @@ fn principals(texts: Vec<String>) -> PyResult<Vec<Principal>> {
     texts.iter().map(|text| parse(text)).collect()
 }
 
-/// Returns a time as a `datetime`. A time after the year 9999 becomes the last one that it can represent.
+/// Converts a timestamp to a `datetime`, clamping it to the end of the year 9999.
 fn clamped_datetime(py: Python<'_>, timestamp: Timestamp) -> PyResult<Py<PyAny>> {
     Ok(convert::datetime(py, timestamp.min(LAST))?.into_pyobject(py)?.unbind())
 }
@@ -191,7 +191,7 @@ fn convert_token<'py>(py: Python<'py>, token: &DelegationToken) -> PyResult<Boun
     names::types::DelegationToken.call(py, fields)
 }
 
-/// A token in an argument: a `DelegationToken` or its HMAC.
+/// A token argument: a `DelegationToken` or its HMAC.
 struct TokenArgument(Secret);
 
 impl<'py> FromPyObject<'_, 'py> for TokenArgument {

@@ -1,4 +1,4 @@
-//! Converts the results of the admin client to the named tuples of `strandline.types`.
+//! Converts admin client results to the named tuples in `strandline.types`.
 
 use pyo3::prelude::*;
 use pyo3::types::{PyDict, PyList};
@@ -13,17 +13,17 @@ use strandline_network::metadata::CachedTopicMetadata;
 use strandline_python_names as names;
 use strandline_python_runtime::types;
 
-/// Returns the result of each item, or the first error.
+/// Returns the results of all items, or the first error.
 pub(crate) fn all<K, T>(results: client::Result<PerItemResults<K, T>>) -> client::Result<Vec<(K, T)>> {
     results?.into_iter().map(|(name, result)| Ok((name, result?))).collect()
 }
 
-/// Returns the first error, if there is one.
+/// Discards the per-item results, and returns the first error, if any.
 pub(crate) fn done<K>(results: client::Result<PerItemResults<K, ()>>) -> client::Result<()> {
     all(results).map(drop)
 }
 
-/// Returns a Python list of the results of `convert` for each item.
+/// Converts each item with `convert`, and returns the results as a Python list.
 pub(crate) fn list<'py, T>(
     py: Python<'py>,
     items: &[T],
@@ -32,7 +32,7 @@ pub(crate) fn list<'py, T>(
     Ok(PyList::new(py, items.iter().map(convert).collect::<PyResult<Vec<_>>>()?)?.into_any().unbind())
 }
 
-/// Returns a topic's description from the metadata.
+/// Converts a topic's metadata to a `TopicDescription`.
 pub(crate) fn description<'py>(py: Python<'py>, topic: &CachedTopicMetadata) -> PyResult<Bound<'py, PyAny>> {
     let partitions = topic.partitions.iter().enumerate().map(|(index, partition)| {
         let epoch = types::epoch(partition.leader_epoch);
@@ -71,7 +71,7 @@ fn source_name(code: i8) -> &'static str {
     }
 }
 
-/// Returns a group's description.
+/// Returns a `GroupDescription`.
 pub(crate) fn group<'py>(py: Python<'py>, group: &GroupDescription) -> PyResult<Bound<'py, PyAny>> {
     let members = group.members.iter().map(|member| {
         let assignment = types::partitions(py, &member.assignment)?;

@@ -1,4 +1,4 @@
-//! What two clusters differ in: the native part of `strandline/differences.py`.
+//! Compares two clusters. This is the native part of `strandline/differences.py`.
 
 use std::sync::Arc;
 
@@ -11,10 +11,10 @@ use strandline_python_scan::batches::NativeBatch;
 use strandline_python_source::{ClusterSource, SourceHandle};
 use strandline_snapshot::{DiffError, DiffOptions, Difference, diff_table};
 
-/// How many differences are printed.
+/// The maximum number of differences that are printed.
 const MAX_PRINTED_ROWS: usize = 20;
 
-/// Returns the cells of a difference as text.
+/// Formats a difference as one string per table column.
 pub(crate) fn texts(difference: &Difference) -> Vec<String> {
     let Difference { what, topic, partition, offset, name, here, there } = difference;
     let text = |value: &Option<String>| value.clone().unwrap_or_default();
@@ -23,7 +23,7 @@ pub(crate) fn texts(difference: &Difference) -> Vec<String> {
     vec![(*what).to_owned(), topic.clone(), partition, offset, text(name), text(here), text(there)]
 }
 
-/// Checks the arguments of `diff`.
+/// Validates the arguments of `diff`.
 pub(crate) fn diff_options(
     topics: Option<Vec<String>>,
     limit: usize,
@@ -36,7 +36,7 @@ pub(crate) fn diff_options(
     Ok(DiffOptions { topics, limit, ignore: ignore.unwrap_or_default(), by_key: by == "key" })
 }
 
-/// Returns the differences between the cluster of `source` and another one.
+/// Returns the differences between the cluster of `source` and the cluster `other`.
 pub(crate) fn diff<'py>(
     py: Python<'py>,
     source: &Arc<ClusterSource>,

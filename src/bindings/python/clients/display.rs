@@ -1,4 +1,5 @@
-//! How a topic appears at a prompt or in a notebook. The page is built with an admin client, which itself returns topics.
+//! The display of a topic in a REPL or notebook. This is separate from `topic.rs` because it uses the admin client,
+//! which itself depends on `Topic`.
 
 use pyo3::prelude::*;
 use strandline_python_names as names;

@@ -1,4 +1,4 @@
-//! `doctor`: examines a cluster and returns a `Diagnosis` of `strandline.types`.
+//! The `doctor` method, which diagnoses a cluster and returns a `strandline.types.Diagnosis`.
 
 use std::sync::Arc;
 
@@ -13,7 +13,7 @@ use strandline_python_source::ClusterSource;
 use crate::clients::admin::{Admin, AsyncAdmin};
 use crate::clients::described::list;
 
-/// Returns the examination of a cluster, and of this topic and group.
+/// Returns a call that diagnoses the cluster, and optionally a topic and a group.
 pub(crate) fn examination(source: &Arc<ClusterSource>, topic: Option<String>, group: Option<String>) -> PyResult<Call> {
     let (connector, admin) = (source.connector()?, source.asker()?);
     let scope = DiagnosisScope { topics: topic.into_iter().collect(), group, reader: None };

@@ -1,7 +1,7 @@
-//! The methods that create clients: the same for a cluster in this process and for a client of another cluster.
+//! The factory methods that `Cluster` and `Client` share.
 
-/// Gives a class the methods that create topics, producers, consumers and admin clients. Its method `source` returns
-/// the connection to the cluster.
+/// Adds the methods that create topics, producers, consumers and admin clients to a class. The class must have a
+/// `source` method that returns its `ClusterSource`.
 macro_rules! creates_clients {
     ($class:ident) => {
         strandline_python_scan::queryable!($class);

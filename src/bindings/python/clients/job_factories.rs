@@ -1,4 +1,4 @@
-//! The methods that create, list and delete jobs, which `Cluster` and `Client` share.
+//! The methods for creating, listing and deleting jobs, shared by `Cluster` and `Client`.
 
 macro_rules! creates_jobs {
     ($class:ident) => {

@@ -16,9 +16,9 @@ use strandline_python_runtime::{self as runtime, convert, errors};
 use strandline_python_source::SourceHandle;
 use tokio::task::JoinHandle;
 
-/// The state, the lag and the failure of each topic, and the number of copied records.
+/// Each topic's state, lag and error message, and the total number of records copied.
 type Counts = (BTreeMap<String, (&'static str, i64, Option<String>)>, u64);
-/// The offsets of each topic's failover, whether the target has each group, and what is not copied.
+/// Each topic's failover offsets, whether each group exists on the target, and the items that are not mirrored.
 type Details = (BTreeMap<String, Vec<i64>>, BTreeMap<String, bool>, Vec<String>);
 type Running = (Arc<Run>, JoinHandle<Result<(), MirrorError>>);
 

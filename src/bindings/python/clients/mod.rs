@@ -1,4 +1,4 @@
-//! The clients that manage and show a cluster: `Client`, admin, topic and console. Each file binds the concept of its name.
+//! The classes for managing and inspecting a cluster: `Client`, `Admin`, `Topic` and `Console`.
 
 pub(crate) mod acls;
 pub(crate) mod admin;

@@ -1,4 +1,4 @@
-//! Creates topics, for the admin client and for the methods of a cluster.
+//! Topic creation, shared by the admin client, `Cluster` and `Client`.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -12,7 +12,8 @@ use strandline_python_source::ClusterSource;
 
 use crate::clients::topic::Topic;
 
-/// Returns the number of partitions of each topic, from a dict of them or from names alone.
+/// Converts the `topics` argument to partition counts by topic. It is either a dict of counts, or names that get one
+/// partition each.
 pub(crate) fn counted(topics: &Bound<'_, PyAny>) -> PyResult<BTreeMap<String, i32>> {
     if topics.is_instance_of::<pyo3::types::PyDict>() {
         return topics.extract();
@@ -20,8 +21,8 @@ pub(crate) fn counted(topics: &Bound<'_, PyAny>) -> PyResult<BTreeMap<String, i3
     Ok(strandline_python_runtime::kinds::topics("topics", topics)?.into_iter().map(|name| (name, 1)).collect())
 }
 
-/// Creates topics with the same replication factor and configs. Gives Python the list of topics, or the only topic if
-/// `is_single` is set.
+/// Returns a call that creates topics with the same replication factor and configs. The call's result is a list of
+/// `Topic` objects, or a single `Topic` if `is_single` is set.
 pub(crate) fn create_topics(
     source: &Arc<ClusterSource>,
     topics: impl IntoIterator<Item = (String, i32)>,

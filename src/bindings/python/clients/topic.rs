@@ -1,4 +1,4 @@
-//! A topic by its name; its properties send requests to the cluster.
+//! The `Topic` handle. It refers to a topic by name, and its properties send requests to the cluster.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -28,7 +28,7 @@ use strandline_python_source::{ClusterSource, PickleReduction, reduced};
 
 use crate::clients::described;
 
-/// How long a repr waits for the cluster, and a count for records.
+/// The timeout for a topic's `repr`, and for counting records before falling back to an estimate.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(2);
 
 /// A handle for reading and inspecting a topic.
@@ -47,7 +47,7 @@ pub(crate) struct Topic {
     inner: ProcessLocal<(Arc<ClusterSource>, String)>,
 }
 
-/// Returns the result of a call with a single item.
+/// Unwraps the result of an admin call that was made for a single item.
 fn only<K, T>(results: Result<Vec<(K, Result<T>)>>) -> Result<T> {
     let unanswered = || Err(ClientError::kafka(ErrorCode::UNKNOWN_SERVER_ERROR, "the broker did not respond"));
     results?.into_iter().next().map_or_else(unanswered, |(_, result)| result)
@@ -106,12 +106,13 @@ async fn record_count(admin: &Client, view: &CachedTopicMetadata) -> Result<i64>
     Ok(admin.count_records_without_deadline(&log_ranges(admin, view).await?, PATIENCE).await.into_iter().sum())
 }
 
-/// Returns the record count in time for a repr.
+/// Returns the record count quickly enough for a `repr`, estimating it if necessary.
 async fn estimated_record_count(admin: &Client, view: &CachedTopicMetadata) -> Result<i64> {
     Ok(admin.count_records(&log_ranges(admin, view).await?, PATIENCE / 2).await.into_iter().sum())
 }
 
-/// Returns the size of the leaders' logs in bytes: on their disks, and only in the object store, if that responds.
+/// Returns the local and remote-only size of the leaders' logs, in bytes. The remote size is `None` if the object store
+/// does not respond.
 async fn sizes(admin: &Client, view: &CachedTopicMetadata) -> Result<(i64, Option<i64>)> {
     let (mut local, mut remote) = (0, Some(0));
     for (broker, dirs) in admin.describe_log_dirs(&[]).await? {
@@ -145,9 +146,9 @@ impl Topic {
     }
 }
 
-/// Returns the topic's repr.
+/// Returns the summary in a topic's `repr`.
 async fn summary(admin: &Client, name: &str) -> Result<String> {
-    // The size is optional, so it must not use up the time for the whole summary.
+    // The size is optional, so its lookup must not use up the time limit of the whole summary.
     let deadline = tokio::time::Instant::now() + PATIENCE * 9 / 10;
     let view = match only(admin.describe_topics(&[name.to_owned()]).await) {
         Err(error) if error.code() == Some(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION) => return Ok("not there".to_owned()),

@@ -1,4 +1,5 @@
-//! The calls of the admin client on users and quotas, and the named tuples `User` and `Quota` of `strandline.types`.
+//! The admin client's methods for users and quotas, which return `User` and `Quota` named tuples from
+//! `strandline.types`.
 
 use std::num::NonZeroU32;
 

@@ -1,4 +1,4 @@
-//! The configuration with which the clients of other projects connect to a cluster.
+//! Builds the configs that third-party Kafka clients need to connect to a cluster.
 
 use std::path::{Path, PathBuf};
 
@@ -11,10 +11,10 @@ use strandline_config::listener::SecurityProtocol;
 use strandline_python_runtime::errors;
 use strandline_security::Secret;
 
-/// Returns the user with the password; without a name, the first one.
+/// Returns the name and password of `user`. Defaults to the first user that the caller configured, if any.
 fn login<'a>(access: &'a ClusterAccess, user: Option<&'a str>) -> PyResult<Option<(&'a str, &'a Secret)>> {
     match user {
-        // The first user is the cluster's own.
+        // Skip index 0, which is the cluster's internal user.
         None => Ok(access.users.get(1).map(|(user, password)| (user.as_str(), password))),
         Some(user) => {
             let password = access.password(user).ok_or_else(|| {
@@ -38,7 +38,8 @@ pub(crate) fn protocol_named(
     })
 }
 
-/// Writes a file for libraries that load certificates only from files. A subdirectory keeps it apart from the user's.
+/// Writes a file for libraries that can load certificates only from files. It goes in a subdirectory, to keep it apart
+/// from the user's files.
 fn write_client_file(data_dir: &Path, name: &str, content: &str) -> std::io::Result<PathBuf> {
     let dir = data_dir.join(".strandline-clients");
     std::fs::create_dir_all(&dir)?;
@@ -51,8 +52,8 @@ fn write_certificate(data_dir: &Path, (certificate, key): (&str, &Secret)) -> st
     write_client_file(data_dir, "client-certificate.pem", &format!("{certificate}{}", key.reveal()))
 }
 
-/// Returns the configuration for Confluent's client of a schema registry. It wants the certificate of the CA in a
-/// file, which is in the cluster's data dir.
+/// Returns the config for Confluent's schema registry client. That client loads certificates only from files, which are
+/// written under `data_dir`.
 pub(crate) fn registry_config<'py>(
     py: Python<'py>,
     url: &str,
@@ -75,7 +76,7 @@ pub(crate) fn registry_config<'py>(
     Ok(config)
 }
 
-/// Returns the configuration for a client of this style, on the listener with this protocol and these addresses.
+/// Returns the config for connecting to a listener, in the format of the client library that `style` names.
 pub(crate) fn client_config<'py>(
     py: Python<'py>,
     (listener, bootstrap): (SecurityProtocol, &str),

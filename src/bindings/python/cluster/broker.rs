@@ -1,4 +1,4 @@
-//! The brokers of a cluster and the network between them: stop, start and fault injection.
+//! Handles for a cluster's brokers and the network between them: stop, start and fault injection.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -54,7 +54,7 @@ impl Broker {
         brokers.local().state(*id).map_err(errors::local)
     }
 
-    /// Runs a change of this broker to its end.
+    /// Runs an operation on this broker, and blocks until it completes.
     fn wait<F: Future<Output = Result<(), LocalError>> + Send + 'static>(
         &self,
         py: Python<'_>,

@@ -1,4 +1,4 @@
-//! The clock of a cluster in this process. It can be read, and a manual clock can be advanced.
+//! The clock of an embedded cluster. Any clock can be read, and a manual clock can also be advanced.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -99,7 +99,7 @@ impl Clock {
     }
 }
 
-/// Returns the duration in the argument `name`, rounded to the milliseconds of the cluster's time.
+/// Converts the duration argument `name`, rounding it to milliseconds, which is the resolution of the cluster's clock.
 pub(crate) fn length(name: &str, value: &Bound<'_, PyAny>) -> PyResult<Duration> {
     let millis = (kinds::duration(name, value)?.as_secs_f64() * 1000.0).round();
     if millis > LAST as f64 {

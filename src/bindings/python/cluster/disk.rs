@@ -1,4 +1,4 @@
-//! The disk of one broker of a cluster, with fault injection.
+//! Fault injection for a broker's disk.
 
 use std::sync::Arc;
 

@@ -18,13 +18,13 @@ use strandline_snapshot::CopyError;
 
 use crate::cluster::Cluster;
 
-/// Creates a temporary folder on the volume of `data_dir`, so that a copy can share its files.
+/// Creates a temporary directory on the same volume as `data_dir` if possible, so that a fork can share its files.
 fn temporary_beside(data_dir: &Path) -> PyResult<TemporaryDir> {
     match data_dir.parent() {
         Some(parent)
             if !RealFs::is_same_volume(&std::env::temp_dir(), data_dir) && RealFs::is_same_volume(parent, data_dir) =>
         {
-            // The parent may be read-only. Then the files are copied.
+            // If the parent is read-only, fall back to the system's temporary directory. The files are then copied.
             Ok(TemporaryDir::inside(parent).or_else(|_| TemporaryDir::new())?)
         }
         _ => Ok(TemporaryDir::new()?),

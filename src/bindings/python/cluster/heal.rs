@@ -1,4 +1,4 @@
-//! Ends all faults of a cluster at once.
+//! `Cluster.heal`, which clears all of a cluster's injected faults.
 
 use pyo3::prelude::*;
 use strandline_cluster::{LinkFaults, LocalError};
@@ -33,7 +33,7 @@ impl Cluster {
             local.change_links(LinkFaults::heal).await;
             let refusals = std::mem::take(&mut *brokers.refusals.lock());
             for (id, fault) in refusals {
-                // This fails if the fault has ended already, for example with its broker.
+                // This fails if the fault has already ended, for example because its broker stopped.
                 let _ = local.end_refusal(id, fault).await;
             }
             local.advertise_own_versions().await;
@@ -44,7 +44,7 @@ impl Cluster {
                     down.push(local.start_broker(id));
                 }
             }
-            // A broker may need a majority of the others to start.
+            // Start the brokers concurrently, because a broker may need a quorum to finish starting.
             futures_util::future::join_all(down).await.into_iter().collect()
         };
         let healed = |py: Python<'_>, done: Result<(), LocalError>| done.map(|()| py.None()).map_err(errors::local);

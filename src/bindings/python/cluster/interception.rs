@@ -1,5 +1,5 @@
-//! What a test does to the requests of clients: it holds, delays and lists them, loses their responses, ends sessions,
-//! and advertises older API versions.
+//! Intercepts client requests for tests: holding, delaying and recording requests, dropping responses, expiring
+//! sessions, and advertising older API versions.
 
 use std::time::Duration;
 
@@ -18,7 +18,8 @@ use crate::cluster::request_fault::RequestFault;
 
 const LONGEST_DELAY: Duration = Duration::from_secs(86_400);
 
-/// Returns the rows of `strandline.requests.Requests`, each as two tuples: a row for each part of a request.
+/// Returns the rows for `strandline.requests.Requests`, one per partition of each request. A row is a pair of tuples:
+/// the request's fields and the partition's fields.
 fn rows<'py>(py: Python<'py>, requests: &[RequestLogEntry]) -> PyResult<Bound<'py, PyList>> {
     let (rows, whole) = (PyList::empty(py), [RequestLogPartitionEntry::default()]);
     for request in requests {

@@ -1,4 +1,4 @@
-//! A cluster on this machine, and the producers, consumers, topics and admin clients that it creates.
+//! The `Cluster` class: an embedded cluster that creates producers, consumers, topics and admin clients.
 
 pub(crate) mod access;
 pub(crate) mod broker;
@@ -57,7 +57,7 @@ use crate::cluster::broker::{Broker, Network};
 use crate::cluster::clock::Clock;
 use crate::cluster::disk::Disk;
 
-/// The largest number of brokers in one process.
+/// The maximum number of brokers in a cluster.
 const MAX_BROKERS: u32 = 100;
 /// Config keys that must differ between brokers.
 const OF_EACH: [&str; 8] = [
@@ -162,7 +162,7 @@ impl Cluster {
         Cluster { inner: ProcessLocal::new("cluster", (brokers, source)) }
     }
 
-    /// Returns the brokers, unless they were closed.
+    /// Returns the brokers, or an error if the cluster is closed or has failed.
     pub(crate) fn running(&self) -> PyResult<Arc<LocalBrokers>> {
         self.source()?;
         Ok(self.inner.get()?.0.clone())
@@ -312,7 +312,7 @@ impl Cluster {
             settings = settings.without_sync();
         }
         let durable_dirs = temporary.is_none().then(|| startup::dirs_with_default_retention(&settings));
-        // Some clients need their certificates in files.
+        // Some clients need certificate files, which cannot be stored in a bucket.
         let temporary = if is_in_bucket { Some(TemporaryDir::new()?) } else { temporary };
         if let Some(from) = from_snapshot {
             if data_dir.as_os_str().is_empty() {
@@ -332,7 +332,7 @@ impl Cluster {
             }
         };
         let started = Arc::new(runtime::wait(py, starting)?.map_err(|error| match error {
-            // With one broker the error need not name it.
+            // With a single broker, omit the broker ID from the message.
             LocalError::Start { source, .. } if brokers == 1 => errors::started(source.to_string(), &source),
             other => local(other),
         })?);

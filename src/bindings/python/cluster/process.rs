@@ -1,4 +1,4 @@
-//! How a broker of a cluster runs in a process of its own.
+//! Runs a cluster's brokers in child processes.
 
 use std::ffi::OsString;
 
@@ -6,8 +6,8 @@ use pyo3::prelude::*;
 use strandline_python_names as names;
 use strandline_python_runtime::errors;
 
-/// Returns the command that runs a broker in a process of its own: this interpreter, which loads only the extension
-/// module. It starts in a third of the time that `python -m strandline` takes.
+/// Returns the command that runs a broker in a child process. It runs this interpreter with only the extension module
+/// loaded, which starts in a third of the time that `python -m strandline` takes.
 pub(crate) fn command(py: Python<'_>) -> PyResult<Vec<OsString>> {
     const SCRIPT: &str = "import sys
 from importlib.machinery import ExtensionFileLoader, ModuleSpec

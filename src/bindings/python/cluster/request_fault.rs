@@ -1,4 +1,4 @@
-//! Requests that a broker of a cluster refuses or interrupts: they can be counted, waited for and ended.
+//! A handle to an injected fault that makes a broker reject or interrupt requests.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -67,7 +67,7 @@ fn check_times(times: Option<u64>) -> PyResult<()> {
     }
 }
 
-/// Returns the words for the topic and the client of a fault.
+/// Describes a fault's topic and client filters, for its `repr`.
 fn describe_filters(topic: Option<&str>, client_id: Option<&str>) -> String {
     let of_topic = topic.map(|topic| format!(" of topic '{topic}'")).unwrap_or_default();
     let by_client = client_id.map(|client| format!(" by client '{client}'")).unwrap_or_default();

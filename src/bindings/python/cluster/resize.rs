@@ -1,4 +1,4 @@
-//! Brokers that are added to a running cluster, and removed from it.
+//! Adding brokers to a running cluster, and removing them.
 
 use pyo3::exceptions::PyRuntimeError;
 use pyo3::prelude::*;
@@ -66,7 +66,7 @@ impl Cluster {
         if local.ids().len() >= MAX_BROKERS as usize {
             return Err(errors::invalid(format!("the cluster has {MAX_BROKERS} brokers, which is the limit")));
         }
-        // A task of its own, so that Ctrl-C leaves no broker half started.
+        // Run this in a task, so that Ctrl-C cannot leave a broker half started.
         let adding = runtime::handle()?.spawn(async move { local.add_broker(&admin, &configs).await });
         let added = runtime::wait(py, adding)?.map_err(|error| PyRuntimeError::new_err(error.to_string()))?;
         Ok(Broker::new(brokers, added.map_err(errors::local)?))

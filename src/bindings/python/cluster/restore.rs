@@ -1,4 +1,4 @@
-//! Restores a snapshot into the data dir of a cluster that is about to start.
+//! Restores a snapshot into the data directory of a cluster that is about to start.
 
 use std::path::Path;
 
@@ -10,7 +10,7 @@ use strandline_python_runtime::errors;
 use strandline_python_source as source;
 use strandline_snapshot::RestoreOptions;
 
-/// Makes the data dir of a new cluster from a snapshot.
+/// Populates a new cluster's data directory from a snapshot.
 pub(crate) fn restore(
     py: Python<'_>,
     settings: &BrokerSettings,

@@ -1,4 +1,4 @@
-//! Snapshots of clusters, clusters from snapshots, and the differences between two clusters.
+//! The `snapshot` methods of `Cluster` and `Client`.
 
 use std::path::PathBuf;
 
@@ -19,13 +19,13 @@ use strandline_snapshot::{FetchedError, Mask, fetch_snapshot};
 use crate::clients::client::Client;
 use crate::cluster::Cluster;
 
-/// Returns whether a function has a parameter `headers`. Some functions do not show their parameters.
+/// Returns whether a function has a `headers` parameter. Returns `false` if its signature cannot be inspected.
 fn takes_headers(function: &Bound<'_, PyAny>) -> bool {
     let inspect = || function.py().import("inspect")?.call_method1("signature", (function,))?.getattr("parameters");
     inspect().is_ok_and(|parameters| parameters.contains("headers").unwrap_or(false))
 }
 
-/// Returns a mask that calls a Python function, or names fields.
+/// Converts the `mask` argument, which is either a Python function or a list of field names.
 fn mask(argument: Bound<'_, PyAny>) -> PyResult<Mask> {
     if !argument.is_callable() {
         return Ok(Mask::fields(argument.extract()?));

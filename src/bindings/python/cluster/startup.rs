@@ -1,4 +1,4 @@
-//! The checks that follow a cluster's startup.
+//! Checks that run after a cluster has started.
 
 use std::sync::Arc;
 
