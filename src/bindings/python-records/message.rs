@@ -35,13 +35,13 @@ struct Position {
 
 impl Position {
     #[inline]
-    fn of(body: &[u8], record: &RecordView<'_>) -> Position {
+    fn new(body: &[u8], record: &RecordView<'_>) -> Position {
         Position {
             offset: record.offset,
             timestamp: record.timestamp,
-            key: Span::of(body, record.key),
-            value: Span::of(body, record.value),
-            headers: record.headers.map(|h| (Span::of(body, Some(h.key)), Span::of(body, h.value))).collect(),
+            key: Span::new(body, record.key),
+            value: Span::new(body, record.value),
+            headers: record.headers.map(|h| (Span::new(body, Some(h.key)), Span::new(body, h.value))).collect(),
         }
     }
 }
@@ -58,7 +58,7 @@ const NULL: u32 = u32::MAX;
 impl Span {
     /// Returns the position of `piece`, a slice of `body`.
     #[inline]
-    fn of(body: &[u8], piece: Option<&[u8]>) -> Span {
+    fn new(body: &[u8], piece: Option<&[u8]>) -> Span {
         match piece {
             None => Span { start: 0, len: NULL },
             // A batch's length is an i32, so both numbers fit.
@@ -112,7 +112,7 @@ impl MessageBatch {
     pub(crate) fn read(batch: &FetchedBatch, registry: Option<Arc<RegistryClient>>) -> MessageBatch {
         let body = batch.body();
         let mut places = Vec::with_capacity(batch.len());
-        places.extend(batch.records().map(|record| Position::of(body, &record)));
+        places.extend(batch.records().map(|record| Position::new(body, &record)));
         MessageBatch {
             topic_id: batch.topic_id,
             partition: batch.partition().clone(),

@@ -12,17 +12,17 @@ use crate::kinds::{self, Config};
 /// The type of a parameter whose converter returns `T`: `T` itself, or `Option<T>`.
 pub trait Parameter<T>: Sized {
     /// Converts the argument `value` with `convert`. For `Option<T>`, Python's `None` skips the conversion.
-    fn of(value: &Bound<'_, PyAny>, convert: impl FnOnce() -> PyResult<T>) -> PyResult<Self>;
+    fn from_argument(value: &Bound<'_, PyAny>, convert: impl FnOnce() -> PyResult<T>) -> PyResult<Self>;
 }
 
 impl<T> Parameter<T> for T {
-    fn of(_: &Bound<'_, PyAny>, convert: impl FnOnce() -> PyResult<T>) -> PyResult<T> {
+    fn from_argument(_: &Bound<'_, PyAny>, convert: impl FnOnce() -> PyResult<T>) -> PyResult<T> {
         convert()
     }
 }
 
 impl<T> Parameter<T> for Option<T> {
-    fn of(value: &Bound<'_, PyAny>, convert: impl FnOnce() -> PyResult<T>) -> PyResult<Option<T>> {
+    fn from_argument(value: &Bound<'_, PyAny>, convert: impl FnOnce() -> PyResult<T>) -> PyResult<Option<T>> {
         if value.is_none() { Ok(None) } else { convert().map(Some) }
     }
 }
@@ -32,7 +32,7 @@ macro_rules! parameters {
         #[doc = concat!("Converts the argument `", $name, "` with [`kinds::", stringify!($kind), "`].")]
         #[allow(clippy::needless_lifetimes, reason = "only some of the types borrow from the interpreter")]
         pub fn $function<$py, P: Parameter<$type>>(value: &Bound<$py, PyAny>) -> PyResult<P> {
-            P::of(value, || kinds::$kind($name, value))
+            P::from_argument(value, || kinds::$kind($name, value))
         }
     )*};
 }

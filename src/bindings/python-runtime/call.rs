@@ -73,7 +73,7 @@ impl Call {
     /// Cancelling the coroutine aborts the future.
     pub fn later<T: PyClass>(self, name: &'static str, owner: &Bound<'_, T>) -> Coroutine {
         let mut later = AsyncCallState { call: Some(self), awaited: None, failed: None, running: None };
-        Coroutine::of(name, owner, move |py| later.step(py))
+        Coroutine::new(name, owner, move |py| later.step(py))
     }
 }
 

@@ -47,7 +47,7 @@ enum Drive {
 impl Coroutine {
     /// Creates the coroutine for a method of `owner`. It keeps `owner` alive until it completes, because a client is
     /// closed when its last reference is dropped. `name` appears in the "never awaited" warning.
-    pub fn of<T: PyClass>(
+    pub fn new<T: PyClass>(
         name: &'static str,
         owner: &Bound<'_, T>,
         mut steps: impl FnMut(Python<'_>) -> PyResult<CoroutineStep> + Send + 'static,
@@ -63,7 +63,7 @@ impl Coroutine {
     /// Creates an `__aenter__` coroutine that immediately returns `owner`.
     pub fn enters<T: PyClass>(name: &'static str, owner: &Bound<'_, T>) -> Coroutine {
         let entered = owner.as_any().clone().unbind();
-        Coroutine::of(name, owner, move |py| Ok(CoroutineStep::Done(entered.clone_ref(py))))
+        Coroutine::new(name, owner, move |py| Ok(CoroutineStep::Done(entered.clone_ref(py))))
     }
 
     fn drive<'py>(&self, py: Python<'py>, how: Drive) -> PyResult<Bound<'py, PyAny>> {

@@ -350,7 +350,7 @@ impl AsyncConsumer {
         let inner = slf.get().0.inner()?.clone();
         let mut polling = Polling::new(&inner, inbox, seconds)?;
         let mut running: Option<RunningFuture<client::Result<Advanced>>> = None;
-        Ok(Coroutine::of("AsyncConsumer._poll", slf, move |py| {
+        Ok(Coroutine::new("AsyncConsumer._poll", slf, move |py| {
             if let Some(ended) = running.take()
                 && let Advanced::AtEnd = ended.output()?.map_err(errors::client)?
             {

@@ -87,7 +87,7 @@ pub(super) fn later(
     let mut running: Option<RunningFuture<strandline_client::Result<Advanced>>> = None;
     let mut deadline: Option<Option<Instant>> = None;
     let mut waited = false;
-    Ok(Coroutine::of(name, consumer, move |py| {
+    Ok(Coroutine::new(name, consumer, move |py| {
         if let Some(ended) = running.take()
             && let Advanced::AtEnd = ended.output()?.map_err(errors::client)?
         {

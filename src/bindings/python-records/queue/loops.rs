@@ -197,17 +197,17 @@ impl Drop for Loop {
 /// because dropping an iterator is the only way to detect that the body raised.
 #[derive(Default)]
 struct LoopEntry {
-    of: Arc<Loop>,
+    state: Arc<Loop>,
     is_shared: bool,
 }
 
 impl LoopEntry {
     fn current(&self) -> &Current {
-        &self.of.0
+        &self.state.0
     }
 
     fn share(&self) -> LoopEntry {
-        LoopEntry { of: self.of.clone(), is_shared: true }
+        LoopEntry { state: self.state.clone(), is_shared: true }
     }
 }
 

@@ -198,7 +198,7 @@ impl NativeQueue {
         let native = slf.clone().unbind();
         let mut running: Option<RunningFuture<client::Result<ShareConsumerPollStatus>>> = None;
         let mut deadline = None;
-        Ok(Coroutine::of(name, slf, move |py| {
+        Ok(Coroutine::new(name, slf, move |py| {
             if let Some(waited) = running.take() {
                 if waited.output()?.map_err(errors::client)? != ShareConsumerPollStatus::Job {
                     native.get().source.failure().check()?;

@@ -38,7 +38,7 @@ const SETTINGS: &str = "a dict of settings";
 
 /// Returns the error for an invalid argument. The exception is both a `TypeError` and a `ValueError`.
 #[cold]
-pub fn refused(name: &str, value: &Bound<'_, PyAny>, takes: &str) -> PyErr {
+pub fn refused(name: &str, value: &Bound<'_, PyAny>, expected: &str) -> PyErr {
     let make = || -> PyResult<PyErr> {
         // Show only scalars: the `repr` of other objects may be long, contain secrets or send requests.
         let is_scalar = value.is_none()
@@ -47,18 +47,18 @@ pub fn refused(name: &str, value: &Bound<'_, PyAny>, takes: &str) -> PyErr {
             || value.is_instance_of::<PyFloat>();
         let shown = if is_scalar { value.repr()? } else { value.get_type().name()? };
         let class = names::arguments::ArgumentError.get(value.py())?.clone().cast_into::<PyType>()?;
-        Ok(PyErr::from_type(class, (format!("{name} is {shown}: it must be {takes}"),)))
+        Ok(PyErr::from_type(class, (format!("{name} is {shown}: it must be {expected}"),)))
     };
     make().unwrap_or_else(|error| error)
 }
 
 /// Extracts a value, and replaces PyO3's `TypeError` with an error that names the parameter.
-fn extracted<'py, T>(name: &str, value: &Bound<'py, PyAny>, takes: &str) -> PyResult<T>
+fn extracted<'py, T>(name: &str, value: &Bound<'py, PyAny>, expected: &str) -> PyResult<T>
 where
     T: for<'a> FromPyObject<'a, 'py, Error = PyErr>,
 {
     value.extract::<T>().map_err(|error| match error.is_instance_of::<PyTypeError>(value.py()) {
-        true => refused(name, value, takes),
+        true => refused(name, value, expected),
         false => error,
     })
 }

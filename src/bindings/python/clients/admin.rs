@@ -630,7 +630,7 @@ faces! {
 
         #[pyo3(signature = (*_exception))]
         fn __aexit__(slf: &Bound<'_, Self>, _exception: &Bound<'_, PyTuple>) -> Coroutine {
-            Coroutine::of("AsyncAdmin.__aexit__", slf, |py| Ok(CoroutineStep::Done(py.None())))
+            Coroutine::new("AsyncAdmin.__aexit__", slf, |py| Ok(CoroutineStep::Done(py.None())))
         }
 
         fn __repr__(&self) -> PyResult<String> {
