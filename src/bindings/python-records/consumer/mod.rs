@@ -1,14 +1,14 @@
-//! The consumer, for threads and for asyncio. Batches are fetched without the GIL. Messages are returned one by one
-//! from a buffer, so that the GIL changes hands only once for hundreds of messages.
+//! The sync and asyncio consumers. Batches are fetched without the GIL, and messages are returned one by one from a
+//! buffer, so the GIL is released only once per several hundred messages.
 //!
-//! | file | what is in it |
+//! | file | contents |
 //! |---|---|
-//! | this one | the two classes |
-//! | `inner` | the state of both |
-//! | `buffer` | the messages that Python has yet to take, and those in work |
-//! | `reading`, `seeks`, `closing` | polls and iteration, seeks, and the end |
+//! | `mod.rs` | the `Consumer` and `AsyncConsumer` classes |
+//! | `inner` | the state behind both classes |
+//! | `buffer` | buffered and in-progress messages |
+//! | `reading`, `seeks`, `closing` | polling and iteration, seeks, and shutdown |
 //! | `positioning` | the methods that seek, pause and resume |
-//! | `shared` | functions that both use |
+//! | `shared` | functions used by both classes |
 //! | `process` | `process`: the native part of `strandline/_workers/process.py` |
 
 mod buffer;
@@ -198,19 +198,19 @@ impl ConsumerSpec<'_, '_> {
 
 impl Consumer {
     /// Creates a consumer for the cluster of `source`.
-    pub fn make(py: Python<'_>, source: &Arc<ClusterSource>, wanted: ConsumerSpec<'_, '_>) -> PyResult<Consumer> {
-        wanted.make(py, source, false).map(Consumer)
+    pub fn make(py: Python<'_>, source: &Arc<ClusterSource>, spec: ConsumerSpec<'_, '_>) -> PyResult<Consumer> {
+        spec.make(py, source, false).map(Consumer)
     }
 }
 
 impl AsyncConsumer {
     /// Creates a consumer for the cluster of `source`.
-    pub fn make(py: Python<'_>, source: &Arc<ClusterSource>, wanted: ConsumerSpec<'_, '_>) -> PyResult<AsyncConsumer> {
-        wanted.make(py, source, true).map(AsyncConsumer)
+    pub fn make(py: Python<'_>, source: &Arc<ClusterSource>, spec: ConsumerSpec<'_, '_>) -> PyResult<AsyncConsumer> {
+        spec.make(py, source, true).map(AsyncConsumer)
     }
 }
 
-/// Returns the offsets that a transaction commits for a consumer's group, and the identity to commit them with.
+/// Returns the group metadata and the offsets that a transaction commits on behalf of a consumer.
 pub fn group_offsets(
     consumer: &Bound<'_, PyAny>,
     offsets: Option<&Bound<'_, PyAny>>,
@@ -550,8 +550,8 @@ faces! {
         ) -> PyResult<Consumer> {
             let configs = with_start(py, start, configs)?;
             let source = ClusterSource::with_configs(py, ConfigScope::Consumer, bootstrap_servers, config.as_deref(), Some(&configs))?;
-            let wanted = ConsumerSpec { topics: topics.0, group_id, stop_at_end, config: None, keywords: None };
-            Consumer::make(py, &source, wanted)
+            let spec = ConsumerSpec { topics: topics.0, group_id, stop_at_end, config: None, keywords: None };
+            Consumer::make(py, &source, spec)
         }
 
         /// Return the next batch of messages, waiting if none are available.
@@ -632,8 +632,8 @@ faces! {
         ) -> PyResult<AsyncConsumer> {
             let configs = with_start(py, start, configs)?;
             let source = ClusterSource::with_configs(py, ConfigScope::Consumer, bootstrap_servers, config.as_deref(), Some(&configs))?;
-            let wanted = ConsumerSpec { topics: topics.0, group_id, stop_at_end, config: None, keywords: None };
-            AsyncConsumer::make(py, &source, wanted)
+            let spec = ConsumerSpec { topics: topics.0, group_id, stop_at_end, config: None, keywords: None };
+            AsyncConsumer::make(py, &source, spec)
         }
 
         /// Return the next batch of messages, waiting if none are available.
@@ -661,9 +661,9 @@ faces! {
         fn poll(
             slf: &Bound<'_, Self>, max_records: Option<Most>, #[pyo3(from_py_with = arg::timeout)] timeout: Option<f64>,
         ) -> PyResult<Coroutine> {
-            let (most, timeout) = (shared::most(max_records)?, convert::timeout(timeout)?);
+            let (limit, timeout) = (shared::most(max_records)?, convert::timeout(timeout)?);
             slf.get().0.inner()?.check_not_processing()?;
-            later("AsyncConsumer.poll", slf, most, Some(timeout))
+            later("AsyncConsumer.poll", slf, limit, Some(timeout))
         }
 
         fn __aiter__(slf: &Bound<'_, Self>) -> PyResult<AsyncLoop> {
@@ -676,9 +676,9 @@ faces! {
         }
 
         fn __aenter__(slf: &Bound<'_, Self>) -> PyResult<Coroutine> {
-            let (inner, it) = (slf.get().0.inner()?.clone(), slf.as_any().clone().unbind());
+            let (inner, consumer) = (slf.get().0.inner()?.clone(), slf.as_any().clone().unbind());
             let resolving = async move { inner.acquire_resolved().await.map(drop) };
-            Ok(Call::new(resolving, move |_, ()| Ok(it)).later("AsyncConsumer.__aenter__", slf))
+            Ok(Call::new(resolving, move |_, ()| Ok(consumer)).later("AsyncConsumer.__aenter__", slf))
         }
 
         #[pyo3(signature = (*_exception))]

@@ -1,4 +1,5 @@
-//! Polls and iteration, for threads and for asyncio. Asking for messages finishes those that were taken before.
+//! Polling and iteration for the sync and asyncio consumers. Requesting more messages marks the previous messages as
+//! finished.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -14,11 +15,11 @@ use crate::consumer::AsyncConsumer;
 use crate::consumer::inner::{Advanced, Inner, WAIT};
 use crate::message::Message;
 
-/// Returns up to `most` messages, or waits for some until the timeout.
+/// Returns up to `max_records` messages, waiting until the timeout if none are buffered.
 pub(super) fn poll(
     py: Python<'_>,
     inner: &Arc<Inner>,
-    most: Option<usize>,
+    max_records: Option<usize>,
     timeout: Option<Duration>,
 ) -> PyResult<Py<PyAny>> {
     inner.taker.note_thread();
@@ -29,17 +30,17 @@ pub(super) fn poll(
         inner.check_reading()?;
         inner.check_not_processing()?;
         inner.run_callbacks(py)?;
-        let messages = inner.take(most.unwrap_or(usize::MAX));
-        let left = deadline.map_or(WAIT, |deadline| deadline.saturating_duration_since(Instant::now()));
-        if !messages.is_empty() || (left.is_zero() && waited) {
+        let messages = inner.take(max_records.unwrap_or(usize::MAX));
+        let remaining = deadline.map_or(WAIT, |deadline| deadline.saturating_duration_since(Instant::now()));
+        if !messages.is_empty() || (remaining.is_zero() && waited) {
             return inner.taker.polled(messages.into_pyobject(py)?);
         }
         waited = true;
-        Inner::wait(py, inner.clone().advance(most, left, false))?;
+        Inner::wait(py, inner.clone().advance(max_records, remaining, false))?;
     }
 }
 
-/// Returns the next message; `None` at the end of an iteration with an end.
+/// Returns the next message, or `None` when a `stop_at_end` iteration has reached the end.
 #[inline]
 pub(super) fn next(py: Python<'_>, inner: &Arc<Inner>) -> PyResult<Option<Message>> {
     inner.taker.note_thread();
@@ -72,12 +73,12 @@ fn wait_for_next(py: Python<'_>, inner: &Arc<Inner>) -> PyResult<Option<Message>
     }
 }
 
-/// Returns the coroutine of `poll` (with `most` and a timeout) or of an iteration (without a timeout), which end
-/// differently.
+/// Returns the coroutine for `poll` or `__anext__`. If `poll` is `Some(timeout)`, the coroutine returns a list of up to
+/// `max_records` messages. Otherwise it returns the iteration's next message.
 pub(super) fn later(
     name: &'static str,
     consumer: &Bound<'_, AsyncConsumer>,
-    most: Option<usize>,
+    max_records: Option<usize>,
     poll: Option<Option<Duration>>,
 ) -> PyResult<Coroutine> {
     let inner = consumer.get().0.inner()?.clone();
@@ -86,7 +87,7 @@ pub(super) fn later(
     let mut running: Option<RunningFuture<strandline_client::Result<Advanced>>> = None;
     let mut deadline: Option<Option<Instant>> = None;
     let mut waited = false;
-    Ok(Coroutine::of(name, consumer, move |py| {
+    Ok(Coroutine::new(name, consumer, move |py| {
         if let Some(ended) = running.take()
             && let Advanced::AtEnd = ended.output()?.map_err(errors::client)?
         {
@@ -109,14 +110,15 @@ pub(super) fn later(
                 running.insert(RunningFuture::start(py, inner.clone().advance(None, WAIT, inner.stop_at_end), false)?);
             return Ok(CoroutineStep::Await(started.awaited(py)));
         };
-        let messages = inner.take(most.unwrap_or(usize::MAX));
+        let messages = inner.take(max_records.unwrap_or(usize::MAX));
         let deadline = *deadline.get_or_insert_with(|| timeout.map(|timeout| Instant::now() + timeout));
-        let left = deadline.map_or(WAIT, |deadline| deadline.saturating_duration_since(Instant::now()));
-        if !messages.is_empty() || (left.is_zero() && std::mem::replace(&mut waited, true)) {
+        let remaining = deadline.map_or(WAIT, |deadline| deadline.saturating_duration_since(Instant::now()));
+        if !messages.is_empty() || (remaining.is_zero() && std::mem::replace(&mut waited, true)) {
             return Ok(CoroutineStep::Done(inner.taker.polled(messages.into_pyobject(py)?)?));
         }
         waited = true;
-        let started = running.insert(RunningFuture::start(py, inner.clone().advance(most, left, false), false)?);
+        let started =
+            running.insert(RunningFuture::start(py, inner.clone().advance(max_records, remaining, false), false)?);
         Ok(CoroutineStep::Await(started.awaited(py)))
     }))
 }

@@ -1,4 +1,4 @@
-//! The admin client: each call is defined once, for [`Admin`] and [`AsyncAdmin`], and returns named tuples of
+//! The admin client. Each method is defined once for both [`Admin`] and [`AsyncAdmin`], and returns named tuples from
 //! `strandline.types`.
 
 use std::collections::{BTreeMap, HashMap};
@@ -83,7 +83,7 @@ pub(crate) struct Admin(pub(crate) AdminState);
 #[pyclass(frozen, module = "strandline")]
 pub(crate) struct AsyncAdmin(pub(crate) AdminState);
 
-/// The state of both classes.
+/// The implementation that both [`Admin`] and [`AsyncAdmin`] wrap.
 pub(crate) struct AdminState {
     source: ProcessLocal<Arc<ClusterSource>>,
 }
@@ -630,7 +630,7 @@ faces! {
 
         #[pyo3(signature = (*_exception))]
         fn __aexit__(slf: &Bound<'_, Self>, _exception: &Bound<'_, PyTuple>) -> Coroutine {
-            Coroutine::of("AsyncAdmin.__aexit__", slf, |py| Ok(CoroutineStep::Done(py.None())))
+            Coroutine::new("AsyncAdmin.__aexit__", slf, |py| Ok(CoroutineStep::Done(py.None())))
         }
 
         fn __repr__(&self) -> PyResult<String> {

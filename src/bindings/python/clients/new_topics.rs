@@ -1,4 +1,4 @@
-//! Creates topics, for the admin client and for the methods of a cluster.
+//! Topic creation, shared by the admin client, `Cluster` and `Client`.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -12,7 +12,8 @@ use strandline_python_source::ClusterSource;
 
 use crate::clients::topic::Topic;
 
-/// Returns the number of partitions of each topic, from a dict of them or from names alone.
+/// Converts the `topics` argument to partition counts by topic. It is either a dict of counts, or names that get one
+/// partition each.
 pub(crate) fn counted(topics: &Bound<'_, PyAny>) -> PyResult<BTreeMap<String, i32>> {
     if topics.is_instance_of::<pyo3::types::PyDict>() {
         return topics.extract();
@@ -20,15 +21,15 @@ pub(crate) fn counted(topics: &Bound<'_, PyAny>) -> PyResult<BTreeMap<String, i3
     Ok(strandline_python_runtime::kinds::topics("topics", topics)?.into_iter().map(|name| (name, 1)).collect())
 }
 
-/// Creates topics with the same replication factor and configs. Gives Python the list of topics, or the only topic if
-/// `alone` is set.
+/// Returns a call that creates topics with the same replication factor and configs. The call's result is a list of
+/// `Topic` objects, or a single `Topic` if `is_single` is set.
 pub(crate) fn create_topics(
     source: &Arc<ClusterSource>,
     topics: impl IntoIterator<Item = (String, i32)>,
     replication_factor: Option<i16>,
     configs: Vec<(String, String)>,
     exist_ok: bool,
-    alone: bool,
+    is_single: bool,
 ) -> PyResult<Call> {
     let configs: BTreeMap<_, _> = configs.into_iter().collect();
     let topics = topics.into_iter().map(|(name, partitions)| NewTopic {
@@ -40,12 +41,12 @@ pub(crate) fn create_topics(
     let (admin, source) = (source.asker()?, source.clone());
     let brokers = source.brokers().cloned();
     let making = async move {
-        let each = match &brokers {
+        let results = match &brokers {
             Some(brokers) => brokers.local().create_topics(&admin, &topics).await,
             None => admin.create_topics(&topics, false).await,
         }?;
         let mut names = Vec::new();
-        for (name, created) in each {
+        for (name, created) in results {
             if let Err(error) = created
                 && !(exist_ok && admin.already_exists(&name, &error).await)
             {
@@ -61,7 +62,7 @@ pub(crate) fn create_topics(
     Ok(Call::new(making, move |py, made| {
         let mut made = made.into_iter().map(|name| Topic::new(&source, &name));
         match made.next() {
-            Some(first) if alone => Ok(Py::new(py, first)?.into_any()),
+            Some(first) if is_single => Ok(Py::new(py, first)?.into_any()),
             first => Ok(PyList::new(py, first.into_iter().chain(made).collect::<Vec<_>>())?.into_any().unbind()),
         }
     }))
