@@ -2,8 +2,8 @@
 //!
 //! Each row becomes a JSON object: `{"id":7,"name":"Ann"}`. A column has numbers only if all its cells are numbers,
 //! which keep their digits; dates stay text. An empty cell is null, and so is one at the end of a row that is left out. Rows
-//! that are no records are skipped with a notice: a title above the names, units below them, rows of empty cells, and totals
-//! at the end.
+//! that are no records are skipped with a notice: a title above the names, units below them, rows of empty cells, totals
+//! at the end, and a Markdown code fence.
 
 use std::borrow::Cow;
 use std::cmp::Reverse;
@@ -14,6 +14,7 @@ use arrow_schema::ArrowError;
 use strandline_json::{raw, write};
 
 use super::cells::{Odd, Seen, Type, boolean, is_missing, trimmed};
+use super::fence::Fence;
 pub use super::numbers::DecimalSeparator;
 use super::odd_rows::{OddRow, OddRows};
 use super::padding::Unpadded;
@@ -98,6 +99,8 @@ struct Rows<R> {
     columns: usize,
     /// The first line of the rows without values that were skipped since then, and their number.
     empty: Option<(u64, u64)>,
+    /// The Markdown code fence above the header, if there is one.
+    fence: Option<Fence>,
 }
 
 impl<R: Read> Rows<R> {
@@ -140,6 +143,7 @@ impl<R: Read> Rows<R> {
             again: false,
             columns: 0,
             empty: None,
+            fence: None,
         })
     }
 
@@ -272,11 +276,24 @@ impl Csv {
         rows.columns = names.len();
         // A row is looked at only when it is known to be above the footer, which may have any cells.
         let (footer, mut held) = (options.skip_footer.unwrap_or(0), VecDeque::new());
+        let mut closing_fence = None;
         while rows.next()? {
             if footer > 0 {
                 held.push_back((rows.record.clone(), rows.line));
                 let Some(row) = (held.len() as u64 > footer).then(|| held.pop_front()).flatten() else { continue };
                 (rows.record, rows.line) = row;
+            }
+            if let Some(fence_line) = closing_fence {
+                return Err(format!(
+                    "line {} follows the end of the Markdown code block in line {fence_line}: remove the text after \
+                     the table",
+                    rows.line
+                ));
+            }
+            if rows.fence.is_some_and(|fence| fence.is_closed_by(&rows.record)) {
+                notices.push(format!("line {} closes a Markdown code block: it is not sent", rows.line));
+                closing_fence = Some(rows.line);
+                continue;
             }
             rows.check(names.len())?;
             let mut is_odd = false;
@@ -488,6 +505,12 @@ fn header<R: Read>(
 ) -> Result<(Vec<String>, usize), String> {
     let mut above = 0;
     while rows.next()? {
+        if let Some(fence) = Fence::opening(&rows.record).filter(|_| given != Some(rows.line)) {
+            notices.push(format!("line {} opens a Markdown code block: it is not sent", rows.line));
+            rows.fence = Some(fence);
+            above += 1;
+            continue;
+        }
         if given == Some(0) {
             let names = (1..=rows.record.len()).map(|number| format!("column{number}")).collect();
             rows.again = true;

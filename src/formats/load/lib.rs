@@ -6,6 +6,7 @@
 //! | [`text`] | converting any encoding to UTF-8 |
 //! | [`csv`] | a table of cells, which become JSON objects: [`Csv`] |
 //! | `numbers`, `cells` | parsing numbers, and inferring column types |
+//! | `fence` | recognizing a Markdown code fence around a table |
 //! | `padding` | removing blanks around quoted cells |
 //! | `odd_rows` | recognising units and totals, which are no records |
 //! | [`lines`], `values` | JSON objects, one per line or in one list: [`lines::records`] |
@@ -20,6 +21,7 @@
 mod cells;
 pub mod compressed;
 pub mod csv;
+mod fence;
 pub mod lines;
 mod numbers;
 mod odd_rows;
