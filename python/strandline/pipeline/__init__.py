@@ -316,9 +316,9 @@ class Pipeline(BaseJob[PipelineStatus]):
         checkpoint in the topic `NAME-state`.
     query : str, dict of str to str, or callable
         DuckDB SQL, a dict with one statement per output topic or state, or a function. The function takes one parameter
-        per input, and returns a DataFrame or a dict of DataFrames keyed by topic. Use type annotations to choose
-        polars, pandas or pyarrow inputs. A parameter or table named `windows` receives `window_start` and `window_end`
-        for every window in the call, including empty ones.
+        per input, and returns a DataFrame or a dict of DataFrames keyed by topic. A single input is passed by position,
+        and several by name. Use type annotations to choose polars, pandas or pyarrow inputs. A parameter or table
+        named `windows` receives `window_start` and `window_end` for every window in the call, including empty ones.
     inputs : str, list, or dict of str to rows, table, state or DataFrame
         The query's inputs. A topic name or `Topic` is shorthand for `rows`. Unless you pass a dict, each input is named
         after its topic. A DataFrame is passed in full to every call.

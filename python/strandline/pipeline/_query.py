@@ -161,6 +161,7 @@ class Query:
                 # It raises if the schema is wrong.
                 _first_misfit(pa.table({}), schema, spec.value_format)
         names = [*spec.rows, *spec.tables, *spec.states, *spec.frames]
+        self._positional_input: str | None = None
         if isinstance(spec.query, str | dict):
             reads_windows = spec.sql is not None and spec.sql.reads_windows
             self.kinds = dict.fromkeys([*names, "windows"] if reads_windows else names, "pyarrow")
@@ -172,11 +173,12 @@ class Query:
             if inspect.iscoroutinefunction(spec.query):
                 sentence = f"the function of pipeline {spec.name!r} is async: it must be a regular function"
                 raise TypeError(sentence)
-            try:
-                inspect.signature(spec.query).bind(**dict.fromkeys({*names, *({"windows"} & {*self.kinds})}))
-            except TypeError as error:
-                sentence = f"the function of pipeline {spec.name!r} needs a parameter for each of {names}: {error}"
-                raise TypeError(sentence) from None
+            self._positional_input = self._bind(spec.query, names)
+            if self._positional_input is not None:
+                first, *others = self.kinds
+                self.kinds = {self._positional_input: self.kinds[first]} | {
+                    name: self.kinds[name] for name in others if name != self._positional_input
+                }
         self.wants_windows = "windows" in self.kinds and "windows" not in names
         if self.wants_windows and spec.window is None:
             sentence = f"the query of pipeline {spec.name!r} uses windows, but the pipeline has no window"
@@ -187,6 +189,22 @@ class Query:
                 "session is never empty"
             )
             raise ValueError(sentence)
+
+    def _bind(self, function: Callable[..., Any], names: list[str]) -> str | None:
+        """Check the function's parameters. Return the name of the only input if it must be passed by position."""
+        signature = inspect.signature(function)
+        windows = {"windows": None} if "windows" in self.kinds else {}
+        try:
+            signature.bind(**dict.fromkeys(names) | windows)
+        except TypeError as error:
+            if len(names) == 1:
+                with suppress(TypeError):
+                    signature.bind(None, **windows)
+                    return names[0]
+            message = f"the function of pipeline {self.spec.name!r} needs a parameter for each of {names}: {error}"
+            advice = "; to choose the names, pass inputs={'parameter': 'topic', ...}" if len(names) > 1 else ""
+            raise TypeError(message + advice) from None
+        return None
 
     @property
     def has_side_effects(self) -> bool:
@@ -345,9 +363,9 @@ class Query:
 
     def _run(self, inputs: dict[str, pa.Table]) -> Any:
         if not isinstance(self.spec.query, str | dict):
-            return self.spec.query(
-                **{name: to_frame(it, self.kinds.get(name, "pyarrow")) for name, it in inputs.items()}
-            )
+            frames = {name: to_frame(table, self.kinds.get(name, "pyarrow")) for name, table in inputs.items()}
+            positional = [] if self._positional_input is None else [frames.pop(self._positional_input)]
+            return self.spec.query(*positional, **frames)
         duckdb = needs("duckdb", "a SQL pipeline")
         if self._connection is None:
             self._connection = duckdb.connect()

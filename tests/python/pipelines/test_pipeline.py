@@ -168,7 +168,7 @@ def test_apply_needs_no_cluster_and_reports_rejected_rows() -> None:
         ({"window": "soon"}, "window is 'soon': it must be a duration"),
         ({"window": None, "lateness": "1s"}, "need a window"),
         ({"output": "in"}, "must not be one of its rows"),
-        ({"inputs": {"other": "in"}}, "needs a parameter for each of"),
+        ({"inputs": {"other": "in", "more": "in2"}}, "needs a parameter for each of"),
         ({"inputs": {"events": TIMES}}, r"must be strandline\.rows"),
     ],
 )
