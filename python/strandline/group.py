@@ -64,6 +64,10 @@ class Lag(_Offsets):
         return lag
 
 
+class _EstimatedLag(Lag):
+    """A lag that a display must label, because not all of its offsets were counted."""
+
+
 class Group:
     """A handle for inspecting a consumer group or share group.
 
@@ -126,8 +130,13 @@ class Group:
         self._admin._preconnect(there)
         ends = self._admin.latest_offsets(there) if there else {}
         ranges = {name: (committed[name].offset, ends[name]) for name in there}
-        count = self._admin._estimate_records if for_display else self._admin.count_records
-        records = count(ranges) if ranges else {}
+        if for_display and ranges:
+            estimates = self._admin._estimate_records(ranges)
+            return {
+                name: (Lag if is_exact else _EstimatedLag)(*ranges[name], records)
+                for name, (records, is_exact) in estimates.items()
+            }
+        records = self._admin.count_records(ranges) if ranges else {}
         return {name: Lag(*ranges[name], records[name]) for name in there}
 
     def jobs(self) -> dict[TopicPartition, JobCounts]:
@@ -206,7 +215,8 @@ class Group:
             f"{partitions:,} partition{'' if partitions == 1 else 's'}, "
         )
         if jobs is None:
-            return f"{sentence}{behind:,} record{'' if behind == 1 else 's'} behind"
+            about = "about " if any(isinstance(place, _EstimatedLag) for place in lag.values()) else ""
+            return f"{sentence}{about}{behind:,} record{'' if behind == 1 else 's'} behind"
         sentence += f"{behind:,} job{'' if behind == 1 else 's'} to do"
         if any(None in counts for counts in jobs.values()):
             return sentence

@@ -50,20 +50,26 @@ def _topics(admin: Admin) -> list[tuple[object, ...]]:
     names = [(topic.name, partition.partition) for topic in shown for partition in topic.partitions]
     admin._preconnect(names)
     starts, ends = admin.earliest_offsets(names), admin.latest_offsets(names)
-    counts: dict[str, int] = {}
-    for name, records in admin._estimate_records({name: (starts[name], end) for name, end in ends.items()}).items():
-        counts[name.topic] = counts.get(name.topic, 0) + records
+    counts: dict[str, list[tuple[int, bool]]] = {}
+    for name, count in admin._estimate_records({name: (starts[name], end) for name, end in ends.items()}).items():
+        counts.setdefault(name.topic, []).append(count)
     rows: list[tuple[object, ...]] = [
         (
             topic.name,
             len(topic.partitions),
-            counts.get(topic.name, 0),
+            _total_records(counts.get(topic.name, [])),
             _total_size(sizes, topic.name, [known.partition for known in topic.partitions]),
         )
         for topic in shown
     ]
     # The other topics are only counted.
     return rows + [()] * (len(topics) - len(shown))
+
+
+def _total_records(counts: Sequence[tuple[int, bool]]) -> int | str:
+    """Add up record counts, each paired with whether it is exact, and label an estimate."""
+    total = sum(records for records, _ in counts)
+    return total if all(is_exact for _, is_exact in counts) else f"about {total:,}"
 
 
 def _sizes(admin: Admin, topics: Sequence[TopicDescription]) -> dict[tuple[str, int], int] | None:
@@ -118,7 +124,7 @@ def _partition_rows(topic: Topic, admin: Admin) -> list[tuple[object, ...]]:
     starts, ends = admin.earliest_offsets(names), admin.latest_offsets(names)
     ranges = {name: (starts[name], ends[name]) for name in names}
     counted = admin._estimate_records(ranges)
-    counts = {name.partition: records for name, records in counted.items()}
+    counts = {name.partition: _total_records([count]) for name, count in counted.items()}
     return [
         (
             known.partition,

@@ -4,12 +4,13 @@
 //! No request returns such a number. So the batches are fetched, and the numbers in their headers are added: for ranges
 //! of up to `MAX_OFFSETS`, and up to `MAX_BYTES` in `MAX_RANGES` for a call. The results are kept, and the next
 //! call continues there. Offsets that were not counted yet are assumed to be records, which is right for most topics.
+//! Compaction invalidates a kept result, so a compacted topic is always counted from the beginning.
 //!
 //! Each range is probed first. If the probe finds only plain records, the offsets are probably the right count, so the download
 //! of that range has a time limit. If such ranges also look far too large to finish, one per leader is downloaded to confirm
 //! that, and only then are the others skipped. So a size estimate never turns an exact total into an estimate.
 
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -21,6 +22,7 @@ use strandline_network::scheduler::{FetchMode, FetchOptions, FetchRange, FetchSc
 use strandline_record::{Batch, BatchError, EndTxnMarker, batches};
 
 use super::Admin;
+use super::configs::ConfigResource;
 
 /// The largest range whose batches are fetched.
 const MAX_OFFSETS: Offset = 100_000;
@@ -41,6 +43,15 @@ const DECOMPRESSED: usize = 64 << 20;
 
 /// Offsets of one partition: from the first, up to but not including the second.
 pub type OffsetRange = (TopicPartition, Offset, Offset);
+
+/// The number of records in a range.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct RecordCount {
+    /// The number, including every offset that was not counted.
+    pub records: i64,
+    /// Whether every offset was counted, and compaction cannot have removed records since.
+    pub is_exact: bool,
+}
 
 /// The number of records from an offset on, in the batches that were added so far.
 #[derive(Debug, Clone, Default)]
@@ -307,40 +318,72 @@ impl Admin {
     /// Returns the number of records in each of these ranges, for a display; see the module. After `within`, offsets that were
     /// not counted yet count as records.
     pub async fn count_records(&self, ranges: &[OffsetRange], within: Duration) -> Vec<i64> {
+        self.estimate_records(ranges, within).await.iter().map(|count| count.records).collect()
+    }
+
+    /// Like [`Admin::count_records`], but also reports which counts are exact.
+    pub async fn estimate_records(&self, ranges: &[OffsetRange], within: Duration) -> Vec<RecordCount> {
         self.count_ranges(ranges, within, true).await
     }
 
     /// Like [`Admin::count_records`], but waits for slow transfers. It gives up on a leader that is silent for `timeout`.
     pub async fn count_records_without_deadline(&self, ranges: &[OffsetRange], timeout: Duration) -> Vec<i64> {
-        self.count_ranges(ranges, timeout, false).await
+        self.count_ranges(ranges, timeout, false).await.iter().map(|count| count.records).collect()
     }
 
-    async fn count_ranges(&self, ranges: &[OffsetRange], within: Duration, has_deadline: bool) -> Vec<i64> {
+    /// Discards the kept results of the compacted topics among `unverified`. Leaves only the topics whose cleanup policy
+    /// is unknown in the set.
+    async fn discard_compacted_counts(&self, unverified: &mut BTreeSet<String>) {
+        let resources: Vec<_> = unverified.iter().cloned().map(ConfigResource::Topic).collect();
+        for (resource, configs) in self.describe_configs(&resources, false).await.unwrap_or_default() {
+            let (ConfigResource::Topic(topic), Ok(configs)) = (resource, configs) else { continue };
+            let policy = configs.iter().find(|config| config.name == "cleanup.policy");
+            let Some(policy) = policy.and_then(|config| config.value.as_deref()) else { continue };
+            if policy.contains("compact") {
+                self.counts.0.lock().retain(|(_, name, _), _| name.topic != topic);
+            }
+            unverified.remove(&topic);
+        }
+    }
+
+    async fn count_ranges(&self, ranges: &[OffsetRange], within: Duration, has_deadline: bool) -> Vec<RecordCount> {
         let view = self.network.view();
         let key = |(partition, start, _): &OffsetRange| (view.topic_id(&partition.topic), partition.clone(), *start);
         let counted = |(_, start, end): &&OffsetRange| (1..=MAX_OFFSETS).contains(&(end - start));
-        let short = ranges.iter().filter(counted).map(|range| (key(range), range.2));
-        let short = short.filter(|(key, end)| self.counts.get(key, *end).at < *end);
-        let short: Vec<(RecordCountCacheKey, Offset)> = short.take(MAX_RANGES).collect();
-        let limits = CountLimits {
-            probe: PROBE_BYTES / short.len().max(1),
-            share: MAX_BYTES / short.len().max(1),
-            plain_time: within,
-            timeout: if has_deadline { self.timeout } else { within },
-            resumes_skipped: !has_deadline,
-        };
-        let counting = Box::pin(self.counts.advance(&self.network, &short, limits));
+        let has_kept_result = |range: &&OffsetRange| self.counts.get(&key(range), range.2).at > range.1;
+        let mut unverified: BTreeSet<String> =
+            ranges.iter().filter(counted).filter(has_kept_result).map(|range| range.0.topic.clone()).collect();
+
+        let counting = Box::pin(async {
+            self.discard_compacted_counts(&mut unverified).await;
+            let mut short: Vec<(RecordCountCacheKey, Offset)> =
+                ranges.iter().filter(counted).map(|range| (key(range), range.2)).collect();
+            short.retain(|(key, end)| self.counts.get(key, *end).at < *end);
+            short.truncate(MAX_RANGES);
+            let limits = CountLimits {
+                probe: PROBE_BYTES / short.len().max(1),
+                share: MAX_BYTES / short.len().max(1),
+                plain_time: within,
+                timeout: if has_deadline { self.timeout } else { within },
+                resumes_skipped: !has_deadline,
+            };
+            self.counts.advance(&self.network, &short, limits).await;
+        });
         tokio::select! {
             () = counting => {}
             () = self.network.connector().clock.sleep(within), if has_deadline => {}
         }
+
         let count = |range: &OffsetRange| {
-            let (_, start, end) = range;
+            let (partition, start, end) = range;
             let known = match counted(&range) {
                 true => self.counts.get(&key(range), *end),
                 false => CachedRecordCounts { at: *start, ..CachedRecordCounts::default() },
             };
-            known.tally.total() + (end - known.at).max(0)
+            RecordCount {
+                records: known.tally.total() + (end - known.at).max(0),
+                is_exact: known.at >= *end && !unverified.contains(&partition.topic),
+            }
         };
         ranges.iter().map(count).collect()
     }

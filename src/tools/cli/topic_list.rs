@@ -37,7 +37,14 @@ pub(super) async fn long(
         tokio::join!(admin.offsets_soon(&earliest, true, PATIENCE), admin.offsets_soon(&latest, true, PATIENCE));
     let range = |name: &TopicPartition| Some((name.clone(), starts.get(name)?.offset, ends.get(name)?.offset));
     let ranges: Vec<_> = all.iter().filter_map(range).collect();
-    let counts = admin.count_records(&ranges, PATIENCE).await;
+    let counts = admin.estimate_records(&ranges, PATIENCE).await;
+    let estimated = ranges.iter().zip(&counts).filter(|(_, count)| !count.is_exact);
+    let mut estimated: Vec<&str> = estimated.map(|((name, ..), _)| name.topic.as_str()).collect();
+    estimated.dedup();
+    if !is_json && !estimated.is_empty() {
+        eprintln!("strandline: the record counts of these topics are estimates: {}", estimated.join(", "));
+    }
+    let counts = counts.iter().map(|count| count.records);
     let counts: HashMap<_, _> = ranges.into_iter().map(|(name, ..)| name).zip(counts).collect();
     let sizes = sizes(admin).await;
     let columns =

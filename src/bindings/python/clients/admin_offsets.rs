@@ -130,15 +130,19 @@ faces! {
     plain {}
     Admin {
         /// Like `count_records`, for a display: offsets that are not counted within two seconds count as records.
+        /// Each count is paired with whether it is exact.
         fn _estimate_records<'py>(
             &self,
             py: Python<'py>,
             ranges: HashMap<PartitionArgument, (Offset, Offset)>,
         ) -> PyResult<Bound<'py, PyAny>> {
             let ranges: Vec<_> = ranges.into_iter().map(|(named, (start, end))| (named.0, start, end)).collect();
-            let counts = strandline_python_runtime::wait(py, self.0.source()?.admin()?.count_records(&ranges, PATIENCE))?;
+            let counts = strandline_python_runtime::wait(py, self.0.source()?.admin()?.estimate_records(&ranges, PATIENCE))?;
             let counts: HashMap<_, _> = ranges.into_iter().map(|(partition, ..)| partition).zip(counts).collect();
-            Ok(types::by_partition(py, &counts, |count| Ok(count.into_pyobject(py)?.into_any()))?.into_any())
+            let pairs = types::by_partition(py, &counts, |count| {
+                Ok((count.records, count.is_exact).into_pyobject(py)?.into_any())
+            })?;
+            Ok(pairs.into_any())
         }
 
         /// Start to log in for counting records in partitions that are not known yet.
