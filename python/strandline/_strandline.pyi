@@ -4540,7 +4540,7 @@ class _Scannable:
         tombstones : str, optional
             Add a boolean column with this name that is `True` for records with a null value.
         strict : bool, default False
-            Raise `OffsetOutOfRangeError` if the topic lacks the offsets in `start`, `end` or `within`.
+            Raise instead of warning if requested rows are missing, or if `commit` detects an overlapping run.
         check_crcs : bool, default True
             Verify each record batch's checksum, and raise `CorruptMessageError` on a mismatch.
 
@@ -4606,7 +4606,7 @@ class _Scannable:
         tombstones : str, optional
             Add a boolean column with this name that is `True` for records with a null value.
         strict : bool, default False
-            Raise `OffsetOutOfRangeError` if the topic lacks the offsets in `start`, `end` or `within`.
+            Raise instead of warning if requested rows are missing, or if `commit` detects an overlapping run.
         check_crcs : bool, default True
             Verify each record batch's checksum, and raise `CorruptMessageError` on a mismatch.
 
@@ -4672,7 +4672,7 @@ class _Scannable:
         tombstones : str, optional
             Add a boolean column with this name that is `True` for records with a null value.
         strict : bool, default False
-            Raise `OffsetOutOfRangeError` if the topic lacks the offsets in `start`, `end` or `within`.
+            Raise instead of warning if requested rows are missing, or if `commit` detects an overlapping run.
         check_crcs : bool, default True
             Verify each record batch's checksum, and raise `CorruptMessageError` on a mismatch.
 
@@ -4724,7 +4724,7 @@ class _Scannable:
         tombstones : str, optional
             Add a boolean column with this name that is `True` for records with a null value.
         strict : bool, default False
-            Raise `OffsetOutOfRangeError` if the topic lacks the offsets in `start`, `end` or `within`.
+            Raise instead of warning if requested rows are missing, or if `commit` detects an overlapping run.
         check_crcs : bool, default True
             Verify each record batch's checksum, and raise `CorruptMessageError` on a mismatch.
         progress : bool or callable, optional
@@ -4793,7 +4793,7 @@ class _Scannable:
         tombstones : str, optional
             Add a boolean column with this name that is `True` for records with a null value.
         strict : bool, default False
-            Raise `OffsetOutOfRangeError` if the topic lacks the offsets in `start`, `end` or `within`.
+            Raise instead of warning if requested rows are missing, or if `commit` detects an overlapping run.
         check_crcs : bool, default True
             Verify each record batch's checksum, and raise `CorruptMessageError` on a mismatch.
         progress : bool or callable, optional
@@ -4860,7 +4860,7 @@ class _Scannable:
         tombstones : str, optional
             Add a boolean column with this name that is `True` for records with a null value.
         strict : bool, default False
-            Raise `OffsetOutOfRangeError` if the topic lacks the offsets in `start`, `end` or `within`.
+            Raise instead of warning if requested rows are missing, or if `commit` detects an overlapping run.
         check_crcs : bool, default True
             Verify each record batch's checksum, and raise `CorruptMessageError` on a mismatch.
         progress : bool or callable, optional
@@ -4920,7 +4920,7 @@ class _Scannable:
         tombstones : str, optional
             Add a boolean column with this name that is `True` for records with a null value.
         strict : bool, default False
-            Raise `OffsetOutOfRangeError` if the topic lacks the offsets in `start`, `end` or `within`.
+            Raise instead of warning if requested rows are missing, or if `commit` detects an overlapping run.
         check_crcs : bool, default True
             Verify each record batch's checksum, and raise `CorruptMessageError` on a mismatch.
 
@@ -4974,7 +4974,7 @@ class _Scannable:
         tombstones : str, optional
             Add a boolean column with this name that is `True` for records with a null value.
         strict : bool, default False
-            Raise `OffsetOutOfRangeError` if the topic lacks the offsets in `start`, `end` or `within`.
+            Raise instead of warning if requested rows are missing, or if `commit` detects an overlapping run.
         check_crcs : bool, default True
             Verify each record batch's checksum, and raise `CorruptMessageError` on a mismatch.
         progress : bool or callable, optional
@@ -4987,6 +4987,7 @@ class _Scannable:
         int
             The number of rows written.
         """
+    def _job_scan(self, *bounds: Any, **options: Any) -> Scan: ...
     def scan(
         self,
         start: Position = "earliest",
@@ -5082,7 +5083,8 @@ class _Scannable:
         batch_rows : int, default 65536
             Maximum number of rows per Arrow record batch.
         limit : int, optional
-            Maximum number of rows to read.
+            Maximum number of rows to read. With `start=committed(group_id)`, the partitions share the limit
+            equally, and a commit covers exactly the returned rows.
         isolation_level : {"read_committed", "read_uncommitted"}, default "read_committed"
             Use `"read_uncommitted"` to include records from open and aborted transactions.
         read_to_end : bool, default False
@@ -5092,7 +5094,7 @@ class _Scannable:
             Add a boolean column with this name that is `True` for records with a null value. Without it, a
             tombstone looks the same as an empty JSON object.
         strict : bool, default False
-            Raise `OffsetOutOfRangeError` if the topic lacks the offsets in `start`, `end` or `within`.
+            Raise instead of warning if requested rows are missing, or if `commit` detects an overlapping run.
         check_crcs : bool, default True
             Verify each record batch's checksum, and raise `CorruptMessageError` on a mismatch.
 
@@ -5215,6 +5217,7 @@ class Topic(_Scannable):
         max_wait: Duration | None = None,
         group_id: str | None = None,
         commit: bool = True,
+        stop_at_end: bool = False,
         headers: bool = True,
         isolation_level: Literal["read_committed", "read_uncommitted"] = "read_committed",
         tombstones: str | None = None,
@@ -5267,6 +5270,8 @@ class Topic(_Scannable):
         commit : bool, default True
             Commit each batch's offsets when the next batch is requested, for at-least-once delivery. If
             `False`, commit with `Stream.commit` or `Transaction.send_offsets`.
+        stop_at_end : bool, default False
+            End the iteration after the records that exist when you call this method.
         headers : bool, default True
             Include the `headers` column.
         isolation_level : {"read_committed", "read_uncommitted"}, default "read_committed"
@@ -5274,7 +5279,7 @@ class Topic(_Scannable):
         tombstones : str, optional
             Add a boolean column with this name that is `True` for records with a null value.
         strict : bool, default False
-            Raise `OffsetOutOfRangeError` if `start` is out of range, instead of using the nearest offset.
+            Raise `OffsetOutOfRangeError` if requested records are missing, instead of warning and skipping them.
         on_assign : callable, optional
             Called with a list of `TopicPartition` after the group assigns partitions. Callbacks run while
             you read the stream.
@@ -5288,15 +5293,15 @@ class Topic(_Scannable):
         Returns
         -------
         Stream
-            An unbounded iterator of `pyarrow.RecordBatch`.
+            An iterator of `pyarrow.RecordBatch`, which is unbounded unless you pass `stop_at_end`.
 
         Raises
         ------
         UnknownTopicOrPartitionError
             If the topic does not exist or is deleted while streaming.
         OffsetOutOfRangeError
-            If retention deletes unread records and the stream has no group. A group member skips to the
-            first available record instead.
+            If retention deletes unread records and the stream is strict or has no group. Other
+            streams log a warning and skip to the first available record.
         ValueError
             If an argument is invalid.
 
@@ -6718,7 +6723,7 @@ class Admin(_Admins):
     def redrive(
         self, group_id: str | None = None, dead_letter: TopicName | None = None, *, group: str | None = None
     ) -> Redriven: ...
-    def _estimate_records(self, ranges: OffsetRanges) -> dict[TopicPartition, int]: ...
+    def _estimate_records(self, ranges: OffsetRanges) -> dict[TopicPartition, tuple[int, bool]]: ...
     def _preconnect_all(self) -> None: ...
     def _preconnect(self, partitions: Partitions) -> None: ...
     def count_records(self, ranges: OffsetRanges) -> dict[TopicPartition, int]: ...
@@ -7016,6 +7021,32 @@ class NativeScan:
         """
     def estimated_size(self) -> int:
         """Return about how many bytes of the log it has."""
+    def unreceived(self, has_forked: bool) -> list[tuple[int, int, int]]:
+        """Return the ranges that the program has not received; none if it has not tried to read any."""
+    @property
+    def last_yielded(self) -> tuple[int, int] | None:
+        """The partition and offset of the furthest row that `to_batches` has yielded."""
+    def mark_received(self, reader: NativeBatches | None = None) -> None:
+        """Count all rows as received, or only those that an untracked reader has returned."""
+    def mark_pickled(self) -> None:
+        """Record that the scan is being pickled, possibly for a worker."""
+    def filtered_since(self, timestamp: Moment) -> NativeScan:
+        """Like `since`, for a query's filter: offsets that were deleted after the scan was created stay in its ranges if
+        they may have matched, so that reading reports them.
+        """
+    def forget_reads(self) -> None:
+        """Forget which rows the program has received."""
+    def untracked(self) -> NativeScan:
+        """Return the same scan for a read whose rows the program does not receive."""
+    def as_part(self) -> NativeScan:
+        """Return the same scan as a part that the user has selected: reading it accounts only for its own ranges."""
+    def failing_at_gaps(self) -> NativeScan:
+        """Return the same scan, whose reads fail at deleted offsets instead of skipping them."""
+    @property
+    def is_inherited(self) -> bool:
+        """Whether the scan was created before this process was forked, so that only `state` works."""
+    def check_start_time(self) -> None:
+        """Warn, or raise if the scan is strict, if records at or after its start time may have been deleted."""
     def trimmed(self) -> NativeScan:
         """Return the same rows, without the offsets after the limit."""
     def tails(self, rows: int) -> NativeScan:
@@ -7143,6 +7174,9 @@ class NativeStream:
         """Return the index of the first stream that has rows or a rebalance, and its rows. Waits without limit or up to
         `timeout` seconds; then there are no rows.
         """
+    @property
+    def is_at_end(self) -> bool:
+        """Whether the last read found no rows left, with `stop_at_end`."""
     def next_rebalance(self) -> tuple[int, list[TopicPartition]] | None:
         """Take the oldest rebalance: 0 for assigned, 1 for revoked or 2 for lost, and the partitions."""
     def seek(self, offsets: dict[int, int]) -> None:
@@ -7236,6 +7270,8 @@ class NativeBatches:
     @property
     def has_lost_values(self) -> bool:
         """Whether a valid value so far is null because it does not fit the inferred type of its column."""
+    def mark_yielded(self) -> None:
+        """Record that `to_batches` yields the last batch, so that a `with` block can commit it."""
     def keep_quiet(self) -> None:
         """End without warnings, because the caller reads `left_out`."""
     def __iter__(self) -> Self: ...

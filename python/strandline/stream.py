@@ -42,11 +42,11 @@ __all__ = ["Stream", "merge"]
 
 
 class Stream:
-    """An unbounded iterator of `pyarrow.RecordBatch`, returned by `Topic.stream`.
+    """An iterator of `pyarrow.RecordBatch`, returned by `Topic.stream`.
 
-    Iteration waits indefinitely for new records, and stops when any thread calls `close`. Closing the
-    cluster or client instead raises `ClosedError`. Ctrl-C interrupts the wait without losing buffered
-    records. Only one thread can read a stream at a time.
+    Unless the stream has `stop_at_end=True`, iteration waits indefinitely for new records, and stops when
+    any thread calls `close`. Closing the cluster or client instead raises `ClosedError`. Ctrl-C interrupts
+    the wait without losing buffered records. Only one thread can read a stream at a time.
 
     Leaving a `with` block closes the stream without committing its last batch. Call `commit` first if
     you have processed that batch.
@@ -91,7 +91,7 @@ class Stream:
         """The next offset to read in each partition.
 
         Pass this as the `start` of a later stream to resume from here. It can be saved as JSON. In a
-        consumer group, it covers only the partitions from which the stream has returned rows.
+        consumer group, another member's partitions have the last position that this stream knows.
         """
         return self._native.positions
 
@@ -114,7 +114,7 @@ class Stream:
         Returns
         -------
         pyarrow.RecordBatch or None
-            The batch, or `None` if no records arrived.
+            The batch, or `None` if no records arrived or the stream has reached its end.
         """
         found = _next([self], None if timeout is None else convert.seconds("timeout", timeout))
         return None if found is None else found[1]
@@ -225,7 +225,7 @@ class Stream:
 
 
 def merge(*streams: Stream) -> Iterator[tuple[Stream, pyarrow.RecordBatch]]:
-    """Read multiple streams from one thread until all of them are closed.
+    """Read multiple streams from one thread until all of them are closed or have reached their end.
 
     The streams are read in turn, so a busy topic cannot starve the others.
 
@@ -259,13 +259,18 @@ def merge(*streams: Stream) -> Iterator[tuple[Stream, pyarrow.RecordBatch]]:
                 raise
             waiting = still_open
         else:
-            if found is not None:
+            if found is None:
+                waiting = [stream for stream in waiting if not stream._native.is_at_end]
+            else:
                 waiting.append(waiting.pop(waiting.index(found[0])))
                 yield found
 
 
 def _next(streams: list[Stream], timeout: float | None) -> tuple[Stream, pyarrow.RecordBatch] | None:
-    """Return the first batch of one of the streams, or `None` after `timeout`. Rebalances do not end the wait."""
+    """Return the first batch of one of the streams, or `None` after `timeout` or at the end of a stream.
+
+    Rebalances do not end the wait.
+    """
     began, left = monotonic(), timeout
     while True:
         for stream in streams:
@@ -273,6 +278,8 @@ def _next(streams: list[Stream], timeout: float | None) -> tuple[Stream, pyarrow
         index, batch = NativeStream.next([stream._native for stream in streams], left)
         if batch is not None:
             return streams[index], streams[index]._pyarrow.record_batch(batch)
+        if streams[index]._native.is_at_end:
+            return None
         if timeout is not None and (not any(streams[index]._callbacks) or (left := began + timeout - monotonic()) <= 0):
             streams[index]._run_callbacks()
             return None

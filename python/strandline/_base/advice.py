@@ -48,7 +48,13 @@ _ADVICE = {
         "commit_async": "use commit(), or rely on enable_auto_commit",
         "store_offsets": "use commit(message), with enable_auto_commit=False",
     },
-    "Scan": {**_OF_TABLES, "lazy": "use scan_polars()", "to_parquet": "use write_parquet(path)"},
+    "Scan": {
+        **_OF_TABLES,
+        **dict.fromkeys(("batches", "iter_batches"), "use to_batches()"),
+        **dict.fromkeys(("ack", "checkpoint", "commit_offsets"), "use commit(), or save positions"),
+        "lazy": "use scan_polars()",
+        "to_parquet": "use write_parquet(path)",
+    },
     "Topic": {
         **_OF_TABLES,
         **{name: f"use scan().{name}" for name in ("columns", "schema")},
@@ -58,6 +64,7 @@ _ADVICE = {
         ),
         **dict.fromkeys(("send", "produce"), "use client.producer().send(topic.name, value)"),
         **dict.fromkeys(("write", "append", "send_table"), "use client.producer().send_table(topic, frame)"),
+        **dict.fromkeys(("commit", "committed", "read_new"), "use `with topic.scan(sl.committed(group_id)) as new:`"),
         "read": 'use to_pandas(value_format="auto"), or scan()',
     },
 }

@@ -35,7 +35,7 @@ def await_positions(
         topics.await_markers(topic, wanted, pause)
         for partition, end in wanted.items():
             while (position := positions().get((name, partition), 0)) < end:
-                unread = topic.scan(
+                unread = topic._job_scan(
                     position, UncheckedEnds({partition: end}), partitions=[partition], columns=["offset"]
                 )
                 if not unread.limit(1).count():

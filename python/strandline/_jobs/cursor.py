@@ -102,15 +102,18 @@ class InputCursor:
 
     def log(self, start: Any = "earliest", end: Any = "latest", **options: Any) -> Scan:
         """Return the offsets of the cursor's partitions between two positions."""
-        log = self._verified(self.topic.scan(start, end, partitions=self._partitions, columns=["offset"], **options))
+        log = self._verified(
+            self.topic._job_scan(start, end, partitions=self._partitions, columns=["offset"], **options)
+        )
         is_whole = isinstance(start, str) and isinstance(end, str) and (start, end) == ("earliest", "latest")
         if is_whole and options.get("isolation_level", "read_committed") == "read_committed":
             self._last_log = log
         return log
 
     def offsets_at(self, position: Any) -> dict[int, int]:
-        """Resolve a `start=` argument to offsets."""
-        return {partition: first for partition, (first, _) in self.log(position)._ranges.items()}
+        """Resolve a `start=` argument to offsets, and warn if records after it were deleted."""
+        scan = self._verified(self.topic.scan(position, partitions=self._partitions, columns=["offset"]))
+        return {partition: first for partition, (first, _) in scan._ranges.items()}
 
     def scan(self, ranges: Ranges, *, allow_expired: bool = False, **options: Any) -> Scan:
         """Return a scan of exactly these offsets, with the given options of `Topic.scan`."""
@@ -123,7 +126,7 @@ class InputCursor:
 
         starts = {partition: first for partition, (first, _) in ranges.items()}
         ends = scan_ends.UncheckedEnds({partition: end for partition, (_, end) in ranges.items()})
-        scan = self._verified(self.topic.scan(starts, ends, partitions=sorted(ranges), **options))
+        scan = self._verified(self.topic._job_scan(starts, ends, partitions=sorted(ranges), **options))
         if allow_expired:
             return scan
         found = scan._ranges

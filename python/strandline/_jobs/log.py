@@ -71,7 +71,7 @@ def last_record(topic: Topic | DataDirTopic) -> dict[str, Any] | None:
     count = 16
     while first < end:
         start = max(first, end - count)
-        records = topic.scan(start, UncheckedEnds({0: end}), partitions=[0], columns=["key", "value"]).to_pyarrow()
+        records = topic._job_scan(start, UncheckedEnds({0: end}), partitions=[0], columns=["key", "value"]).to_pyarrow()
         end = start
         count = min(4 * count, 4096)
         for index in reversed(range(records.num_rows)):

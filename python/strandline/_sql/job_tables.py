@@ -136,7 +136,7 @@ def locate(client: Readable, name: Name, table: JobTable) -> Found:
     # A commit reaches the topics one after another, so the markers may still be missing.
     deadline = monotonic() + (0 if isinstance(client, DataDir) else 1)
     while True:
-        scan = topic.scan(columns=["offset"])
+        scan = topic._job_scan(columns=["offset"])
         ends = _ends_in(client, scan, name, table)
         if all(scan._ranges.get(partition, (0, 0))[1] >= end for partition, end in ends.items()):
             records: NativeScan = scan._native.within([(at, 0, ends.get(at, 0)) for at in scan._ranges])

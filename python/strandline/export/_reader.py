@@ -164,7 +164,7 @@ class Reader:
         cause = None
         if self._spec.value_format == "json" or (is_change and self._format_of_fields(records) == "json"):
             raise self._missing_schema(records)
-        for basis in (records, self._topic.scan(columns=["offset"])._native):
+        for basis in (records, self._topic._job_scan(columns=["offset"])._native):
             try:
                 if self._has_values(basis):
                     return self._shaped(basis, "debezium" if is_change else "schema")

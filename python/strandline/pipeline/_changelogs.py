@@ -75,7 +75,7 @@ class Changelog:
         rows.clock = saved["clock"]
         columns = {it: f"value.{it}" for it in rows.fields.names} | {KEY: "key", TIME: _SINCE}
         options = {"value_format": "json", "schema": pa.schema([*rows.fields, (_SINCE, pa.int64())])}
-        scan = self.topic.scan(
+        scan = self.topic._job_scan(
             self.first, UncheckedEnds({0: end}), partitions=[0], columns=columns, tombstones=TOMBSTONE, **options
         )
         for batch in scan.to_batches():

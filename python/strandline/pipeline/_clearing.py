@@ -82,7 +82,7 @@ def delete_records(writer: MicroBatchWriter, topic: str) -> bool:
 def _send_tombstones(writer: MicroBatchWriter, topic: str) -> None:
     columns = ["partition", "key"]
     # The markers of the last commit may not be written yet, and a tombstone for an aborted key is harmless.
-    records = writer.client.topic(topic).scan(columns=columns, isolation_level="read_uncommitted").to_pyarrow()
+    records = writer.client.topic(topic)._job_scan(columns=columns, isolation_level="read_uncommitted").to_pyarrow()
     keys = records.drop_null().group_by(columns).aggregate([])
     if keys.num_rows:
         tombstones = keys.append_column("value", pa.nulls(keys.num_rows, pa.binary()))

@@ -306,7 +306,9 @@ class Reader:
         """Yield the values of fields at these offsets or in the whole topic, with null for those that do not fit."""
         options = self.options | {"schema": fields, "errors": "null"}
         scan = (
-            self.topic.scan(partitions=self.partitions, **options) if ranges is None else self._scan(ranges, **options)
+            self.topic._job_scan(partitions=self.partitions, **options)
+            if ranges is None
+            else self._scan(ranges, **options)
         )
         for batch in map(pa.record_batch, scan._native.batches(False, whole=True)):
             for name, column in zip(fields.names, column_names(fields.names), strict=True):
@@ -493,7 +495,7 @@ class WatermarkReader:
                 self.upstream, self._id, self.next = Upstream(self.upstream.column), found, 0
             self.exists, (first, end) = True, written._ranges[0]
             if self.next < end:
-                scan = self.topic.scan(max(self.next, first), partitions=[0], columns=["offset", "value"])
+                scan = self.topic._job_scan(max(self.next, first), partitions=[0], columns=["offset", "value"])
                 for offset, value in zip(*scan.to_pyarrow().to_pydict().values(), strict=True):
                     self.upstream.add(offset, value, self.reader.cursor.known_lineage)
                 self.next = scan._ranges[0][1]

@@ -128,7 +128,7 @@ class Runner(BaseRunner[PipelineStatus]):
             lanes = windows["lanes"].get(name, {}) if lineage.continues(saved_id) else {}
             positions = {int(at): lineage.rewound(saved_id, int(at), lane["next"]) for at, lane in lanes.items()}
             start = "earliest" if lanes else self.spec.start
-            scan = self.client.topic(rows.topic).scan(start, partitions=rows.options.get("partitions"))
+            scan = self.client.topic(rows.topic)._job_scan(start, partitions=rows.options.get("partitions"))
             lag += unread_records(scan, positions)
         closed = None if windows["closed"] is None else windows["closed"] + self.spec.overlap
         return PipelineStatus(lag=lag, closed=closed)._with(waits_for=waits_for)

@@ -134,7 +134,7 @@ class Read:
         topic = self._runner.client.topic(self.table.topic)
         topics.await_markers(topic, topics.ends(topic), self._runner.pause)
         ends: dict[int, int] = {}
-        scan = topic.scan(columns=["partition", "offset", "key", "value"], batch_rows=_LOADED_ROWS)
+        scan = topic._job_scan(columns=["partition", "offset", "key", "value"], batch_rows=_LOADED_ROWS)
         for batch in scan.to_batches():
             partitions, offsets, keys, values = (column.to_pylist() for column in batch.columns)
             ends |= dict(zip(partitions, offsets, strict=True))

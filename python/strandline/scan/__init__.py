@@ -24,7 +24,7 @@ from strandline._base import advice
 from strandline._base.optional import needs
 from strandline._base.progress import Progress
 from strandline.errors import KafkaError
-from strandline.scan import _ends as ends, _preview as preview, _reading as reading
+from strandline.scan import _commits as commits, _ends as ends, _preview as preview, _reading as reading
 from strandline.scan._committed import Committed, committed
 from strandline.scan._conversions import ScanConversions
 from strandline.scan._warnings import _left_out as _left_out, warn_incomplete_ranges
@@ -51,18 +51,20 @@ class Scan(ScanConversions):
     """A lazy table over a fixed range of a topic's records, returned by `Topic.scan`.
 
     Rows are ordered by partition, then by offset. You can read a scan repeatedly and get the same rows
-    each time. If retention has deleted some of them, reading raises `OffsetOutOfRangeError`.
+    each time. If retention has deleted some of them, reading warns and continues, or raises
+    `OffsetOutOfRangeError` if the scan has `strict=True`.
 
     A scan implements the Arrow PyCapsule interface, so `polars.DataFrame(scan)`, `pyarrow.table(scan)`
     and `duckdb.sql("SELECT * FROM scan")` all work directly. Conversion methods raise `ImportError` if
     the library that they need is not installed.
     """
 
-    __slots__ = ()
+    __slots__ = ("_initial_forks",)
 
     def __init__(self, native: NativeScan) -> None:
         """Wrap the result of `Topic.scan`."""
-        self._native = native
+        self._wrapped = native
+        self._initial_forks = commits.fork_count()
 
     @property
     def topic(self) -> str:
@@ -125,7 +127,7 @@ class Scan(ScanConversions):
     def _repr_html_(self) -> str:
         from strandline.scan import _html
 
-        return _html.scan(repr(self), self._native)
+        return _html.scan(repr(self), self._native.untracked())
 
     def to_dask(self, npartitions: int | None = None) -> dask.dataframe.DataFrame:
         """Expose the scan as a Dask DataFrame.
@@ -271,23 +273,28 @@ class Scan(ScanConversions):
         Preview
             A scan of those rows that displays as a table.
         """
-        return Preview(ends.last(self._native, ends.counted(rows)))
+        return Preview(ends.last(self._native, ends.counted(rows)).as_part())
 
     def commit(self) -> None:
         """Commit the scan's end offsets, so that the group's next scan reads only new records.
 
-        The scan must have been created with `start=committed(group_id)`. Using it as a context manager
-        commits automatically, unless the block raises an exception.
+        The scan must have been created with `start=committed(group_id)`. It keeps its group when pickled.
 
-        If the group has already committed later offsets, they are kept. Brokers expire a group's offsets
-        after `offsets.retention.minutes` (one week by default) without a commit.
+        This method commits the whole scan, whether or not you have read it. A `with` block commits only
+        what the program has received, and nothing if the block raises an exception.
+
+        If another run has moved the group since the scan was created, this method warns, and keeps any
+        later offsets. Brokers expire a group's offsets after `offsets.retention.minutes` (one week by
+        default) without a commit.
 
         Raises
         ------
         ValueError
-            If the scan does not start at committed offsets, has a row limit, or ends at a timestamp.
+            If the scan does not start at committed offsets, or ends at a timestamp.
         KafkaError
             If the group has active members.
+        IllegalGenerationError
+            If another run has moved the group and the scan has `strict=True`. Nothing is committed.
 
         Examples
         --------
@@ -300,13 +307,15 @@ class Scan(ScanConversions):
         [b'0']
         [b'1']
         """
-        self._native.commit(self._to_commit())
+        positions = self._to_commit()
+        self._native.mark_received()
+        self._native.commit(positions)
 
     def _to_commit(self) -> dict[int, int]:
         if self._native.group_id is None:
             raise ValueError(
                 f"this scan of {self.topic} has no group to commit for: create it with start=committed(group_id), and "
-                "commit that scan rather than a part of it"
+                "commit that scan rather than a part of it; to cap a run, pass limit= to scan()"
             )
         return self.positions
 
@@ -316,9 +325,11 @@ class Scan(ScanConversions):
         return self
 
     def __exit__(self, kind: type[BaseException] | None, *_details: object) -> None:
-        """Commit, unless the block has raised an exception."""
+        """Commit the rows that the program has received, unless the block has raised an exception."""
         if kind is None:
-            self.commit()
+            commits.commit_received(self._native, has_forked=commits.fork_count() > self._initial_forks)
+        else:
+            self._native.forget_reads()
 
     if not TYPE_CHECKING:
 
@@ -362,7 +373,7 @@ class Scan(ScanConversions):
         """
         offsets = [(int(key) if isinstance(key, str) else key, start, end) for key, (start, end) in ranges.items()]
         self._native.check_ranges(offsets)
-        return Scan(ends.pinned(self._native).within(offsets))
+        return Scan(ends.pinned(self._native).within(offsets).as_part())
 
     def since(self, timestamp: int | datetime.date | str) -> Scan:
         """Restrict the scan to records at or after a given time.
@@ -377,8 +388,15 @@ class Scan(ScanConversions):
         -------
         Scan
             A new scan without the older records.
+
+        Raises
+        ------
+        OffsetOutOfRangeError
+            If records after that time may have been deleted and the scan has `strict=True`. Other scans warn.
         """
-        return Scan(ends.pinned(self._native).since(timestamp))
+        recent = ends.pinned(self._native).since(timestamp)
+        recent.check_start_time()
+        return Scan(recent.as_part())
 
     def splits(self, count: int) -> list[Scan]:
         """Split the scan into parts of roughly equal size for parallel processing.
@@ -387,9 +405,9 @@ class Scan(ScanConversions):
         determine them. Pass a `schema` to `Topic.scan` to avoid that.
 
         Scans can be pickled, so you can pass the parts to Dask, Ray, Spark or `multiprocessing`. Each
-        worker opens its own connection, so the cluster must still be running, or the data directory must be
-        available at the same path. **A pickled scan contains all `connect` options, including
-        credentials.** Send it only to workers that you trust.
+        worker opens its own connection, even after a fork, so the cluster must still be running, or the data
+        directory must be available at the same path. **A pickled scan contains all `connect` options,
+        including credentials.** Send it only to workers that you trust.
 
         Parameters
         ----------
@@ -418,12 +436,13 @@ class Scan(ScanConversions):
         [3, 3, 3]
         """
         # Wrong arguments are refused before all records are read.
-        self._native.splits(count)
+        self._native.untracked().splits(count)
         return [Scan(part) for part in reading.fixed(self._native).splits(count)]
 
     def __reduce__(self) -> tuple[Callable[[dict[str, Any]], Scan], tuple[dict[str, Any]]]:
         """Pickle the scan: see `splits`."""
-        return _restore, (self._native.state(),)
+        self._wrapped.mark_pickled()
+        return _restore, (self._wrapped.state(),)
 
     def __copy__(self) -> Scan:
         """Return the same object: scans are immutable."""

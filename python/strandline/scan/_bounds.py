@@ -65,7 +65,7 @@ def narrow(scan: NativeScan, comparisons: Iterator[Comparison]) -> NativeScan:
     narrowed = scan.within([(partition, start, end) for partition, (start, end) in ranges.items() if start < end])
     since = bounds.least.get("timestamp", 0)
     if since > 0:
-        narrowed = narrowed.since(min(since, _LAST_TIME))
+        narrowed = narrowed.filtered_since(min(since, _LAST_TIME))
     until = bounds.greatest.get("timestamp", _LAST_TIME)
     return narrowed.mostly_before(max(until, 0) + 1) if until < _LAST_TIME else narrowed
 

@@ -21,8 +21,9 @@ class Committed:
 def committed(group_id: str) -> Committed:
     """Refer to a group's committed offsets as the `start` or `end` of a scan.
 
-    Use it as `start`, together with `Scan.commit`, to read only new records on each run. In a partition
-    without a committed offset, `start` falls back to the beginning and `end` to the end.
+    Use it as `start`, together with `Scan.commit`, to read only new records on each run. Add `limit`
+    to cap a run. In a partition without a committed offset, `start` falls back to the beginning and
+    `end` to the end.
 
     Parameters
     ----------

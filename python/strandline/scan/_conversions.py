@@ -7,7 +7,8 @@ from typing import TYPE_CHECKING, Any
 from strandline._base.arguments import older_names
 from strandline._base.optional import needs
 from strandline._base.progress import Progress
-from strandline.scan import _reading as reading
+from strandline._strandline import NativeScan
+from strandline.scan import _commits as commits, _reading as reading
 from strandline.scan._progress import Display
 from strandline.scan._warnings import warn_case_collision
 
@@ -21,16 +22,22 @@ if TYPE_CHECKING:
     import pyarrow.dataset
     from numpy.typing import DTypeLike, NDArray
 
-    from strandline._strandline import NativeScan
     from strandline.typing import PathName
 
 
 class ScanConversions:
     """The base class of `Scan`, with the conversions that read in this process."""
 
-    __slots__ = ("_native",)
+    __slots__ = ("_wrapped",)
 
-    _native: NativeScan
+    _wrapped: NativeScan
+
+    @property
+    def _native(self) -> NativeScan:
+        """The native scan. In a forked child it reconnects first, as it would after unpickling."""
+        if self._wrapped.is_inherited:
+            self._wrapped = NativeScan.restore(self._wrapped.state())
+        return self._wrapped
 
     def __arrow_c_schema__(self) -> object:
         """Return the schema of `__arrow_c_stream__`, in a capsule."""
@@ -106,7 +113,8 @@ class ScanConversions:
         2
         """
         module = needs("pyarrow", "Scan.to_batches")
-        return (module.record_batch(batch) for batch in reading.batches(self._native, False, progress))
+        scan = self._native
+        return (module.record_batch(batch) for batch in commits.tracked_batches(scan, scan.batches(False), progress))
 
     def to_pandas(self, *, progress: Progress | None = None, **options: Any) -> pandas.DataFrame:
         """Read the scan into a pandas DataFrame.

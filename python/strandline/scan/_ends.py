@@ -31,7 +31,7 @@ def last(scan: NativeScan, rows: int) -> NativeScan:
     if sum(start < end for _, start, end in ranges) < 2:
         return scan.within(ranges)
     pyarrow = needs("pyarrow", "tail() of several partitions")
-    table = reading.table(scan.within(ranges).records(), False)
+    table = reading.table(scan.untracked().within(ranges).records(), False)
     times = table["timestamp"].cast(pyarrow.int64()).fill_null(-1).to_pylist()
     left: dict[int, list[tuple[int, int]]] = {}
     for partition, time, offset in zip(table["partition"].to_pylist(), times, table["offset"].to_pylist(), strict=True):

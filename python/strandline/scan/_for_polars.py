@@ -57,4 +57,4 @@ def frames(scan: NativeScan) -> Iterator[pl.DataFrame]:
 
 def _empty(scan: NativeScan) -> pl.DataFrame:
     """Return a frame with the scan's schema and without rows."""
-    return pl.DataFrame(reading.Exported(scan.limit(0), True))
+    return pl.DataFrame(reading.Exported(scan.untracked().limit(0), True))

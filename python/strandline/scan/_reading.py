@@ -42,7 +42,7 @@ def fixed(scan: NativeScan) -> NativeScan:
     """Return the scan with columns that fit every value, so that each part of it has the same ones."""
     if not scan.is_inferred:
         return scan
-    reader = scan.batches(True, whole=True)
+    reader = scan.untracked().batches(True, whole=True)
     try:
         deque(reader, maxlen=0)
     except InvalidRecordError:
@@ -63,11 +63,14 @@ def held_for_queries(scan: NativeScan) -> tuple[NativeScan, pyarrow.Table | None
     if not scan.is_inferred or scan.estimated_size() > _CHECKED_BYTES:
         return scan, None
     module = needs("pyarrow", "sql")
-    reader = scan.batches(False, whole=True)
+    reader = scan.untracked().batches(False, whole=True)
     held = _hold_if_small(reader)
     if reader.outgrown:
         return scan.widened(), None
-    return scan, None if held is None else module.Table.from_batches(held, schema(scan))
+    if held is None:
+        return scan, None
+    scan.mark_received(reader)
+    return scan, module.Table.from_batches(held, schema(scan))
 
 
 def _hold_if_small(reader: NativeBatches) -> list[pyarrow.RecordBatch] | None:

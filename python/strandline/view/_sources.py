@@ -112,14 +112,14 @@ class TopicSource(Source):
 
     def log(self) -> NativeScan:
         """Return the committed records that exist now."""
-        return self.topic.scan(partitions=self.partitions, columns=["offset"])._native
+        return self.topic._job_scan(partitions=self.partitions, columns=["offset"])._native
 
     def since_start(self, log: NativeScan) -> tuple[NativeScan, int | None]:
         """Return the records from the input's start on. A duration counts back from the time of this call."""
         if self._start is None:
             return log, None
         if self._first_offsets is None:
-            scan = self.topic.scan(self._start, partitions=self.partitions, columns=["offset"])
+            scan = self.topic._job_scan(self._start, partitions=self.partitions, columns=["offset"])
             if (since := scan._native.state()["times"][0]) is not None:
                 return log.since(since), since
             self._first_offsets = topic_id(scan), {partition: first for partition, (first, _) in scan._ranges.items()}

@@ -15,10 +15,11 @@ use pyo3::types::PyCapsule;
 use strandline_python_names as names;
 use strandline_python_runtime::{ProcessLocal, errors, foreign};
 use strandline_python_source as source;
-use strandline_scan::{DecodeWarnings, ScanError, ScanProgress, ScanReader, TopicScan};
+use strandline_scan::{DecodeWarnings, LostRange, ScanError, ScanProgress, ScanReader, TopicScan};
 
 use crate::arrow_input;
 use crate::capsules::{ARRAY, SCHEMA, STREAM};
+use crate::receipts::Receipt;
 use crate::work::ScanWork;
 
 /// Warns about fields that have no column, if there are any.
@@ -41,6 +42,18 @@ pub(crate) fn warn_of_untyped<'a>(py: Python<'_>, columns: impl IntoIterator<Ite
     source::warn(py, &columns.into_iter().map(sentence).collect::<Vec<_>>())
 }
 
+/// Warns about deleted offsets that a reader has skipped.
+pub(crate) fn warn_of_lost(py: Python<'_>, lost: &[LostRange]) -> PyResult<()> {
+    source::warn(py, &lost.iter().map(ToString::to_string).collect::<Vec<_>>())
+}
+
+/// Warns from a thread of another library. Returns the exception if warnings are errors.
+fn warn_from_foreign_thread(warn: impl FnOnce(Python<'_>) -> PyResult<()>) -> Result<(), ArrowError> {
+    // While the interpreter exits, the warning cannot be shown.
+    let warned = foreign::unless_exiting(|| Python::try_attach(warn)).flatten();
+    warned.unwrap_or(Ok(())).map_err(|error| ArrowError::ExternalError(Box::new(error)))
+}
+
 /// Warns about all that a reader has noted.
 fn warn_of_all(py: Python<'_>, topic: &str, notices: &DecodeWarnings) -> PyResult<()> {
     warn(py, topic, &notices.left_out)?;
@@ -52,16 +65,40 @@ fn exiting() -> ArrowError {
     ArrowError::ExternalError("the interpreter is shutting down".into())
 }
 
-/// A reader for code that may not be Python: at its end it warns about fields that have no column.
+/// A reader for code that may not be Python: it warns about skipped offsets, and at its end about fields that have
+/// no column.
 pub struct WarningReader {
     topic: String,
     reader: ScanReader,
+    receipt: Option<Receipt>,
+    has_begun: bool,
     ended: bool,
 }
 
 impl WarningReader {
-    pub(crate) fn new(scan: &TopicScan, reader: ScanReader) -> WarningReader {
-        WarningReader { topic: scan.topic().to_owned(), reader, ended: false }
+    pub(crate) fn new(scan: &TopicScan, reader: ScanReader, receipt: Option<Receipt>) -> WarningReader {
+        WarningReader { topic: scan.topic().to_owned(), reader, receipt, has_begun: false, ended: false }
+    }
+
+    fn read(&mut self) -> Result<Option<RecordBatch>, ArrowError> {
+        // Some engines open a stream only for its schema, so a read begins with the first batch.
+        if !std::mem::replace(&mut self.has_begun, true) {
+            self.receipt.iter().for_each(Receipt::begin);
+        }
+        let next = self.reader.next_batch()?;
+        let lost = self.reader.take_lost();
+        if !lost.is_empty() {
+            warn_from_foreign_thread(|py| warn_of_lost(py, &lost))?;
+        }
+
+        // Some consumers ask once more at the end.
+        if next.is_none() && !std::mem::replace(&mut self.ended, true) {
+            if *self.reader.notices() != DecodeWarnings::default() {
+                warn_from_foreign_thread(|py| warn_of_all(py, &self.topic, self.reader.notices()))?;
+            }
+            self.receipt.iter().for_each(|receipt| receipt.finish(&self.reader));
+        }
+        Ok(next)
     }
 }
 
@@ -72,18 +109,7 @@ impl Iterator for WarningReader {
         if foreign::is_shut_out() {
             return Some(Err(exiting()));
         }
-        let next = self.reader.next();
-        // Some consumers ask once more at the end.
-        if next.is_none()
-            && !std::mem::replace(&mut self.ended, true)
-            && *self.reader.notices() != DecodeWarnings::default()
-        {
-            // While the interpreter exits, the warning cannot be shown.
-            let warn = || Python::try_attach(|py| warn_of_all(py, &self.topic, self.reader.notices()));
-            let warned = foreign::unless_exiting(warn).flatten();
-            return warned.and_then(Result::err).map(|error| Err(ArrowError::ExternalError(Box::new(error))));
-        }
-        next
+        self.read().transpose()
     }
 }
 
@@ -101,13 +127,28 @@ pub struct NativeBatches {
     topic: String,
     outgrown: AtomicBool,
     is_quiet: AtomicBool,
+    receipt: Option<Receipt>,
 }
 
 impl NativeBatches {
-    pub(crate) fn new(scan: &TopicScan, reader: ScanReader) -> NativeBatches {
+    pub(crate) fn new(scan: &TopicScan, reader: ScanReader, receipt: Option<Receipt>) -> NativeBatches {
+        receipt.iter().for_each(Receipt::begin);
         let (progress, topic) = (reader.progress(), scan.topic().to_owned());
         let inner = ProcessLocal::new("scan", Batches::new(reader));
-        NativeBatches { inner, progress, topic, outgrown: AtomicBool::new(false), is_quiet: AtomicBool::new(false) }
+        NativeBatches {
+            inner,
+            progress,
+            topic,
+            outgrown: AtomicBool::new(false),
+            is_quiet: AtomicBool::new(false),
+            receipt,
+        }
+    }
+
+    /// Records that the program has received the batches, which have all been read.
+    pub(crate) fn finish(&self, receipt: &Receipt) -> PyResult<()> {
+        receipt.finish(&self.inner.get()?.reader.lock());
+        Ok(())
     }
 }
 
@@ -151,12 +192,18 @@ impl NativeBatches {
 
     fn __next__(&self, py: Python<'_>) -> PyResult<Option<NativeBatch>> {
         let batches = self.inner.get()?;
-        match batches.next(py)? {
+        let next = batches.next(py)?;
+        let lost = batches.reader.lock().take_lost();
+        warn_of_lost(py, &lost)?;
+        match next {
             Ok(Some(batch)) => Ok(Some(NativeBatch::new(batch))),
-            Ok(None) if self.is_quiet.load(Ordering::Relaxed) => Ok(None),
             Ok(None) => {
-                let notices = batches.reader.lock().notices().clone();
-                warn_of_all(py, &self.topic, &notices).map(|()| None)
+                if !self.is_quiet.load(Ordering::Relaxed) {
+                    let notices = batches.reader.lock().notices().clone();
+                    warn_of_all(py, &self.topic, &notices)?;
+                }
+                self.receipt.iter().try_for_each(|receipt| self.finish(receipt))?;
+                Ok(None)
             }
             Err(ScanError::Outgrown) => {
                 self.outgrown.store(true, Ordering::Relaxed);
@@ -164,6 +211,14 @@ impl NativeBatches {
             }
             Err(other) => Err(errors::scan(other)),
         }
+    }
+
+    /// Record that `to_batches` yields the last batch, so that a `with` block can commit it.
+    fn mark_yielded(&self) -> PyResult<()> {
+        if let Some(receipt) = &self.receipt {
+            receipt.yielded(&self.inner.get()?.reader.lock());
+        }
+        Ok(())
     }
 
     /// Whether the batches ended because the scan must be `widened`.

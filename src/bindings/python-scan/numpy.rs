@@ -10,24 +10,31 @@ use pyo3::prelude::*;
 use strandline_python_runtime::{self as runtime, errors};
 use strandline_scan::{ScanColumn, ScanSchema, TopicScan};
 
+use crate::batches::warn_of_lost;
+use crate::receipts::Receipt;
+
 /// Returns a `uint8` array with one row per record. All values must have the same size, a multiple of `unit`.
 pub(crate) fn stack<'py>(
     py: Python<'py>,
     scan: &TopicScan,
     unit: usize,
     mut row_size: Option<usize>,
+    receipt: Option<Receipt>,
 ) -> PyResult<Bound<'py, PyAny>> {
     let scan_schema = ScanSchema::of(&[ScanColumn::Value, ScanColumn::Partition, ScanColumn::Offset]);
     let mut reader = scan.with_shape(scan_schema).map_err(errors::scan)?.reader();
     let mut batches = Vec::new();
+    receipt.iter().for_each(Receipt::begin);
     loop {
         // Each batch is a separate call, so that Ctrl-C interrupts the read.
         let next;
         (next, reader) = crate::work::run(py, move || Ok((reader.next_batch()?, reader)))?;
+        warn_of_lost(py, &reader.take_lost())?;
         let Some(batch) = next else { break };
         check_sizes(scan.topic(), &batch, unit, &mut row_size)?;
         batches.push(batch);
     }
+    receipt.iter().for_each(|receipt| receipt.finish(&reader));
 
     let rows: usize = batches.iter().map(RecordBatch::num_rows).sum();
     let row_size = row_size.unwrap_or(0);

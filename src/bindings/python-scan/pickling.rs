@@ -23,8 +23,8 @@ use strandline_python_source::ClusterSource;
 use strandline_scan::schema::{DecodeErrorPolicy, SchemaOrigin};
 use strandline_scan::source::SharedScanSource;
 use strandline_scan::{
-    ColumnForm, FieldPath, KafkaFetchSource, PartitionOffsetRange, PrimitiveSerdeFormat, ScanColumn, ScanError,
-    ScanSchema, SelectedOffsetsByPartition, TimeRange, TopicScan, TopicScanSpec, ValueSchemas,
+    ColumnForm, FieldPath, GapPolicy, KafkaFetchSource, PartitionOffsetRange, PrimitiveSerdeFormat, ScanColumn,
+    ScanError, ScanSchema, SelectedOffsetsByPartition, TimeRange, TopicScan, TopicScanSpec, ValueSchemas,
 };
 
 use crate::origin::TopicLocation;
@@ -94,11 +94,22 @@ pub(crate) fn write<'py>(
     dict.set_item("read_committed", read_committed)?;
     dict.set_item("check_crcs", scan.source().checks_crcs())?;
     dict.set_item("times", (times.start, times.end))?;
+    dict.set_item("fails_at_gaps", scan.gap_policy() == GapPolicy::Fail)?;
     Ok(dict)
 }
 
-/// Returns the scan of a dict, the place of its topic, and whether the user left the layout to `auto`.
-pub(crate) fn read(py: Python<'_>, dict: &Bound<'_, PyDict>) -> PyResult<(TopicScan, TopicLocation, bool)> {
+/// A scan that was restored from a dict.
+pub(crate) struct RestoredScan {
+    pub(crate) scan: TopicScan,
+    pub(crate) place: TopicLocation,
+    /// Whether the user left the layout to `auto`.
+    pub(crate) auto: bool,
+    /// The new client, if the topic is in a running cluster.
+    pub(crate) cluster: Option<Arc<ClusterSource>>,
+}
+
+/// Restores a scan from a dict.
+pub(crate) fn read(py: Python<'_>, dict: &Bound<'_, PyDict>) -> PyResult<RestoredScan> {
     let format: u32 = item(dict, "format")?;
     if format != FORMAT {
         return Err(PyValueError::new_err(format!(
@@ -148,7 +159,7 @@ pub(crate) fn read(py: Python<'_>, dict: &Bound<'_, PyDict>) -> PyResult<(TopicS
     let form = item::<Option<bool>>(dict, "schemas")?
         .map(|changes| if changes { ColumnForm::Debezium } else { ColumnForm::Value });
     let key: Option<Vec<u8>> = item(dict, "key_type")?;
-    let (place, source, schemas) = open(py, dict, &parts)?;
+    let OpenedTopic { place, source, schemas, cluster } = open(py, dict, &parts)?;
     let check_crcs = optional::<bool>(dict, "check_crcs")?.unwrap_or(true);
     let source = if check_crcs { source } else { source.without_crc_checks().unwrap_or(source) };
     parts.scan_schema.schemas = form.map(&schemas).transpose()?;
@@ -156,15 +167,23 @@ pub(crate) fn read(py: Python<'_>, dict: &Bound<'_, PyDict>) -> PyResult<(TopicS
         let kind = schema(&bytes).map_err(arrow)?.field(0).data_type().clone();
         parts.scan_schema.key_schemas = Some((schemas(ColumnForm::Key)?, kind));
     }
-    let scan = TopicScan::of_parts(source, parts).map_err(errors::scan)?;
-    Ok((scan, place, binary == "auto"))
+    let fails_at_gaps = optional(dict, "fails_at_gaps")?.unwrap_or(dict.contains("strict")?);
+    let gap_policy = if fails_at_gaps { GapPolicy::Fail } else { GapPolicy::Skip };
+    let scan = TopicScan::of_parts(source, parts).map_err(errors::scan)?.with_gap_policy(gap_policy);
+    Ok(RestoredScan { scan, place, auto: binary == "auto", cluster })
 }
 
-/// The place of a topic, its records, and a function that returns the schemas of its values or keys.
-type Opened<'a> = (TopicLocation, SharedScanSource, Box<dyn Fn(ColumnForm) -> PyResult<Arc<ValueSchemas>> + 'a>);
+/// A topic that was opened in this process.
+struct OpenedTopic<'py> {
+    place: TopicLocation,
+    source: SharedScanSource,
+    /// Returns the schemas of the topic's values or keys.
+    schemas: Box<dyn Fn(ColumnForm) -> PyResult<Arc<ValueSchemas>> + 'py>,
+    cluster: Option<Arc<ClusterSource>>,
+}
 
 /// Opens the topic in this process: at the cluster's address, or in the data dir.
-fn open<'py>(py: Python<'py>, dict: &Bound<'_, PyDict>, parts: &TopicScanSpec) -> PyResult<Opened<'py>> {
+fn open<'py>(py: Python<'py>, dict: &Bound<'_, PyDict>, parts: &TopicScanSpec) -> PyResult<OpenedTopic<'py>> {
     if let Some(path) = dict.get_item("data_dir")? {
         let path: PathBuf = path.extract()?;
         let dir = runtime::outside(py, || ReadOnlyDataDir::open(RealFs::shared(), &path)).map_err(errors::storage)?;
@@ -177,7 +196,9 @@ fn open<'py>(py: Python<'py>, dict: &Bound<'_, PyDict>, parts: &TopicScanSpec) -
             return open_in_dir(py, dir, TopicLocation::Store(place), &parts.topic);
         }
         let source = store_logs::topic(py, &place.list(py)?, &parts.topic)?;
-        return Ok((TopicLocation::Store(place), Arc::new(source), Box::new(origin::store_schemas)));
+        let place = TopicLocation::Store(place);
+        let schemas = Box::new(origin::store_schemas);
+        return Ok(OpenedTopic { place, source: Arc::new(source), schemas, cluster: None });
     }
     let bootstrap: String = item(dict, "bootstrap_servers")?;
     let config: Vec<(String, String)> = item(dict, "config")?;
@@ -185,17 +206,24 @@ fn open<'py>(py: Python<'py>, dict: &Bound<'_, PyDict>, parts: &TopicScanSpec) -
     let admin = source.admin()?;
     let fetched = KafkaFetchSource::new(admin.network().clone(), &parts.topic, admin.timeout()).with_id(parts.topic_id);
     let fetched = store_logs::joined(&source, fetched)?;
+    let cluster = Some(source.clone());
     let schemas = move |form| origin::TopicOrigin::Cluster(&source).schemas(py, form);
     let place = TopicLocation::Cluster { bootstrap: bootstrap.into(), config: config.into() };
-    Ok((place, fetched, Box::new(schemas)))
+    Ok(OpenedTopic { place, source: fetched, schemas: Box::new(schemas), cluster })
 }
 
-fn open_in_dir<'py>(py: Python<'py>, dir: ReadOnlyDataDir, place: TopicLocation, topic: &str) -> PyResult<Opened<'py>> {
+fn open_in_dir<'py>(
+    py: Python<'py>,
+    dir: ReadOnlyDataDir,
+    place: TopicLocation,
+    topic: &str,
+) -> PyResult<OpenedTopic<'py>> {
     let Some(logs) = origin::dir_topic(py, &dir, &place, topic)? else {
         let sentence = format!("topic {topic} is no longer in {}", dir.root().display());
         return Err(errors::coded(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION, sentence));
     };
-    Ok((place, logs.source(), Box::new(move |form| origin::schemas(py, &dir, form))))
+    let schemas = Box::new(move |form| origin::schemas(py, &dir, form));
+    Ok(OpenedTopic { place, source: logs.source(), schemas, cluster: None })
 }
 
 fn arrow(error: ArrowError) -> PyErr {
@@ -209,7 +237,10 @@ fn item<T: for<'a, 'py> FromPyObject<'a, 'py>>(dict: &Bound<'_, PyDict>, name: &
 }
 
 /// Returns an item that earlier versions did not store.
-fn optional<T: for<'a, 'py> FromPyObject<'a, 'py>>(dict: &Bound<'_, PyDict>, name: &str) -> PyResult<Option<T>> {
+pub(crate) fn optional<T: for<'a, 'py> FromPyObject<'a, 'py>>(
+    dict: &Bound<'_, PyDict>,
+    name: &str,
+) -> PyResult<Option<T>> {
     let value = dict.get_item(name)?.filter(|value| !value.is_none());
     value.map(|value| value.extract::<T>().map_err(Into::into)).transpose()
 }

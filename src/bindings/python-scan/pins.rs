@@ -1,4 +1,4 @@
-//! Checks that a range pinned with `end=` or `within` still selects the same rows.
+//! Checks that a time range, or a range pinned with `end=` or `within`, still selects the same rows.
 //!
 //! Offsets that the topic lacks are an error for a strict scan, and a warning otherwise. A change that may predate the
 //! pin, such as compaction, is always a warning.
@@ -17,6 +17,7 @@ use strandline_scan::{PartitionOffsetRange, TopicScan};
 
 use crate::origin::TopicOrigin;
 use crate::position;
+use crate::start_check::partitions_within_limit;
 
 /// The largest integers of common types, which programs pass to mean "no end".
 const UNBOUNDED: [Offset; 3] = [i32::MAX as Offset, u32::MAX as Offset, Offset::MAX];
@@ -24,7 +25,7 @@ const UNBOUNDED: [Offset; 3] = [i32::MAX as Offset, u32::MAX as Offset, Offset::
 /// How a scan checks pinned ranges.
 #[derive(Clone)]
 pub(crate) struct RangeCheck {
-    is_strict: bool,
+    pub(crate) is_strict: bool,
     /// The cluster that knows the topic's cleanup policy, if there is one.
     cluster: Weak<ClusterSource>,
 }
@@ -86,14 +87,14 @@ impl RangeCheck {
             _ => return Ok(()),
         }
         problems.extend(missing_offsets(py, scan, &wanted)?);
-        if let Some(ScanBound::Offset(start)) = start {
-            problems
-                .extend(scan.ranges().iter().filter(|range| *start < range.start).map(|range| deleted(topic, range)));
-        }
         self.report(py, &problems)?;
 
+        let ends_at_zero = |partition: i32| match end {
+            ScanBound::Offsets(ends) => ends.get(&partition) == Some(&0),
+            end => *end == ScanBound::Offset(0),
+        };
         if start.is_none()
-            && let Some(range) = scan.ranges().iter().find(|range| range.start > 0)
+            && let Some(range) = scan.ranges().iter().find(|range| range.start > 0 && !ends_at_zero(range.partition))
         {
             let warning = format!("{}, or pass start=\"earliest\" to read what remains", deleted(topic, range));
             source::warn(py, &[warning])?;
@@ -112,6 +113,29 @@ impl RangeCheck {
             ranges.iter().map(|&(partition, start, end)| PartitionOffsetRange { partition, start, end }).collect();
         self.report(py, &missing_offsets(py, scan, &wanted)?)?;
         self.warn_of_compaction(py, scan.within(&wanted))
+    }
+
+    /// Checks that no record at or after the scan's start time was deleted from these logs.
+    pub(crate) fn check_start_time(
+        &self,
+        py: Python<'_>,
+        scan: &TopicScan,
+        logs: Vec<PartitionOffsetRange>,
+    ) -> PyResult<()> {
+        let checked = scan.clone();
+        let mut expired = crate::work::run(py, move || checked.expired_time_ranges(&logs))?;
+        if expired.is_empty() {
+            return Ok(());
+        }
+
+        let reached = partitions_within_limit(py, scan)?;
+        expired.retain(|range| reached.contains(&range.partition.partition));
+        if let Some(cluster) = self.cluster.upgrade().filter(|cluster| !cluster.is_cluster_closed())
+            && let Some(retention) = runtime::wait(py, cluster.admin()?.topic_retention(scan.topic()))?
+        {
+            expired.retain(|range| !range.is_idle(&retention, cluster.now()));
+        }
+        self.report(py, &expired.iter().map(ToString::to_string).collect::<Vec<_>>())
     }
 
     fn report(&self, py: Python<'_>, problems: &[String]) -> PyResult<()> {
@@ -157,9 +181,11 @@ fn missing_offsets(py: Python<'_>, scan: &TopicScan, wanted: &[PartitionOffsetRa
     let advice = "if the topic was recreated, saved offsets belong to the old topic, so save the ranges of a new scan";
     let mut problems = Vec::new();
     for &PartitionOffsetRange { partition, start, end } in uncovered {
+        let own = scan.ranges().iter().find(|own| own.partition == partition);
+        let starts_by = |offset: Offset| own.is_some_and(|own| own.start <= offset);
         match logs.iter().find(|log| log.partition == partition) {
             None => problems.push(format!("topic {topic} has no partition {partition}: {advice}")),
-            Some(log) if start.max(0) < log.start => problems.push(deleted(topic, log)),
+            Some(log) if start.max(0) < log.start && starts_by(log.start) => problems.push(deleted(topic, log)),
             Some(log) if end > log.end && !UNBOUNDED.contains(&end) => problems.push(format!(
                 "end offset {end} is out of range for {topic}-{partition}, which ends at offset {}: {advice}",
                 log.end
@@ -170,7 +196,8 @@ fn missing_offsets(py: Python<'_>, scan: &TopicScan, wanted: &[PartitionOffsetRa
     Ok(problems)
 }
 
-fn deleted(topic: &str, log: &PartitionOffsetRange) -> String {
+/// Describes a pinned range whose first records were deleted from `log`.
+pub(crate) fn deleted(topic: &str, log: &PartitionOffsetRange) -> String {
     format!(
         "retention or DeleteRecords deleted the records of {topic}-{} before offset {}, so the requested range is \
          incomplete: set retention.ms to -1 to keep records",

@@ -8,17 +8,14 @@ use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
 use pyo3::types::{PyByteArray, PyBytes, PyString};
 use strandline_common::clock::SystemClock;
-use strandline_common::ids::{Offset, TopicPartition};
-use strandline_protocol::ErrorCode;
+use strandline_common::ids::Offset;
 use strandline_python_names as names;
-use strandline_python_runtime as runtime;
-use strandline_python_runtime::kinds;
-use strandline_python_runtime::{convert, errors};
-use strandline_python_source as source;
+use strandline_python_runtime::{convert, kinds};
 use strandline_scan::scan::ScanBound;
 use strandline_scan::source::SharedScanSource;
 use strandline_scan::{ScanError, ScanOptions, TopicScan};
 
+use crate::group::GroupOffsets;
 use crate::origin::TopicOrigin;
 
 /// Text of digits is a time from this number of milliseconds on, which is in 1973.
@@ -71,11 +68,7 @@ pub fn parse(
                 "{what} is committed({group:?}), which needs a running cluster: use offsets instead"
             )));
         };
-        let admin = source.admin()?;
-        let committed = runtime::wait(py, admin.group_offsets(&group, None))?.map_err(errors::client)?;
-        let is_read = |partition| partitions.is_none_or(|partitions| partitions.contains(&partition));
-        let own = committed.into_iter().filter(|(name, _)| name.topic == topic && is_read(name.partition));
-        return Ok(ScanBound::Offsets(own.map(|(name, committed)| (name.partition, committed.offset)).collect()));
+        return Ok(ScanBound::Offsets(GroupOffsets::fetch(py, source, &group, (topic, partitions))?.offsets));
     }
     match convert::timestamp(given) {
         Ok(timestamp) => Ok(ScanBound::Time(timestamp)),
@@ -183,32 +176,6 @@ fn check_not_time(scan: &TopicScan, offset: Offset, what: &str) -> PyResult<()> 
     }
 }
 
-/// Refuses a start that was moved because it is outside the log. A start after another `end` only makes a scan empty.
-pub(crate) fn check_inside(scan: &TopicScan, start: &ScanBound, end: &ScanBound) -> PyResult<()> {
-    scan.ranges().iter().try_for_each(|range| {
-        let partition = TopicPartition::new(scan.topic(), range.partition);
-        let from = match start {
-            ScanBound::Offset(offset) => *offset,
-            ScanBound::Offsets(offsets) => offsets.get(&range.partition).copied().unwrap_or(range.start),
-            ScanBound::Earliest | ScanBound::Latest | ScanBound::Time(_) => range.start,
-        };
-        let out_of_range = |bound: String| {
-            let problem = format!("start offset {from} is out of range for {partition}, which {bound}");
-            errors::coded(ErrorCode::OFFSET_OUT_OF_RANGE, format!("{problem}; pass an available offset or 'earliest'"))
-        };
-        if from < range.start {
-            Err(out_of_range(format!(
-                "starts at offset {}: retention or DeleteRecords deleted the earlier records",
-                range.start
-            )))
-        } else if from > range.end && *end == ScanBound::Latest {
-            Err(out_of_range(format!("ends at offset {}", range.end)))
-        } else {
-            Ok(())
-        }
-    })
-}
-
 /// A scan with fixed offsets, and what differs from the offsets that it was to start at.
 pub(crate) struct Resumed {
     pub(crate) scan: TopicScan,
@@ -254,26 +221,4 @@ pub(crate) fn resumed(
     let inside = bounds.iter().filter(|bound| start(bound.partition) <= bound.end);
     let least = inside.map(|bound| (bound.partition, start(bound.partition))).collect();
     Ok(Resumed { scan, ahead, least })
-}
-
-/// Warns if records at the offsets of a group, or at saved positions, were deleted before they were read.
-pub(crate) fn warn_of_deleted(
-    py: Python<'_>,
-    scan: &TopicScan,
-    group: Option<&str>,
-    start: &ScanBound,
-) -> PyResult<()> {
-    let ScanBound::Offsets(offsets) = start else { return Ok(()) };
-    let reader = group.map_or_else(|| "this scan".to_owned(), |group| format!("group {group}"));
-    let deleted = scan.ranges().iter().filter_map(|range| {
-        let wanted = offsets.get(&range.partition).filter(|wanted| **wanted < range.start)?;
-        Some(format!(
-            "retention or DeleteRecords deleted records {wanted} to {} of {}-{} before {reader} read them: the scan \
-             starts after them; increase retention.ms to keep records longer",
-            range.start,
-            scan.topic(),
-            range.partition
-        ))
-    });
-    source::warn(py, &deleted.collect::<Vec<_>>())
 }

@@ -5,7 +5,7 @@
 
 mod arguments;
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use arrow_array::RecordBatchReader;
@@ -14,27 +14,27 @@ use arrow_schema::ffi::FFI_ArrowSchema;
 use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
 use pyo3::types::{PyCapsule, PyDict};
-use strandline_common::ids::{Offset, TopicPartition, Uuid};
-use strandline_network::offsets::{CommittedOffset, LATEST};
-use strandline_protocol::ErrorCode;
+use strandline_common::ids::Offset;
 use strandline_python_names as names;
 use strandline_python_runtime as runtime;
 use strandline_python_runtime::{ProcessLocal, convert, errors};
-use strandline_python_source::ClusterSource;
 use strandline_python_source::failure::FailureCheck;
 use strandline_scan::formats::SchemaLookup;
 use strandline_scan::scan::INFERRED_FROM;
 use strandline_scan::schema::SchemaOrigin;
-use strandline_scan::{Binary, LatestByKeySearch, ScanColumn, ScanError, ScanSchema, TopicScan};
+use strandline_scan::{Binary, GapPolicy, LatestByKeySearch, ScanColumn, ScanError, ScanSchema, TopicScan};
 
 pub use self::arguments::ScanArguments;
 pub(crate) use self::arguments::{Fixed, fix, open};
-use crate::batches::{NativeBatches, WarningReader};
+use crate::batches::{NativeBatches, WarningReader, warn_of_lost};
 use crate::capsules::{SCHEMA, STREAM};
 use crate::columns::{imported, parse_schema};
+use crate::group::GroupRun;
 use crate::origin::{TopicLocation, TopicOrigin};
+use crate::pickling::RestoredScan;
 use crate::pins::RangeCheck;
-use crate::{numpy, pickling, position, work};
+use crate::receipts::{ReadTracker, Receipt};
+use crate::{numpy, pickling, work};
 
 /// Fixes the offsets of a scan of `topic`, and wraps it in the public class.
 pub fn make<'py>(
@@ -43,19 +43,20 @@ pub fn make<'py>(
     topic: &str,
     given: ScanArguments<'_, 'py>,
 ) -> PyResult<Bound<'py, PyAny>> {
-    let group = match (origin, given.start.map(position::group).transpose()?.flatten()) {
-        (TopicOrigin::Cluster(source), Some(group)) => Some(ProcessLocal::new("scan", (Arc::clone(source), group))),
-        _ => None,
-    };
     let [is_key_unnamed, is_value_unnamed] = [given.key.is_none(), given.value.is_none()];
     let range_check = RangeCheck::new(origin, given.strict);
-    let Fixed { scan, auto, least, .. } = fix(py, origin, topic, given)?;
+    let Fixed { scan, auto, least, start_group, .. } = fix(py, origin, topic, given)?;
+    let group = match (origin, start_group) {
+        (TopicOrigin::Cluster(source), Some(start)) => Some(GroupRun::new(Arc::clone(source), start)),
+        _ => None,
+    };
     let unnamed = Some(([is_key_unnamed, is_value_unnamed && scan.scan_schema().json.is_none()], origin.catalog()?));
     let native = NativeScan {
+        tracker: group.is_some().then(|| ReadTracker::new(&scan)),
         scan: ProcessLocal::new("scan", scan),
         auto,
         place: origin.place(),
-        group: group.map(Arc::new),
+        group: group.map(|group| Arc::new(ProcessLocal::new("scan", group))),
         least,
         unnamed,
         range_check,
@@ -76,17 +77,17 @@ pub struct NativeScan {
     auto: bool,
     /// How another process finds the topic.
     place: TopicLocation,
-    group: Option<Arc<StartGroup>>,
-    /// See [`position::Resumed::least`].
+    /// The group that the scan commits for. Only a scan with all of the original's rows has one.
+    group: Option<Arc<ProcessLocal<GroupRun>>>,
+    /// Records the reads of a group's scan, and of everything derived from it.
+    tracker: Option<ReadTracker>,
+    /// See [`Resumed::least`](crate::position::Resumed::least).
     least: BTreeMap<i32, Offset>,
     /// Whether the user named no format for the keys, and for the values; and the schemas with which they are displayed.
     unnamed: Option<([bool; 2], SchemaLookup)>,
     range_check: RangeCheck,
     failure: FailureCheck,
 }
-
-/// The cluster and the group at whose committed offsets a scan starts.
-type StartGroup = ProcessLocal<(Arc<ClusterSource>, String)>;
 
 impl NativeScan {
     /// Returns the scan for a call that contacts the broker.
@@ -101,11 +102,16 @@ impl NativeScan {
             auto: self.auto,
             place: self.place.clone(),
             group: None,
+            tracker: self.tracker.clone(),
             least: self.least.clone(),
             unnamed: self.unnamed.clone(),
             range_check: self.range_check.clone(),
             failure: self.failure.clone(),
         }
+    }
+
+    fn receipt(&self, scan: &TopicScan) -> Option<Receipt> {
+        self.tracker.as_ref().map(|tracker| tracker.receipt(scan))
     }
 
     /// Returns the same rows with other columns.
@@ -176,14 +182,17 @@ impl NativeScan {
             None => scan.reader(),
             Some(capsule) => scan.reader_in(&imported(capsule)?).map_err(errors::scan)?,
         };
-        let reader: Box<dyn RecordBatchReader + Send> = Box::new(WarningReader::new(&scan, reader));
+        let reader: Box<dyn RecordBatchReader + Send> =
+            Box::new(WarningReader::new(&scan, reader, self.receipt(&scan)));
         PyCapsule::new_with_value(py, FFI_ArrowArrayStream::new(reader), STREAM)
     }
 
     /// Return the number of records, without decoding them.
     fn count(&self, py: Python<'_>) -> PyResult<u64> {
         let scan = self.readable()?.clone();
-        work::run(py, move || scan.count())
+        let (count, lost) = work::run(py, move || scan.count_with_lost())?;
+        warn_of_lost(py, &lost)?;
+        Ok(count)
     }
 
     /// Return about how many bytes of the log it has.
@@ -260,6 +269,7 @@ impl NativeScan {
         // Each batch is a call of its own, so that Ctrl-C ends the reading.
         while has_more {
             (has_more, search) = work::run(py, move || search.advance().map(|has_more| (has_more, search)))?;
+            warn_of_lost(py, &search.take_lost())?;
         }
         let (scan, may_lack_history) = runtime::outside(py, move || (search.scan(), search.may_lack_history()));
         Ok((self.with(scan), may_lack_history))
@@ -304,7 +314,8 @@ impl NativeScan {
             let column = column.ok_or_else(|| PyValueError::new_err(format!("a record has no column {content}")))?;
             scan_schema.columns.push((name, column));
         }
-        Ok(self.with(records.scan.get()?.with_shape(scan_schema).map_err(errors::scan)?))
+        let scan = records.scan.get()?.with_shape(scan_schema).map_err(errors::scan)?;
+        Ok(NativeScan { tracker: None, ..self.with(scan) })
     }
 
     /// Return the same rows with only their partition, offset and timestamp.
@@ -332,42 +343,75 @@ impl NativeScan {
 
     /// The group at whose committed offsets the scan starts.
     #[getter]
-    fn group_id(&self) -> PyResult<Option<&str>> {
-        self.group.as_ref().map(|group| Ok(group.get()?.1.as_str())).transpose()
+    fn group_id(&self) -> Option<&str> {
+        self.group.as_ref().map(|group| group.anywhere().group_id.as_str())
     }
 
     /// Commit these offsets, by partition, for that group.
     fn commit(&self, py: Python<'_>, offsets: BTreeMap<i32, Offset>) -> PyResult<()> {
-        let (source, group) = self.group.as_ref().ok_or_else(|| errors::invalid("the scan has no group"))?.get()?;
-        let (admin, topic) = (source.admin()?, self.topic()?);
-        let id = self.scan.get()?.parts().topic_id;
-        let views = runtime::wait(py, admin.describe_topics(&[topic.to_owned()]))?.map_err(errors::client)?;
-        for (_, view) in views {
-            if ![id, Uuid::ZERO].contains(&view.map_err(errors::client)?.id) && !id.is_zero() {
-                let sentence = format!("topic {topic} was recreated after the scan, so its offsets are not committed");
-                return Err(errors::coded(ErrorCode::UNKNOWN_TOPIC_ID, sentence));
-            }
+        let group = self.group.as_ref().ok_or_else(|| errors::invalid("the scan has no group"))?.get()?;
+        group.commit(py, self.scan.get()?, &offsets, self.range_check.is_strict)
+    }
+
+    /// Return the ranges that the program has not received; none if it has not tried to read any.
+    fn unreceived(&self, has_forked: bool) -> Vec<(i32, Offset, Offset)> {
+        let ranges = self.tracker.as_ref().map(|tracker| tracker.unreceived(has_forked)).unwrap_or_default();
+        ranges.iter().map(|range| (range.partition, range.start, range.end)).collect()
+    }
+
+    /// The partition and offset of the furthest row that `to_batches` has yielded.
+    #[getter]
+    fn last_yielded(&self) -> Option<(i32, Offset)> {
+        self.tracker.as_ref()?.last_yielded()
+    }
+
+    /// Count all rows as received, or only those that an untracked reader has returned.
+    #[pyo3(signature = (reader=None))]
+    fn mark_received(&self, reader: Option<&NativeBatches>) -> PyResult<()> {
+        let Some(tracker) = &self.tracker else { return Ok(()) };
+        let Some(reader) = reader else {
+            tracker.receive_all();
+            return Ok(());
+        };
+        let receipt = tracker.receipt(self.scan.get()?);
+        receipt.begin();
+        reader.finish(&receipt)
+    }
+
+    /// Record that the scan is being pickled, possibly for a worker.
+    fn mark_pickled(&self) {
+        // In a forked child, the ledger's lock may be held by a thread that does not exist.
+        if !self.is_inherited() {
+            self.tracker.iter().for_each(ReadTracker::note_pickled);
         }
-        // An older scan must not take back a later one's commit. An offset after the end of the log is no such commit.
-        let committed = runtime::wait(py, admin.group_offsets(group, None))?.map_err(errors::client)?;
-        let named = |(partition, offset)| (TopicPartition::new(topic, partition), CommittedOffset::new(offset));
-        let mut offsets: HashMap<_, _> = offsets.into_iter().map(named).collect();
-        let latest = offsets.keys().map(|name| (name.clone(), LATEST)).collect();
-        let ends = runtime::wait(py, admin.list_offsets(&latest))?.map_err(errors::client)?;
-        for (name, known) in committed {
-            if let (Some(own), Some(end)) = (offsets.get_mut(&name), ends.get(&name))
-                && (own.offset..=end.offset).contains(&known.offset)
-            {
-                own.offset = known.offset;
-            }
-        }
-        runtime::wait(py, admin.alter_group_offsets(group, &offsets))?.map_err(|error| match error.code() {
-            Some(code @ ErrorCode::UNKNOWN_MEMBER_ID) => errors::coded(
-                code,
-                format!("group {group} has active members: stop them before committing a scan's offsets"),
-            ),
-            _ => errors::client(error),
-        })
+    }
+
+    /// Forget which rows the program has received.
+    fn forget_reads(&self) {
+        self.tracker.iter().for_each(ReadTracker::reset);
+    }
+
+    /// Return the same scan for a read whose rows the program does not receive.
+    fn untracked(&self) -> PyResult<NativeScan> {
+        Ok(NativeScan { tracker: None, ..self.with(self.scan.get()?.clone()) })
+    }
+
+    /// Return the same scan as a part that the user has selected: reading it accounts only for its own ranges.
+    fn as_part(&self) -> PyResult<NativeScan> {
+        let scan = self.scan.get()?;
+        let tracker = self.tracker.as_ref().map(|tracker| tracker.for_part(scan));
+        Ok(NativeScan { tracker, ..self.with(scan.clone()) })
+    }
+
+    /// Return the same scan, whose reads fail at deleted offsets instead of skipping them.
+    fn failing_at_gaps(&self) -> PyResult<NativeScan> {
+        Ok(self.with(self.scan.get()?.clone().with_gap_policy(GapPolicy::Fail)))
+    }
+
+    /// Whether the scan was created before this process was forked, so that only `state` works.
+    #[getter]
+    fn is_inherited(&self) -> bool {
+        self.scan.get().is_err()
     }
 
     /// Return the same scan with column types that fit every value; this reads all records.
@@ -412,9 +456,18 @@ impl NativeScan {
         self.range_check.check_within(py, self.readable()?, &ranges)
     }
 
+    /// Warn, or raise if the scan is strict, if records at or after its start time may have been deleted.
+    fn check_start_time(&self, py: Python<'_>) -> PyResult<()> {
+        let scan = self.readable()?;
+        let source = scan.source().clone();
+        let logs = work::run(py, move || source.bounds(false))?;
+        self.range_check.check_start_time(py, scan, logs)
+    }
+
     /// Return the values as the rows of a byte array. Without `row_size`, the first record decides.
     fn stacked<'py>(&self, py: Python<'py>, unit: usize, row_size: Option<usize>) -> PyResult<Bound<'py, PyAny>> {
-        numpy::stack(py, self.readable()?, unit, row_size)
+        let scan = self.readable()?;
+        numpy::stack(py, scan, unit, row_size, self.receipt(scan))
     }
 
     /// Return an entry of the declared schema's metadata.
@@ -429,6 +482,14 @@ impl NativeScan {
         Ok(self.with(since))
     }
 
+    /// Like `since`, for a query's filter: offsets that were deleted after the scan was created stay in its ranges if
+    /// they may have matched, so that reading reports them.
+    fn filtered_since(&self, py: Python<'_>, timestamp: &Bound<'_, PyAny>) -> PyResult<NativeScan> {
+        let scan = self.readable()?.clone();
+        let timestamp = convert::timestamp(timestamp)?;
+        Ok(self.with(work::run(py, move || scan.since_keeping_gaps(timestamp))?))
+    }
+
     /// Return the batches one by one, so that only one of them is in memory; with `views`, binary columns have view
     /// types unless the scan has another layout. With `whole` the iteration ends at a value that does not fit an
     /// inferred column, and `outgrown` is set.
@@ -436,30 +497,43 @@ impl NativeScan {
     fn batches(&self, views: bool, whole: bool) -> PyResult<NativeBatches> {
         self.failure.check()?;
         let scan = self.laid_out(views)?;
-        Ok(NativeBatches::new(&scan, if whole { scan.reader_of_all() } else { scan.reader() }))
+        let reader = if whole { scan.reader_of_all() } else { scan.reader() };
+        Ok(NativeBatches::new(&scan, reader, self.receipt(&scan)))
     }
 
     /// Split the scan into up to `count` scans with about the same number of offsets each.
     fn splits(&self, count: usize) -> PyResult<Vec<NativeScan>> {
         let parts = self.scan.get()?.splits(count).map_err(errors::scan)?;
-        Ok(parts.into_iter().map(|scan| self.with(scan)).collect())
+        let delegate = |part: TopicScan| {
+            let tracker = self.tracker.as_ref().map(|tracker| tracker.delegate(&part));
+            NativeScan { tracker, ..self.with(part) }
+        };
+        Ok(parts.into_iter().map(delegate).collect())
     }
 
     /// Return everything that another process needs for the same scan, as plain values.
     fn state<'py>(&self, py: Python<'py>) -> PyResult<Bound<'py, PyDict>> {
-        self.range_check.save(pickling::write(py, &self.place, self.scan.get()?, self.auto)?)
+        // This takes no locks, so it also works in a forked child.
+        let state = pickling::write(py, &self.place, self.scan.anywhere(), self.auto)?;
+        state.set_item("least", &self.least)?;
+        if let Some(group) = &self.group {
+            group.anywhere().save(&state)?;
+        }
+        self.range_check.save(state)
     }
 
     /// Restore a scan from the result of `state`.
     #[staticmethod]
     fn restore(py: Python<'_>, state: &Bound<'_, PyDict>) -> PyResult<NativeScan> {
-        let (scan, place, auto) = pickling::read(py, state)?;
+        let RestoredScan { scan, place, auto, cluster } = pickling::read(py, state)?;
+        let group = cluster.map(|cluster| GroupRun::restore(state, cluster)).transpose()?.flatten();
         Ok(NativeScan {
+            tracker: group.is_some().then(|| ReadTracker::new(&scan)),
             scan: ProcessLocal::new("scan", scan),
             auto,
             place,
-            group: None,
-            least: BTreeMap::new(),
+            group: group.map(|group| Arc::new(ProcessLocal::new("scan", group))),
+            least: pickling::optional(state, "least")?.unwrap_or_default(),
             unnamed: None,
             range_check: RangeCheck::restore(state)?,
             failure: FailureCheck::default(),

@@ -43,7 +43,7 @@ read_to_end : bool, default False
 tombstones : str, optional
     Add a boolean column with this name that is `True` for records with a null value.
 strict : bool, default False
-    Raise `OffsetOutOfRangeError` if the topic lacks the offsets in `start`, `end` or `within`.
+    Raise instead of warning if requested rows are missing, or if `commit` detects an overlapping run.
 check_crcs : bool, default True
     Verify each record batch's checksum, and raise `CorruptMessageError` on a mismatch."#
     };
@@ -128,7 +128,8 @@ macro_rules! scannable {
             /// batch_rows : int, default 65536
             ///     Maximum number of rows per Arrow record batch.
             /// limit : int, optional
-            ///     Maximum number of rows to read.
+            ///     Maximum number of rows to read. With `start=committed(group_id)`, the partitions share the limit
+            ///     equally, and a commit covers exactly the returned rows.
             /// isolation_level : {"read_committed", "read_uncommitted"}, default "read_committed"
             ///     Use `"read_uncommitted"` to include records from open and aborted transactions.
             /// read_to_end : bool, default False
@@ -138,7 +139,7 @@ macro_rules! scannable {
             ///     Add a boolean column with this name that is `True` for records with a null value. Without it, a
             ///     tombstone looks the same as an empty JSON object.
             /// strict : bool, default False
-            ///     Raise `OffsetOutOfRangeError` if the topic lacks the offsets in `start`, `end` or `within`.
+            ///     Raise instead of warning if requested rows are missing, or if `commit` detects an overlapping run.
             /// check_crcs : bool, default True
             ///     Verify each record batch's checksum, and raise `CorruptMessageError` on a mismatch.
             ///
@@ -170,7 +171,7 @@ macro_rules! scannable {
                     start=None, end=None, *, partitions=None, columns=None, headers=true, key_format=None, value_format=None,
                     schema=None, parse_dates=None, binary="auto", errors="raise", batch_rows=None, limit=None,
                     isolation_level=None, read_to_end=false, tombstones=None, strict=false, check_crcs=true,
-                    key=None, value=None, isolation=None, nrows=None, n_rows=None
+                    key=None, value=None, isolation=None, _for_job=false, **unknown
                 ),
                 text_signature = "($self, start='earliest', end='latest', *, partitions=None, columns=None, headers=True, \
                     key_format='binary', value_format='binary', schema=None, parse_dates=False, binary='auto', errors='raise', \
@@ -202,15 +203,10 @@ macro_rules! scannable {
                 key: Option<&str>,
                 value: Option<&str>,
                 isolation: Option<&str>,
-                nrows: Option<&Bound<'py, PyAny>>,
-                n_rows: Option<&Bound<'py, PyAny>>,
+                _for_job: bool,
+                unknown: Option<&Bound<'py, pyo3::types::PyDict>>,
             ) -> PyResult<Bound<'py, PyAny>> {
-                for (name, rows) in [("nrows", nrows), ("n_rows", n_rows)] {
-                    if let Some(rows) = rows {
-                        let hint = format!("unexpected keyword argument '{name}': use limit={rows}");
-                        return Err(pyo3::exceptions::PyTypeError::new_err(hint));
-                    }
-                }
+                $crate::guesses::reject_unknown(stringify!($class), "scan", unknown)?;
                 // `key`, `value` and `isolation` are older names, which the signature does not show.
                 let (origin, name) = self.origin()?;
                 let given = ScanArguments {
@@ -233,8 +229,22 @@ macro_rules! scannable {
                     strict,
                     check_crcs,
                     follows: false,
+                    group_id: None,
+                    for_job: _for_job,
                 };
                 scan::make(py, &origin, name, given)
+            }
+
+            /// Like `scan`, for a job: a read fails at deleted offsets instead of skipping them.
+            #[pyo3(signature = (*bounds, **options))]
+            fn _job_scan<'py>(
+                slf: &Bound<'py, Self>,
+                bounds: &Bound<'py, pyo3::types::PyTuple>,
+                options: Option<Bound<'py, pyo3::types::PyDict>>,
+            ) -> PyResult<Bound<'py, PyAny>> {
+                let options = options.unwrap_or_else(|| pyo3::types::PyDict::new(slf.py()));
+                options.set_item("_for_job", true)?;
+                slf.call_method("scan", bounds, Some(&options))
             }
 
             /// Read the latest record for each key, either now or as of a given time.

@@ -59,6 +59,8 @@ struct Inner {
     /// The columns and the positions after the last batch, which any thread may read.
     scan_schema: Mutex<ScanSchema>,
     positions: Mutex<BTreeMap<i32, Offset>>,
+    /// Whether the last read found no rows left, with `stop_at_end`.
+    is_at_end: AtomicBool,
     closed: AtomicBool,
     /// Whether the reader closed it, rather than its cluster.
     left: AtomicBool,
@@ -103,6 +105,7 @@ impl Inner {
     ) -> PyResult<()> {
         self.scan_schema.lock().clone_from(follow.scan_schema());
         self.positions.lock().clone_from(follow.positions());
+        self.is_at_end.store(follow.is_at_end(), Ordering::Release);
         let mut known = self.warned.lock();
         let new = follow.notices().left_out.iter().filter(|(field, _)| !known.contains(*field));
         let new: BTreeMap<String, u64> = new.map(|(field, count)| (field.clone(), *count)).collect();
@@ -187,10 +190,10 @@ impl Close for Inner {
 
 /// The arguments of `Topic.stream` that `Topic.scan` lacks, unchecked.
 #[allow(missing_docs, reason = "the fields are the Python arguments of the same names")]
-pub struct StreamArguments<'a, 'py> {
+pub struct StreamArguments<'py> {
     pub max_wait: Option<f64>,
-    pub group_id: Option<&'a str>,
     pub commit: bool,
+    pub stop_at_end: bool,
     /// `on_assign`, `on_revoke` and `on_lost`.
     pub callbacks: [Option<Bound<'py, PyAny>>; 3],
 }
@@ -201,11 +204,14 @@ pub fn make<'py>(
     source: &Arc<ClusterSource>,
     topic: &str,
     given: ScanArguments<'_, 'py>,
-    following: StreamArguments<'_, 'py>,
+    following: StreamArguments<'py>,
 ) -> PyResult<Bound<'py, PyAny>> {
     let all = given.partitions.is_none();
+    let group_id = given.group_id;
+    let is_strict = given.strict;
+    let has_default_start = given.start.is_none();
     let isolation = given.isolation.to_owned();
-    if let (false, Some(group)) = (all, following.group_id) {
+    if let (false, Some(group)) = (all, group_id) {
         let sentence = format!(
             "partitions and group_id cannot be used together, because group {group:?} assigns the partitions: remove \
              one of them"
@@ -213,7 +219,7 @@ pub fn make<'py>(
         return Err(PyValueError::new_err(sentence));
     }
     let has_callbacks = following.callbacks.iter().any(Option::is_some);
-    if has_callbacks && following.group_id.is_none() {
+    if has_callbacks && group_id.is_none() {
         return Err(PyValueError::new_err("on_assign, on_revoke and on_lost require a consumer group: pass group_id"));
     }
     if let Some(wrong) = following.callbacks.iter().flatten().find(|callback| !callback.is_callable()) {
@@ -227,7 +233,7 @@ pub fn make<'py>(
             PyValueError::new_err(format!("max_wait is {seconds}: it must be a non-negative number of seconds"))
         })?,
     };
-    let Fixed { scan, auto, lacks_fields, columns, least } =
+    let Fixed { scan, auto, lacks_fields, columns, least, member_offsets, .. } =
         scan::fix(py, &TopicOrigin::Cluster(source), topic, given)?;
     let mut parts: TopicScanSpec = scan.parts();
     for range in &mut parts.ranges {
@@ -237,9 +243,9 @@ pub fn make<'py>(
         // The layout that pyarrow can process.
         parts.scan_schema.binary = Binary::Large;
     }
-    // If retention has removed the next records, a member of a group resets its position; a stream without a group
-    // returns an error.
-    let reset = if following.group_id.is_some() { "earliest" } else { "none" };
+    // If retention has removed the next records, a group member logs a warning and resets its position. A strict stream,
+    // or one without a group, returns an error.
+    let reset = if group_id.is_some() && !is_strict { "earliest" } else { "none" };
     let own = [
         ("enable.auto.commit", "false"),
         ("auto.offset.reset", reset),
@@ -248,11 +254,22 @@ pub fn make<'py>(
         ("allow.auto.create.topics", "false"),
     ];
     // Without a group here, that of the client does not count.
-    let own: Vec<_> = own.into_iter().chain([("group.id", following.group_id.unwrap_or_default())]).collect();
+    let own: Vec<_> = own.into_iter().chain([("group.id", group_id.unwrap_or_default())]).collect();
     let values = source.values(py, ConfigScope::Consumer, None, None, &own)?;
     let consumer = Consumer::new(source.connector()?, &values).map_err(errors::client)?;
     let scan_schema = parts.scan_schema.clone();
     let mut follow = TopicTailReader::new(consumer, &parts, all, max_wait, following.commit).map_err(errors::scan)?;
+    if following.stop_at_end {
+        follow.stop_at(parts.ranges.iter().map(|range| (range.partition, range.end)).collect());
+        if has_default_start && member_offsets.is_empty() && scan.initial_logs().iter().any(|log| log.start < log.end) {
+            let warning = format!(
+                "stop_at_end returns no records from topic {topic:?}, because a stream starts at the end by default: \
+                 pass start=\"earliest\" to read the existing records"
+            );
+            runtime::log::now(py, runtime::log::Level::Warning, &warning)?;
+        }
+    }
+    follow.expect_committed(member_offsets);
     if lacks_fields {
         follow.infer_from_first_rows(columns.clone());
     }
@@ -269,6 +286,7 @@ pub fn make<'py>(
         is_ending: AtomicBool::new(false),
         is_revoking: watch::Sender::new(false),
         scan_schema: Mutex::new(scan_schema),
+        is_at_end: AtomicBool::new(false),
         closed: AtomicBool::new(false),
         left: AtomicBool::new(false),
         closing: Notify::new(),
@@ -281,7 +299,7 @@ pub fn make<'py>(
     let native = NativeStream {
         inner: ProcessLocal::new("stream", inner),
         topic: topic.to_owned(),
-        group_id: following.group_id.map(ToOwned::to_owned),
+        group_id: group_id.map(ToOwned::to_owned),
     };
     names::stream::Stream.call(py, (native, following.callbacks))
 }
@@ -328,6 +346,12 @@ impl NativeStream {
     #[getter]
     fn positions(&self) -> PyResult<BTreeMap<i32, Offset>> {
         Ok(self.inner.get()?.positions.lock().clone())
+    }
+
+    /// Whether the last read found no rows left, with `stop_at_end`.
+    #[getter]
+    fn is_at_end(&self) -> PyResult<bool> {
+        Ok(self.inner.get()?.is_at_end.load(Ordering::Acquire))
     }
 
     /// Return an Arrow schema in a capsule.

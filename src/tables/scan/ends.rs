@@ -81,7 +81,8 @@ impl TopicScan {
         }
     }
 
-    fn for_each_row(&self, visit: &mut dyn FnMut(i32, Offset)) -> Result<(), ScanError> {
+    /// Passes the partition and offset of each row to `visit`.
+    pub(crate) fn for_each_row(&self, visit: &mut dyn FnMut(i32, Offset)) -> Result<(), ScanError> {
         let mut reader =
             self.with_shape(ScanSchema::of(&[ScanColumn::Partition, ScanColumn::Offset]))?.reader().sampling();
         while let Some(batch) = reader.next_batch()? {

@@ -10,6 +10,7 @@ use strandline_common::ids::{Offset, Timestamp};
 use super::ScanError;
 use super::index::keys::{KeyIndex, UpsertRecordMetadata};
 use super::index::{NO_TIMESTAMP, check_capacity};
+use super::missing::LostRange;
 use super::reader::ScanReader;
 use super::scan::TopicScan;
 use super::schema::{ScanColumn, ScanSchema};
@@ -73,6 +74,11 @@ impl LatestByKeySearch {
                 self.keys.add(keys.value(row), record);
             }
         }
+    }
+
+    /// Takes the deleted offsets that the search has skipped since the last call.
+    pub fn take_lost(&mut self) -> Vec<LostRange> {
+        self.reader.take_lost()
     }
 
     /// Returns whether compaction may have replaced a record before the time with one after it.

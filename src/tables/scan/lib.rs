@@ -9,11 +9,14 @@
 //! | `ranges` | one cursor over many ranges of a source |
 //! | `monitor` | progress and cancellation from another thread ([`ScanMonitor`]) |
 //! | `paths` | columns that are fields within objects: [`FieldPath`] |
-//! | `rows`, `column`, `headers`, `decode_failures` | from chunks of batches to the columns of a `RecordBatch` |
+//! | `rows`, `row_positions`, `column`, `headers`, `decode_failures` | from chunks of batches to the columns of a `RecordBatch` |
 //! | [`scan`] | a bounded snapshot ([`TopicScan`]) |
 //! | `reader`, `parallel` | the reader of its rows ([`ScanReader`]), which decodes values on all cores |
 //! | `time_range` | the rows between two times, in a log that is not sorted by time ([`TimeRange`]) |
 //! | `ends` | the offsets of the first and last rows |
+//! | `cap` | a number of rows that the partitions share fairly ([`CappedScan`]) |
+//! | `missing` | rows that were deleted before they were read ([`GapPolicy`]) |
+//! | `exact_cast` | casts to requested types that change no value silently |
 //! | `sample` | the records from which formats and types are inferred |
 //! | `schema_prefetch` | requesting the schemas of many records concurrently |
 //! | `infer`, `untyped` | inferring the columns of values, and values that the sample had no type for |
@@ -44,12 +47,14 @@
 //!
 //! The values themselves are converted by the crates `columns` and `codecs`.
 
+mod cap;
 mod column;
 mod declared_types;
 mod decode_failures;
 mod encode;
 mod ends;
 mod error;
+mod exact_cast;
 mod fetch;
 pub mod find;
 pub mod follow;
@@ -59,6 +64,7 @@ pub mod index;
 mod infer;
 mod json_keys;
 mod last_records;
+mod missing;
 mod monitor;
 mod objects;
 mod pace;
@@ -69,6 +75,7 @@ pub mod plan;
 mod plan_schemas;
 mod ranges;
 mod reader;
+mod row_positions;
 mod rows;
 mod sample;
 pub mod scan;
@@ -82,11 +89,13 @@ mod stored;
 mod time_range;
 mod untyped;
 
+pub use cap::CappedScan;
 pub use decode_failures::DecodeWarnings;
 pub use error::{ArrowProduceError, ScanError};
 pub use fetch::KafkaFetchSource;
 pub use follow::TopicTailReader;
 pub use last_records::LatestByKeySearch;
+pub use missing::{ExpiredTimeRange, GapPolicy, LostRange};
 pub use monitor::ScanMonitor;
 pub use pace::ReplayRate;
 pub use parts::TopicScanSpec;

@@ -4,9 +4,12 @@
 //! everything else. Another process opens the topic itself and combines both with [`TopicScan::of_parts`]. The topic's id is
 //! included, so that a topic that was deleted and created again is not mistaken for the one that was scanned.
 
+use std::sync::Arc;
+
 use strandline_common::ids::Uuid;
 
 use super::ScanError;
+use super::missing::GapPolicy;
 use super::scan::TopicScan;
 use super::schema::{ScanColumn, ScanSchema};
 use super::selection::SelectedOffsetsByPartition;
@@ -96,6 +99,8 @@ impl TopicScan {
             times,
             selection,
             may_lack_rows: false,
+            gap_policy: GapPolicy::default(),
+            initial_logs: Arc::default(),
         })
     }
 

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use arrow_array::{RecordBatch, RecordBatchReader};
-use arrow_cast::{CastOptions, can_cast_types, cast_with_options};
+use arrow_cast::can_cast_types;
 use arrow_schema::{ArrowError, DataType, Schema, SchemaRef};
 use strandline_client::consumer::batch::AbortedProducers;
 use strandline_common::ids::{Offset, TopicPartition};
@@ -17,8 +17,11 @@ use strandline_record::batches;
 
 use super::column::compacted;
 use super::decode_failures::DecodeWarnings;
+use super::exact_cast::exact_cast;
+use super::missing::{GapPolicy, LostRange};
 use super::parallel::{self, BatchSizeEstimator, ParallelDecodeCapacity, PartitionBatchRange};
 use super::ranges::open_ranges;
+use super::row_positions::RowPositions;
 use super::rows::{ArrowRowsBuilder, DecodedArrowRows};
 use super::scan::{BATCH_ROWS, TopicScan};
 use super::schema::{Binary, DecodeErrorPolicy, ScanSchema};
@@ -109,6 +112,9 @@ impl TopicScan {
             rest: None,
             decoded: VecDeque::new(),
             ready: None,
+            last_row: None,
+            gap_policy: self.gap_policy,
+            lost: Vec::new(),
             batch_rows: self.batch_rows,
             left: self.limit.unwrap_or(u64::MAX),
             read_committed: self.read_committed,
@@ -167,17 +173,26 @@ impl TopicScan {
     /// # Errors
     /// The errors of [`ScanReader::next_batch`].
     pub fn count(&self) -> Result<u64, ScanError> {
+        Ok(self.count_with_lost()?.0)
+    }
+
+    /// Like [`TopicScan::count`], but also returns the deleted offsets that were skipped.
+    ///
+    /// # Errors
+    /// The errors of [`ScanReader::next_batch`].
+    pub fn count_with_lost(&self) -> Result<(u64, Vec<LostRange>), ScanError> {
         if let Some(rows) = self.selected_rows() {
-            return Ok(rows.min(self.limit.unwrap_or(u64::MAX)));
+            return Ok((rows.min(self.limit.unwrap_or(u64::MAX)), Vec::new()));
         }
+        let mut count = 0;
         if self.selection.is_some() {
-            return self
-                .with_shape(ScanSchema::of(&[]))?
-                .reader()
-                .try_fold(0, |count, batch| Ok(count + batch?.num_rows() as u64));
+            let mut reader = self.with_shape(ScanSchema::of(&[]))?.reader();
+            while let Some(batch) = reader.next_batch()? {
+                count += batch.num_rows() as u64;
+            }
+            return Ok((count, reader.lost));
         }
         let mut reader = self.reader();
-        let mut count = 0;
         while count < reader.left
             && let Some(PartitionBatchRange { partition, range, bytes, mut aborted }) = reader.next_chunk()?
         {
@@ -200,7 +215,7 @@ impl TopicScan {
                 count += self.times.find(&batch, &range).map_err(wrong)?.0;
             }
         }
-        Ok(count.min(self.limit.unwrap_or(u64::MAX)))
+        Ok((count.min(self.limit.unwrap_or(u64::MAX)), reader.lost))
     }
 }
 
@@ -237,6 +252,13 @@ struct ActivePartitionScan {
     at: Offset,
 }
 
+/// Rows that were built, and how many of them were returned.
+struct ReadyRows {
+    batch: RecordBatch,
+    positions: RowPositions,
+    returned: usize,
+}
+
 /// Reads a scan, batch by batch.
 pub struct ScanReader {
     /// The schema in which the rows are built, and the schema in which they are returned.
@@ -257,7 +279,11 @@ pub struct ScanReader {
     /// The parts that the threads have decoded, in their order.
     decoded: VecDeque<Result<DecodedArrowRows, ScanError>>,
     /// Rows that were built but not returned yet.
-    ready: Option<RecordBatch>,
+    ready: Option<ReadyRows>,
+    last_row: Option<(i32, Offset)>,
+    gap_policy: GapPolicy,
+    /// The skipped offsets that the caller has yet to take.
+    lost: Vec<LostRange>,
     batch_rows: usize,
     left: u64,
     read_committed: bool,
@@ -294,6 +320,21 @@ impl ScanReader {
         &self.notices
     }
 
+    /// Returns the partition and offset of the last row that was returned.
+    pub fn last_row(&self) -> Option<(i32, Offset)> {
+        self.last_row
+    }
+
+    /// Returns whether the reader has stopped before the end of its ranges, at its limit or at an error.
+    pub fn has_stopped_early(&self) -> bool {
+        self.left == 0
+    }
+
+    /// Takes the deleted offsets that the reader has skipped since the last call.
+    pub fn take_lost(&mut self) -> Vec<LostRange> {
+        std::mem::take(&mut self.lost)
+    }
+
     /// Returns whether a valid JSON value so far is null because it does not fit the inferred type of its column.
     pub fn has_lost_values(&self) -> bool {
         self.has_misfits && self.scan_schema.schemas.is_none() && self.scan_schema.on_error == DecodeErrorPolicy::Null
@@ -302,7 +343,7 @@ impl ScanReader {
     /// Returns the next rows; `None` at the end. After an error there are no more.
     ///
     /// # Errors
-    /// [`ScanError::Gone`] for rows that retention removed, and errors of reading, decompressing and decoding. The rows
+    /// [`ScanError::Gone`] for deleted rows under [`GapPolicy::Fail`], and errors of reading, decompressing and decoding. The rows
     /// before a record that cannot be decoded are returned first.
     pub fn next_batch(&mut self) -> Result<Option<RecordBatch>, ScanError> {
         let next = self.try_next();
@@ -323,39 +364,37 @@ impl ScanReader {
         if self.ready.is_none() {
             self.ready = self.build()?;
         }
-        let Some(ready) = self.ready.take() else {
+        let Some(mut ready) = self.ready.take() else {
             return match self.missing {
                 0 => Ok(None),
                 records => Err(ScanError::Compacted { topic: self.source.topic().to_owned(), records }),
             };
         };
         let most = self.batch_rows.min(usize::try_from(self.left).unwrap_or(usize::MAX));
-        let rows = ready.num_rows().min(most);
-        if rows < ready.num_rows() {
-            self.ready = Some(ready.slice(rows, ready.num_rows() - rows));
+        let rows = most.min(ready.batch.num_rows() - ready.returned);
+        let batch = ready.batch.slice(ready.returned, rows);
+        ready.returned += rows;
+        self.last_row = ready.returned.checked_sub(1).and_then(|row| ready.positions.get(row)).or(self.last_row);
+        if ready.returned < ready.batch.num_rows() {
+            self.ready = Some(ready);
         }
         self.left -= rows as u64;
         self.missing = self.missing.saturating_sub(rows as u64);
-        let batch = ready.slice(0, rows);
         if Arc::ptr_eq(&self.own, &self.schema) || self.own == self.schema {
             return Ok(Some(batch));
         }
-        let options = CastOptions { safe: false, ..CastOptions::default() };
         let columns = batch.columns().iter().zip(self.schema.fields());
-        let cast = columns.map(|(column, field)| match column.data_type() == field.data_type() {
-            true => Ok(column.clone()),
-            false => cast_with_options(column, field.data_type(), &options),
-        });
+        let cast = columns.map(|(column, field)| exact_cast(column, field, &mut self.notices.warnings));
         Ok(Some(RecordBatch::try_new(self.schema.clone(), cast.collect::<Result<_, _>>()?)?))
     }
 
     /// Collects the rows of one batch; returns `None` if there are none.
-    fn build(&mut self) -> Result<Option<RecordBatch>, ScanError> {
+    fn build(&mut self) -> Result<Option<ReadyRows>, ScanError> {
         if let Some(error) = self.failed.take() {
             return Err(error);
         }
         let next = if self.is_parallel { self.next_part() } else { self.collect() };
-        let Some(DecodedArrowRows { batch, failed, misfits, notices }) = next? else { return Ok(None) };
+        let Some(DecodedArrowRows { batch, failed, misfits, notices, positions }) = next? else { return Ok(None) };
         if self.may_outgrow && (misfits || !notices.left_out.is_empty()) {
             return Err(ScanError::Outgrown);
         }
@@ -367,7 +406,8 @@ impl ScanReader {
             failed => {
                 self.failed = failed;
                 // A mapped segment takes no memory of this process, but a response does.
-                Ok(Some(if self.source.is_local() { batch } else { compacted(batch)? }))
+                let batch = if self.source.is_local() { batch } else { compacted(batch)? };
+                Ok(Some(ReadyRows { batch, positions, returned: 0 }))
             }
         }
     }
@@ -449,8 +489,41 @@ impl ScanReader {
         Ok(())
     }
 
-    /// Returns the next record batches of the source.
+    /// Returns the next record batches of the source, and applies the gap policy.
     fn next_chunk(&mut self) -> Result<Option<PartitionBatchRange>, ScanError> {
+        loop {
+            let next = self.read_chunk();
+            match next {
+                Err(ScanError::Gone { log_start, .. }) if self.skip_gap(log_start) => {}
+                next => return next,
+            }
+        }
+    }
+
+    /// Continues the current partition at `log_start`. Returns `false` if the read must fail instead.
+    fn skip_gap(&mut self, log_start: Offset) -> bool {
+        let Some(open) = self.current.take() else { return false };
+        let offsets = open.at..log_start.min(open.range.end);
+        let selected = self.selection.as_ref().map(|selection| selection.within(open.range.partition, &offsets).len());
+        let loses_rows = selected != Some(0);
+        if offsets.is_empty() || (loses_rows && self.gap_policy == GapPolicy::Fail) {
+            return false;
+        }
+
+        self.missing = self.missing.saturating_sub(selected.unwrap_or(0) as u64);
+        self.progress.done.fetch_add(offsets.end.abs_diff(offsets.start), Ordering::Relaxed);
+        // A cursor cannot continue a range after an error, so the remaining ranges get a new one.
+        self.cursor = None;
+        if offsets.end < open.range.end {
+            self.waiting.push_front(PartitionOffsetRange { start: offsets.end, ..open.range });
+        }
+        if loses_rows {
+            self.lost.push(LostRange { partition: TopicPartition::clone(&open.partition), offsets });
+        }
+        true
+    }
+
+    fn read_chunk(&mut self) -> Result<Option<PartitionBatchRange>, ScanError> {
         if let Some(rest) = self.rest.take() {
             return Ok(Some(rest));
         }

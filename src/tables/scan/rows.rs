@@ -7,7 +7,7 @@ use std::sync::Arc;
 use arrow_array::{
     ArrayRef, BooleanArray, Int32Array, Int64Array, RecordBatch, RecordBatchOptions, TimestampMillisecondArray,
 };
-use arrow_buffer::{BooleanBufferBuilder, Buffer, NullBufferBuilder};
+use arrow_buffer::{BooleanBufferBuilder, Buffer, NullBufferBuilder, ScalarBuffer};
 use arrow_cast::cast;
 use arrow_schema::{ArrowError, Field, Schema, SchemaRef};
 use bytes::Bytes;
@@ -22,6 +22,7 @@ use super::declared_types;
 use super::decode_failures::{DecodeFailures, DecodeWarnings};
 use super::headers::HeadersBuilder;
 use super::json_keys::JsonKeyColumnBuilder;
+use super::row_positions::RowPositions;
 use super::schema::{DecodeErrorPolicy, ScanColumn, ScanSchema, SchemaOrigin};
 use super::selection::SelectedOffsetsByPartition;
 use super::time_range::TimeRange;
@@ -81,6 +82,7 @@ pub(super) struct DecodedArrowRows {
     /// Whether any value does not match its inferred column type.
     pub(super) misfits: bool,
     pub(super) notices: DecodeWarnings,
+    pub(super) positions: RowPositions,
 }
 
 impl<'a> ArrowRowsBuilder<'a> {
@@ -464,6 +466,7 @@ impl<'a> ArrowRowsBuilder<'a> {
             DecodeErrorPolicy::Null | DecodeErrorPolicy::Column => None,
         };
 
+        let offsets = ScalarBuffer::from(std::mem::take(&mut self.offsets));
         let mut headers = self.headers.take().map(HeadersBuilder::finish).transpose()?;
         let mut timestamp_validity = self.timestamp_validity.finish();
         let missing = || ArrowError::InvalidArgumentError("a column is shown twice".to_owned());
@@ -471,7 +474,7 @@ impl<'a> ArrowRowsBuilder<'a> {
         for ((_, column), field) in self.scan_schema.columns.iter().zip(self.schema.fields()) {
             arrays.push(match column {
                 ScanColumn::Partition => Arc::new(self.partition_column()),
-                ScanColumn::Offset => Arc::new(Int64Array::from(std::mem::take(&mut self.offsets))),
+                ScanColumn::Offset => Arc::new(Int64Array::new(offsets.clone(), None)),
                 ScanColumn::Timestamp => {
                     let values = std::mem::take(&mut self.timestamps);
                     Arc::new(
@@ -506,7 +509,8 @@ impl<'a> ArrowRowsBuilder<'a> {
             Some((row, error)) => (batch.slice(0, row), Some(error)),
             None => (batch, None),
         };
-        Ok(DecodedArrowRows { batch, failed, misfits, notices })
+        let partition_runs = self.partition_runs.iter().map(|(name, end)| (name.partition, *end)).collect();
+        Ok(DecodedArrowRows { batch, failed, misfits, notices, positions: RowPositions { partition_runs, offsets } })
     }
 
     fn partition_column(&self) -> Int32Array {

@@ -1,16 +1,18 @@
 //! A scan: fixed offsets of a topic's partitions, which can be read as record batches repeatedly.
 //!
 //! A [`TopicScan`] is a value with a source, offsets and columns. Its end is fixed when it is created, so each
-//! [`ScanReader`](super::ScanReader) returns the same rows, or an error for rows that are gone. The partitions follow one another, each in
+//! [`ScanReader`](super::ScanReader) returns the same rows, or reports those that are gone. The partitions follow one another, each in
 //! the order of its offsets.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use arrow_schema::SchemaRef;
 use strandline_common::ids::{Offset, Timestamp};
 use strandline_common::units;
 
 use super::ScanError;
+use super::missing::GapPolicy;
 use super::parts::TopicScanSpec;
 use super::schema::ScanSchema;
 use super::selection::SelectedOffsetsByPartition;
@@ -97,6 +99,9 @@ pub struct TopicScan {
     pub(super) selection: Option<SelectedOffsetsByPartition>,
     /// Whether records in its times may follow its last offsets.
     pub(super) may_lack_rows: bool,
+    pub(super) gap_policy: GapPolicy,
+    /// See [`TopicScan::initial_logs`].
+    pub(super) initial_logs: Arc<[PartitionOffsetRange]>,
 }
 
 impl TopicScan {
@@ -158,6 +163,8 @@ impl TopicScan {
             times,
             selection: None,
             may_lack_rows,
+            gap_policy: GapPolicy::default(),
+            initial_logs: bounds.into(),
         })
     }
 
@@ -203,7 +210,8 @@ impl TopicScan {
         &self,
         ScanOptions { scan_schema, batch_rows, limit, .. }: ScanOptions,
     ) -> Result<TopicScan, ScanError> {
-        TopicScan::of_parts(self.source.clone(), TopicScanSpec { scan_schema, batch_rows, limit, ..self.parts() })
+        let parts = TopicScanSpec { scan_schema, batch_rows, limit, ..self.parts() };
+        Ok(TopicScan::of_parts(self.source.clone(), parts)?.with_gap_policy(self.gap_policy))
     }
 
     /// Returns the source of its records.

@@ -29,8 +29,8 @@ use strandline_scan::source::SharedScanSource;
 use strandline_scan::store::ObjectStoreSource;
 use strandline_scan::store::data_dir::DataDirTopicSource;
 use strandline_scan::{
-    Binary, ColumnForm, KafkaFetchSource, LocalLogSource, PrimitiveSerdeFormat, ScanColumn, ScanError, ScanOptions,
-    ScanSchema, TopicScan, ValueSchemas,
+    Binary, ColumnForm, ExpiredTimeRange, GapPolicy, KafkaFetchSource, LocalLogSource, PrimitiveSerdeFormat,
+    ScanColumn, ScanError, ScanOptions, ScanSchema, TopicScan, ValueSchemas,
 };
 
 use super::Failure;
@@ -167,7 +167,7 @@ impl ScanTopic {
         if let Some(opened) = opened {
             let schemas = self.schemas(|form| in_dir(&opened, form))?;
             return connect::run_outside(|connector| {
-                self.write(self.topic_in(&opened, &connector)?, options, schemas, &catalog_in(&opened))
+                self.write(self.topic_in(&opened, &connector)?, options, schemas, &catalog_in(&opened), &|_| false)
             });
         }
         if let Some(url) = url {
@@ -193,7 +193,7 @@ impl ScanTopic {
                     topic.topic_id,
                     topic.partitions,
                 );
-                self.write(Arc::new(source), options, schemas, &(Arc::new(|_| Ok(None)) as SchemaLookup))
+                self.write(Arc::new(source), options, schemas, &(Arc::new(|_| Ok(None)) as SchemaLookup), &|_| false)
             });
         }
         let values = self.connect.values(ConfigScope::Admin, &[])?;
@@ -202,7 +202,11 @@ impl ScanTopic {
             let source = Arc::new(KafkaFetchSource::new(admin.network().clone(), &self.topic, admin.timeout()));
             let schemas = self.schemas(|form| self.in_registry(&connector, form));
             let catalog = || self.connect.catalog(self.schema_registry.as_deref(), &connector);
-            let done = schemas.and_then(|schemas| self.write(source, options, schemas, &catalog()?));
+            let retention = std::cell::LazyCell::new(|| connector.runtime.block_on(admin.topic_retention(&self.topic)));
+            let is_idle = |expired: &ExpiredTimeRange| {
+                retention.as_ref().is_some_and(|retention| expired.is_idle(retention, connector.clock.now()))
+            };
+            let done = schemas.and_then(|schemas| self.write(source, options, schemas, &catalog()?, &is_idle));
             admin.close();
             done
         })
@@ -288,16 +292,20 @@ impl ScanTopic {
         options: ScanOptions,
         schemas: Schemas,
         catalog: &SchemaLookup,
+        is_idle: &dyn Fn(&ExpiredTimeRange) -> bool,
     ) -> Result<(), Failure> {
         let scan_schema = options.scan_schema.clone();
         let pinned = (options.start.clone(), options.end.clone());
-        let scan = TopicScan::searching(source, options, self.read_to_end)?;
-        if let (start, ScanBound::Offset(end)) = pinned {
-            let first = scan.ranges().iter().map(|range| range.start).max().unwrap_or(0);
+        let scan = TopicScan::searching(source, options, self.read_to_end)?.with_gap_policy(GapPolicy::Skip);
+        for expired in scan.expired_time_ranges(scan.initial_logs())?.iter().filter(|expired| !is_idle(expired)) {
+            eprintln!("strandline: {expired}");
+        }
+        let first = scan.initial_logs().iter().map(|log| log.start).max().unwrap_or(0);
+        if matches!(pinned.0, ScanBound::Offset(start) if start < first) && pinned.0 != pinned.1 {
+            eprintln!("strandline: rows are missing: records before offset {first} were deleted");
+        }
+        if let ScanBound::Offset(end) = pinned.1 {
             let last = scan.ranges().iter().map(|range| range.end).max().unwrap_or(0);
-            if matches!(start, ScanBound::Offset(start) if start < first) {
-                eprintln!("strandline: rows are missing: records before offset {first} were deleted");
-            }
             if last < end {
                 eprintln!("strandline: rows may be missing: --end is {end}, but the topic ends at offset {last}");
             }
@@ -344,7 +352,12 @@ impl ScanTopic {
         }
         let scan = scan.with_shape(scan_schema.choose(columns.as_deref())?)?;
         let mut reader = scan.reader();
-        print(self.format, &scan.schema(), most, std::iter::from_fn(|| reader.next_batch().transpose()))
+        let next_batch = || {
+            let batch = reader.next_batch();
+            reader.take_lost().iter().for_each(|lost| eprintln!("strandline: {lost}"));
+            batch.transpose()
+        };
+        print(self.format, &scan.schema(), most, std::iter::from_fn(next_batch))
     }
 }
 

@@ -108,7 +108,7 @@ def test_deleted_records_are_reported(bootstrap: str) -> Transcript:
     topic = create(bootstrap, "scan-gone")
     fill(bootstrap, topic, 20)
     client = sl.connect(bootstrap)
-    before = client.topic(topic).scan(columns=["offset", "value"])
+    before = client.topic(topic).scan(columns=["offset", "value"], strict=True)
     admin = AdminClient(at(bootstrap))
     for future in admin.delete_records([TopicPartition(topic, 0, 8)]).values():
         future.result(60)

@@ -179,7 +179,7 @@ def test_a_block_commits_its_scan_if_it_succeeds(cluster: sl.Cluster, twenty: sl
         producer.send(twenty.name, "during the run", partition=1).result()
         assert new.count() == 20
     assert (twenty.scan(group).count(), twenty.scan(group, partitions=[0]).count()) == (1, 0)
-    for scan in (twenty.scan(), twenty.scan(group, limit=1), twenty.scan(group, "1h"), twenty.scan(group).head()):
+    for scan in (twenty.scan(), twenty.scan(group).limit(1), twenty.scan(group, "1h"), twenty.scan(group).head()):
         with pytest.raises(ValueError, match=r"no group|would skip"), scan:
             pytest.fail("the block must not run")
     cluster.admin().delete_records({(twenty.name, 1): twenty.latest_offsets()[1]})
@@ -231,9 +231,11 @@ def test_positions_never_go_back(cluster: sl.Cluster, topic: sl.Topic, producer:
         producer.send(topic.name, "c").result()
         assert topic.scan([3]).positions == topic.stream([3]).positions == {0: 3}
         topic.scan(nightly, isolation_level="read_uncommitted").commit()
-        for scan in (topic.scan(nightly), older):
-            scan.commit()
-            assert cluster.admin().list_offsets(topic.name)[topic.name, 0].offset == 3
+        topic.scan(nightly).commit()
+        assert cluster.admin().list_offsets(topic.name)[topic.name, 0].offset == 3
+        with pytest.warns(UserWarning, match="another run has moved"):
+            older.commit()
+        assert cluster.admin().list_offsets(topic.name)[topic.name, 0].offset == 3
 
 
 def test_offsets_are_not_committed_for_a_topic_that_was_created_again(

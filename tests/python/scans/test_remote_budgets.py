@@ -261,7 +261,7 @@ def test_progress_starts_before_the_sample(linked: tuple[sl.Cluster, Link], link
 
 
 def test_deleted_records_are_not_served_from_the_sample(linked: tuple[sl.Cluster, Link], remote: sl.Client) -> None:
-    scan = remote.topic(fill(linked[0], "trimmed", 1, 10)).scan(value_format="json")
+    scan = remote.topic(fill(linked[0], "trimmed", 1, 10)).scan(value_format="json", strict=True)
     remote.admin().delete_records({("trimmed", 0): 5})
     with pytest.raises(sl.errors.OffsetOutOfRangeError, match="deleted records 0 to 5"):
         scan.to_pyarrow()

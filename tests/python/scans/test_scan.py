@@ -220,7 +220,7 @@ def test_a_snapshot_stays_the_same_or_reports_deleted_records(
         for n in range(10):
             producer.send(topic.name, f"{LONG} {n}")
         producer.flush()
-        scan = topic.scan(columns=["value"], value_format="utf8")
+        scan = topic.scan(columns=["value"], value_format="utf8", strict=True)
         producer.send(topic.name, "later").result()
     assert scan.to_pyarrow().num_rows == scan.count() == 10
     kept = scan.to_polars()

@@ -98,7 +98,7 @@ def test_a_pickled_scan_keeps_its_offsets(
         for n in range(10):
             producer.send(topic.name, str(n))
         producer.flush()
-        scan = topic.scan(columns=["value"], value_format="utf8")
+        scan = topic.scan(columns=["value"], value_format="utf8", strict=True)
         producer.send(topic.name, "later").result()
     assert rows([scan], elsewhere) == [{"value": str(n)} for n in range(10)]
     cluster.admin().delete_records({(topic.name, 0): 4})

@@ -250,7 +250,9 @@ def test_a_member_continues_with_the_first_available_record(
     send(producer, topic, *"abcd")
     cluster.admin().alter_offsets(group, {(topic.name, 0): 1})
     cluster.admin().delete_records({(topic.name, 0): 3})
-    with follow(topic, group_id=group) as stream:
+    with pytest.warns(UserWarning, match="deleted records 1 to 3"):
+        stream = follow(topic, group_id=group)
+    with stream:
         assert values(next(stream)) == ["d"]
 
 

@@ -17,14 +17,17 @@ use strandline_scan::scan::{BATCH_ROWS, INFERRED_FROM, ScanBound};
 use strandline_scan::schema::{DecodeErrorPolicy, SchemaOrigin};
 use strandline_scan::source::SharedScanSource;
 use strandline_scan::{
-    ColumnForm, KafkaFetchSource, PrimitiveSerdeFormat, ScanColumn, ScanError, ScanOptions, ScanSchema, TopicScan,
+    ColumnForm, GapPolicy, KafkaFetchSource, PrimitiveSerdeFormat, ScanColumn, ScanError, ScanOptions, ScanSchema,
+    TopicScan,
 };
 
 use super::NativeScan;
 use crate::columns::{columns, lacks, misspelled, parse_schema, selects_field, with_field_value};
+use crate::group::GroupOffsets;
 use crate::origin::{TopicOrigin, layout};
 use crate::pins::RangeCheck;
 use crate::position::Resumed;
+use crate::start_check::StartCheck;
 use crate::{parse_dates, position, store_logs, work};
 
 /// The arguments of `Topic.scan`, unchecked.
@@ -51,6 +54,11 @@ pub struct ScanArguments<'a, 'py> {
     /// Whether this is for a stream. A stream starts after the last record by default, and infers the fields of JSON
     /// from the whole topic.
     pub follows: bool,
+    /// The group that a stream joins.
+    pub group_id: Option<&'a str>,
+    /// Whether a job reads the scan. A job resolves the same start repeatedly, so a time or a single offset is not
+    /// checked, and its reads fail at a gap.
+    pub for_job: bool,
 }
 
 /// A scan with fixed offsets.
@@ -64,6 +72,10 @@ pub(crate) struct Fixed {
     pub(crate) columns: Option<Vec<(String, String)>>,
     /// See [`Resumed::least`].
     pub(crate) least: BTreeMap<i32, Offset>,
+    /// The offsets of the group in `start=committed(group_id)`.
+    pub(crate) start_group: Option<GroupOffsets>,
+    /// The committed offsets of the group that a stream joins.
+    pub(crate) member_offsets: BTreeMap<i32, Offset>,
 }
 
 /// Fixes the offsets of a scan of `topic`.
@@ -99,7 +111,17 @@ pub(crate) fn fix<'py>(
     let base = base.map(|base| base.get().scan.get().cloned()).transpose()?;
     let is_derived = base.is_some();
     let start = given.start.filter(|_| base.is_none());
-    let start = start.map_or(Ok(open_start), |start| position::parse(origin, read, start, "start"))?;
+    let fetch_offsets = |group_id: Option<&str>| match (origin, group_id) {
+        (TopicOrigin::Cluster(source), Some(group_id)) => GroupOffsets::fetch(py, source, group_id, read).map(Some),
+        _ => Ok(None),
+    };
+    let mut start_group = fetch_offsets(start.map(position::group).transpose()?.flatten().as_deref())?;
+    let member_offsets = fetch_offsets(given.group_id)?.map(|group| group.offsets).unwrap_or_default();
+    let start = match (&start_group, start) {
+        (Some(group), _) => ScanBound::Offsets(group.offsets.clone()),
+        (None, Some(start)) => position::parse(origin, read, start, "start")?,
+        (None, None) => open_start,
+    };
     let end = given.end.map_or(Ok(ScanBound::Latest), |end| position::parse(origin, read, end, "end"))?;
     let options = ScanOptions {
         start: start.clone(),
@@ -143,7 +165,7 @@ pub(crate) fn fix<'py>(
     let source = base.as_ref().map_or_else(|| open(py, origin, topic), |base| Ok(base.source().clone()))?;
     let source = if given.check_crcs { source } else { source.without_crc_checks().unwrap_or(source) };
     let partitions = options.partitions.clone();
-    let Resumed { scan, ahead: mut warnings, least } = match base {
+    let Resumed { mut scan, ahead: mut warnings, least } = match base {
         Some(base) => {
             Resumed { scan: base.read_with(options).map_err(errors::scan)?, ahead: Vec::new(), least: BTreeMap::new() }
         }
@@ -152,6 +174,18 @@ pub(crate) fn fix<'py>(
             work::run(py, move || position::resumed(&source, options, read_to_end))?
         }
     };
+    if !is_derived && !given.strict && !given.for_job {
+        scan = scan.with_gap_policy(GapPolicy::Skip);
+    }
+    // A scan that ends at a time cannot be committed, so its limit stays an ordinary one.
+    if let (Some(group), Some(rows)) = (&mut start_group, given.limit)
+        && !matches!(end, ScanBound::Time(_))
+    {
+        let first_partition = group.next_partition;
+        let capped = work::run(py, move || scan.capped(rows, first_partition))?;
+        scan = capped.scan;
+        group.next_partition = capped.next_partition;
+    }
     let may_sample = infer || has_auto_values || has_auto_keys || has_json_keys || of_keys.is_some();
     if may_sample && !source.is_local() {
         names::scan_progress::report_sampling.call(py, (scan.offsets(),))?;
@@ -232,14 +266,20 @@ pub(crate) fn fix<'py>(
     if end == ScanBound::Latest {
         position::check_offset(&scan, &start, "start")?;
     }
-    if given.strict {
-        position::check_inside(&scan, &start, &end)?;
+    let range_check = RangeCheck::new(origin, given.strict);
+    if !given.for_job || matches!(start, ScanBound::Offsets(_)) {
+        let group_id = start_group.as_ref().map(|group| group.group_id.as_str());
+        let group_id = given.group_id.filter(|_| !member_offsets.is_empty()).or(group_id);
+        StartCheck { start: &start, end: &end, group_id, member_offsets: &member_offsets, is_strict: given.strict }
+            .run(py, &scan)?;
+    }
+    if !given.for_job && matches!(start, ScanBound::Time(_)) {
+        let logs = scan.initial_logs().iter().filter(|log| !member_offsets.contains_key(&log.partition));
+        range_check.check_start_time(py, &scan, logs.copied().collect())?;
     }
     if let Some(given_end) = given.end {
-        RangeCheck::new(origin, given.strict).check_end(&scan, given.start.map(|_| &start), &end, given_end)?;
+        range_check.check_end(&scan, given.start.map(|_| &start), &end, given_end)?;
     }
-    let group = given.start.map(position::group).transpose()?.flatten();
-    position::warn_of_deleted(py, &scan, group.as_deref(), &start)?;
     source::warn(py, &warnings)?;
     source::warn(py, &parse_dates::warnings(&scan, is_derived))?;
     if scan.may_lack_rows() {
@@ -250,7 +290,7 @@ pub(crate) fn fix<'py>(
         );
         source::warn(py, &[sentence])?;
     }
-    Ok(Fixed { scan, auto, lacks_fields, columns, least })
+    Ok(Fixed { scan, auto, lacks_fields, columns, least, start_group, member_offsets })
 }
 
 /// Parses the format of plain bytes. The error names the `others` too.

@@ -23,7 +23,7 @@ use strandline_python_scan::origin::TopicOrigin;
 use strandline_python_scan::scan::ScanArguments;
 use strandline_python_scan::scannable;
 use strandline_python_scan::stream::StreamArguments;
-use strandline_python_scan::{scan, stream};
+use strandline_python_scan::{guesses, scan, stream};
 use strandline_python_source::{ClusterSource, PickleReduction, reduced};
 
 use crate::clients::described;
@@ -106,9 +106,11 @@ async fn record_count(admin: &Client, view: &CachedTopicMetadata) -> Result<i64>
     Ok(admin.count_records_without_deadline(&log_ranges(admin, view).await?, PATIENCE).await.into_iter().sum())
 }
 
-/// Returns the record count in time for a repr.
-async fn estimated_record_count(admin: &Client, view: &CachedTopicMetadata) -> Result<i64> {
-    Ok(admin.count_records(&log_ranges(admin, view).await?, PATIENCE / 2).await.into_iter().sum())
+/// Formats the record count in time for a repr, and labels an estimate.
+async fn estimated_record_count(admin: &Client, view: &CachedTopicMetadata) -> Result<String> {
+    let counts = admin.estimate_records(&log_ranges(admin, view).await?, PATIENCE / 2).await;
+    let total = grouped(counts.iter().map(|count| count.records).sum());
+    Ok(if counts.iter().all(|count| count.is_exact) { total } else { format!("about {total}") })
 }
 
 /// Returns the size of the leaders' logs in bytes: on their disks, and only in the object store, if that responds.
@@ -163,7 +165,7 @@ async fn summary(admin: &Client, name: &str) -> Result<String> {
     let plural = if count == 1 { "" } else { "s" };
     let (records, sizes) =
         tokio::join!(estimated_record_count(admin, &view), tokio::time::timeout_at(deadline, sizes(admin, &view)));
-    let records = grouped(records?);
+    let records = records?;
     let size = match sizes {
         Ok(Ok((local, Some(0)))) => bytes(local),
         Ok(Ok((local, Some(remote)))) => {
@@ -366,6 +368,8 @@ impl Topic {
     /// commit : bool, default True
     ///     Commit each batch's offsets when the next batch is requested, for at-least-once delivery. If
     ///     `False`, commit with `Stream.commit` or `Transaction.send_offsets`.
+    /// stop_at_end : bool, default False
+    ///     End the iteration after the records that exist when you call this method.
     /// headers : bool, default True
     ///     Include the `headers` column.
     /// isolation_level : {"read_committed", "read_uncommitted"}, default "read_committed"
@@ -373,7 +377,7 @@ impl Topic {
     /// tombstones : str, optional
     ///     Add a boolean column with this name that is `True` for records with a null value.
     /// strict : bool, default False
-    ///     Raise `OffsetOutOfRangeError` if `start` is out of range, instead of using the nearest offset.
+    ///     Raise `OffsetOutOfRangeError` if requested records are missing, instead of warning and skipping them.
     /// on_assign : callable, optional
     ///     Called with a list of `TopicPartition` after the group assigns partitions. Callbacks run while
     ///     you read the stream.
@@ -387,15 +391,15 @@ impl Topic {
     /// Returns
     /// -------
     /// Stream
-    ///     An unbounded iterator of `pyarrow.RecordBatch`.
+    ///     An iterator of `pyarrow.RecordBatch`, which is unbounded unless you pass `stop_at_end`.
     ///
     /// Raises
     /// ------
     /// UnknownTopicOrPartitionError
     ///     If the topic does not exist or is deleted while streaming.
     /// OffsetOutOfRangeError
-    ///     If retention deletes unread records and the stream has no group. A group member skips to the
-    ///     first available record instead.
+    ///     If retention deletes unread records and the stream is strict or has no group. Other
+    ///     streams log a warning and skip to the first available record.
     /// ValueError
     ///     If an argument is invalid.
     ///
@@ -414,13 +418,14 @@ impl Topic {
         signature = (
             start=None, *, partitions=None, columns=None, headers=true, key_format=None, value_format=None, schema=None,
             parse_dates=None, binary="auto", errors="raise", batch_rows=None, max_wait=None, group_id=None, commit=true,
+            stop_at_end=false,
             isolation_level=None, tombstones=None, strict=false, on_assign=None, on_revoke=None, on_lost=None,
-            key=None, value=None, isolation=None
+            key=None, value=None, isolation=None, **unknown
         ),
         text_signature = "($self, start='latest', *, partitions=None, columns=None, headers=True, key_format='binary', \
             value_format='binary', schema=None, parse_dates=False, binary='auto', errors='raise', batch_rows=None, \
-            max_wait=None, group_id=None, commit=True, isolation_level='read_committed', tombstones=None, strict=False, \
-            on_assign=None, on_revoke=None, on_lost=None)"
+            max_wait=None, group_id=None, commit=True, stop_at_end=False, isolation_level='read_committed', \
+            tombstones=None, strict=False, on_assign=None, on_revoke=None, on_lost=None)"
     )]
     #[allow(clippy::too_many_arguments)]
     fn stream<'py>(
@@ -440,6 +445,7 @@ impl Topic {
         #[pyo3(from_py_with = arg::max_wait)] max_wait: Option<f64>,
         group_id: Option<&str>,
         commit: bool,
+        stop_at_end: bool,
         isolation_level: Option<&str>,
         tombstones: Option<String>,
         strict: bool,
@@ -449,7 +455,9 @@ impl Topic {
         key: Option<&str>,
         value: Option<&str>,
         isolation: Option<&str>,
+        unknown: Option<&Bound<'py, PyDict>>,
     ) -> PyResult<Bound<'py, PyAny>> {
+        guesses::reject_unknown("Topic", "stream", unknown)?;
         let (source, name) = self.parts()?;
         let (end, limit, follows) = (None, None, true);
         let given = ScanArguments {
@@ -472,9 +480,11 @@ impl Topic {
             strict,
             check_crcs: true,
             follows,
+            group_id,
+            for_job: false,
         };
         let callbacks = [on_assign, on_revoke, on_lost];
-        stream::make(py, source, name, given, StreamArguments { max_wait, group_id, commit, callbacks })
+        stream::make(py, source, name, given, StreamArguments { max_wait, commit, stop_at_end, callbacks })
     }
 
     /// Describe the topic's partitions and replication status.

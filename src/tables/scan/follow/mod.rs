@@ -1,4 +1,4 @@
-//! Follows a topic: returns its records as record batches, as they arrive, without an end.
+//! Follows a topic: returns its records as record batches, as they arrive, by default without an end.
 //!
 //! A [`TopicTailReader`] reads all partitions at once, through a [`Consumer`]. Rows are in the order of their offsets within a
 //! partition, and in the order of arrival between partitions. A record batch is returned when it has `batch_rows` rows
@@ -13,6 +13,7 @@
 //! Collected rows are stored in this struct and not in a future, so cancelling a call loses nothing.
 
 mod control;
+mod ending;
 mod row_buffer;
 mod widening;
 
@@ -30,6 +31,7 @@ use strandline_network::MetadataRequestScope;
 use strandline_network::offsets::{CommittedOffset, EARLIEST, LATEST};
 use strandline_protocol::ErrorCode;
 
+use self::ending::END_CHECK_INTERVAL;
 use self::row_buffer::{FetchedBatchBuffer, RowBatchLimits};
 use super::ScanError;
 use super::decode_failures::DecodeWarnings;
@@ -80,6 +82,13 @@ pub struct TopicTailReader {
     infers: bool,
     /// The columns to choose then; `None` for all.
     columns: Option<Vec<(String, String)>>,
+    /// The offsets at which it stops, if it does.
+    ends: Option<BTreeMap<i32, Offset>>,
+    is_at_end: bool,
+    /// Whether the assignment is complete, so that an empty one means that there is nothing to read.
+    has_assignment: bool,
+    /// When the last batch was returned, on the monotonic clock.
+    returned_at: Option<Duration>,
 }
 
 impl TopicTailReader {
@@ -104,7 +113,11 @@ impl TopicTailReader {
             consumer.assign_from(begins.iter().map(|(partition, offset)| (name(*partition), Some(*offset))))?;
         }
         Ok(TopicTailReader {
-            positions: if consumer.config().group_id.is_some() { BTreeMap::new() } else { begins.clone() },
+            positions: begins.clone(),
+            ends: None,
+            is_at_end: false,
+            has_assignment: consumer.config().group_id.is_none(),
+            returned_at: None,
             infers: false,
             columns: None,
             commits: commits && consumer.config().group_id.is_some(),
@@ -138,8 +151,13 @@ impl TopicTailReader {
         &self.scan_schema
     }
 
-    /// Returns the offset after the returned rows of each partition. A member of a group has only the partitions of
-    /// which it has returned rows.
+    /// Sets the positions that a group member reports until the partitions are assigned to it.
+    pub fn expect_committed(&mut self, offsets: BTreeMap<i32, Offset>) {
+        self.positions.extend(offsets);
+    }
+
+    /// Returns the next offset to read in each partition. For a partition of another group member, this is the last
+    /// position that this member knows.
     pub fn positions(&self) -> &BTreeMap<i32, Offset> {
         &self.positions
     }
@@ -160,16 +178,18 @@ impl TopicTailReader {
     }
 
     /// Returns the next rows. Waits without limit, or up to `timeout`: then it returns the rows that have arrived, and
-    /// `None` if there are none. It also returns `None` for a rebalance that is reported.
+    /// `None` if there are none. It also returns `None` for a rebalance that is reported, and at the end.
     ///
     /// # Errors
     /// A record that cannot be decoded, which every call then reports; errors of the consumer's poll; the deletion of
     /// the topic.
     pub fn next(&mut self, timeout: Option<Duration>) -> BoxFuture<'_, Result<Option<RecordBatch>, ScanError>> {
         Box::pin(async move {
+            self.is_at_end = false;
             if self.commits {
-                self.commit_quietly().await?;
+                self.auto_commit().await?;
             }
+            self.returned_at = None;
             self.given_up();
             // The last poll may have gathered rows of a topic that was created again.
             if self.consumer.network().view().topics.contains_key(&self.topic) {
@@ -188,7 +208,13 @@ impl TopicTailReader {
                 let now = self.now();
                 let waits = self.gathered.waits(self.limits, now);
                 let left = deadline.map(|deadline| deadline.saturating_sub(now));
-                let due = waits == Some(Duration::ZERO) || (waits.is_some() && !self.going.is_empty());
+                let has_fetched_all = self.has_fetched_to_end();
+                if has_fetched_all && waits.is_none() {
+                    self.finish();
+                    return Ok(None);
+                }
+                let expects_no_more = has_fetched_all || !self.going.is_empty();
+                let due = waits == Some(Duration::ZERO) || (waits.is_some() && expects_no_more);
                 if due || (waits.is_some() && left == Some(Duration::ZERO)) {
                     let of_keys = self.scan_schema.key_schemas.as_ref().map(|(schemas, _)| schemas);
                     for schemas in self.scan_schema.schemas.iter().chain(of_keys) {
@@ -202,7 +228,8 @@ impl TopicTailReader {
                 if fresh.is_zero() && self.consumer.config().group_id.is_none() {
                     self.refresh().await;
                 }
-                let wait = [waits, left].into_iter().flatten().fold(LOOK, Duration::min);
+                let end_check = self.ends.as_ref().map(|_| END_CHECK_INTERVAL);
+                let wait = [waits, left, end_check].into_iter().flatten().fold(LOOK, Duration::min);
                 let wait = wait.min(fresh.max(Duration::from_millis(100)));
                 let room = self.limits.batch_rows - self.gathered.rows;
                 let PollResult { events, batches } = match self.consumer.poll(Some(room), wait).await {
@@ -213,7 +240,11 @@ impl TopicTailReader {
                     polled => polled?,
                 };
                 let now = self.now();
-                batches.into_iter().for_each(|batch| self.gathered.push(batch, now));
+                for batch in batches {
+                    if let Some(batch) = self.before_end(batch) {
+                        self.gathered.push(batch, now);
+                    }
+                }
                 events.into_iter().for_each(|event| self.rebalanced(event));
                 self.look_at_topic()?;
                 if left == Some(Duration::ZERO) && self.gathered.batches.is_empty() {
@@ -249,23 +280,39 @@ impl TopicTailReader {
         self.consumer.network().connector().clock.monotonic()
     }
 
-    /// Commits, and ignores errors from a rebalance: another member may own the partitions by now, and their rows are
-    /// read again.
-    async fn commit_quietly(&mut self) -> Result<(), ScanError> {
-        match self.commit().await {
-            Err(ScanError::Client(error))
-                if matches!(
-                    error.code(),
-                    Some(
-                        ErrorCode::ILLEGAL_GENERATION | ErrorCode::UNKNOWN_MEMBER_ID | ErrorCode::REBALANCE_IN_PROGRESS
-                    )
-                ) =>
-            {
+    /// Commits, and only logs the errors of a rebalance: another member may own the partitions by now, and their rows
+    /// are read again.
+    async fn auto_commit(&mut self) -> Result<(), ScanError> {
+        let processing_time = self.returned_at.map(|returned_at| self.now().saturating_sub(returned_at));
+        let error = match self.commit().await {
+            Err(ScanError::Client(error)) => error,
+            result => return result,
+        };
+        match error.code() {
+            Some(ErrorCode::REBALANCE_IN_PROGRESS) => {
                 tracing::info!(topic = %self.topic, %error, "offsets were not committed: the group is rebalancing");
-                Ok(())
             }
-            result => result,
+            Some(ErrorCode::ILLEGAL_GENERATION | ErrorCode::UNKNOWN_MEMBER_ID) => {
+                self.report_lost_commit(processing_time, &error);
+            }
+            _ => return Err(error.into()),
         }
+        Ok(())
+    }
+
+    /// Logs that a batch will be delivered again. `processing_time` is `None` if no batch was waiting for the commit.
+    fn report_lost_commit(&self, processing_time: Option<Duration>, error: &ClientError) {
+        let topic = &self.topic;
+        let Some(processing_time) = processing_time else {
+            tracing::info!(%topic, %error, "offsets were not committed: the group is rebalancing");
+            return;
+        };
+        tracing::warn!(
+            target: "strandline::client",
+            "the last batch of topic {topic} was not committed, so its rows will be delivered again ({error}). It took \
+             {:.1} s to process: if that exceeds max_poll_interval_ms, lower batch_rows or raise max_poll_interval_ms",
+            processing_time.as_secs_f64()
+        );
     }
 
     /// Removes the offsets of revoked partitions: their rows were returned, and the caller had the chance to commit.
@@ -278,6 +325,12 @@ impl TopicTailReader {
     fn rebalanced(&mut self, event: RebalanceEvent) {
         if let Some(events) = &mut self.events {
             events.push_back(event.clone());
+        }
+        match event {
+            RebalanceEvent::Assigned(_) => self.has_assignment = true,
+            // Under the consumer group protocol, no assignment follows a revocation.
+            RebalanceEvent::Revoked(_) if self.consumer.config().follows_coordinator => {}
+            RebalanceEvent::Revoked(_) | RebalanceEvent::Lost(_) => self.has_assignment = false,
         }
         match event {
             RebalanceEvent::Assigned(partitions) => self.unplaced.extend(partitions),
@@ -311,15 +364,17 @@ impl TopicTailReader {
         for name in std::mem::take(&mut self.unplaced) {
             if self.gathered.stays(&name, committed.contains_key(&name)) {
                 self.begun.insert(name.partition);
+                self.positions.extend(committed.get(&name).map(|committed| (name.partition, committed.offset)));
                 continue;
             }
             self.begun.remove(&name.partition);
             let first = firsts.get(&name).map_or(0, |listed| listed.offset);
             let offset = self.begins.get(&name.partition).copied().unwrap_or(first);
             self.consumer.seek(&name, offset)?;
+            self.positions.insert(name.partition, offset);
             self.given.insert(name, CommittedOffset { topic_id: self.topic_id, ..CommittedOffset::new(offset) });
         }
-        if self.commits { self.commit_quietly().await } else { Ok(()) }
+        if self.commits { self.auto_commit().await } else { Ok(()) }
     }
 
     async fn refresh(&self) {
@@ -363,7 +418,7 @@ impl TopicTailReader {
         let gathered = self.gathered.batches.iter().rev().find(|batch| **batch.partition() == partition);
         let from = gathered.map(FetchedBatch::next_offset);
         let from = from.or_else(|| self.given.get(&partition).map(|given| given.offset));
-        let from = from.or_else(|| self.begins.get(&partition.partition).copied()).unwrap_or(0);
+        let from = from.or_else(|| self.positions.get(&partition.partition).copied()).unwrap_or(0);
         let look_up = async |timestamp| -> Result<Option<Offset>, ClientError> {
             let found = self.consumer.list_offsets(&HashMap::from([(partition.clone(), timestamp)])).await?;
             Ok(found.get(&partition).map(|listed| listed.offset))
@@ -424,6 +479,7 @@ impl TopicTailReader {
             return Err(error);
         }
         self.notices.add(notices);
+        self.returned_at = Some(self.now());
         for batch in self.gathered.take(made.num_rows()) {
             self.positions.insert(batch.partition().partition, batch.next_offset());
             let (leader_epoch, topic_id) = (batch.leader_epoch(), self.topic_id);

@@ -1,0 +1,77 @@
+"""Decides what a scan's `with` block commits: only the rows that the program has received."""
+
+from __future__ import annotations
+
+import os
+import warnings
+from typing import TYPE_CHECKING
+
+from strandline._base.progress import reported
+from strandline.errors import OffsetOutOfRangeError
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+
+    from strandline._base.progress import Progress
+    from strandline._strandline import NativeBatch, NativeBatches, NativeScan
+
+_forks = 0
+
+
+def _count_fork() -> None:
+    global _forks
+    _forks += 1
+
+
+if hasattr(os, "register_at_fork"):
+    os.register_at_fork(after_in_parent=_count_fork)
+
+
+def fork_count() -> int:
+    """Return how often this process has forked. A fork passes a scan's splits to a worker without pickling them."""
+    return _forks
+
+
+def tracked_batches(scan: NativeScan, reader: NativeBatches, progress: Progress) -> Iterator[NativeBatch]:
+    """Yield the reader's batches, and record each one if it can be committed."""
+    # A limited or narrowed copy has no group, because its rows may leave gaps.
+    has_group = scan.group_id is not None
+    for batch in reported(reader, progress, scan.topic):
+        if has_group:
+            reader.mark_yielded()
+        yield batch
+
+
+def commit_received(scan: NativeScan, *, has_forked: bool) -> None:
+    """Commit at the end of a `with` block."""
+    if not _has_rows(scan, scan.unreceived(has_forked)):
+        scan.commit(scan.positions)
+    elif (last_row := scan.last_yielded) is not None:
+        scan.commit(_positions_after(scan, *last_row))
+    else:
+        warnings.warn(
+            f"nothing was committed for group {scan.group_id}, because the block read only part of its scan of "
+            f"{scan.topic}, so the next run gets the same rows: pass limit= to scan() to cap a run, or call commit() "
+            "to skip the unread rows",
+            stacklevel=3,
+        )
+
+
+def _has_rows(scan: NativeScan, ranges: list[tuple[int, int, int]]) -> bool:
+    """Return whether these offsets contain a row, rather than only transaction markers or aborted records."""
+    records = scan.failing_at_gaps()
+    try:
+        return any(records.within([offsets]).limit(1).count() for offsets in ranges)
+    except OffsetOutOfRangeError:
+        # The next run reports the deleted records.
+        return True
+
+
+def _positions_after(scan: NativeScan, last_partition: int, last_offset: int) -> dict[int, int]:
+    """Return the positions that follow a row. Rows are ordered by partition, then by offset."""
+    positions = scan.positions
+    for partition, start, end in scan.ranges:
+        if partition > last_partition and start < end:
+            positions[partition] = start
+    positions[last_partition] = last_offset + 1
+    return positions

@@ -1,0 +1,116 @@
+//! Checks that the log still contains the offsets at which a scan or stream was asked to start.
+
+use std::collections::BTreeMap;
+
+use pyo3::prelude::*;
+use strandline_common::ids::{Offset, TopicPartition};
+use strandline_protocol::ErrorCode;
+use strandline_python_runtime::errors;
+use strandline_python_source as source;
+use strandline_scan::scan::ScanBound;
+use strandline_scan::{PartitionOffsetRange, TopicScan};
+
+use crate::{pins, work};
+
+/// The requested bounds of a new scan.
+pub(crate) struct StartCheck<'a> {
+    pub(crate) start: &'a ScanBound,
+    pub(crate) end: &'a ScanBound,
+    /// The group whose committed offsets are the start.
+    pub(crate) group_id: Option<&'a str>,
+    /// The committed offsets of a stream's group, which take precedence over the start.
+    pub(crate) member_offsets: &'a BTreeMap<i32, Offset>,
+    pub(crate) is_strict: bool,
+}
+
+impl StartCheck<'_> {
+    /// Warns about deleted offsets that the scan would have read, or raises if it is strict. A strict scan also rejects a
+    /// start past the end of the log.
+    pub(crate) fn run(&self, py: Python<'_>, scan: &TopicScan) -> PyResult<()> {
+        let mut deleted = Vec::new();
+        for log in scan.initial_logs() {
+            let Some(start) = self.start_offset(log.partition) else { continue };
+            if self.is_strict && start > log.end && *self.end == ScanBound::Latest {
+                return Err(self.out_of_range(scan, log, start, &format!("ends at offset {}", log.end)));
+            }
+            let end = self.end_offset(log.partition).min(log.start);
+            if start < end {
+                deleted.push((log, start..end));
+            }
+        }
+        if !deleted.is_empty() {
+            let reached = partitions_within_limit(py, scan)?;
+            deleted.retain(|(log, _)| reached.contains(&log.partition));
+        }
+
+        if self.is_strict
+            && let Some((log, offsets)) = deleted.first()
+        {
+            let bound =
+                format!("starts at offset {}: retention or DeleteRecords deleted the earlier records", log.start);
+            return Err(self.out_of_range(scan, log, offsets.start, &bound));
+        }
+        let reader = self.group_id.map_or_else(|| "this scan".to_owned(), |group| format!("group {group}"));
+        let is_pin =
+            matches!((self.start, self.end), (ScanBound::Offset(_), ScanBound::Offset(_) | ScanBound::Offsets(_)));
+        let warnings = deleted.iter().map(|(log, offsets)| match is_pin {
+            true => pins::deleted(scan.topic(), log),
+            false => format!(
+                "retention or DeleteRecords deleted records {} to {} of {}-{} before {reader} read them: the scan \
+                 starts after them; increase retention.ms to keep records longer",
+                offsets.start,
+                offsets.end,
+                scan.topic(),
+                log.partition
+            ),
+        });
+        source::warn(py, &warnings.collect::<Vec<_>>())
+    }
+
+    fn start_offset(&self, partition: i32) -> Option<Offset> {
+        if let Some(offset) = self.member_offsets.get(&partition) {
+            return Some(*offset);
+        }
+        match self.start {
+            ScanBound::Offset(offset) => Some(*offset),
+            ScanBound::Offsets(offsets) => {
+                // A group that has run before has read nothing of a partition that was added since.
+                let has_run = self.group_id.is_some() && !offsets.is_empty();
+                offsets.get(&partition).copied().or(has_run.then_some(0))
+            }
+            ScanBound::Earliest | ScanBound::Latest | ScanBound::Time(_) => None,
+        }
+    }
+
+    fn end_offset(&self, partition: i32) -> Offset {
+        match self.end {
+            ScanBound::Earliest => 0,
+            ScanBound::Offset(offset) => *offset,
+            ScanBound::Offsets(offsets) => offsets.get(&partition).copied().unwrap_or(Offset::MAX),
+            ScanBound::Latest | ScanBound::Time(_) => Offset::MAX,
+        }
+    }
+
+    fn out_of_range(&self, scan: &TopicScan, log: &PartitionOffsetRange, start: Offset, bound: &str) -> PyErr {
+        let partition = TopicPartition::new(scan.topic(), log.partition);
+        let advice = match self.group_id {
+            Some(group) => format!("run once without strict=True to move group {group} to an available offset"),
+            None => "pass an available offset or 'earliest'".to_owned(),
+        };
+        let message = format!("start offset {start} is out of range for {partition}, which {bound}; {advice}");
+        errors::coded(ErrorCode::OFFSET_OUT_OF_RANGE, message)
+    }
+}
+
+/// Returns the partitions that a scan reaches before its limit.
+pub(crate) fn partitions_within_limit(py: Python<'_>, scan: &TopicScan) -> PyResult<Vec<i32>> {
+    let ranges = match scan.parts().limit {
+        None => scan.ranges().to_vec(),
+        Some(0) => Vec::new(),
+        Some(_) => {
+            let scan = scan.clone();
+            work::run(py, move || scan.ranges_within_limit())?
+        }
+    };
+    Ok(ranges.iter().map(|range| range.partition).collect())
+}

@@ -1,0 +1,56 @@
+//! Stops a followed topic at fixed end offsets.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use strandline_client::consumer::FetchedBatch;
+use strandline_common::ids::Offset;
+
+use super::TopicTailReader;
+
+/// The longest wait of a poll before the end is checked. A position can reach the end without returning a row.
+pub(super) const END_CHECK_INTERVAL: Duration = Duration::from_millis(50);
+
+impl TopicTailReader {
+    /// Omits the rows at or after these offsets, and all rows of other partitions.
+    pub fn stop_at(&mut self, ends: BTreeMap<i32, Offset>) {
+        self.ends = Some(ends);
+    }
+
+    /// Returns whether the last call of [`TopicTailReader::next`] found no rows left before the end offsets.
+    pub fn is_at_end(&self) -> bool {
+        self.is_at_end
+    }
+
+    /// Returns whether all rows before the end offsets have been fetched from the assigned partitions.
+    pub(super) fn has_fetched_to_end(&self) -> bool {
+        let Some(ends) = self.ends.as_ref().filter(|_| self.has_assignment) else { return false };
+        let positions = self.consumer.positions();
+        self.consumer.assignment().iter().all(|name| {
+            let Some(end) = ends.get(&name.partition) else { return true };
+            positions.get(name).is_some_and(|position| position.offset >= *end)
+        })
+    }
+
+    /// Marks the end, and moves the positions past any trailing offsets without rows.
+    pub(super) fn finish(&mut self) {
+        self.is_at_end = true;
+        let Some(ends) = &self.ends else { return };
+        for name in self.consumer.assignment() {
+            if let (Some(position), Some(end)) = (self.positions.get_mut(&name.partition), ends.get(&name.partition)) {
+                *position = (*position).max(*end);
+            }
+        }
+    }
+
+    /// Returns the part of a batch that precedes the end offset, if there is any.
+    pub(super) fn before_end(&self, mut batch: FetchedBatch) -> Option<FetchedBatch> {
+        let Some(ends) = &self.ends else { return Some(batch) };
+        let end = *ends.get(&batch.partition().partition)?;
+        if batch.next_offset() <= end {
+            return Some(batch);
+        }
+        let rows = batch.records().take_while(|record| record.offset < end).count();
+        (rows > 0).then(|| batch.split_to(rows))
+    }
+}

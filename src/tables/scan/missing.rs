@@ -1,0 +1,172 @@
+//! Rows that a scan would have returned, but that retention or DeleteRecords has deleted.
+//!
+//! Deleted offsets are known exactly. Deleted timestamps are not, so a time range counts as complete only if the log
+//! still shows a record from before the range.
+
+use std::fmt;
+use std::ops::Range;
+
+use strandline_admin::retention::TopicRetention;
+use strandline_common::ids::{Offset, Timestamp, TopicPartition};
+use strandline_record::batches;
+
+use crate::ScanError;
+use crate::ranges::open_ranges;
+use crate::scan::TopicScan;
+use crate::source::{PartitionOffsetRange, RangeReadOptions};
+use crate::time_range::TimeRange;
+
+/// What a reader does when it reaches offsets that were deleted after its scan was created.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub enum GapPolicy {
+    /// Fail with [`ScanError::Gone`].
+    #[default]
+    Fail,
+    /// Continue after the gap. The caller must report [`ScanReader::take_lost`](crate::ScanReader::take_lost).
+    Skip,
+}
+
+/// Offsets that were deleted before they were read.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct LostRange {
+    /// The partition.
+    pub partition: TopicPartition,
+    /// The deleted offsets.
+    pub offsets: Range<Offset>,
+}
+
+impl fmt::Display for LostRange {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(
+            f,
+            "retention or DeleteRecords deleted records {} to {} of {} before they were read: the scan continues \
+             after them; increase retention.ms to keep records longer",
+            self.offsets.start, self.offsets.end, self.partition
+        )
+    }
+}
+
+/// A partition whose deleted records may belong to a scan's time range.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ExpiredTimeRange {
+    /// The partition.
+    pub partition: TopicPartition,
+    log: PartitionOffsetRange,
+    start_time: Timestamp,
+}
+
+impl ExpiredTimeRange {
+    /// Returns whether the partition is merely idle: it is empty, and retention has not reached the time range yet.
+    pub fn is_idle(&self, retention: &TopicRetention, now: Timestamp) -> bool {
+        let expires = retention.max_age_ms != i64::MAX;
+        self.log.start == self.log.end && expires && self.start_time >= now.saturating_sub(retention.max_age_ms)
+    }
+}
+
+impl fmt::Display for ExpiredTimeRange {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(
+            f,
+            "retention or DeleteRecords deleted records 0 to {} of {}, and no record from before the start time \
+             remains, so rows of the time range may be missing: start at 'earliest' to read what remains, and \
+             increase retention.ms to keep records longer",
+            self.log.start, self.partition
+        )
+    }
+}
+
+impl TopicScan {
+    /// Returns the same scan with another policy for deleted offsets.
+    pub fn with_gap_policy(self, gap_policy: GapPolicy) -> TopicScan {
+        TopicScan { gap_policy, ..self }
+    }
+
+    /// Returns the policy for deleted offsets.
+    pub fn gap_policy(&self) -> GapPolicy {
+        self.gap_policy
+    }
+
+    /// Returns the bounds of the partitions when the scan was created. A scan that was built from parts has none.
+    pub fn initial_logs(&self) -> &[PartitionOffsetRange] {
+        &self.initial_logs
+    }
+
+    /// Returns the partitions among `logs` that may have lost records at or after the scan's start time.
+    ///
+    /// # Errors
+    /// The errors of the source.
+    pub fn expired_time_ranges(&self, logs: &[PartitionOffsetRange]) -> Result<Vec<ExpiredTimeRange>, ScanError> {
+        let Some(start_time) = self.times.start else { return Ok(Vec::new()) };
+        let is_empty = self.times.end.is_some_and(|end_time| end_time <= start_time);
+        let trimmed: Vec<_> = logs.iter().filter(|log| log.start > 0).collect();
+        if is_empty || trimmed.is_empty() {
+            return Ok(Vec::new());
+        }
+
+        // The first record can follow the log start offset, because of compaction or transaction markers.
+        let partitions: Vec<i32> = trimmed.iter().map(|log| log.partition).collect();
+        let first_records = self.source.offsets_for_time(&partitions, 0)?;
+        let first_record = |log: &PartitionOffsetRange| {
+            first_records.get(&log.partition).map_or(log.end, |offset| log.end.min(*offset))
+        };
+        let starts_at_first_record = |log: &&PartitionOffsetRange| {
+            self.ranges.iter().any(|range| range.partition == log.partition && range.start <= first_record(log))
+        };
+        let suspects: Vec<_> = trimmed.into_iter().filter(starts_at_first_record).collect();
+        if suspects.is_empty() {
+            return Ok(Vec::new());
+        }
+
+        // An end offset may have moved a range's start back, so the range alone does not show where the time begins.
+        let time_offsets = self.source.offsets_for_time(&partitions, start_time)?;
+        let mut expired = Vec::new();
+        for log in suspects {
+            let has_older_record = time_offsets.get(&log.partition).copied().unwrap_or(log.end) > first_record(log);
+            if !has_older_record && !self.deleted_records_are_older(*log, start_time)? {
+                let partition = TopicPartition::new(self.topic(), log.partition);
+                expired.push(ExpiredTimeRange { partition, log: *log, start_time });
+            }
+        }
+        Ok(expired)
+    }
+
+    /// Like [`TopicScan::since`], but keeps the deleted start of a range unless an older record follows it. A reader then
+    /// reaches the gap and applies its policy.
+    ///
+    /// # Errors
+    /// The errors of the source.
+    pub fn since_keeping_gaps(&self, timestamp: Timestamp) -> Result<TopicScan, ScanError> {
+        let mut recent = self.since(timestamp)?;
+        if recent.ranges == self.ranges {
+            return Ok(recent);
+        }
+        let logs = self.source.bounds(false)?;
+        for (narrowed, original) in recent.ranges.iter_mut().zip(&self.ranges) {
+            if logs.iter().any(|log| log.partition == narrowed.partition && narrowed.start <= log.start) {
+                narrowed.start = original.start;
+            }
+        }
+        Ok(recent)
+    }
+
+    /// Returns whether the log's first batch still contains deleted records, and all of them precede `start_time`.
+    fn deleted_records_are_older(&self, log: PartitionOffsetRange, start_time: Timestamp) -> Result<bool, ScanError> {
+        if log.start == log.end {
+            return Ok(false);
+        }
+        let first_offset = PartitionOffsetRange { end: log.start + 1, ..log };
+        let options = RangeReadOptions { read_committed: self.read_committed, is_sample: true, ..Default::default() };
+        let chunk = match open_ranges(&self.source, &[first_offset], options)?.next() {
+            Ok(Some(chunk)) => chunk,
+            Ok(None) | Err(ScanError::Gone { .. }) => return Ok(false),
+            Err(error) => return Err(error),
+        };
+
+        let corrupt = |source| ScanError::Batch { partition: TopicPartition::new(self.topic(), log.partition), source };
+        let Some(batch) = batches(&chunk.batches).next().transpose().map_err(corrupt)? else { return Ok(false) };
+        let deleted = batch.base_offset()..log.start;
+        let since_start = TimeRange { start: Some(start_time), end: None };
+        let (newer_records, _) = since_start.find(&batch, &deleted).map_err(corrupt)?;
+        Ok(!deleted.is_empty() && newer_records == 0)
+    }
+}

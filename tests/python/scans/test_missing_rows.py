@@ -1,0 +1,158 @@
+"""A read reports exactly the rows that it is missing: it warns and continues, or raises if it is strict."""
+
+import datetime as dt
+import pickle
+import subprocess
+from collections.abc import Callable, Iterator
+from typing import Any
+
+import polars as pl
+import pyarrow as pa
+import pytest
+
+import strandline as sl
+from strandline._jobs.cursor import InputCursor
+from strandline.errors import OffsetOutOfRangeError
+from support.brokers import strandline_binary
+
+DAY = dt.datetime(2026, 3, 1, tzinfo=dt.timezone.utc)
+
+
+def hour(number: int) -> dt.datetime:
+    return DAY + dt.timedelta(hours=number)
+
+
+@pytest.fixture(params=["local", "remote"])
+def hours(request: pytest.FixtureRequest, cluster: sl.Cluster, topic: sl.Topic) -> Iterator[sl.Topic]:
+    """A record for each of ten hours, in two batches of five. The key repeats every five records."""
+    with cluster.producer() as producer:
+        for first in (0, 5):
+            rows = [{"at": hour(number), "k": str(number % 5), "n": number} for number in range(first, first + 5)]
+            producer.send_table(topic, rows, key="k", timestamp="at")
+    with sl.connect(cluster.bootstrap_servers) as client:
+        yield topic if request.param == "local" else client.topic(topic.name)
+
+
+@pytest.fixture
+def expire(cluster: sl.Cluster, topic: sl.Topic) -> Callable[[int], object]:
+    return lambda offset: cluster.admin().delete_records({(topic.name, 0): offset})
+
+
+@pytest.mark.parametrize(("start", "end", "rows"), [(hour(2), hour(8), 3), (hour(0), hour(3), 0), (2, "latest", 5)])
+def test_a_deleted_start_is_reported(
+    hours: sl.Topic, expire: Callable[[int], object], start: Any, end: Any, rows: int
+) -> None:
+    expire(5)
+    with pytest.warns(UserWarning, match="deleted records . to 5"):
+        assert hours.scan(start, end).count() == rows
+    with pytest.raises(OffsetOutOfRangeError):
+        hours.scan(start, end, strict=True)
+
+
+def test_other_time_ranges_are_checked_too(
+    cluster: sl.Cluster, hours: sl.Topic, expire: Callable[[int], object]
+) -> None:
+    earlier = hours.scan(strict=True)
+    expire(3)
+    with pytest.raises(OffsetOutOfRangeError, match="time range"):
+        earlier.since(hour(1))
+    with pytest.raises(OffsetOutOfRangeError, match="time range"):
+        hours.stream(hour(1), strict=True)
+    with pytest.warns(UserWarning, match="time range"):
+        cluster.sql(f'SELECT count(*) FROM "{hours.name}"', start=hour(1))
+
+
+def test_records_outside_the_scan_never_count(hours: sl.Topic, expire: Callable[[int], object]) -> None:
+    latest = hours.latest(strict=True)
+    expire(3)
+    assert latest.to_pyarrow().num_rows == 5
+    assert hours.scan(hour(4), strict=True).count() == 6
+    assert hours.scan(hour(3), strict=True).count() == 7
+    assert hours.scan(hour(1), hour(1), strict=True).count() == 0
+    assert hours.scan(1, 1, strict=True).count() == 0
+    assert hours.scan(6, strict=True).within({0: (0, 8)}).count() == 2
+
+
+def test_a_partition_beyond_the_limit_never_counts(cluster: sl.Cluster, twenty: sl.Topic) -> None:
+    cluster.admin().delete_records({(twenty.name, 1): 3})
+    assert twenty.scan(0, limit=2, strict=True).count() == 2
+
+
+def test_an_idle_partition_is_not_missing_recent_rows() -> None:
+    with sl.Cluster(clock="manual") as cluster, cluster.producer() as producer:
+        topic = cluster.create_topic("quiet", retention_ms="1h")
+        producer.send(topic, "old").result()
+        cluster.clock.advance("2h")
+        assert topic.earliest_offsets() == [1]
+        assert topic.scan("10m", strict=True).count() == 0
+        with pytest.raises(OffsetOutOfRangeError):
+            topic.scan("3h", strict=True)
+
+
+READS: dict[str, Callable[[sl.Scan], int]] = {
+    "table": lambda scan: scan.to_pyarrow().num_rows,
+    "batches": lambda scan: sum(batch.num_rows for batch in scan.to_batches()),
+    "count": lambda scan: scan.count(),
+    "stream": lambda scan: pa.table(scan).num_rows,
+    "pickled": lambda scan: pickle.loads(pickle.dumps(scan)).count(),
+}
+
+
+@pytest.mark.parametrize("read", READS)
+def test_retention_during_a_read_is_reported(hours: sl.Topic, expire: Callable[[int], object], read: str) -> None:
+    lenient = hours.scan(1, 8, value_format="json")
+    strict = hours.scan(1, 8, value_format="json", strict=True)
+    expire(6)
+    with pytest.warns(UserWarning, match="deleted records 1 to 6"):
+        assert READS[read](lenient) == 2
+    with pytest.raises((OffsetOutOfRangeError, pa.ArrowInvalid), match="deleted records 1 to 6"):
+        READS[read](strict)
+
+
+def test_a_time_filter_does_not_hide_a_gap(hours: sl.Topic, expire: Callable[[int], object]) -> None:
+    lazy = hours.scan().scan_polars()
+    expire(5)
+    assert len(lazy.filter(pl.col("timestamp") >= hour(7)).collect()) == 3
+    with pytest.warns(UserWarning, match="deleted records 0 to 5"):
+        assert len(lazy.filter(pl.col("timestamp") >= hour(2)).collect()) == 5
+
+
+def test_the_command_line_reports_an_expired_time_range(
+    cluster: sl.Cluster, topic: sl.Topic, put: Callable[..., None], expire: Callable[[int], object]
+) -> None:
+    for number in range(3):
+        put("row", timestamp=hour(number))
+    expire(2)
+    command = [strandline_binary(), "scan", topic.name, "--start", "2026-03-01", "-b", cluster.bootstrap_servers]
+    done = subprocess.run(command, capture_output=True, text=True, check=True)
+    assert "rows of the time range may be missing" in done.stderr
+
+
+def test_latest_reports_its_deleted_rows(hours: sl.Topic, expire: Callable[[int], object]) -> None:
+    latest = hours.latest()
+    expire(7)
+    with pytest.warns(UserWarning, match="deleted records . to 7"):
+        assert latest.to_pyarrow()["offset"].to_pylist() == [7, 8, 9]
+
+
+def test_a_group_reports_the_expiry_of_a_new_partition(
+    cluster: sl.Cluster, topic: sl.Topic, producer: sl.Producer
+) -> None:
+    topic.scan(sl.committed(topic.name)).commit()
+    cluster.admin().create_partitions(topic.name, 2)
+    producer.send(topic, "unread", partition=1).result()
+    cluster.admin().delete_records({(topic.name, 1): 1})
+    with pytest.warns(UserWarning, match=f"records 0 to 1 of {topic.name}-1"):
+        topic.scan(sl.committed(topic.name))
+
+
+def test_a_job_stops_at_a_gap_that_opens_during_its_read(
+    cluster: sl.Cluster, hours: sl.Topic, expire: Callable[[int], object]
+) -> None:
+    job: Any = None
+    cursor = InputCursor(job, cluster, hours.name, lambda lost: RuntimeError(lost.problem))
+    scans = [cursor.scan({0: (0, 10)}), cursor.log(), cursor.scan({0: (0, 10)})]
+    expire(5)
+    for scan in scans:
+        with pytest.raises(OffsetOutOfRangeError):
+            scan.to_pyarrow()
