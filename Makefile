@@ -128,7 +128,7 @@ TIMES ?= 5
 soak: export STRANDLINE_FIRST_SEED := $(or $(STRANDLINE_FIRST_SEED),$(shell echo $$((RANDOM * 32768 + RANDOM))))
 soak: export STRANDLINE_TIMES = $(TIMES)
 soak: TIMEOUT := 7200
-soak: $(INSTALLED) $(DUCKDB) $(VENV)/.big-data $(RELEASED) $(MIRROR_MAKER) $(OLD_KAFKA) peers ## run the tests that are too long for CI: more seeds, longer faults, other platforms
+soak: $(INSTALLED) $(DUCKDB) $(VENV)/.big-data $(VENV)/.dagster $(RELEASED) $(MIRROR_MAKER) $(OLD_KAFKA) peers ## run the tests that are too long for CI: more seeds, longer faults, other platforms
 	@echo "soak: to repeat these seeds, run make soak TIMES=$(TIMES) STRANDLINE_FIRST_SEED=$$STRANDLINE_FIRST_SEED"
 	status=0; packaging/install.sh kubernetes || status=1; \
 	$(call pytest,long or soak) || status=1; $(PYTEST) -m alone || status=1; \
@@ -218,8 +218,8 @@ $(BUILDER): pyproject.toml $(wildcard $(CONSTRAINTS)/*.txt)
 	@PYTHON=$(PYTHON) packaging/install.sh venv && touch $@
 
 # Each of these files stands for the dependency group of its name in pyproject.toml.
-$(addprefix $(VENV)/.,spark big-data notebooks docs): $(TOOLS)
-$(addprefix $(VENV)/.,dev spark big-data notebooks docs cross uv): $(VENV)/.%: $(BUILDER)
+$(addprefix $(VENV)/.,spark big-data dagster notebooks docs): $(TOOLS)
+$(addprefix $(VENV)/.,dev spark big-data dagster notebooks docs cross uv): $(VENV)/.%: $(BUILDER)
 	@echo "Installing the dependency group $*"
 	@$(BIN)/python -m pip install -q --no-compile $(call pinned,venv) --group $* && touch $@
 

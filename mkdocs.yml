@@ -39,6 +39,7 @@ nav:
       - python-client/producing-records.md
       - python-client/consuming-records.md
       - python-client/dataframes.md
+      - python-client/scheduled-jobs.md
       - python-client/zero-copy-reads.md
       - python-client/notebooks.md
       - python-client/numpy.md

@@ -11,7 +11,7 @@ compile() {
     --custom-compile-command 'make lock' --output-file "packaging/constraints/$name.txt" "$@"
 }
 
-compile venv pyproject.toml --all-extras --group={dev,installers,pytest-asyncio,big-data,notebooks,cross,uv} "$@"
+compile venv pyproject.toml --all-extras --group={dev,installers,pytest-asyncio,big-data,dagster,notebooks,cross,uv} "$@"
 # These groups conflict with the versions in the virtual environment.
 for group in duckdb-iceberg oldest oldest-pytest; do
   compile $group --group $group "$@"

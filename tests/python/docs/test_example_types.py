@@ -17,6 +17,7 @@ pytestmark = pytest.mark.docs
 # These pages call Dask, pyiceberg, other Kafka clients or parts of pandas, whose types are incomplete.
 WITH_UNTYPED_LIBRARIES = {
     "python-client/dask-ray-spark",
+    "python-client/scheduled-jobs",
     "testing/existing-test-suites",
     "stream-processing/stateful-pipelines",
     "stream-processing/iceberg-tables",
@@ -27,6 +28,14 @@ WITH_UNTYPED_LIBRARIES = {
 SIGNER = """class MSKAuthTokenProvider:
     @staticmethod
     def generate_auth_token(region: str) -> tuple[str, int]: ...
+"""
+# Dagster is installed only for `make soak`.
+DAGSTER = """from collections.abc import Callable
+from typing import overload
+@overload
+def asset(function: Callable[..., object], /) -> object: ...
+@overload
+def asset(*, io_manager_key: str = ..., deps: list[object] = ...) -> Callable[[Callable[..., object]], object]: ...
 """
 PYARROW = """from typing import Any
 class ChunkedArray:
@@ -55,6 +64,7 @@ def list_(item: DataType) -> DataType: ...
 def checked(tmp_path: Path) -> Path:
     """Write the examples of each page as a module, and return the modules."""
     (tmp_path / "aws_msk_iam_sasl_signer.pyi").write_text(SIGNER)
+    (tmp_path / "dagster.pyi").write_text(DAGSTER)
     for page in PAGES:
         if code := "\n\n".join(block.text for block in blocks(page) if block.language == "python"):
             if name_of(page) in WITH_UNTYPED_LIBRARIES:
