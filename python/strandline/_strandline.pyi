@@ -7034,6 +7034,11 @@ class NativeScan:
         """Like `since`, for a query's filter: offsets that were deleted after the scan was created stay in its ranges if
         they may have matched, so that reading reports them.
         """
+    @property
+    def is_tracked(self) -> bool:
+        """Whether reading the scan affects what a `with` block commits."""
+    def mark_begun(self) -> None:
+        """Record that the program has begun to receive rows that an untracked reader has buffered."""
     def forget_reads(self) -> None:
         """Forget which rows the program has received."""
     def untracked(self) -> NativeScan:

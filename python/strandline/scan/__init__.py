@@ -18,6 +18,7 @@ Examples
 
 from __future__ import annotations
 
+import pickle
 from typing import TYPE_CHECKING, Any, SupportsIndex
 
 from strandline._base import advice
@@ -443,6 +444,10 @@ class Scan(ScanConversions):
         """Pickle the scan: see `splits`."""
         self._wrapped.mark_pickled()
         return _restore, (self._wrapped.state(),)
+
+    def __dask_tokenize__(self) -> object:
+        """Identify the scan to Dask, which would otherwise pickle it as if for a worker."""
+        return pickle.dumps(self._wrapped.state())
 
     def __copy__(self) -> Scan:
         """Return the same object: scans are immutable."""

@@ -15,6 +15,7 @@ if TYPE_CHECKING:
     import pyarrow
 
     from strandline._strandline import NativeBatch, NativeBatches, NativeScan
+    from strandline.scan._tracked_table import TrackedTable
 
 # The largest scan that is read once more to fix its types for queries.
 _CHECKED_BYTES = 256 << 20
@@ -56,7 +57,7 @@ def for_queries(scan: NativeScan) -> NativeScan:
     return fixed(scan) if scan.is_inferred and scan.estimated_size() <= _CHECKED_BYTES else scan
 
 
-def held_for_queries(scan: NativeScan) -> tuple[NativeScan, pyarrow.Table | None]:
+def held_for_queries(scan: NativeScan) -> tuple[NativeScan, pyarrow.Table | TrackedTable | None]:
     """Return the scan of `for_queries`, and also its rows if they were read for that and take little memory."""
     if not scan.columns:
         return scan, _placeholder_rows(scan.count())
@@ -69,8 +70,12 @@ def held_for_queries(scan: NativeScan) -> tuple[NativeScan, pyarrow.Table | None
         return scan.widened(), None
     if held is None:
         return scan, None
-    scan.mark_received(reader)
-    return scan, module.Table.from_batches(held, schema(scan))
+    rows = module.Table.from_batches(held, schema(scan))
+    if scan.is_tracked:
+        from strandline.scan._tracked_table import TrackedTable
+
+        return scan, TrackedTable(rows, scan, reader)
+    return scan, rows
 
 
 def _hold_if_small(reader: NativeBatches) -> list[pyarrow.RecordBatch] | None:

@@ -365,6 +365,18 @@ impl NativeScan {
         self.tracker.as_ref()?.last_yielded()
     }
 
+    /// Whether reading the scan affects what a `with` block commits.
+    #[getter]
+    fn is_tracked(&self) -> bool {
+        self.tracker.is_some()
+    }
+
+    /// Record that the program has begun to receive rows that an untracked reader has buffered.
+    fn mark_begun(&self) -> PyResult<()> {
+        self.receipt(self.scan.get()?).iter().for_each(Receipt::begin);
+        Ok(())
+    }
+
     /// Count all rows as received, or only those that an untracked reader has returned.
     #[pyo3(signature = (reader=None))]
     fn mark_received(&self, reader: Option<&NativeBatches>) -> PyResult<()> {
@@ -373,9 +385,7 @@ impl NativeScan {
             tracker.receive_all();
             return Ok(());
         };
-        let receipt = tracker.receipt(self.scan.get()?);
-        receipt.begin();
-        reader.finish(&receipt)
+        reader.finish(&tracker.receipt(self.scan.get()?))
     }
 
     /// Record that the scan is being pickled, possibly for a worker.

@@ -56,6 +56,7 @@ PARTIAL_READS: dict[str, Callable[[sl.Scan], object]] = {
     "polars": lambda scan: scan.scan_polars().head(5).collect(),
     "dataset": lambda scan: scan.dataset().head(5),
     "duckdb": lambda scan: scan.to_duckdb().limit(2).fetchall(),
+    "dask": lambda scan: scan.to_dask().head(),
     "first split": lambda scan: scan.splits(2)[0].to_pyarrow(),
     "unfinished split": lambda scan: next(scan.splits(2)[0].to_batches()),
 }
@@ -80,6 +81,7 @@ COMPLETE_READS: dict[str, Callable[[sl.Scan], object]] = {
     "duckdb": lambda scan: scan.to_duckdb().filter("partition = 1").sum("id").fetchall(),
     "duckdb stream": lambda scan: duckdb.sql("SELECT sum(id) FROM scan").fetchall(),
     "splits": lambda scan: (repr(scan.head()), scan.splits(2)),
+    "dask": lambda scan: scan.to_dask().compute(),
     "all splits": lambda scan: [part.to_pyarrow() for part in scan.splits(4)],
     "shared splits": lambda scan: [
         read(part) for read, part in zip((pa.table, pickle.dumps), scan.splits(2), strict=True)
@@ -96,8 +98,9 @@ def test_other_blocks_commit_everything(trips: sl.Topic, read: str) -> None:
 
 
 def test_sql_and_files_count_as_reads(cluster: sl.Cluster, trips: sl.Topic, tmp_path: Path) -> None:
-    with pytest.warns(UserWarning, match="nothing was committed"), new_rows(trips) as new:
-        cluster.sql("SELECT id FROM fresh LIMIT 3", fresh=new).fetchall()
+    for query in ("SELECT id FROM fresh LIMIT 3", "SELECT id FROM fresh WHERE id > 1 LIMIT 3"):
+        with pytest.warns(UserWarning, match="nothing was committed"), new_rows(trips) as new:
+            cluster.sql(query, fresh=new).fetchall()
     with new_rows(trips, limit=10) as new:
         repr(new.head())
         assert len(cluster.sql("SELECT id FROM fresh", fresh=new).fetchall()) == 10

@@ -1,0 +1,37 @@
+"""Buffered rows of a group's scan, which count as received only once an engine has read them to the end."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+import pyarrow as pa
+
+from strandline._strandline import NativeBatches
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+
+    from strandline._strandline import NativeScan
+
+
+class TrackedTable:
+    """An Arrow stream source that can be read repeatedly."""
+
+    def __init__(self, rows: pa.Table, scan: NativeScan, reader: NativeBatches) -> None:
+        """Wrap the rows that an untracked `reader` has read from `scan`."""
+        self._rows = rows
+        self._scan = scan
+        self._reader = reader
+
+    def __arrow_c_schema__(self) -> object:
+        """Return the schema in a capsule."""
+        return self._rows.schema.__arrow_c_schema__()
+
+    def __arrow_c_stream__(self, requested_schema: object | None = None) -> object:
+        """Return the rows in a capsule."""
+        return NativeBatches.guarded(pa.RecordBatchReader.from_batches(self._rows.schema, self._batches()))
+
+    def _batches(self) -> Iterator[pa.RecordBatch]:
+        self._scan.mark_begun()
+        yield from self._rows.to_batches()
+        self._scan.mark_received(self._reader)
