@@ -138,7 +138,7 @@ def locate(client: Readable, name: Name, table: JobTable) -> Found:
     # Commit markers reach the topics one at a time, so this topic's markers may not have arrived yet.
     deadline = monotonic() + (0 if isinstance(client, DataDir) else 1)
     while True:
-        scan = topic.scan(columns=["offset"])
+        scan = topic._job_scan(columns=["offset"])
         ends = _ends_in(client, scan, name, table)
         if all(scan._ranges.get(partition, (0, 0))[1] >= end for partition, end in ends.items()):
             records: NativeScan = scan._native.within([(index, 0, ends.get(index, 0)) for index in scan._ranges])

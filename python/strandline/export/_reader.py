@@ -170,7 +170,7 @@ class Reader:
         cause = None
         if self._spec.value_format == "json" or (is_change and self._detect_value_format(records) == "json"):
             raise self._missing_schema(records)
-        for basis in (records, self._topic.scan(columns=["offset"])._native):
+        for basis in (records, self._topic._job_scan(columns=["offset"])._native):
             try:
                 if self._has_values(basis):
                     return self._shaped(basis, "debezium" if is_change else "schema")

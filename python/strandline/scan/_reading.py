@@ -15,6 +15,7 @@ if TYPE_CHECKING:
     import pyarrow
 
     from strandline._strandline import NativeBatch, NativeBatches, NativeScan
+    from strandline.scan._tracked_table import TrackedTable
 
 # The largest scan that is read once more to fix its types for queries.
 _CHECKED_BYTES = 256 << 20
@@ -42,7 +43,7 @@ def fixed(scan: NativeScan) -> NativeScan:
     """Return the scan with columns that fit every value, so that each part of it has the same ones."""
     if not scan.is_inferred:
         return scan
-    reader = scan.batches(True, whole=True)
+    reader = scan.untracked().batches(True, whole=True)
     try:
         deque(reader, maxlen=0)
     except InvalidRecordError:
@@ -56,18 +57,25 @@ def for_queries(scan: NativeScan) -> NativeScan:
     return fixed(scan) if scan.is_inferred and scan.estimated_size() <= _CHECKED_BYTES else scan
 
 
-def held_for_queries(scan: NativeScan) -> tuple[NativeScan, pyarrow.Table | None]:
+def held_for_queries(scan: NativeScan) -> tuple[NativeScan, pyarrow.Table | TrackedTable | None]:
     """Return the scan of `for_queries`, and also its rows if they were read for that and take little memory."""
     if not scan.columns:
         return scan, _placeholder_rows(scan.count())
     if not scan.is_inferred or scan.estimated_size() > _CHECKED_BYTES:
         return scan, None
     module = needs("pyarrow", "sql")
-    reader = scan.batches(False, whole=True)
+    reader = scan.untracked().batches(False, whole=True)
     held = _hold_if_small(reader)
     if reader.outgrown:
         return scan.widened(), None
-    return scan, None if held is None else module.Table.from_batches(held, schema(scan))
+    if held is None:
+        return scan, None
+    rows = module.Table.from_batches(held, schema(scan))
+    if scan.is_tracked:
+        from strandline.scan._tracked_table import TrackedTable
+
+        return scan, TrackedTable(rows, scan, reader)
+    return scan, rows
 
 
 def _hold_if_small(reader: NativeBatches) -> list[pyarrow.RecordBatch] | None:
