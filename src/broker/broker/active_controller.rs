@@ -298,7 +298,7 @@ impl ActiveController {
         }
         loop {
             let begun = self.node.socket_clock.monotonic();
-            let next = self.sessions.lock().next_topic_refresh(begun);
+            let next = self.sessions.lock().next_look(begun);
             let due = async {
                 match next {
                     Some(at) => self.node.socket_clock.sleep(at.saturating_sub(begun)).await,

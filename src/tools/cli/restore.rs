@@ -170,8 +170,8 @@ impl Verify {
 
         let fs = RealFs::shared();
         // The archive's directory may be read-only, so fall back to the temporary directory.
-        let elsewhere = |_| Workspace::drive_while(&fs, &std::env::temp_dir().join("verify"));
-        let workspace = || Workspace::drive_while(&fs, &self.snapshot).or_else(elsewhere);
+        let elsewhere = |_| Workspace::beside(&fs, &std::env::temp_dir().join("verify"));
+        let workspace = || Workspace::beside(&fs, &self.snapshot).or_else(elsewhere);
         let unpacked = (is_archive(&self.snapshot) && self.snapshot.exists()).then(workspace).transpose()?;
         let root = unpacked.as_ref().map_or_else(|| self.snapshot.clone(), Workspace::folder);
         if is_archive(&self.snapshot) {

@@ -254,7 +254,7 @@ impl ProducerSender {
 
     fn produced(&mut self, now: Duration, node: NodeId, sent: Vec<InFlightBatch>, answer: Result<ProduceResponse>) {
         self.brokers.answered(&self.network, node, now, answer.as_ref().err());
-        let needs_validation = match &answer {
+        let is_doubtful = match &answer {
             Err(error) => error.wants_metadata(),
             Ok(response) => {
                 self.note_leaders(response);
@@ -263,7 +263,7 @@ impl ProducerSender {
                 results.any(|result| result.error_code == ErrorCode::REQUEST_TIMED_OUT)
             }
         };
-        if needs_validation {
+        if is_doubtful {
             self.network.doubt(node);
         }
         self.machine.answered(now, sent, answer);
