@@ -121,7 +121,7 @@ impl ClusterSource {
         values(ConfigScope::Consumer)?;
         let (values, notices) = values(ConfigScope::Admin)?;
         warn(py, &notices)?;
-        let clock = brokers.as_ref().map_or_else(SystemClock::shared, |brokers| brokers.time().of_clients());
+        let clock = brokers.as_ref().map_or_else(SystemClock::shared, |brokers| brokers.time().client_clock());
         let failure = FailureCheck::default();
         let transport = SourceTransport::new(lease.clone(), failure.clone());
         let admin = Admin::new(connector(&transport, &clock, &tokens)?, &values).map_err(errors::client)?;
@@ -129,7 +129,7 @@ impl ClusterSource {
             Settings::from_config([], &config).map_err(|error| errors::coded(ErrorCode::INVALID_CONFIG, error.0))?;
         warn(py, settings.as_ref().map_or(&[][..], |settings| &settings.notices))?;
         let registry = settings.map(|settings| registries::open(settings, transport.clone()));
-        let (clients, consoles, store) = (CloseRegistry::default(), Mutex::default(), store_keys::of_client(&config)?);
+        let (clients, consoles, store) = (CloseRegistry::default(), Mutex::default(), store_keys::open_store(&config)?);
         let source = Arc::new(ClusterSource {
             bootstrap,
             config,
@@ -223,7 +223,7 @@ impl ClusterSource {
     /// process, the store is first updated with their current options, such as credentials.
     pub fn store(&self) -> PyResult<Option<&RemoteSegmentStore>> {
         if let (Some(files), Some(brokers)) = (&self.store, &self.brokers) {
-            store_keys::use_keys_of(&brokers.local, files)?;
+            store_keys::sync_store_options(&brokers.local, files)?;
         }
         Ok(self.store.as_ref())
     }
@@ -277,14 +277,14 @@ impl ClusterSource {
             if brokers.is_closed() {
                 return Err(errors::closed("cluster"));
             }
-            brokers.local().doubt_unheard(self.admin.network());
+            brokers.local().deprioritize_unresponsive(self.admin.network());
         }
         self.check_failure()?;
         Ok(&self.admin)
     }
 
     /// Returns an owned handle to the shared admin client, for a call that may outlive its caller.
-    pub fn asker(self: &Arc<Self>) -> PyResult<SourceAdmin> {
+    pub fn owned_admin(self: &Arc<Self>) -> PyResult<SourceAdmin> {
         self.admin().map(|_| SourceAdmin(self.clone()))
     }
 

@@ -35,7 +35,7 @@ impl ClusterSource {
         runtime::raise_open_files_limit();
         let dir = runtime::outside(py, || SharedDir::create(path))
             .map_err(|source| errors::local(LocalError::DataDir { path: path.to_owned(), source }))?;
-        let lease = DirectoryLease::new(DirectoryHost::of(py, dir)?);
+        let lease = DirectoryLease::new(DirectoryHost::get_or_create(py, dir)?);
 
         let lookup = runtime::wait(py, wait_for_brokers(&lease))?.map_err(|error| match error {
             LocalError::Start { source, .. } => errors::started(source.to_string(), &source),

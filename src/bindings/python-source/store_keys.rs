@@ -23,7 +23,7 @@ pub fn options(text: &str) -> PyResult<Vec<(String, String)>> {
 }
 
 /// Opens the object store that a client's settings specify, if any.
-pub(crate) fn of_client(config: &[(String, String)]) -> PyResult<Option<RemoteSegmentStore>> {
+pub(crate) fn open_store(config: &[(String, String)]) -> PyResult<Option<RemoteSegmentStore>> {
     let Some((_, url)) = config.iter().find(|(name, _)| name == URL) else { return Ok(None) };
     let option = |(name, value): &(String, String)| Some((name.strip_prefix(OPTION)?.to_owned(), value.clone()));
     let store = Store::open(url, &config.iter().filter_map(option).collect()).map_err(invalid)?;
@@ -31,7 +31,7 @@ pub(crate) fn of_client(config: &[(String, String)]) -> PyResult<Option<RemoteSe
 }
 
 /// Updates the client's object store with the brokers' current options, such as credentials.
-pub(crate) fn use_keys_of(cluster: &LocalCluster, files: &RemoteSegmentStore) -> PyResult<()> {
+pub(crate) fn sync_store_options(cluster: &LocalCluster, files: &RemoteSegmentStore) -> PyResult<()> {
     let Some((_, options)) = cluster.store_of_remote_segments() else { return Ok(()) };
     strandline_store::parse(&options).and_then(|options| files.store().set_options(&options)).map_err(invalid)
 }

@@ -34,7 +34,7 @@ impl ClusterTime {
 
     /// Returns the clock for the cluster's clients. Wall-clock time comes from the cluster's clock, but timers run in
     /// real time.
-    pub(crate) fn of_clients(&self) -> SharedClock {
+    pub(crate) fn client_clock(&self) -> SharedClock {
         match self {
             ClusterTime::System => SystemClock::shared(),
             ClusterTime::Manual(clock) => {

@@ -231,7 +231,7 @@ impl ActiveController {
     }
 
     /// Records whether a broker's disk is full. If so, moves its partitions to replicas that have free space.
-    pub(super) async fn note_room(&self, id: NodeId, is_full: bool) {
+    pub(super) async fn record_disk_state(&self, id: NodeId, is_full: bool) {
         // The first step records the state, and the second moves the partitions.
         for _ in 0..2 {
             if self.metadata.read(|image| plan::report_room(image, id, is_full).is_empty()) {
@@ -298,7 +298,7 @@ impl ActiveController {
         }
         loop {
             let begun = self.node.socket_clock.monotonic();
-            let next = self.sessions.lock().next_look(begun);
+            let next = self.sessions.lock().next_check(begun);
             let due = async {
                 match next {
                     Some(at) => self.node.socket_clock.sleep(at.saturating_sub(begun)).await,
@@ -331,7 +331,7 @@ impl ActiveController {
         let now = self.node.socket_clock.monotonic();
         let late = due.map_or(Duration::ZERO, |due| now.saturating_sub(due));
         if late >= SUSPENSION_THRESHOLD {
-            self.sessions.lock().stood_still(late, now);
+            self.sessions.lock().extend_after_pause(late, now);
         }
         if late >= MIN_LOGGED_SUSPENSION {
             tracing::warn!(?late, "this process was paused: broker sessions are extended by that time");

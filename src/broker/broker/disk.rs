@@ -37,7 +37,7 @@ use super::partitions::LocalPartitions;
 /// The file that the probe writes. Its content is irrelevant.
 const PROBE_FILE: &str = ".disk-probe";
 /// The disk counts as stalled once a single write has taken this long.
-pub(super) const HANGING: Duration = Duration::from_secs(10);
+pub(super) const STALL_THRESHOLD: Duration = Duration::from_secs(10);
 /// The interval between disk probes.
 const PROBE_INTERVAL: Duration = Duration::from_secs(5);
 /// The interval between free space measurements.
@@ -53,7 +53,7 @@ pub(super) fn reserve(values: &ConfigValues) -> DiskSpaceReserve {
 }
 
 /// Measures free space until the broker stops. While the disk is full, frees data that is deleted or past retention.
-pub(super) async fn watch_room(
+pub(super) async fn monitor_disk_space(
     partitions: Arc<LocalPartitions>,
     lifecycle: Arc<BrokerLifecycle>,
     failures: LogDirFailureChannel,
@@ -131,7 +131,7 @@ impl DiskLatencyProbe {
 /// Returns whether an append or a probe has been waiting for the disk for at least [`STALL_THRESHOLD`].
 pub(super) fn has_hung_write(node: &LocalNode, replicas: &ReplicaManager) -> bool {
     // If the data directory is in an object store, the append may be waiting for the network.
-    node.bucket.is_none() && replicas.longest_pending_write() >= HANGING
+    node.bucket.is_none() && replicas.longest_pending_write() >= STALL_THRESHOLD
 }
 
 /// Publishes a description of the most recent failed read or write.
@@ -142,7 +142,7 @@ impl LogDirFailureChannel {
     /// Wraps a file system so that it reports its failures to this channel and respects the disk space reserve.
     pub(super) fn watch(&self, inner: SharedFs, room: Arc<DiskSpace>) -> SharedFs {
         let failures = self.clone();
-        ErrorReportingFs::with_room(inner, room, move |path, error| {
+        ErrorReportingFs::with_disk_space(inner, room, move |path, error| {
             failures.0.send_replace(Some(format!("{}: {error}", path.display())));
         })
     }

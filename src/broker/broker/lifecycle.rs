@@ -33,7 +33,7 @@ use strandline_security::nodes;
 use tokio::sync::Notify;
 
 use super::Broker;
-use super::disk::{self, HANGING};
+use super::disk::{self, STALL_THRESHOLD};
 use super::leadership::LeaderRedirects;
 use super::metadata::ClusterMetadata;
 use super::node::LocalNode;
@@ -378,12 +378,12 @@ impl BrokerLifecycle {
         let has_others = self.metadata.read(|image| image.live_brokers().any(|broker| broker.id != self.node.id));
         let mut awaited = self.awaited_write.lock();
         *awaited = write.map(|write| awaited.filter(|(known, _)| *known == write).unwrap_or((write, now)));
-        let is_late = |since: Duration| now.saturating_sub(since) >= HANGING;
+        let is_late = |since: Duration| now.saturating_sub(since) >= STALL_THRESHOLD;
         let hangs = awaited.is_some_and(|(_, since)| is_late(since)) && !self.metadata.is_active_controller()
             || has_others && disk::has_hung_write(&self.node, &self.replicas);
         let has_changed = self.node.disk_hangs.send_if_modified(|hung| std::mem::replace(hung, hangs) != hangs);
         if has_changed && hangs {
-            let seconds = HANGING.as_secs();
+            let seconds = STALL_THRESHOLD.as_secs();
             tracing::error!("a disk write has not completed after {seconds} s: this broker is fenced until it does");
         }
         hangs

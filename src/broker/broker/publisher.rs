@@ -43,7 +43,7 @@ struct MetadataDelta {
 }
 
 impl MetadataDelta {
-    fn of(records: &[MetadataRecord]) -> MetadataDelta {
+    fn from_records(records: &[MetadataRecord]) -> MetadataDelta {
         let mut touched = MetadataDelta::default();
         for record in records {
             match record {
@@ -168,7 +168,7 @@ impl MetadataPublisher {
             MetadataUpdate::Snapshot => return self.publish_all(known).await,
             MetadataUpdate::Records { offset, records } => {
                 self.metadata.count_elections(&records);
-                (offset, MetadataDelta::of(&records))
+                (offset, MetadataDelta::from_records(&records))
             }
         };
         let may_be_from_a_client = touched.may_be_from_a_client();
@@ -369,7 +369,7 @@ impl MetadataPublisher {
             let topic = &topic_partitions[0].id().topic;
             let (values, _) = self.metadata.read(|image| plan::topic_values(image, &self.node.values(), topic));
             let (config, min) = (log_config(&values, &self.node.values()), values.get(topic::MIN_INSYNC_REPLICAS));
-            let throttled = ThrottledReplicaLists::of(&values);
+            let throttled = ThrottledReplicaLists::from_config(&values);
             for partition in topic_partitions {
                 let throttled = throttled.at(self.node.id, partition.id().partition);
                 throttled_some |= partition.reconfigure(config.clone(), min, throttled);
@@ -394,7 +394,7 @@ mod tests {
 
     #[test]
     fn delta_detects_records_that_clients_can_cause() {
-        let is_from_client = |record| MetadataDelta::of(&[record]).may_be_from_a_client();
+        let is_from_client = |record| MetadataDelta::from_records(&[record]).may_be_from_a_client();
         for changed in [
             MetadataRecord::Topic(Default::default()),
             MetadataRecord::RemoveTopic(Default::default()),

@@ -229,7 +229,7 @@ impl Broker {
                         .unwrap_or(u64::MAX),
                     interval_ms: properties.get(key::METADATA_LOG_MAX_SNAPSHOT_INTERVAL_MS),
                 },
-                timing: QuorumTimeouts::of(&properties),
+                timing: QuorumTimeouts::from_config(&properties),
                 repair_timeout: Duration::from_millis(u64::try_from(repair_timeout_ms).unwrap_or(0)),
             };
             let inter_broker = listener::inter_broker(&properties).map_err(BrokerStartError::Unsupported)?;
@@ -237,7 +237,7 @@ impl Broker {
             let controller = Controller::start(&dir, quorum, || plan::bootstrap(min_isr)).await?;
             let (values, refused) = controller.read(|image| plan::broker_values(image, &properties, node_id));
             super::metadata::configs::warn_of_refused(&refused);
-            let authorizer = Authorizer::of(&properties, &controller).map_err(BrokerStartError::Unsupported)?;
+            let authorizer = Authorizer::from_config(&properties, &controller).map_err(BrokerStartError::Unsupported)?;
             let object_store = match options.object_store {
                 Some(store) => Some(store),
                 None => remote_store::open(&properties, &values).map_err(BrokerStartError::Unsupported)?,
@@ -373,7 +373,7 @@ impl Broker {
             background::start(&broker.partitions);
             crate::integrity::start(&broker.partitions, &broker.lifecycle);
             let failures = broker.disk_failures.clone();
-            broker.node.shutdown.spawn(disk::watch_room(broker.partitions.clone(), broker.lifecycle.clone(), failures));
+            broker.node.shutdown.spawn(disk::monitor_disk_space(broker.partitions.clone(), broker.lifecycle.clone(), failures));
             broker.node.shutdown.spawn(broker.health.clone().watch());
             if let Some(probe) = broker.disk_probe.clone().filter(|_| !alone) {
                 broker.node.shutdown.spawn(probe.run());

@@ -58,7 +58,7 @@ pub fn format_dir(
     now: Timestamp,
 ) -> Result<(), ControllerError> {
     let dir = metadata_dir(root);
-    let bytes = snapshot::encode_founders(voters, records, now)?;
+    let bytes = snapshot::encode_bootstrap(voters, records, now)?;
     // Create the directory durably, or a power loss could remove it along with everything later written to it.
     make_root(fs, &dir).map_err(|source| ControllerError::Snapshot { name: snapshot::FOUNDING.name(), source })?;
     snapshot::write(fs, &dir, snapshot::FOUNDING, &bytes)

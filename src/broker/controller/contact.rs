@@ -47,7 +47,7 @@ impl LeaderContactState {
 
     /// Records a request from a leader, and the commit position that the request carries, if any.
     fn record_request(&mut self, committed: Option<u64>, applied: u64, now: Duration) {
-        self.settle(applied);
+        self.record_applied(applied);
         self.at = now;
         if let Some(committed) = committed {
             self.committed = committed;
@@ -56,7 +56,7 @@ impl LeaderContactState {
     }
 
     /// Records how far this node has applied the log.
-    fn settle(&mut self, applied: u64) {
+    fn record_applied(&mut self, applied: u64) {
         if let Some((_, at)) = self.awaited.take_if(|(committed, _)| applied >= *committed) {
             self.complete_at = at;
             self.was_complete = true;
@@ -87,7 +87,7 @@ impl ControllerCore {
 
         let has_applied_all = {
             let mut heard = self.heard.lock();
-            heard.settle(position(applied));
+            heard.record_applied(position(applied));
             heard.was_complete
         };
         self.active_term().is_some() || applied_in_current_term && has_applied_all && self.has_contact()
@@ -118,7 +118,7 @@ impl Controller {
         let majority_responded_at = core.majority_responded_at(now).unwrap_or_default();
         let ids: Vec<NodeId> = core.raft().server_metrics().borrow().membership_config.voter_ids().collect();
         let mut heard = core.heard.lock();
-        heard.settle(applied);
+        heard.record_applied(applied);
         QuorumContactTracker {
             age: now.saturating_sub(heard.at.max(majority_responded_at)),
             metadata_age: now.saturating_sub(heard.complete_at.max(majority_responded_at)),
@@ -144,7 +144,7 @@ mod tests {
         heard.record_request(Some(11), 10, at(4));
         assert_eq!(heard.complete_at, at(3));
         heard.record_request(None, 10, at(9));
-        heard.settle(11);
+        heard.record_applied(11);
         assert_eq!((heard.at, heard.complete_at), (at(9), at(4)));
     }
 }

@@ -122,7 +122,7 @@ pub(super) fn membership_batch(membership: &Membership, now: Timestamp) -> Resul
 }
 
 /// Appends the initial voter records to a control batch, as Kafka's `kafka-storage.sh format` does.
-pub(super) fn put_founders(
+pub(super) fn put_initial_voters(
     batch: &mut BatchBuilder,
     voters: &[QuorumNode],
     now: Timestamp,
@@ -136,7 +136,7 @@ pub(super) fn put_founders(
 
 /// Returns the initial voters from a KRaftVoters record, or an empty list if the record contains openraft's membership
 /// state.
-pub(super) fn read_founders(value: &[u8], offset: Offset) -> Result<Vec<QuorumNode>, ControllerError> {
+pub(super) fn read_initial_voters(value: &[u8], offset: Offset) -> Result<Vec<QuorumNode>, ControllerError> {
     let message: VotersRecord = decode(value, offset)?;
     Ok(match message.quorum {
         Some(_) => Vec::new(),

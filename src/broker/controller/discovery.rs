@@ -13,7 +13,7 @@ use strandline_protocol::ErrorCode;
 use strandline_protocol::messages::quorum_hello::QuorumHelloResponse;
 
 use super::ControllerCore;
-use super::joining::{PATIENCE, server};
+use super::joining::{HELLO_TIMEOUT, server};
 use super::types::QuorumNode;
 
 /// The retry backoff is a quarter of the time spent searching so far, clamped to these limits.
@@ -88,7 +88,7 @@ impl ControllerCore {
         let result = tokio::select! {
             biased;
             result = self.peers.hello(&to, to.id >= 0, false) => result,
-            () = self.clock.sleep(PATIENCE.max(2 * self.timing.answer)) => Err("it did not respond in time".to_owned()),
+            () = self.clock.sleep(HELLO_TIMEOUT.max(2 * self.timing.answer)) => Err("it did not respond in time".to_owned()),
         };
         (to, result)
     }

@@ -18,7 +18,7 @@ use strandline_protocol::{ApiKey, ErrorCode, Message};
 use tokio::sync::{Notify, watch};
 
 use super::discovery::{JoinedLeader, MIN_BACKOFF};
-use super::joining::SILENCE;
+use super::joining::LEADER_SILENCE_TIMEOUT;
 use super::transport::VERSION;
 use super::types::QuorumNode;
 use super::{Controller, ControllerCore};
@@ -92,7 +92,7 @@ impl ControllerCore {
             }
         };
         tracing::warn!(%leader, problem, "cannot fetch metadata: joining the quorum again");
-        self.clock.sleep(SILENCE).await;
+        self.clock.sleep(LEADER_SILENCE_TIMEOUT).await;
     }
 
     /// Looks for another leader whenever `leader` is silent.
@@ -119,7 +119,7 @@ impl ControllerCore {
     /// Waits until `leader` stops pushing to the fallback listener.
     async fn receive_pushes(&self, leader: NodeId) {
         loop {
-            self.clock.sleep(SILENCE).await;
+            self.clock.sleep(LEADER_SILENCE_TIMEOUT).await;
             let current = self.leadership.borrow().leader.as_ref().map(|node| node.id);
             if current != Some(leader) || !self.has_contact() {
                 return;
@@ -136,7 +136,7 @@ impl ControllerCore {
             _ = address.changed() => {}
             // The embedding broker logs any failure to listen. Retry, because the next leader may not need the
             // listener.
-            () = self.clock.sleep(SILENCE) => {}
+            () = self.clock.sleep(LEADER_SILENCE_TIMEOUT) => {}
         }
     }
 }

@@ -125,7 +125,7 @@ impl Controller {
                 // Record the contact first: openraft only responds after persisting the entries, and a slow disk must
                 // not trigger an election.
                 self.core.note_leader(leader, committed);
-                if wire::is_sign_of_life(&request) {
+                if wire::is_keepalive(&request) {
                     return wire::encode_append_response(&AppendEntriesResponse::Success);
                 }
             }

@@ -120,7 +120,7 @@ impl ControllerCore {
     /// Asks non-followers for their leader, then queries those leaders. Returns the rival with the largest quorum.
     async fn find_rival(&self) -> Option<ForeignQuorumLeader> {
         let followers: Vec<QuorumNode> =
-            self.other_voters().into_iter().filter(|voter| self.answers(voter.id)).collect();
+            self.other_voters().into_iter().filter(|voter| self.is_responsive(voter.id)).collect();
         let follows = |node: &QuorumNode| {
             let mut located = followers.iter().map(|voter| self.peers.located(voter));
             located.any(|voter| (&voter.host, voter.port) == (&node.host, node.port))

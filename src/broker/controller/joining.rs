@@ -28,9 +28,9 @@ use super::types::QuorumNode;
 use super::{Controller, ControllerCore, wire};
 
 /// How long to wait for a hello response before trying another node.
-pub(super) const PATIENCE: Duration = Duration::from_secs(2);
+pub(super) const HELLO_TIMEOUT: Duration = Duration::from_secs(2);
 /// An observer resends hello after this long without a request from its leader.
-pub(super) const SILENCE: Duration = Duration::from_secs(1);
+pub(super) const LEADER_SILENCE_TIMEOUT: Duration = Duration::from_secs(1);
 /// The initial and maximum backoff before trying the next node.
 const JOIN_BACKOFF: (Duration, Duration) = (Duration::from_millis(20), Duration::from_millis(500));
 
@@ -145,7 +145,7 @@ impl ControllerCore {
         }
         let response = tokio::select! {
             response = self.peers.hello(to, true, wants_vote) => response.map_err(transient)?,
-            () = self.clock.sleep(PATIENCE) => return Err(transient("no answer".to_owned())),
+            () = self.clock.sleep(HELLO_TIMEOUT) => return Err(transient("no answer".to_owned())),
         };
         let leader = reported_leader(&response).filter(|leader| leader.id != self.node.id);
         let has_leader = leader.is_some();
@@ -174,20 +174,20 @@ pub(super) async fn join(core: Arc<ControllerCore>) {
         let role = core.quorum_role();
         // An initial voter requests promotion only once, so that it does not undo its own later removal.
         wants_vote &= core.joining.wants_vote || matches!(role, QuorumRole::Observes);
-        let silent = core.clock.monotonic().saturating_sub(*core.last_contact.lock()) >= SILENCE;
+        let silent = core.clock.monotonic().saturating_sub(*core.last_contact.lock()) >= LEADER_SILENCE_TIMEOUT;
         let pause = match role {
             QuorumRole::Leads => {
                 let updated = core.complete_voter_change().await.and(core.update_address().await);
                 updated.is_err().then_some(JOIN_BACKOFF.1)
             }
             QuorumRole::Votes if has_joined => None,
-            QuorumRole::Observes if has_joined && !silent && !wants_vote => Some(SILENCE),
+            QuorumRole::Observes if has_joined && !silent && !wants_vote => Some(LEADER_SILENCE_TIMEOUT),
             _ => Some(match core.next_node(next) {
-                None => SILENCE,
+                None => LEADER_SILENCE_TIMEOUT,
                 Some(to) => match core.send_hello(&to, wants_vote && matches!(role, QuorumRole::Observes)).await {
                     Ok(true) => {
                         (has_joined, next, backoff) = (true, QuorumJoinTarget::Leader, JOIN_BACKOFF.0);
-                        SILENCE
+                        LEADER_SILENCE_TIMEOUT
                     }
                     Ok(false) if next != QuorumJoinTarget::Reported => {
                         next = QuorumJoinTarget::Reported;
@@ -333,7 +333,7 @@ impl ControllerCore {
             if old == new || old.is_zero() {
                 return self.add_observer(sender).await;
             }
-            if !wants_vote || self.answers(id) {
+            if !wants_vote || self.is_responsive(id) {
                 return Err(directory_changed_error(id, old, new));
             }
             self.remove_voter(id, old).await?;

@@ -442,7 +442,7 @@ impl Controller {
     pub fn close(&self) -> BoxFuture<'_, Result<(), ControllerError>> {
         Box::pin(async move {
             self.kill().await;
-            self.core.store.work_at_last(|store| store.journal.lock().close(store.clock.now())).await
+            self.core.store.run_final_job(|store| store.journal.lock().close(store.clock.now())).await
         })
     }
 

@@ -65,7 +65,7 @@ impl ControllerCore {
         raft.with_raft_state(move |state| state.membership_state.effective().voter_ids().eq([us])).await == Ok(true)
     }
 
-    fn refused(&self, error: &MembershipChangeError) -> ApiError {
+    fn membership_error(&self, error: &MembershipChangeError) -> ApiError {
         match error {
             RaftError::Fatal(error) => self.stopped_error(error),
             RaftError::APIError(ClientWriteError::ForwardToLeader(_)) => self.not_controller(),
@@ -100,7 +100,7 @@ impl ControllerCore {
     }
 
     /// Returns whether a node has recently responded to this leader.
-    pub(super) fn answers(&self, id: NodeId) -> bool {
+    pub(super) fn is_responsive(&self, id: NodeId) -> bool {
         self.peers.has_answered_within(id, self.timing.election.1 * 2)
     }
 
@@ -160,12 +160,12 @@ impl ControllerCore {
                 Some((_, known)) if !(known.directory_id == observer.directory_id || known.directory_id.is_zero()) => {
                     self.change(ChangeMembers::RemoveNodes(BTreeSet::from([id]))).await?;
                     let added = self.raft().add_learner(id, observer, false).await;
-                    added.map(|_| ()).map_err(|error| self.refused(&error))
+                    added.map(|_| ()).map_err(|error| self.membership_error(&error))
                 }
                 Some(_) => self.change(ChangeMembers::SetNodes([(id, observer)].into())).await,
                 None => {
                     let added = self.raft().add_learner(id, observer, false).await;
-                    added.map(|_| ()).map_err(|error| self.refused(&error))
+                    added.map(|_| ()).map_err(|error| self.membership_error(&error))
                 }
             }
         })
@@ -226,7 +226,7 @@ impl ControllerCore {
 
     async fn change(&self, change: ChangeMembers<NodeId, QuorumNode>) -> Result<(), ApiError> {
         let changed = self.raft().change_membership(change, true).await;
-        changed.map(|_: openraft::raft::ClientWriteResponse<RaftTypeConfig>| ()).map_err(|error| self.refused(&error))
+        changed.map(|_: openraft::raft::ClientWriteResponse<RaftTypeConfig>| ()).map_err(|error| self.membership_error(&error))
     }
 }
 

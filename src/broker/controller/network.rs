@@ -35,7 +35,7 @@ use tokio::sync::Notify;
 
 use super::election::{self, CandidateStateMachine};
 use super::fetching::FallbackListener;
-use super::joining::PATIENCE;
+use super::joining::HELLO_TIMEOUT;
 use super::relay::ReplicationRelay;
 use super::staleness::{StaleVoterDetector, VoteGrantPolicy};
 use super::types::{QuorumNode, RaftTypeConfig, Vote};
@@ -215,7 +215,7 @@ impl QuorumPeers {
     fn vote_request(&self, to: &QuorumNode, request: &VoteRequest<NodeId>) -> QuorumVoteRequest {
         QuorumVoteRequest {
             generations: self.staleness.to_message(),
-            ..wire::encode_vote_request(self.way(to), request)
+            ..wire::encode_vote_request(self.route_to(to), request)
         }
     }
 
@@ -226,7 +226,7 @@ impl QuorumPeers {
             self.network.wait_for_lookup(&node).await;
             let response = tokio::select! {
                 response = self.hello(&node, false, false) => response.ok(),
-                () = self.clock.sleep(PATIENCE) => None,
+                () = self.clock.sleep(HELLO_TIMEOUT) => None,
             };
             response.map(|response| (node, response))
         };
@@ -289,7 +289,7 @@ impl QuorumPeers {
         self.unanswered.lock().insert(id, None);
     }
 
-    fn has_answered(&self, id: NodeId, is_caught_up: bool) {
+    fn record_append_response(&self, id: NodeId, is_caught_up: bool) {
         self.note_response(id);
         let (at, since) = (self.clock.now(), self.clock.monotonic());
         let mut answered = self.answered.write();
@@ -349,11 +349,11 @@ impl QuorumPeers {
     /// Sends a follower a keepalive, which involves no disk I/O, and records the response.
     pub(super) async fn send_keepalive(&self, to: &QuorumNode, vote: Vote) {
         let to = self.located(to);
-        let message = wire::encode_append(self.way(&to), &wire::sign_of_life(vote));
+        let message = wire::encode_append(self.route_to(&to), &wire::keepalive_request(vote));
         let response = self.network.append(&to, message).await;
         let response = response.ok().filter(|response| response.error_code.ok().is_ok());
         if response.is_some_and(|response| wire::read_append_response(&response).is_ok_and(|read| read.is_success())) {
-            self.has_answered(to.id, false);
+            self.record_append_response(to.id, false);
         }
     }
 
@@ -380,7 +380,7 @@ impl QuorumPeers {
 
     fn hello_request(&self, to: &QuorumNode) -> QuorumHelloRequest {
         let cluster_id = Str::from(self.cluster_id.as_deref().unwrap_or_default());
-        QuorumHelloRequest { way: self.way(to), cluster_id, wants_fetch: self.fetches, ..Default::default() }
+        QuorumHelloRequest { way: self.route_to(to), cluster_id, wants_fetch: self.fetches, ..Default::default() }
     }
 
     /// Polls the leader for its next call. `reply` is the ID of the previous call and the reply to it.
@@ -391,10 +391,10 @@ impl QuorumPeers {
     ) -> Result<QuorumFetchResponse, String> {
         let (call_id, reply) = reply.unwrap_or((-1, Bytes::new()));
         self.note_request(to.id);
-        self.network.fetch(to, QuorumFetchRequest { way: self.way(to), call_id, reply }).await
+        self.network.fetch(to, QuorumFetchRequest { way: self.route_to(to), call_id, reply }).await
     }
 
-    fn way(&self, target: &QuorumNode) -> QuorumWay {
+    fn route_to(&self, target: &QuorumNode) -> QuorumWay {
         let fallback = self.fallback_listener.address.borrow().clone();
         let (host, port) = fallback.unwrap_or_else(|| (self.us.host.clone(), self.us.port));
         QuorumWay {
@@ -449,7 +449,7 @@ impl RaftNetwork<RaftTypeConfig> for PeerConnection {
         _: RPCOption,
     ) -> RpcResult<AppendEntriesResponse<NodeId>> {
         self.peers.check_leads()?;
-        let message = wire::encode_append(self.peers.way(&self.target), &request);
+        let message = wire::encode_append(self.peers.route_to(&self.target), &request);
         let to = self.peers.located(&self.target);
         let sending: QuorumResponseFuture<'_, QuorumAppendResponse> = match to.host.is_empty() {
             true => Box::pin(self.peers.relay.call(to.id, message, self.peers.clock.monotonic())),
@@ -464,7 +464,7 @@ impl RaftNetwork<RaftTypeConfig> for PeerConnection {
         let response = wire::read_append_response(&response).map_err(unreachable)?;
         let last = request.entries.last().map(|entry| entry.log_id).or(request.prev_log_id);
         if !matches!(response, AppendEntriesResponse::HigherVote(_)) {
-            self.peers.has_answered(self.target.id, response.is_success() && last >= request.leader_commit);
+            self.peers.record_append_response(self.target.id, response.is_success() && last >= request.leader_commit);
         }
         Ok(response)
     }
@@ -476,7 +476,7 @@ impl RaftNetwork<RaftTypeConfig> for PeerConnection {
     ) -> RpcResult<InstallSnapshotResponse<NodeId>, InstallSnapshotError> {
         self.peers.check_leads()?;
         let (id, offset) = (request.meta.snapshot_id.clone(), request.offset);
-        let message = wire::encode_snapshot(self.peers.way(&self.target), request).map_err(unreachable)?;
+        let message = wire::encode_snapshot(self.peers.route_to(&self.target), request).map_err(unreachable)?;
         let to = self.peers.located(&self.target);
         let sending: QuorumResponseFuture<'_, QuorumSnapshotResponse> = match to.host.is_empty() {
             true => Box::pin(self.peers.relay.call(to.id, message, self.peers.clock.monotonic())),

@@ -14,7 +14,7 @@ use super::types::QuorumNode;
 
 /// The number of entries kept after a snapshot covers them, so that slightly lagging followers do not need the
 /// snapshot.
-pub(super) const KEPT_FOR_OTHERS: u64 = 1_000;
+pub(super) const RETAINED_ENTRIES: u64 = 1_000;
 
 /// The lower limit of election timeouts.
 const MIN_ELECTION_TIMEOUT: Duration = Duration::from_millis(20);
@@ -49,7 +49,7 @@ impl QuorumTimeouts {
     /// Derives the timeouts from the configuration. `controller.quorum.fetch.timeout.ms` sets how long a leader may be
     /// silent, and `controller.quorum.election.timeout.ms` sets the maximum jitter before a voter then starts an
     /// election. Unset properties do not use Kafka's defaults, which are tuned for polling followers.
-    pub fn of(values: &ConfigValues) -> QuorumTimeouts {
+    pub fn from_config(values: &ConfigValues) -> QuorumTimeouts {
         let mut timing = QuorumTimeouts::default();
         let millis = |ms: i64| Duration::from_millis(u64::try_from(ms).unwrap_or(0)).max(MIN_ELECTION_TIMEOUT);
         if values.is_set(key::CONTROLLER_QUORUM_ELECTION_TIMEOUT_MS) {
@@ -79,7 +79,7 @@ impl QuorumTimeouts {
             // `election::run_election_timer` starts elections instead. openraft picks each node's random timeout only
             // once, so two nodes with similar timeouts would split the vote repeatedly.
             enable_elect: false,
-            max_in_snapshot_log_to_keep: if is_sole_voter { 0 } else { KEPT_FOR_OTHERS },
+            max_in_snapshot_log_to_keep: if is_sole_voter { 0 } else { RETAINED_ENTRIES },
             ..Config::default()
         };
         let config = config.validate().map_err(|error| ControllerError::Ended(error.to_string()))?;
@@ -143,7 +143,7 @@ mod tests {
     #[test]
     fn timeouts_come_from_the_properties_or_have_short_defaults() {
         let timing =
-            |given: &[(&str, &str)]| QuorumTimeouts::of(&ConfigValues::broker(given.iter().copied()).unwrap().0);
+            |given: &[(&str, &str)]| QuorumTimeouts::from_config(&ConfigValues::broker(given.iter().copied()).unwrap().0);
         assert_eq!(timing(&[]), QuorumTimeouts::default());
         let (fetch, election) = ("controller.quorum.fetch.timeout.ms", "controller.quorum.election.timeout.ms");
         let slow = timing(&[(fetch, "2000"), (election, "1000")]);

@@ -88,7 +88,7 @@ impl ControllerCore {
     /// Returns whether the responsive voters are a majority without this node.
     fn can_be_replaced(&self) -> bool {
         let others = self.other_voters();
-        others.iter().filter(|voter| self.answers(voter.id)).count() * 2 > others.len() + 1
+        others.iter().filter(|voter| self.is_responsive(voter.id)).count() * 2 > others.len() + 1
     }
 
     fn send_disconnection_reports(self: &Arc<Self>) {

@@ -57,7 +57,7 @@ impl BrokerSessions {
 
     /// Extends all sessions after this controller was suspended for `late`, because heartbeats from that period have
     /// not been read yet. The extension does not count as a heartbeat.
-    pub fn stood_still(&mut self, late: Duration, now: Duration) {
+    pub fn extend_after_pause(&mut self, late: Duration, now: Duration) {
         let latest = now + self.timeout;
         self.alive.values_mut().for_each(|session| session.ends = (session.ends + late).min(latest));
     }
@@ -103,7 +103,7 @@ impl BrokerSessions {
 
     /// Returns the deadline for the next session check, or `None` if there are no sessions. Waking up well after this
     /// time tells the controller that it was suspended.
-    pub fn next_look(&self, now: Duration) -> Option<Duration> {
+    pub fn next_check(&self, now: Duration) -> Option<Duration> {
         self.next_deadline().map(|at| at.min(now + self.timeout / CHECKS_PER_TIMEOUT).max(now))
     }
 
@@ -150,7 +150,7 @@ mod tests {
         let mut sessions = BrokerSessions::default();
         sessions.begin([1, 2], 9 * SECOND, 100 * SECOND);
         sessions.renew(2, 104 * SECOND);
-        sessions.stood_still(20 * SECOND, 125 * SECOND);
+        sessions.extend_after_pause(20 * SECOND, 125 * SECOND);
         assert!(sessions.take_expired(128 * SECOND).is_empty());
         assert_eq!(sessions.take_expired(129 * SECOND), [1]);
         assert_eq!(sessions.take_expired(133 * SECOND), [2]);
@@ -160,7 +160,7 @@ mod tests {
     fn a_paused_controller_extends_sessions_without_renewing_them() {
         let mut sessions = BrokerSessions::default();
         sessions.begin([1], 9 * SECOND, 100 * SECOND);
-        sessions.stood_still(5 * SECOND, 106 * SECOND);
+        sessions.extend_after_pause(5 * SECOND, 106 * SECOND);
         assert!(sessions.is_silent_since(1, 101 * SECOND) && sessions.is_alive(1, 113 * SECOND));
     }
 
@@ -169,18 +169,18 @@ mod tests {
         let mut sessions = BrokerSessions::default();
         sessions.begin([1], 9 * SECOND, 100 * SECOND);
         sessions.renew(1, 120 * SECOND);
-        sessions.stood_still(20 * SECOND, 121 * SECOND);
+        sessions.extend_after_pause(20 * SECOND, 121 * SECOND);
         assert_eq!(sessions.next_deadline(), Some(130 * SECOND));
     }
 
     #[test]
     fn sessions_are_checked_every_second_and_when_one_expires() {
         let mut sessions = BrokerSessions::default();
-        assert_eq!(sessions.next_look(SECOND), None);
+        assert_eq!(sessions.next_check(SECOND), None);
         sessions.begin([1], 16 * SECOND, 100 * SECOND);
-        assert_eq!(sessions.next_look(100 * SECOND), Some(101 * SECOND));
-        assert_eq!(sessions.next_look(115 * SECOND + SECOND / 2), Some(116 * SECOND));
-        assert_eq!(sessions.next_look(120 * SECOND), Some(120 * SECOND));
+        assert_eq!(sessions.next_check(100 * SECOND), Some(101 * SECOND));
+        assert_eq!(sessions.next_check(115 * SECOND + SECOND / 2), Some(116 * SECOND));
+        assert_eq!(sessions.next_check(120 * SECOND), Some(120 * SECOND));
     }
 
     #[test]

@@ -50,7 +50,7 @@ impl SnapshotId {
         format!("{:020}-{:010}{EXTENSION}", self.offset, self.epoch)
     }
 
-    pub(super) fn of(name: &str) -> Option<SnapshotId> {
+    pub(super) fn from_name(name: &str) -> Option<SnapshotId> {
         let (offset, epoch) = name.strip_suffix(EXTENSION)?.split_once('-')?;
         Some(SnapshotId { offset: offset.parse().ok()?, epoch: epoch.parse().ok()? }).filter(|id| id.name() == name)
     }
@@ -101,7 +101,7 @@ pub(super) fn encode(
 }
 
 /// Encodes the bootstrap snapshot of an empty log, with the initial voters and any extra bootstrap `records`.
-pub(super) fn encode_founders(
+pub(super) fn encode_bootstrap(
     voters: &[QuorumNode],
     records: &[MetadataRecord],
     now: Timestamp,
@@ -109,7 +109,7 @@ pub(super) fn encode_founders(
     let mut out = SnapshotBatchWriter { id: FOUNDING, next: 0, bytes: Vec::new() };
     let mut batch = out.begin(true);
     control::put(&mut batch, ControlRecordType::SnapshotHeader, &control::founding_header(now)?, now);
-    control::put_founders(&mut batch, voters, now)?;
+    control::put_initial_voters(&mut batch, voters, now)?;
     out.put(batch)?;
     let mut batch = out.begin(false);
     for (offset, record) in (0..).zip(records) {
@@ -169,7 +169,7 @@ pub(super) fn decode(bytes: &[u8]) -> Result<SnapshotContent, ControllerError> {
                 Some(ControlRecordType::SnapshotHeader) => header = control::read_snapshot_header(value)?,
                 Some(ControlRecordType::KRaftVoters) => {
                     voters = control::read_membership(value, record.offset)?;
-                    initial_voters = control::read_founders(value, record.offset)?;
+                    initial_voters = control::read_initial_voters(value, record.offset)?;
                 }
                 _ => {}
             }
@@ -213,7 +213,7 @@ pub(super) fn newest(fs: &dyn FileSystem, dir: &Path) -> Result<Option<(Snapshot
         if entry.name.ends_with(PART) {
             remove_if_exists(fs, &dir.join(&entry.name)).map_err(failed(&entry.name))?;
         }
-        newest = newest.max(SnapshotId::of(&entry.name));
+        newest = newest.max(SnapshotId::from_name(&entry.name));
     }
     let Some(id) = newest else { return Ok(None) };
     Ok(read(fs, dir, id)?.map(|bytes| (id, bytes)))
@@ -248,7 +248,7 @@ fn verify(bytes: &[u8]) -> Result<(), String> {
 /// Removes the snapshots that are older than `id`.
 pub(super) fn remove_older(fs: &dyn FileSystem, dir: &Path, id: SnapshotId) -> Result<(), ControllerError> {
     for entry in fs.list(dir).map_err(failed("the metadata log directory"))?.into_iter().filter(is_log_file) {
-        if SnapshotId::of(&entry.name).is_some_and(|other| other < id) {
+        if SnapshotId::from_name(&entry.name).is_some_and(|other| other < id) {
             remove_if_exists(fs, &dir.join(&entry.name)).map_err(failed(&entry.name))?;
         }
     }

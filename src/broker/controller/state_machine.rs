@@ -244,7 +244,7 @@ fn validate_snapshot(
     bytes: &Bytes,
 ) -> Result<(SnapshotId, MetadataImage, LogId, StoredMembership), ControllerError> {
     let mismatch = |problem: String| ControllerError::Mismatch { offset: -1, problem };
-    let id = SnapshotId::of(&meta.snapshot_id)
+    let id = SnapshotId::from_name(&meta.snapshot_id)
         .ok_or_else(|| mismatch(format!("'{}' is not the name of a snapshot", meta.snapshot_id)))?;
     let content = snapshot::decode(bytes)?;
     match content.position {

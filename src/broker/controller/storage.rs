@@ -103,7 +103,7 @@ impl SharedMetadataLog {
     }
 
     /// Runs a final disk operation, then waits for all tasks to end.
-    pub(super) async fn work_at_last<T: Send + 'static>(
+    pub(super) async fn run_final_job<T: Send + 'static>(
         self: &Arc<Self>,
         job: impl FnOnce(&SharedMetadataLog) -> Result<T, ControllerError> + Send + 'static,
     ) -> Result<T, ControllerError> {
@@ -133,7 +133,7 @@ impl SharedMetadataLog {
 pub(super) struct RaftLogStore(pub(super) Arc<SharedMetadataLog>);
 
 impl RaftLogStore {
-    fn unread(&self, error: ControllerError) -> RaftStorageError {
+    fn read_error(&self, error: ControllerError) -> RaftStorageError {
         StorageIOError::read_logs(self.0.failed(&error)).into()
     }
 
@@ -177,11 +177,11 @@ impl RaftLogReader<RaftTypeConfig> for RaftLogStore {
             Bound::Excluded(end) => *end,
             Bound::Unbounded => u64::MAX,
         };
-        self.entries(start..end, usize::MAX).map_err(|error| self.unread(error))
+        self.entries(start..end, usize::MAX).map_err(|error| self.read_error(error))
     }
 
     async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> Result<Vec<LogEntry>, RaftStorageError> {
-        self.entries(start..end, MAX_APPEND_BYTES).map_err(|error| self.unread(error))
+        self.entries(start..end, MAX_APPEND_BYTES).map_err(|error| self.read_error(error))
     }
 }
 

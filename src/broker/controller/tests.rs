@@ -38,11 +38,11 @@ use strandline_protocol::{Message, Request, Str};
 use strandline_security::ClientSecurity;
 
 use super::network::{QuorumNetwork, QuorumResponseFuture};
-use super::options::KEPT_FOR_OTHERS;
+use super::options::RETAINED_ENTRIES;
 use super::*;
 
 const NOW: i64 = 1_700_000_000_000;
-const FOLDER: &str = "/data/__cluster_metadata-0";
+const METADATA_DIR: &str = "/data/__cluster_metadata-0";
 const OFTEN: SnapshotThresholds = SnapshotThresholds { bytes: 400, interval_ms: 0 };
 const NEVER: SnapshotThresholds = SnapshotThresholds { bytes: u64::MAX, interval_ms: 0 };
 
@@ -256,7 +256,7 @@ async fn sleep_secs(seconds: u64) {
 }
 
 fn files(fs: &MemoryFs, suffix: &str) -> Vec<String> {
-    let names = fs.list(Path::new(FOLDER)).unwrap().into_iter().map(|entry| entry.name);
+    let names = fs.list(Path::new(METADATA_DIR)).unwrap().into_iter().map(|entry| entry.name);
     let mut names: Vec<String> = names.filter(|name| name.ends_with(suffix)).collect();
     names.sort_unstable();
     names

@@ -34,7 +34,7 @@ pub fn verify_metadata(fs: &dyn FileSystem, root: &Path, was_clean: bool) -> Res
         files => files.map_err(StorageError::io("listing", &dir))?,
     };
 
-    let snapshot_id = files.iter().filter_map(|file| SnapshotId::of(&file.name)).max();
+    let snapshot_id = files.iter().filter_map(|file| SnapshotId::from_name(&file.name)).max();
     if let Some(id) = snapshot_id {
         snapshot::read(fs, &dir, id)?;
     }

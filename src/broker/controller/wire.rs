@@ -106,11 +106,11 @@ pub(super) fn encode_append(way: QuorumWay, request: &AppendEntriesRequest<RaftT
 }
 
 /// Builds a keepalive: an empty append request that does not refer to any log position.
-pub(super) fn sign_of_life(vote: Vote) -> AppendEntriesRequest<RaftTypeConfig> {
+pub(super) fn keepalive_request(vote: Vote) -> AppendEntriesRequest<RaftTypeConfig> {
     AppendEntriesRequest { vote, prev_log_id: None, leader_commit: None, entries: Vec::new() }
 }
 
-pub(super) fn is_sign_of_life(request: &AppendEntriesRequest<RaftTypeConfig>) -> bool {
+pub(super) fn is_keepalive(request: &AppendEntriesRequest<RaftTypeConfig>) -> bool {
     request.prev_log_id.is_none() && request.leader_commit.is_none() && request.entries.is_empty()
 }
 

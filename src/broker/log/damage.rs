@@ -43,7 +43,7 @@ impl CorruptSegmentRange {
     }
 
     /// Returns the corrupt range that an I/O error carries, if any.
-    pub(crate) fn of(error: &io::Error) -> Option<&CorruptSegmentRange> {
+    pub(crate) fn from_io_error(error: &io::Error) -> Option<&CorruptSegmentRange> {
         error.get_ref()?.downcast_ref().map(|SegmentCorruptionError(damage)| damage)
     }
 }

@@ -260,7 +260,7 @@ impl LogDir {
     ///
     /// # Errors
     /// File system errors. Any remaining files are removed when the log directory is next opened.
-    pub fn remove_folder(&self, path: &Path) -> Result<(), StorageError> {
+    pub fn remove_log_dir(&self, path: &Path) -> Result<(), StorageError> {
         let deleted = self.root.join(format!("deleted-0.{:032x}-delete", u128::from_be_bytes(Uuid::random().0)));
         ownership::move_log(self.fs(), path, &deleted).map_err(StorageError::io("renaming", path))?;
         ownership::remove_log(self.fs(), &deleted).map_err(StorageError::io("removing", &deleted))

@@ -179,7 +179,7 @@ impl LeaderEpochs {
     }
 
     /// Marks the file as unsynced, because the previous broker may have stopped before syncing it.
-    pub(crate) fn not_known_to_be_safe(&mut self) {
+    pub(crate) fn mark_unsynced(&mut self) {
         self.unsynced = true;
     }
 
@@ -201,7 +201,7 @@ impl LeaderEpochs {
 
     /// Records that [`sync`] ran while the file contained `synced`. The file stays unsynced if the entries have changed
     /// since.
-    pub(crate) fn are_synced_as(&mut self, synced: &LeaderEpochs) {
+    pub(crate) fn mark_synced_if_unchanged(&mut self, synced: &LeaderEpochs) {
         self.unsynced &= self.dirty || self.entries != synced.entries;
     }
 }

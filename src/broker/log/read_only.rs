@@ -38,7 +38,7 @@ use super::manifest::{LogManifest, ManifestEntry};
 use super::meta_properties::MetaProperties;
 use super::order::OffsetOrderValidator;
 use super::producer_recovery::{find_producers, repair_aborted};
-use super::recovery::{DirectoryListing, SegmentCheckResult, base_of, check_in_order, sort_out, swapped_range};
+use super::recovery::{DirectoryListing, SegmentCheckResult, base_of, check_in_order, classify_files, swapped_range};
 use super::segment::{self, LOG, Segment, SegmentConfig};
 use super::set_aside;
 
@@ -286,7 +286,7 @@ impl ReadOnlyLogLoader<'_> {
     /// Returns the path of each segment by base offset, and whether its indexes must be rebuilt.
     fn files(&self) -> Result<BTreeMap<Offset, (PathBuf, bool)>, StorageError> {
         let entries = self.file_cache.fs().list(&self.dir).map_err(StorageError::io("listing", &self.dir))?;
-        let DirectoryListing { kept, swaps, .. } = sort_out(entries);
+        let DirectoryListing { kept, swaps, .. } = classify_files(entries);
         let replaced = swapped_range(self.file_cache, &self.dir, &swaps)?;
         let named = |name: &String, suffix: &str| {
             let base = base_of(name).filter(|_| name.ends_with(suffix))?;

@@ -27,7 +27,7 @@ use strandline_record::{Batch, batches};
 use super::digest::{check_gap, peek_base_offset};
 use super::error::{RecoveryReport, StorageError};
 use super::fs::file_cache::FileCache;
-use super::fs::names::{check_partition_dir, create_folder};
+use super::fs::names::{check_partition_dir, create_partition_dir};
 use super::fs::{DirEntry, FileSystem, OpenMode, remove_if_exists, unshare};
 use super::leader_epoch::LeaderEpochs;
 use super::log::{ActiveSegment, Log, LogOptions, LogReadSnapshot, SharedLogState, segment_config};
@@ -140,7 +140,7 @@ impl LogLoader {
         if clean {
             self.snapshot_at = snapshot_at;
         } else {
-            epochs.not_known_to_be_safe();
+            epochs.mark_unsynced();
             for (index, segment) in segments.iter().enumerate() {
                 let end = segments.get(index + 1).map_or(log_end, |next| next.base_offset());
                 if aborted.iter().any(|txn| (segment.base_offset()..end).contains(&txn.last_offset)) {
@@ -226,13 +226,13 @@ impl LogLoader {
         check_partition_dir(self.fs(), dir).map_err(StorageError::io("opening", dir))?;
         let entries = match entries {
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
-                create_folder(self.fs(), dir).map_err(StorageError::io("making", dir))?;
+                create_partition_dir(self.fs(), dir).map_err(StorageError::io("making", dir))?;
                 self.is_new = true;
                 return Ok(Vec::new());
             }
             entries => entries.map_err(StorageError::io("listing", dir))?,
         };
-        let DirectoryListing { kept, swaps, dead } = sort_out(entries);
+        let DirectoryListing { kept, swaps, dead } = classify_files(entries);
         for name in dead {
             let path = dir.join(&name);
             remove_if_exists(self.fs(), &path).map_err(StorageError::io("removing", &path))?;
@@ -497,7 +497,7 @@ pub(super) struct DirectoryListing {
 }
 
 /// Classifies the log's files into a [`DirectoryListing`], ignoring the user's files.
-pub(super) fn sort_out(entries: Vec<DirEntry>) -> DirectoryListing {
+pub(super) fn classify_files(entries: Vec<DirEntry>) -> DirectoryListing {
     let mut names: Vec<String> = entries.into_iter().filter(is_log_file).map(|entry| entry.name).collect();
     names.sort_unstable();
     let dead = |name: &str| {

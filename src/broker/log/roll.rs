@@ -368,7 +368,7 @@ impl Log {
             return Ok(());
         }
         if let Some(epochs) = epochs {
-            self.epochs.are_synced_as(&epochs);
+            self.epochs.mark_synced_if_unchanged(&epochs);
         }
         self.epochs.flush(self.file_cache.fs().as_ref(), &self.dir, FsyncMode::Synced)?;
         if up_to >= self.recovery_point {

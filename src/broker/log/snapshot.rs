@@ -21,7 +21,7 @@ use std::sync::Arc;
 use strandline_common::ids::{LeaderEpoch, Offset, Uuid};
 
 use super::error::StorageError;
-use super::fs::names::create_folder;
+use super::fs::names::create_partition_dir;
 use super::fs::{FileSystem, OpenMode, copy_file, remove_if_exists, share_or_copy};
 use super::leader_epoch::{self, LeaderEpochs};
 use super::log::{Log, LogReadSnapshot};
@@ -114,7 +114,7 @@ impl LogSnapshot {
             return Err(StorageError::io("copying a log to", dir)(damage.into()));
         }
 
-        create_folder(fs, dir).map_err(StorageError::io("making", dir))?;
+        create_partition_dir(fs, dir).map_err(StorageError::io("making", dir))?;
         // Ignore an earlier copy with another topic id, because a recreated topic has different records at the same
         // offsets.
         let earlier =
@@ -163,7 +163,7 @@ impl LogSnapshot {
 /// # Errors
 /// File system errors. The directory may then be incomplete.
 pub fn copy_log(fs: &dyn FileSystem, from: &Path, to: &Path) -> Result<u64, StorageError> {
-    create_folder(fs, to).map_err(StorageError::io("making", to))?;
+    create_partition_dir(fs, to).map_err(StorageError::io("making", to))?;
     let entries = fs.list(from).map_err(StorageError::io("listing", from))?;
     let mut names: Vec<String> =
         entries.into_iter().filter(crate::ownership::is_log_file).map(|entry| entry.name).collect();

@@ -42,7 +42,7 @@ impl DelegationToken {
     }
 
     /// Returns whether `principal` is the token's owner or one of its renewers.
-    pub fn is_of(&self, principal: &Principal) -> bool {
+    pub fn is_owner_or_renewer(&self, principal: &Principal) -> bool {
         self.owner == *principal || self.renewers.contains(principal)
     }
 

@@ -317,14 +317,14 @@ impl FetcherTask {
     /// Pauses the lagging partitions once this task has spent long enough on them, to leave CPU time for other work.
     fn pause_lagging_partitions(&mut self) {
         if let Some(pause) = self.pauses.due(self.plan.lagging()) {
-            self.plan.rest_from_catching_up(self.rules.waits.monotonic() + pause);
+            self.plan.pause_lagging(self.rules.waits.monotonic() + pause);
         }
     }
 
     /// Waits until there may be something new to fetch.
     async fn wait_for_work(&self, now: Duration) {
         let backoff_elapsed = async {
-            match self.plan.next_rested() {
+            match self.plan.next_resume_time() {
                 Some(deadline) => self.rules.waits.sleep(deadline.saturating_sub(now)).await,
                 None => pending().await,
             }
@@ -416,14 +416,14 @@ impl FetcherTask {
                 if self.lost.lost(self.leader, now) {
                     tracing::warn!(leader = self.leader, %error, "cannot fetch from a leader");
                 }
-                self.plan.rest_all(now);
+                self.plan.back_off_all(now);
                 return false;
             }
         };
 
         if let Err(code) = self.plan.answered(response.error_code, response.session_id) {
             tracing::warn!(leader = self.leader, %code, "a leader rejected fetches");
-            self.plan.rest_all(now);
+            self.plan.back_off_all(now);
             return false;
         }
 
@@ -534,7 +534,7 @@ impl FetcherTask {
 
         if let Ok(position) = &result {
             let lag = high_watermark.saturating_sub(position.offset);
-            let is_catching_up = self.plan.lags(key, lag, position.offset - requested.offset);
+            let is_catching_up = self.plan.record_lag(key, lag, position.offset - requested.offset);
             if lag > 0 && is_catching_up {
                 self.pauses.worked(self.rules.waits.monotonic().saturating_sub(append_started));
             }
@@ -598,7 +598,7 @@ impl FetcherTask {
     }
 
     fn back_off(&mut self, key: PartitionKey) {
-        self.plan.rest(key, self.rules.waits.monotonic());
+        self.plan.back_off(key, self.rules.waits.monotonic());
     }
 
     async fn run_blocking(

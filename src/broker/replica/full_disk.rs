@@ -79,7 +79,7 @@ impl Partition {
 
 impl ReplicaManager {
     /// Enables disk space checks for this broker and for other replicas. Only the first call has an effect.
-    pub fn heed_disks(&self, room: Arc<DiskSpace>, shortage: DiskFullReplicasLookup) {
+    pub fn enable_disk_checks(&self, room: Arc<DiskSpace>, shortage: DiskFullReplicasLookup) {
         self.shared_state.disks.known.get_or_init(|| (room, shortage));
     }
 

@@ -156,7 +156,7 @@ impl ReplicaManager {
         let has_lost_logs = log_ends::are_logs_lost(&closed, &lost_logs, dir.was_clean());
         let (dir, kept) = (Arc::new(dir), Arc::new(Mutex::new(kept)));
         let shared_state = SharedReplicaState::new(clock.clone(), socket_clock, metrics);
-        shared_state.set_cutting(truncation_hook(&dir, kept.clone()));
+        shared_state.set_truncation_hook(truncation_hook(&dir, kept.clone()));
         if dir.is_remote() {
             shared_state.set_bucket(fs);
         }

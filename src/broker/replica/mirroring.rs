@@ -18,7 +18,7 @@ impl Partition {
 
     /// Rejects a client append. A transaction marker is acknowledged without being written, so that a rejected
     /// producer's transaction can still end.
-    pub(super) fn refuse_as_mirror(
+    pub(super) fn reject_as_mirror(
         &self,
         log: &Log,
         append_options: AppendOptions,

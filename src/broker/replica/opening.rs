@@ -120,7 +120,7 @@ impl ReplicaManager {
         let now = self.clock.now();
         let mut is_new = !self.closed.lock().contains(&spec.id);
         let topic_id = if is_new { Some(spec.topic_id) } else { self.dir.topic_id(&spec.id)? };
-        let unidentified = topic_id.is_none().then(|| self.decide_on(spec));
+        let unidentified = topic_id.is_none().then(|| self.missing_topic_id_policy(spec));
         self.unidentified.lock().remove(&spec.id);
         if topic_id.is_some_and(|id| id != spec.topic_id) || unidentified == Some(MissingTopicIdPolicy::SetAside) {
             // The topic was, or may have been, deleted and recreated while this broker was offline.

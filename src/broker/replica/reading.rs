@@ -95,10 +95,10 @@ impl Partition {
         if self.may_have_diverged(&from)
             && let Some(end) = self.diverging_epoch(&self.inner.lock().log, &from)?
         {
-            return Ok(FetchResult { diverging_epoch: Some(end), ..self.nothing() });
+            return Ok(FetchResult { diverging_epoch: Some(end), ..self.empty_result() });
         }
         if self.is_remote(from.offset) {
-            return Ok(FetchResult { is_remote: true, ..self.nothing() });
+            return Ok(FetchResult { is_remote: true, ..self.empty_result() });
         }
         let upper = if from.read_committed { self.last_stable_offset() } else { self.high_watermark() };
         self.read(from, upper)
@@ -128,7 +128,7 @@ impl Partition {
         if self.may_have_diverged(&from)
             && let Some(end) = self.diverging_epoch(&inner.log, &from)?
         {
-            return Ok(FetchResult { diverging_epoch: Some(end), ..self.nothing() });
+            return Ok(FetchResult { diverging_epoch: Some(end), ..self.empty_result() });
         }
         let (log_start_offset, log_end_offset) = (inner.log.log_start_offset(), inner.log.log_end_offset());
         if from.offset < log_start_offset || from.offset > log_end_offset {
@@ -162,7 +162,7 @@ impl Partition {
         if self.may_have_diverged(&from)
             && let Some(end) = self.diverging_epoch(&self.inner.lock().log, &from)?
         {
-            return Ok(FetchResult { diverging_epoch: Some(end), ..self.nothing() });
+            return Ok(FetchResult { diverging_epoch: Some(end), ..self.empty_result() });
         }
         if self.is_remote(from.offset) {
             return Err(FetchError::Tiered(from.offset));
@@ -268,7 +268,7 @@ impl Partition {
         Ok((epoch < from.last_fetched_epoch || end < from.offset).then_some((epoch, end)))
     }
 
-    fn nothing(&self) -> FetchResult {
+    fn empty_result(&self) -> FetchResult {
         FetchResult {
             records: Bytes::new(),
             has_more: false,
@@ -283,7 +283,7 @@ impl Partition {
     }
 
     fn read(&self, from: PartitionReadParams, upper: Offset) -> Result<FetchResult, FetchError> {
-        let nothing = self.nothing();
+        let nothing = self.empty_result();
         let read = self.reader.read(from.offset, from.max_bytes, upper, from.min_one).map_err(|error| match error {
             ReadError::Corrupt { .. } if self.is_sole_replica() => FetchError::Unrepairable(error),
             error => error.into(),

@@ -291,7 +291,7 @@ impl ReplicaManager {
     /// Deletes a replaced log, or keeps it as an ordinary stray directory if its replacement may be missing records.
     fn release_old_log(&self, partition: &Partition, old: &QuarantinedLog) -> Result<(), StorageError> {
         if matches!(partition.reader.was_salvaged(partition.high_watermark()), Ok(false)) {
-            return self.dir.remove_folder(&old.path);
+            return self.dir.remove_log_dir(&old.path);
         }
 
         let kept = old.path.with_extension(format!("{:032x}-stray", u128::from_be_bytes(Uuid::random().0)));

@@ -132,7 +132,7 @@ impl ReplicaManager {
     }
 
     /// Charges bytes sent to followers of throttled partitions against the leader quota.
-    pub fn gave_throttled(&self, bytes: usize, now: Duration) {
+    pub fn record_throttled_bytes(&self, bytes: usize, now: Duration) {
         self.shared_state.throttles.leader.record(bytes, now);
     }
 
@@ -195,7 +195,7 @@ impl ReplicaManager {
     }
 
     /// Returns how long each leader with an outstanding fetch has been unresponsive.
-    pub fn silences_of_leaders(&self, now: Duration) -> Vec<(NodeId, Duration)> {
+    pub fn leader_response_delays(&self, now: Duration) -> Vec<(NodeId, Duration)> {
         Vec::from_iter(self.fetchers.response_delays(now))
     }
 

@@ -62,7 +62,7 @@ impl Default for FetchLimits {
 
 impl FetchLimits {
     /// Reads the limits from a broker's configuration.
-    pub fn of(values: &ConfigValues) -> FetchLimits {
+    pub fn from_config(values: &ConfigValues) -> FetchLimits {
         let int = |number: i64| i32::try_from(number).unwrap_or(i32::MAX);
         FetchLimits {
             min_bytes: int(values.get(key::REPLICA_FETCH_MIN_BYTES)),
@@ -192,7 +192,7 @@ impl FollowerFetchPlan {
     /// Records that a response delivered `fetched` records, leaving the partition `lag` records behind the high
     /// watermark. Returns whether it is catching up quickly: the leader committed fewer than half that many records in
     /// the meantime.
-    pub(super) fn lags(&mut self, key: PartitionKey, lag: Offset, fetched: Offset) -> bool {
+    pub(super) fn record_lag(&mut self, key: PartitionKey, lag: Offset, fetched: Offset) -> bool {
         let Some(followed) = self.followed.get_mut(&key).filter(|known| fetched > 0 || known.lag.is_none()) else {
             return false;
         };
@@ -217,7 +217,7 @@ impl FollowerFetchPlan {
     }
 
     /// Pauses the lagging partitions until `until`.
-    pub(super) fn rest_from_catching_up(&mut self, until: Duration) {
+    pub(super) fn pause_lagging(&mut self, until: Duration) {
         let lagging: Vec<PartitionKey> = self.lagging.iter().copied().collect();
         for key in lagging {
             if let Some(followed) = self.followed.get_mut(&key).filter(|known| known.paused_until.is_none()) {
@@ -278,7 +278,7 @@ impl FollowerFetchPlan {
     }
 
     /// Backs off a partition whose fetch failed.
-    pub(super) fn rest(&mut self, key: PartitionKey, now: Duration) {
+    pub(super) fn back_off(&mut self, key: PartitionKey, now: Duration) {
         if let Some(followed) = self.followed.get_mut(&key) {
             let until = now + (INITIAL_BACKOFF * 2u32.saturating_pow(followed.pauses.min(16))).min(self.limits.backoff);
             followed.pauses += 1;
@@ -291,15 +291,15 @@ impl FollowerFetchPlan {
     }
 
     /// Ends the session and backs off all partitions, after a request failed.
-    pub(super) fn rest_all(&mut self, now: Duration) {
+    pub(super) fn back_off_all(&mut self, now: Duration) {
         self.restart();
         for key in self.followed.keys().copied().collect::<Vec<_>>() {
-            self.rest(key, now);
+            self.back_off(key, now);
         }
     }
 
     /// Returns when the next pause ends.
-    pub(super) fn next_rested(&self) -> Option<Duration> {
+    pub(super) fn next_resume_time(&self) -> Option<Duration> {
         self.resting.keys().next().copied()
     }
 

@@ -145,7 +145,7 @@ impl SharedReplicaState {
         self.bucket.get()?.remote()
     }
 
-    pub(super) fn set_cutting(&self, cutting: LogTruncationHook) {
+    pub(super) fn set_truncation_hook(&self, cutting: LogTruncationHook) {
         let _ = self.cutting.set(cutting);
     }
 

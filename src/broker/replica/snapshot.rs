@@ -60,7 +60,7 @@ impl ReplicaManager {
                 open.values().flat_map(|partitions| partitions.values()).partition(|partition| partition.is_leader());
             let busy = match lock_all(&led, attempts >= MAX_ATTEMPTS) {
                 Ok(inners) => {
-                    let cut = ReplicaManagerSnapshot::of(&led, &inners, &others);
+                    let cut = ReplicaManagerSnapshot::capture(&led, &inners, &others);
                     return (cut, locked());
                 }
                 Err(busy) => busy.clone(),
@@ -73,7 +73,7 @@ impl ReplicaManager {
 }
 
 impl ReplicaManagerSnapshot {
-    fn of(
+    fn capture(
         led: &[&Arc<Partition>],
         inners: &[MutexGuard<'_, PartitionInner>],
         others: &[&Arc<Partition>],

@@ -61,7 +61,7 @@ impl ReplicaManager {
                 && !self.has_two_topic_ids(id)?
                 && self.closed.lock().remove(id)
             {
-                self.dir.remove_folder(&self.dir.path_of(id))?;
+                self.dir.remove_log_dir(&self.dir.path_of(id))?;
                 tracing::info!(
                     partition = %id,
                     "removed the directory of a topic that was deleted while this broker was down"
@@ -71,7 +71,7 @@ impl ReplicaManager {
         }
         for path in self.dir.strays()? {
             if partition_metadata::read(self.dir.file_cache().fs().as_ref(), &path)?.is_some_and(&is_deleted) {
-                self.dir.remove_folder(&path)?;
+                self.dir.remove_log_dir(&path)?;
             }
         }
         self.forget(&removed)
@@ -83,7 +83,7 @@ impl ReplicaManager {
     }
 
     /// Chooses how to handle a directory without a topic ID.
-    pub(super) fn decide_on(&self, spec: &PartitionSpec) -> MissingTopicIdPolicy {
+    pub(super) fn missing_topic_id_policy(&self, spec: &PartitionSpec) -> MissingTopicIdPolicy {
         let may_be_eligible = self.dir.was_clean() && !self.has_lost_logs;
         if spec.replicas == [spec.local] || spec.leader == spec.local {
             MissingTopicIdPolicy::Adopt
@@ -106,7 +106,7 @@ impl ReplicaManager {
         if !self.unidentified.lock().contains(id) {
             return Ok(partition);
         }
-        match self.decide_on(spec) {
+        match self.missing_topic_id_policy(spec) {
             MissingTopicIdPolicy::Wait => Ok(partition),
             MissingTopicIdPolicy::Adopt => {
                 partition.with_log(|log| adopt(log, spec));

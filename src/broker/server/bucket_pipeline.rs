@@ -57,7 +57,7 @@ struct InFlightRequestBytes {
 }
 
 impl InFlightRequestBytes {
-    fn of(slot: &InFlightRequest, is_write: bool) -> InFlightRequestBytes {
+    fn for_request(slot: &InFlightRequest, is_write: bool) -> InFlightRequestBytes {
         match is_write {
             true => InFlightRequestBytes { by_writes: slot.buffered_bytes() + WRITE_OVERHEAD, by_others: 0 },
             false => InFlightRequestBytes {
@@ -118,7 +118,7 @@ impl ObjectStoreRequestPipeline {
             entry.slot = InFlightRequest::Done(reply);
             *self.running.entry(overlap).or_default() -= 1;
         }
-        self.held.update(&mut entry.held, InFlightRequestBytes::of(&entry.slot, shares_round(overlap)));
+        self.held.update(&mut entry.held, InFlightRequestBytes::for_request(&entry.slot, shares_round(overlap)));
     }
 }
 
@@ -129,7 +129,7 @@ impl RequestPipeline for ObjectStoreRequestPipeline {
             Some(ApiKey::OffsetCommit | ApiKey::Heartbeat) if listener == Listener::Client => {
                 RequestConcurrencyClass::Group
             }
-            _ => RequestConcurrencyClass::of(listener, frame),
+            _ => RequestConcurrencyClass::for_request(listener, frame),
         }
     }
 
@@ -170,7 +170,7 @@ impl RequestPipeline for ObjectStoreRequestPipeline {
             }
         };
         let mut held = InFlightRequestBytes::default();
-        self.held.update(&mut held, InFlightRequestBytes::of(&slot, is_write));
+        self.held.update(&mut held, InFlightRequestBytes::for_request(&slot, is_write));
         let waker = Waker::from(Arc::new(RequestWaker { sequence, wakeups: self.wakeups.clone() }));
         self.entries.push_back(QueuedRequest { slot, waker, held });
     }

@@ -69,7 +69,7 @@ struct ConnectionLimits {
 }
 
 impl ConnectionLimits {
-    fn of(values: &ConfigValues) -> ConnectionLimits {
+    fn from_config(values: &ConfigValues) -> ConnectionLimits {
         let count = |limit: i32| usize::try_from(limit).unwrap_or(0);
         ConnectionLimits {
             connections: count(values.get(key::MAX_CONNECTIONS)),
@@ -186,7 +186,7 @@ impl Server {
                 self.follow(&current);
                 values = current;
             }
-            let limits = ConnectionLimits::of(&values);
+            let limits = ConnectionLimits::from_config(&values);
             limiter.shrink(limits.connections);
             let full = limiter.count() >= limits.connections;
             let accepted = tokio::select! {

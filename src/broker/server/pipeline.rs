@@ -37,7 +37,7 @@ pub(super) enum RequestConcurrencyClass {
 
 impl RequestConcurrencyClass {
     #[inline]
-    pub(super) fn of(listener: Listener, frame: &[u8]) -> RequestConcurrencyClass {
+    pub(super) fn for_request(listener: Listener, frame: &[u8]) -> RequestConcurrencyClass {
         let key = frame.first_chunk().and_then(|key| ApiKey::from_i16(i16::from_be_bytes(*key)));
         match key {
             _ if listener == Listener::Controller => RequestConcurrencyClass::BetweenNodes,
@@ -168,7 +168,7 @@ pub(super) trait RequestPipeline: Default {
 impl RequestPipeline for VecDeque<InFlightRequest> {
     #[inline]
     fn classify(listener: Listener, frame: &[u8]) -> RequestConcurrencyClass {
-        RequestConcurrencyClass::of(listener, frame)
+        RequestConcurrencyClass::for_request(listener, frame)
     }
 
     #[inline]

@@ -154,8 +154,8 @@ impl RemoteSegmentStore {
     }
 
     /// Removes the empty directories under a prefix, if the store is a local directory.
-    pub(super) async fn remove_empty_folders(&self, prefix: &str) {
-        self.store.remove_empty_folders(&self.path(prefix)).await;
+    pub(super) async fn remove_empty_dirs(&self, prefix: &str) {
+        self.store.remove_empty_dirs(&self.path(prefix)).await;
     }
 
     /// Returns the sorted names of all objects under a prefix.

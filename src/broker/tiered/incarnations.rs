@@ -182,7 +182,7 @@ impl RemoteSegmentStore {
                 ..RemoteLogState::none()
             };
             state.end_at(end);
-            state.begin_at(state.log_start);
+            state.advance_log_start(state.log_start);
             Ok(state)
         })
     }
@@ -257,14 +257,14 @@ impl RemoteSegmentStore {
     ///
     /// # Errors
     /// [`RemoteStorageError`].
-    pub fn delete_life<'a>(&'a self, topic_dir: &'a str) -> BoxFuture<'a, Result<usize, RemoteStorageError>> {
+    pub fn delete_incarnation<'a>(&'a self, topic_dir: &'a str) -> BoxFuture<'a, Result<usize, RemoteStorageError>> {
         Box::pin(async move {
             let Some(any) = RemotePartitionDir::in_folder(topic_dir, 0) else { return Ok(0) };
             let mut changed = 0;
             for partition in self.partition_indexes(&any).await? {
                 changed += self.delete_partition(&RemotePartitionDir { partition, ..any.clone() }).await?;
             }
-            self.remove_empty_folders(topic_dir).await;
+            self.remove_empty_dirs(topic_dir).await;
             Ok(changed)
         })
     }
@@ -301,7 +301,7 @@ impl RemoteSegmentStore {
             let owners = objects.iter().filter_map(|object| object.rsplitn(3, '/').nth(2));
             for topic_dir in owners.map(str::to_owned).chain([incarnation.topic_folder()]).collect::<BTreeSet<_>>() {
                 if self.list(&topic_dir).await?.is_empty() {
-                    self.remove_empty_folders(&topic_dir).await;
+                    self.remove_empty_dirs(&topic_dir).await;
                 }
             }
         }
@@ -316,13 +316,13 @@ impl RemoteSegmentStore {
         Box::pin(async move {
             for (topic, topic_id) in self.topics(cluster_id).await? {
                 let name = RemotePartitionDir { cluster_id: cluster_id.to_owned(), topic, topic_id, partition: 0 };
-                while self.delete_life(&name.topic_folder()).await? > 0 {}
+                while self.delete_incarnation(&name.topic_folder()).await? > 0 {}
             }
             let tables = format!("{TABLES}/{}", tables_folder(cluster_id));
             let mut table_files = self.list(&tables).await?;
             table_files.retain(|object| names::is_table_file(object));
             self.delete(table_files).await?;
-            self.remove_empty_folders(&tables).await;
+            self.remove_empty_dirs(&tables).await;
             Ok(())
         })
     }

@@ -263,7 +263,7 @@ impl RemoteLogManager {
             }
         }
         if local.tiering.is_some() {
-            garbage.extend(desired.begin_at(log_start(&desired, local, now)));
+            garbage.extend(desired.advance_log_start(log_start(&desired, local, now)));
         } else {
             garbage.extend(desired.segments.drain(..).map(|segment| segment.object));
             desired.log_start = local.log_start;

@@ -173,7 +173,7 @@ impl RemoteLogState {
     }
 
     /// Advances the log start offset and removes the segments that end at or before it. Returns their object names.
-    pub(super) fn begin_at(&mut self, log_start: Offset) -> Vec<String> {
+    pub(super) fn advance_log_start(&mut self, log_start: Offset) -> Vec<String> {
         self.log_start = self.log_start.max(log_start);
         let gone = self.segments.partition_point(|segment| segment.end <= self.log_start);
         self.segments.drain(..gone).map(|segment| segment.object).collect()

@@ -6,7 +6,7 @@
 use strandline_config::listener::SecurityProtocol;
 use strandline_security::Secret;
 
-use super::ca::{CertificateAuthority, names_of};
+use super::ca::{CertificateAuthority, subject_alt_names};
 use super::settings::BrokerSettings;
 
 /// The internal user that brokers and the cluster's own clients authenticate as.
@@ -85,7 +85,7 @@ impl ClusterAccess {
             access.users.extend(users);
         }
         for listener in all.iter().filter(|protocol| protocol.has_login()) {
-            access.admit(settings, *listener)?;
+            access.configure_sasl_users(settings, *listener)?;
         }
         if has_client_certificates && !all.contains(&SecurityProtocol::Ssl) {
             return Err("client_certificates requires an SSL listener: add protocols=['SSL']".to_owned());
@@ -120,7 +120,7 @@ impl ClusterAccess {
         settings.set("listener.name.ssl.ssl.client.auth", "required");
         settings.set("ssl.principal.mapping.rules", "RULE:^CN=(.*)$/$1/,DEFAULT");
         for user in std::iter::once(OWN_USER).chain(self.users.iter().skip(1).map(|(user, _)| user.as_str())) {
-            let (certificate, key) = ca.certify(user, names_of(""), None)?;
+            let (certificate, key) = ca.certify(user, subject_alt_names(""), None)?;
             self.certificates.push((user.to_owned(), certificate, Secret::new(key)));
         }
         Ok(())
@@ -193,7 +193,7 @@ impl ClusterAccess {
     }
 
     /// Configures the users of a listener for every password-based SASL mechanism.
-    fn admit(&self, settings: &mut BrokerSettings, protocol: SecurityProtocol) -> Result<(), String> {
+    fn configure_sasl_users(&self, settings: &mut BrokerSettings, protocol: SecurityProtocol) -> Result<(), String> {
         if self.users.is_empty() {
             return Err(format!("protocols contains {protocol}, which requires users: pass users={{'app': 'secret'}}"));
         }
@@ -237,8 +237,8 @@ fn quoted(password: &Secret) -> String {
 /// Generates a CA and a broker certificate for localhost and `host`, adds them to `settings`, and returns the CA.
 fn certify(settings: &mut BrokerSettings, host: &str) -> Result<CertificateAuthority, String> {
     let authority = CertificateAuthority::new("Strandline test CA", None)?;
-    let mut names = names_of("");
-    names.extend(names_of(host));
+    let mut names = subject_alt_names("");
+    names.extend(subject_alt_names(host));
     names.sort();
     names.dedup();
     let (certificate, key) = authority.certify("broker", names, None)?;

@@ -31,7 +31,7 @@ impl Validity {
 
     /// Returns the validity period of a node's certificate. Expiry is staggered by one week per node id, so that the
     /// certificates do not all expire at once.
-    pub(super) fn of_node(self, id: NodeId) -> Validity {
+    pub(super) fn for_node(self, id: NodeId) -> Validity {
         Validity { until: self.until + Timestamp::from(id.clamp(1, 100) - 1) * 7 * DAY, ..self }
     }
 
@@ -124,7 +124,7 @@ fn ca_params(name: &str) -> CertificateParams {
 
 /// Returns the subject alternative names for a node's certificate. An empty or loopback `host` yields all loopback
 /// names.
-pub(super) fn names_of(host: &str) -> Vec<String> {
+pub(super) fn subject_alt_names(host: &str) -> Vec<String> {
     let host = host.trim_matches(['[', ']']);
     let local = ["localhost", "127.0.0.1", "::1"];
     match host.is_empty() || local.contains(&host) {

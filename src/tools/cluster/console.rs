@@ -92,7 +92,7 @@ impl ClusterControl for LocalControl {
     }
 
     fn doubt_unreachable(&self, network: &NetworkClient) {
-        self.cluster.doubt_unheard(network);
+        self.cluster.deprioritize_unresponsive(network);
     }
 }
 

@@ -15,7 +15,7 @@ use tokio::runtime::Handle;
 use tokio::sync::mpsc;
 
 use super::network::Network;
-use super::orders::{Answer, Birth, Bound, FromChild, Order, OrderTarget, ProcessLine, ToChild};
+use super::orders::{Answer, StartupInfo, Bound, FromChild, Order, OrderTarget, ProcessLine, ToChild};
 use super::running::{BoundBroker, RunningBroker, StartError};
 use super::settings::BrokerSettings;
 
@@ -56,7 +56,7 @@ pub async fn serve_for_parent(terminated: impl Future<Output = ()>) -> Result<()
             reason = died(&mut child.died) => return Err(ControlError::Died(reason)),
             order = orders.recv() => match order {
                 Some(ProcessLine { id, message: ToChild::Stop }) => break (Some(id), false),
-                Some(order) => child.does(order).await?,
+                Some(order) => child.execute(order).await?,
                 // Stdin has closed, so the reader thread is about to kill the process.
                 None => std::future::pending().await,
             },
@@ -153,7 +153,7 @@ struct Controlled {
 }
 
 impl Controlled {
-    async fn does(&mut self, order: ProcessLine<ToChild>) -> Result<(), ControlError> {
+    async fn execute(&mut self, order: ProcessLine<ToChild>) -> Result<(), ControlError> {
         let done = match order.message {
             ToChild::Bind { properties, durable, cluster_id, disk, has_metrics, http } => {
                 self.settings.properties = properties;
@@ -181,13 +181,13 @@ impl Controlled {
         // The transport needs this broker's node id, except in a single-broker cluster.
         let id = strandline_config::rules::node_id(&self.settings.values()?);
         let settings = self.settings.clone().with_transport(self.network.transport_for(id));
-        let broker = BoundBroker::bind_again(&settings).await?;
+        let broker = BoundBroker::bind_with_retry(&settings).await?;
         let bound = broker.bound();
         self.stage = Stage::Bound(Box::new(broker));
         Ok(bound)
     }
 
-    async fn start(&mut self, birth: Birth) -> Result<String, StartError> {
+    async fn start(&mut self, birth: StartupInfo) -> Result<String, StartError> {
         let Stage::Bound(broker) = std::mem::replace(&mut self.stage, Stage::Begun) else {
             return Err(StartError::Listeners("it has no open port, or is already running".to_owned()));
         };

@@ -148,7 +148,7 @@ impl LocalCluster {
         let origin = self.cluster_id().await?;
         let files = self.store_for(&copy).await?;
         let lineage = Lineage { origin: Some(&origin), is_fork: true, shares_segments: files.is_some(), as_of: None };
-        let cluster_id = run_blocking(|| copy.begin_life(&fs, &lineage, &values, now))?;
+        let cluster_id = run_blocking(|| copy.begin_incarnation(&fs, &lineage, &values, now))?;
         if let Some(files) = &files {
             copy.share_remote_segments(files, &cluster_id, true).await?;
         }
@@ -162,7 +162,7 @@ impl LocalCluster {
         let (mut members, mut targets) = (Vec::new(), Vec::new());
         for member in self.members.iter() {
             let root = if is_alone { dir.to_owned() } else { dir.join(format!("broker-{}", member.id)) };
-            let mut settings = member.settings.of_copy(&cluster_id, &root);
+            let mut settings = member.settings.for_copy(&cluster_id, &root);
             if warehouse.is_some() {
                 settings = settings.with_store_in(dir);
             }
@@ -191,7 +191,7 @@ impl LocalCluster {
             }
             distribute(fs.as_ref(), &copy, &targets, &founders, durability, now)?;
             if usize::try_from(next_id) != Ok(targets.len()) {
-                Roster { next: next_id, ..Roster::of(self.ids()) }.write(fs.as_ref(), dir, options.durable)?;
+                Roster { next: next_id, ..Roster::new(self.ids()) }.write(fs.as_ref(), dir, options.durable)?;
             }
             fs.remove_dir_all(&staged).map_err(|source| CopyError::File { path: staged.clone(), source })?;
             destination.complete()?;

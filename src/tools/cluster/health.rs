@@ -45,7 +45,7 @@ pub(super) async fn check(broker: &Broker, conditions: &Conditions) -> Option<St
 }
 
 /// Waits until the cluster is healthy. Never completes if the broker stops first.
-pub(super) async fn until_well(broker: &Arc<Broker>, conditions: &Conditions) {
+pub(super) async fn until_healthy(broker: &Arc<Broker>, conditions: &Conditions) {
     until(broker, |image| problem(image, conditions).is_none().then_some(())).await;
 }
 

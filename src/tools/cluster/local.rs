@@ -34,7 +34,7 @@ use super::access::CONTROLLERS;
 use super::links::LinkFaults;
 use super::members::{Members, Roster, check_single};
 use super::network::Network;
-use super::orders::{Birth, Bound};
+use super::orders::{StartupInfo, Bound};
 use super::runner::{BrokerState, Changes, Runner};
 use super::running::StartError;
 use super::settings::BrokerSettings;
@@ -294,8 +294,8 @@ impl LocalCluster {
             member.keep_addresses(bound);
             ports.extend(bound.ports.iter().map(|port| (*port, bound.id)));
         }
-        let next_id = Roster::of(members.iter().map(|member| member.id).collect()).next;
-        let members = Members::of(members)
+        let next_id = Roster::new(members.iter().map(|member| member.id).collect()).next;
+        let members = Members::new(members)
             .ok_or_else(|| LocalError::Members("a cluster needs at least one broker".to_owned()))?;
         let cluster = LocalCluster {
             clock: members.first().settings.socket_clock.clone(),
@@ -330,10 +330,10 @@ impl LocalCluster {
     }
 
     /// Returns the cluster state that a bound broker needs to start. Later link changes are sent separately.
-    pub(super) async fn birth(&self) -> Birth {
+    pub(super) async fn birth(&self) -> StartupInfo {
         let links = self.links.lock().await.clone();
         let ports = self.ports.lock().clone();
-        Birth { ports, links, ..Birth::of(&self.voters.lock()) }
+        StartupInfo { ports, links, ..StartupInfo::new(&self.voters.lock()) }
     }
 
     /// Returns the addresses of all brokers, for a client's `bootstrap.servers`.

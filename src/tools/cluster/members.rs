@@ -37,7 +37,7 @@ pub(super) struct Members {
 
 impl Members {
     /// Builds the list, or returns `None` if `members` is empty.
-    pub(super) fn of(members: Vec<Member>) -> Option<Members> {
+    pub(super) fn new(members: Vec<Member>) -> Option<Members> {
         let mut members = members.into_iter();
         let list = Members::one(members.next()?);
         for member in members {
@@ -100,7 +100,7 @@ pub(super) struct Roster {
 
 impl Roster {
     /// Returns the roster of a new cluster with these brokers.
-    pub(super) fn of(brokers: Vec<NodeId>) -> Roster {
+    pub(super) fn new(brokers: Vec<NodeId>) -> Roster {
         let voters = brokers.iter().copied().take(voters(brokers.len())).collect();
         Roster { voters, next: brokers.iter().max().map_or(0, |id| id.saturating_add(1)), brokers }
     }
@@ -112,7 +112,7 @@ impl Roster {
         let fail = |source| LocalError::DataDir { path: path.clone(), source };
         let Some(bytes) = read_file(fs, &path, MAX_FILE_BYTES).map_err(fail)? else {
             check_broker_count(fs, data_dir, count)?;
-            return Ok(Roster::of((0..count).collect()));
+            return Ok(Roster::new((0..count).collect()));
         };
         let roster: Roster = serde_json::from_slice(&bytes).map_err(|error| fail(io::Error::other(error)))?;
         if usize::try_from(count) != Ok(roster.brokers.len()) {

@@ -23,7 +23,7 @@ use strandline_metadata::plan::credential_record;
 use strandline_security::Secret;
 use strandline_security::sasl::scram::{MIN_ITERATIONS, ScramHashAlgorithm, StoredScramCredential};
 
-use super::ca::{self, CertificateAuthority, Validity, names_of};
+use super::ca::{self, CertificateAuthority, Validity, subject_alt_names};
 
 /// The user that brokers authenticate as.
 const BROKER: &str = "broker";
@@ -129,7 +129,7 @@ impl NewCluster {
         for (index, address) in addresses.iter().enumerate() {
             let id = NodeId::try_from(index + 1).unwrap_or(NodeId::MAX);
             let folder = format!("node-{id}");
-            let (certificate, key) = authority.certify(&folder, names_of(&address.host), Some(validity.of_node(id)))?;
+            let (certificate, key) = authority.certify(&folder, subject_alt_names(&address.host), Some(validity.for_node(id)))?;
             // Backslashes must be escaped in a properties file.
             let path = format!("{target}/{folder}").replace('\\', r"\\");
             let settings = settings(id, addresses.len(), address, &path, &controllers, &passwords[0].1);

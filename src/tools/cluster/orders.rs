@@ -144,7 +144,7 @@ impl OrderTarget {
                 return Answer::Code(self.broker.end_session(&group, &member).await.code());
             }
             Order::Problem(conditions) => return Answer::Problem(health::check(&self.broker, &conditions).await),
-            Order::UntilHealthy(conditions) => health::until_well(&self.broker, &conditions).await,
+            Order::UntilHealthy(conditions) => health::until_healthy(&self.broker, &conditions).await,
             Order::UntilLed(topic, partition, not_in) => {
                 let find = |image: &MetadataImage| health::leader(image, &topic, partition, &not_in);
                 return Answer::Leader(health::until(&self.broker, find).await);
@@ -204,7 +204,7 @@ pub(super) enum ToChild {
         http: Option<String>,
     },
     /// Start the broker.
-    Start(Birth),
+    Start(StartupInfo),
     /// Stop the broker, without handing over partitions.
     Stop,
     /// Execute an [`Order`] on the running broker.
@@ -218,7 +218,7 @@ pub(super) enum ToChild {
 
 /// The cluster state that a broker needs to start, which is known once all brokers are bound.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
-pub(super) struct Birth {
+pub(super) struct StartupInfo {
     /// The initial voters, as `(id, directory id, host, port)`.
     pub(super) voters: Vec<(NodeId, String, String, u16)>,
     /// The ports of all brokers.
@@ -227,10 +227,10 @@ pub(super) struct Birth {
     pub(super) links: LinkFaults,
 }
 
-impl Birth {
-    pub(super) fn of(voters: &[QuorumNode]) -> Birth {
+impl StartupInfo {
+    pub(super) fn new(voters: &[QuorumNode]) -> StartupInfo {
         let fields = |voter: &QuorumNode| (voter.id, voter.directory_id.to_string(), voter.host.clone(), voter.port);
-        Birth { voters: voters.iter().map(fields).collect(), ..Birth::default() }
+        StartupInfo { voters: voters.iter().map(fields).collect(), ..StartupInfo::default() }
     }
 
     pub(super) fn voters(&self) -> Vec<QuorumNode> {

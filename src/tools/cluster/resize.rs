@@ -112,7 +112,7 @@ impl LocalCluster {
         if member.state().is_up() {
             self.stop_broker(id).await?;
         }
-        self.doubt_unheard(admin.network());
+        self.deprioritize_unresponsive(admin.network());
         admin.forget_node(id).await?;
         let dir = self.log_dir(id).unwrap_or_default();
         self.members.remove(id);

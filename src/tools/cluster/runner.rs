@@ -24,7 +24,7 @@ use tokio::sync::watch;
 
 use super::child::{Child, Gone, Signal};
 use super::network::Network;
-use super::orders::{Answer, Birth, Bound, FromChild, Order, OrderTarget, ToChild};
+use super::orders::{Answer, StartupInfo, Bound, FromChild, Order, OrderTarget, ToChild};
 use super::running::{BoundBroker, RunningBroker, StartError};
 use super::settings::BrokerSettings;
 
@@ -111,7 +111,7 @@ impl Runner {
     }
 
     /// Starts a bound broker, and returns its bootstrap address.
-    pub(super) async fn start(&self, birth: &Birth) -> Result<String, StartError> {
+    pub(super) async fn start(&self, birth: &StartupInfo) -> Result<String, StartError> {
         match self {
             Runner::InProcess(in_process) => in_process.start(birth).await,
             Runner::Subprocess(subprocess) => subprocess.start(birth).await,
@@ -266,13 +266,13 @@ impl InProcess {
         let mut settings = settings.clone().with_transport(self.network.transport_for(self.port));
         settings.disk_faults = Some(self.disk.clone());
         self.disk.set(disk);
-        let broker = BoundBroker::bind_again(&settings).await?;
+        let broker = BoundBroker::bind_with_retry(&settings).await?;
         let bound = broker.bound();
         *self.stage.lock() = Stage::Bound(Box::new(broker));
         Ok(bound)
     }
 
-    async fn start(self: &Arc<Self>, birth: &Birth) -> Result<String, StartError> {
+    async fn start(self: &Arc<Self>, birth: &StartupInfo) -> Result<String, StartError> {
         let Stage::Bound(broker) = self.take() else {
             return Err(StartError::Listeners("it has no open port".to_owned()));
         };
@@ -384,7 +384,7 @@ impl Subprocess {
         }
     }
 
-    async fn start(&self, birth: &Birth) -> Result<String, StartError> {
+    async fn start(&self, birth: &StartupInfo) -> Result<String, StartError> {
         let child = self.last().ok_or_else(|| StartError::Listeners("it has no open port".to_owned()))?;
         match self.command(&child, ToChild::Start(birth.clone())).await? {
             FromChild::Started(bootstrap) => {

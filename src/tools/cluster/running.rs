@@ -123,7 +123,7 @@ pub struct BoundBroker {
 
 impl BoundBroker {
     /// Like [`BoundBroker::bind`], but retries while the port is in use, as it may be right after a restart.
-    pub(super) async fn bind_again(settings: &BrokerSettings) -> Result<BoundBroker, StartError> {
+    pub(super) async fn bind_with_retry(settings: &BrokerSettings) -> Result<BoundBroker, StartError> {
         for _ in 0..MAX_REBIND_RETRIES {
             match BoundBroker::bind(settings.clone()).await {
                 Err(StartError::Bind { source, .. }) if source.kind() == std::io::ErrorKind::AddrInUse => {
@@ -283,7 +283,7 @@ impl BoundBroker {
             broker.start_clock_checks();
             let (host, port) = here.unwrap_or_default();
             let advertised = vec![(if host.is_empty() { host_name() } else { host }, port)];
-            return Ok(RunningBroker::of(broker, data_dir, settings.socket_clock, (address, http_address), advertised));
+            return Ok(RunningBroker::new(broker, data_dir, settings.socket_clock, (address, http_address), advertised));
         }
         let advertised = endpoints.iter().map(|endpoint| (endpoint.host.to_string(), endpoint.port)).collect();
         let plaintext = listener::SecurityProtocol::Plaintext.code();
@@ -319,7 +319,7 @@ impl BoundBroker {
 
         let running = RunningBroker {
             schema_registry_url,
-            ..RunningBroker::of(broker, data_dir, settings.socket_clock, (address, http_address), advertised)
+            ..RunningBroker::new(broker, data_dir, settings.socket_clock, (address, http_address), advertised)
         };
         let owner = DirectoryOwner {
             process: std::process::id().to_string(),
@@ -399,7 +399,7 @@ pub struct RunningBroker {
 
 impl RunningBroker {
     /// Wraps a broker that is already serving, and starts its failure monitor.
-    fn of(
+    fn new(
         broker: Arc<Broker>,
         data_dir: Arc<PinnedDirFs>,
         clock: SharedClock,

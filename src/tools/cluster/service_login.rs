@@ -24,7 +24,7 @@ pub(super) enum ServiceLogin {
 impl ServiceLogin {
     /// Chooses the authentication mode for the service that config `key` sets to `spec`. Warns about likely
     /// misconfigurations.
-    pub(super) fn of(
+    pub(super) fn from_config(
         values: &ConfigValues,
         key: &str,
         spec: &ListenerSpec,

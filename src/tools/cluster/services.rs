@@ -131,7 +131,7 @@ impl ServiceServer {
         };
         let scheme = listener::parse(&properties.get(key).unwrap_or_default()).map_err(StartError::Listeners)?.name;
         let names_listener = scheme == spec.endpoint.name;
-        let login = ServiceLogin::of(properties, key.name(), &spec, &security, names_listener)
+        let login = ServiceLogin::from_config(properties, key.name(), &spec, &security, names_listener)
             .map_err(StartError::Listeners)?;
 
         let bound = settings.transport.bind(&spec.endpoint.host, spec.endpoint.port).await;

@@ -244,7 +244,7 @@ impl BrokerSettings {
     }
 
     /// Returns this broker's settings for a copy of the cluster, with free ports and `log_dir` as the data directory.
-    pub(super) fn of_copy(&self, cluster_id: &str, log_dir: &Path) -> BrokerSettings {
+    pub(super) fn for_copy(&self, cluster_id: &str, log_dir: &Path) -> BrokerSettings {
         let mut copy = self.on_free_ports(log_dir).in_cluster(cluster_id);
         // The external catalog holds the original's tables, so the copy must not use it.
         copy.properties.retain(|(key, _)| key != "iceberg.rest.catalog.url");

@@ -199,7 +199,7 @@ impl LocalCluster {
         admin: &Admin,
         topics: &[NewTopic],
     ) -> client::Result<PerItemResults<String, CreatedTopic>> {
-        self.doubt_unheard(admin.network());
+        self.deprioritize_unresponsive(admin.network());
         let results = admin.create_topics(topics, false).await?;
         let created: Vec<String> =
             results.iter().filter(|(_, created)| created.is_ok()).map(|(name, _)| name.clone()).collect();
@@ -228,7 +228,7 @@ impl LocalCluster {
 
     /// Makes a client try stopped and paused brokers last, because a paused broker accepts connections but never
     /// responds.
-    pub fn doubt_unheard(&self, network: &NetworkClient) {
+    pub fn deprioritize_unresponsive(&self, network: &NetworkClient) {
         for member in self.members.iter() {
             if member.state() != BrokerState::Running {
                 member.bootstrap.lock().split(',').for_each(|address| network.doubt_at(address));

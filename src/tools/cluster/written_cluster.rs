@@ -21,7 +21,7 @@ use strandline_log::meta_properties::{self, MetaProperties};
 use strandline_security::expiry::CertificateSummary;
 
 use super::BrokerSettings;
-use super::ca::{self, CertificateAuthority, Validity, names_of};
+use super::ca::{self, CertificateAuthority, Validity, subject_alt_names};
 use super::new_cluster::{NewFile, as_value, bracketed};
 
 /// The maximum size of an input file.
@@ -116,7 +116,7 @@ impl<'a> WrittenCluster<'a> {
         let meta = MetaProperties { cluster_id: self.cluster_id()?, node_id: id, directory_id: Uuid::random() };
         let (authority, _) = self.authority()?;
         let (certificate, key) =
-            authority.certify(&format!("node-{id}"), names_of(host), Some(Validity::days(now, days).of_node(id)))?;
+            authority.certify(&format!("node-{id}"), subject_alt_names(host), Some(Validity::days(now, days).for_node(id)))?;
         let files = vec![
             NewFile::secret(format!("{new}keystore.pem"), format!("{certificate}{key}")),
             NewFile::open(format!("{new}ca.pem"), &authority.certificate),
@@ -134,12 +134,12 @@ impl<'a> WrittenCluster<'a> {
     pub fn renew(&self, (now, days): (Timestamp, u32)) -> Result<(Vec<NewFile>, String), String> {
         let ((authority, own), validity) = (self.authority()?, Validity::days(now, days));
         let keystore = |WrittenNode { id, hosts, .. }: &WrittenNode| {
-            let names = hosts.iter().flat_map(|host| names_of(host)).collect();
-            let (certificate, key) = authority.certify(&format!("node-{id}"), names, Some(validity.of_node(*id)))?;
+            let names = hosts.iter().flat_map(|host| subject_alt_names(host)).collect();
+            let (certificate, key) = authority.certify(&format!("node-{id}"), names, Some(validity.for_node(*id)))?;
             Ok(NewFile::secret(format!("node-{id}/keystore.pem"), format!("{certificate}{key}")))
         };
         let last_day =
-            validity.of_node(self.nodes[0].id).last_day().min(datetime::show(own.until).chars().take(10).collect());
+            validity.for_node(self.nodes[0].id).last_day().min(datetime::show(own.until).chars().take(10).collect());
         Ok((self.nodes.iter().map(keystore).collect::<Result<_, String>>()?, last_day))
     }
 

@@ -122,7 +122,7 @@ pub(super) struct Rows<T> {
 }
 
 /// Returns the `Content-Disposition` header for a download. Characters that are not valid in a topic name become `_`.
-pub(super) fn saved_as(name: &str) -> String {
+pub(super) fn content_disposition(name: &str) -> String {
     let is_plain = |character: char| character.is_ascii_alphanumeric() || "._-".contains(character);
     let name: String = name.chars().map(|character| if is_plain(character) { character } else { '_' }).collect();
     format!("attachment; filename=\"{name}\"")
@@ -169,8 +169,8 @@ mod tests {
 
     #[test]
     fn content_disposition_sanitizes_file_name() {
-        assert_eq!(saved_as("flights-v1.csv"), "attachment; filename=\"flights-v1.csv\"");
-        assert_eq!(saved_as("a\"; x\r\n\u{e9}/.csv"), "attachment; filename=\"a___x____.csv\"");
+        assert_eq!(content_disposition("flights-v1.csv"), "attachment; filename=\"flights-v1.csv\"");
+        assert_eq!(content_disposition("a\"; x\r\n\u{e9}/.csv"), "attachment; filename=\"a___x____.csv\"");
     }
 
     #[test]

@@ -10,7 +10,7 @@ use strandline_common::ids::NodeId;
 
 use super::answer::Problem;
 use super::sizes::Sizes;
-use super::{Console, SOON};
+use super::{Console, OPTIONAL_TIMEOUT};
 
 #[derive(Debug, Serialize)]
 pub(super) struct BrokerRow {
@@ -46,10 +46,10 @@ pub(super) async fn get(State(console): State<Arc<Console>>) -> Result<Json<Vec<
         // Older clusters do not return fenced brokers, and some users lack permission to describe the cluster.
         tokio::select! {
             brokers = admin.describe_brokers() => brokers.unwrap_or_default(),
-            () = clock.sleep(SOON) => Vec::new(),
+            () = clock.sleep(OPTIONAL_TIMEOUT) => Vec::new(),
         }
     };
-    let (described, sizes) = tokio::join!(described, Sizes::of(&console));
+    let (described, sizes) = tokio::join!(described, Sizes::fetch(&console));
     let mut brokers: HashMap<NodeId, _> = view.brokers.values().map(|broker| (broker.id, (broker, false))).collect();
     for broker in described.iter().filter(|broker| broker.is_fenced) {
         brokers.insert(broker.broker.id, (&broker.broker, true));

@@ -76,7 +76,7 @@ pub(super) async fn list(
     }
     let ends = lag::ends(&console, partitions).await;
     let offsets = groups.iter().filter_map(|(_, described)| described.as_ref()).map(|(_, offsets)| offsets);
-    let lags = Lags::of(&console, offsets.collect(), &ends).await;
+    let lags = Lags::count(&console, offsets.collect(), &ends).await;
     let rows = groups.into_iter().map(|((group, pipeline), described)| {
         let (members, offsets) = match described {
             Some((described, offsets)) => (Some(described.members.len()), Some(offsets)),
@@ -129,7 +129,7 @@ struct JobCounts {
 }
 
 impl JobCounts {
-    fn of<'a>(jobs: impl Iterator<Item = &'a SharePartitionBacklog> + Clone) -> JobCounts {
+    fn sum<'a>(jobs: impl Iterator<Item = &'a SharePartitionBacklog> + Clone) -> JobCounts {
         JobCounts {
             waiting: jobs.clone().map(SharePartitionBacklog::waiting).sum(),
             locked: jobs.clone().map(|jobs| jobs.locked).sum(),
@@ -175,7 +175,7 @@ pub(super) async fn get(
     console.ask(console.admin().list_topics(true)).await?;
     let (described, offsets) = describe(&console, &id).await?;
     let committed = &offsets.committed;
-    let jobs = described.is_share_group().then(|| JobCounts::of(offsets.jobs.values()));
+    let jobs = described.is_share_group().then(|| JobCounts::sum(offsets.jobs.values()));
     if described.state == "Dead" && committed.is_empty() {
         return Err(Problem::missing(format!("there is no group {id:?}")));
     }
@@ -187,7 +187,7 @@ pub(super) async fn get(
     names.sort_unstable();
     names.dedup();
     let ends = lag::ends(&console, names.clone()).await;
-    let lags = Lags::of(&console, vec![&offsets], &ends).await;
+    let lags = Lags::count(&console, vec![&offsets], &ends).await;
     let mut rows: Vec<LagRow> = Vec::new();
     for name in names {
         let (committed, end) = (committed.get(name).map(|committed| committed.offset), ends.get(name).copied());
@@ -199,7 +199,7 @@ pub(super) async fn get(
             lag: lags.get(&offsets, name),
             behind: None,
             client_id: readers.get(name).map(|client_id| (*client_id).clone()),
-            jobs: offsets.jobs.get(name).map(|jobs| JobCounts::of(std::iter::once(jobs))),
+            jobs: offsets.jobs.get(name).map(|jobs| JobCounts::sum(std::iter::once(jobs))),
         });
     }
     if by_lag.unwrap_or(false) {

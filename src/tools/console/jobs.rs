@@ -9,7 +9,7 @@ use strandline_admin::jobs::StreamingJobDescription;
 use strandline_common::job_names;
 
 use super::answer::{Page, Params, Problem};
-use super::{Console, PATIENCE, SOON};
+use super::{Console, PATIENCE, OPTIONAL_TIMEOUT};
 
 #[derive(Debug, Default, Deserialize)]
 pub(super) struct Selection {
@@ -64,7 +64,7 @@ pub(super) async fn get(
 
 /// Lists jobs on a best-effort basis with a short timeout, for pages where they are optional.
 pub(super) async fn available(console: &Console) -> Vec<StreamingJobDescription> {
-    console.admin().list_jobs(None, SOON).await.unwrap_or_default().jobs
+    console.admin().list_jobs(None, OPTIONAL_TIMEOUT).await.unwrap_or_default().jobs
 }
 
 /// Returns `Running` or `Stopped` if the group belongs to the job of the same name. The metadata of all topics must
@@ -74,7 +74,7 @@ pub(super) async fn group_state(console: &Console, group: &str) -> Option<&'stat
     if !admin.network().view().topics.contains_key(job_names::state_topic(group).as_str()) {
         return None;
     }
-    let job = admin.list_jobs(Some(&[group.to_owned()]), SOON).await.ok()?.jobs.pop()?;
+    let job = admin.list_jobs(Some(&[group.to_owned()]), OPTIONAL_TIMEOUT).await.ok()?.jobs.pop()?;
     let is_own = console.ask(admin.is_job_group(group, &job.report.kind, true)).await.ok()?;
     is_own.then_some(if job.report.state.is_active() { "Running" } else { "Stopped" })
 }

@@ -9,7 +9,7 @@ use strandline_network::offsets::{LATEST, MAX_TIMESTAMP};
 use strandline_network::scheduler::{FetchMode, FetchOptions, FetchRange, FetchScheduler};
 use strandline_record::batches;
 
-use super::{Console, PATIENCE, SOON};
+use super::{Console, PATIENCE, OPTIONAL_TIMEOUT};
 
 /// The maximum number of partitions whose end offsets are looked up per request.
 const MAX_PARTITIONS: usize = 20_000;
@@ -21,7 +21,7 @@ pub(super) async fn ends(console: &Console, mut wanted: Vec<&TopicPartition>) ->
     wanted.sort_unstable();
     wanted.dedup();
     let wanted: Vec<_> = wanted.into_iter().take(MAX_PARTITIONS).map(|name| (name.clone(), LATEST)).collect();
-    let found = console.admin().offsets_soon(&wanted, false, SOON).await;
+    let found = console.admin().offsets_soon(&wanted, false, OPTIONAL_TIMEOUT).await;
     found.into_iter().map(|(name, listed)| (name, listed.offset)).collect()
 }
 
@@ -30,7 +30,7 @@ pub(super) struct Lags(HashMap<(TopicPartition, Offset), i64>);
 
 impl Lags {
     /// Counts the records between the committed offsets of these groups and the ends of their partitions.
-    pub(super) async fn of(
+    pub(super) async fn count(
         console: &Console,
         groups: Vec<&GroupOffsets>,
         ends: &HashMap<TopicPartition, Offset>,
@@ -41,7 +41,7 @@ impl Lags {
                 ranges.extend(ends.get(name).map(|end| (name.clone(), committed.offset, *end)));
             }
         }
-        let counts = console.admin().count_records(&ranges, SOON).await;
+        let counts = console.admin().count_records(&ranges, OPTIONAL_TIMEOUT).await;
         Lags(ranges.into_iter().map(|(name, start, _)| (name, start)).zip(counts).collect())
     }
 
@@ -62,7 +62,7 @@ pub(super) async fn behind(
     positions: Vec<(TopicPartition, Offset)>,
 ) -> HashMap<(String, i32), Timestamp> {
     let wanted: Vec<_> = positions.iter().map(|(name, _)| (name.clone(), MAX_TIMESTAMP)).collect();
-    let newest = console.admin().offsets_soon(&wanted, false, SOON).await;
+    let newest = console.admin().offsets_soon(&wanted, false, OPTIONAL_TIMEOUT).await;
     let known = positions.into_iter().filter(|(name, _)| newest.contains_key(name));
     // Compaction may have removed the record at this offset, so bound each range by bytes rather than by offset.
     let first_batch = |(name, offset)| FetchRange { byte_limit: 1, ..FetchRange::new(name, offset, Offset::MAX) };
@@ -76,7 +76,7 @@ pub(super) async fn behind(
     loop {
         let next = tokio::select! {
             next = scheduler.next() => next,
-            () = network.connector().clock.sleep(SOON) => return behind,
+            () = network.connector().clock.sleep(OPTIONAL_TIMEOUT) => return behind,
         };
         let Ok(Some((index, chunk))) = next else { return behind };
         let FetchRange { partition: name, start, .. } = &ranges[index];

@@ -68,7 +68,7 @@ pub use server::{ConsoleServer, serve};
 /// The timeout for requests to the cluster.
 const PATIENCE: Duration = Duration::from_secs(5);
 /// The shorter timeout for optional values, such as sizes.
-const SOON: Duration = Duration::from_secs(2);
+const OPTIONAL_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A console's permissions and optional features.
 #[derive(Debug, Clone, Default)]

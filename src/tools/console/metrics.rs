@@ -22,7 +22,7 @@ use strandline_network::metadata::CachedTopicMetadata;
 use strandline_network::offsets::{EARLIEST, LATEST};
 
 use super::answer::Problem;
-use super::{Console, PATIENCE, SOON};
+use super::{Console, PATIENCE, OPTIONAL_TIMEOUT};
 
 /// The number of groups whose offsets are fetched concurrently.
 const CONCURRENCY: usize = 32;
@@ -67,8 +67,8 @@ async fn add_topics(
     let (earliest, latest) = (at(EARLIEST), at(LATEST));
     let admin = console.admin();
     let (starts, ends) = futures_util::future::join(
-        admin.offsets_soon(&earliest, false, SOON),
-        admin.offsets_soon(&latest, false, SOON),
+        admin.offsets_soon(&earliest, false, OPTIONAL_TIMEOUT),
+        admin.offsets_soon(&latest, false, OPTIONAL_TIMEOUT),
     )
     .await;
     for name in &names {

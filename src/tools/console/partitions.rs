@@ -10,7 +10,7 @@ use strandline_network::offsets::{EARLIEST, LATEST};
 
 use super::answer::{Page, Params, Problem, Rows};
 use super::sizes::Sizes;
-use super::{Console, SOON, topics};
+use super::{Console, OPTIONAL_TIMEOUT, topics};
 
 #[derive(Debug, Serialize)]
 pub(super) struct PartitionRow {
@@ -39,9 +39,9 @@ pub(super) async fn get(
     let shown = page.slice((0..).zip(&topic.partitions).collect());
     let offsets = async |which| {
         let wanted = shown.iter().map(|(index, _)| (TopicPartition::new(&*name, *index), which));
-        console.admin().offsets_soon(&wanted.collect::<Vec<_>>(), false, SOON).await
+        console.admin().offsets_soon(&wanted.collect::<Vec<_>>(), false, OPTIONAL_TIMEOUT).await
     };
-    let (starts, ends, sizes) = tokio::join!(offsets(EARLIEST), offsets(LATEST), Sizes::of(&console));
+    let (starts, ends, sizes) = tokio::join!(offsets(EARLIEST), offsets(LATEST), Sizes::fetch(&console));
     let sizes = sizes.partitions();
     let rows = shown.iter().map(|(index, partition)| {
         let id = TopicPartition::new(&*name, *index);

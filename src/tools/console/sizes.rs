@@ -6,7 +6,7 @@ use futures_util::future::join_all;
 use strandline_admin::cluster::{LogDir, LogDirReplica};
 use strandline_common::ids::{NodeId, TopicPartition};
 
-use super::{Console, SOON};
+use super::{Console, OPTIONAL_TIMEOUT};
 
 /// The log directories of each broker that responded in time.
 #[derive(Debug, Default)]
@@ -14,14 +14,14 @@ pub(super) struct Sizes(pub(super) HashMap<NodeId, Vec<LogDir>>);
 
 impl Sizes {
     /// Requests the log directories of all brokers concurrently.
-    pub(super) async fn of(console: &Console) -> Sizes {
+    pub(super) async fn fetch(console: &Console) -> Sizes {
         let admin = console.admin();
         let clock = &admin.network().connector().clock;
         let brokers: Vec<NodeId> = admin.network().view().brokers.keys().copied().collect();
         let asking = brokers.into_iter().map(|id| async move {
             let dirs = tokio::select! {
                 answer = admin.describe_log_dirs(std::slice::from_ref(&id)) => answer.ok()?.pop()?.1.ok()?,
-                () = clock.sleep(SOON) => return None,
+                () = clock.sleep(OPTIONAL_TIMEOUT) => return None,
             };
             Some((id, dirs))
         });

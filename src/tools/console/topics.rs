@@ -18,7 +18,7 @@ use strandline_network::offsets::{EARLIEST, LATEST, ListedOffset};
 
 use super::answer::{Page, Params, Problem, Rows};
 use super::sizes::Sizes;
-use super::{Console, SOON};
+use super::{Console, OPTIONAL_TIMEOUT};
 
 /// The maximum number of partitions whose offsets are looked up per request.
 const MAX_PARTITIONS: usize = 20_000;
@@ -83,7 +83,7 @@ pub(super) async fn list(
         topics.retain(|topic| topic.name.to_lowercase().contains(&search));
     }
     let total = topics.len();
-    let sizes = Sizes::of(&console).await;
+    let sizes = Sizes::fetch(&console).await;
     if query.by_size.unwrap_or(false) {
         let sizes = sizes.topics();
         topics.sort_by_key(|topic| std::cmp::Reverse(sizes.get(&*topic.name).copied()));
@@ -101,7 +101,7 @@ pub(super) async fn get(
     Path(name): Path<String>,
 ) -> Result<Json<TopicRow>, Problem> {
     let topic = find(&console, &name).await?;
-    let sizes = Sizes::of(&console).await;
+    let sizes = Sizes::fetch(&console).await;
     let row = rows(&console, &[topic], &sizes).await.pop();
     let row = row.ok_or_else(|| Problem::missing(format!("there is no topic {name:?}")))?;
     // Ignore errors, because the user may not have permission to read configs.
@@ -128,13 +128,13 @@ async fn rows(console: &Console, topics: &[Arc<CachedTopicMetadata>], sizes: &Si
     }
     let offsets = |which| {
         let wanted: Vec<_> = wanted.iter().map(|partition| (partition.clone(), which)).collect();
-        async move { console.admin().offsets_soon(&wanted, false, SOON).await }
+        async move { console.admin().offsets_soon(&wanted, false, OPTIONAL_TIMEOUT).await }
     };
     let (starts, ends) = tokio::join!(offsets(EARLIEST), offsets(LATEST));
     let range =
         |(name, end): (&TopicPartition, &ListedOffset)| Some((name.clone(), starts.get(name)?.offset, end.offset));
     let ranges: Vec<OffsetRange> = ends.iter().filter_map(range).collect();
-    let counts = console.admin().count_records(&ranges, SOON).await;
+    let counts = console.admin().count_records(&ranges, OPTIONAL_TIMEOUT).await;
     let mut sums: HashMap<&str, (i64, Offset)> = HashMap::new();
     for ((partition, _, end), records) in ranges.iter().zip(counts) {
         let (all, written) = sums.entry(&partition.topic).or_default();

@@ -19,7 +19,7 @@ use strandline_protocol::messages::incremental_alter_configs::{
     AlterConfigsResource, AlterableConfig, IncrementalAlterConfigsRequest,
 };
 
-use super::{CALL, MirrorError};
+use super::{CALL_TIMEOUT, MirrorError};
 
 /// Kafka's config resource type for a topic.
 const TOPIC: i8 = 2;
@@ -188,7 +188,7 @@ pub(super) async fn describe(
         configuration_keys: None,
     };
     let request = DescribeConfigsRequest { resources: topics.iter().map(resource).collect(), ..Default::default() };
-    let response = offsets::retrying(cluster.network(), CALL, || cluster.network().call_any(&request)).await?;
+    let response = offsets::retrying(cluster.network(), CALL_TIMEOUT, || cluster.network().call_any(&request)).await?;
     let mut described = BTreeMap::new();
     for result in response.results {
         let mut configs = Configs::default();
@@ -231,7 +231,7 @@ pub(super) async fn alter(
     };
     let request =
         IncrementalAlterConfigsRequest { resources: edits.iter().map(resource).collect(), validate_only: false };
-    let response = offsets::retrying(target.network(), CALL, || target.network().call_any(&request)).await;
+    let response = offsets::retrying(target.network(), CALL_TIMEOUT, || target.network().call_any(&request)).await;
     let errors = response.map_err(MirrorError::Target)?.responses.into_iter().filter_map(|answer| {
         let error = outcome(answer.error_code, &answer.resource_name, answer.error_message.as_deref()).err()?;
         Some((answer.resource_name.to_string(), error))

@@ -21,7 +21,7 @@ use strandline_protocol::messages::produce::PartitionProduceResponse;
 use super::partition_copy::{Append, Leader, PartitionCopy};
 use super::requests::{self, Answers, PARTITION_BYTES, Ticket};
 use super::run::{Progress, Run};
-use super::{CALL, SCHEMAS};
+use super::{CALL_TIMEOUT, SCHEMAS};
 
 /// How long a fetch waits for records. `SHORT_WAIT` applies instead when other partitions of the same leader will soon
 /// be ready to fetch.
@@ -112,8 +112,8 @@ impl Run {
         let now = self.mirror.clock().monotonic();
         let progress = &mut *self.progress.lock();
         let mut due = Due::default();
-        due.doubted.extend(std::mem::take(&mut progress.doubts_source).then_some(Side::Source));
-        due.doubted.extend(std::mem::take(&mut progress.doubts_target).then_some(Side::Target));
+        due.doubted.extend(std::mem::take(&mut progress.is_source_metadata_stale).then_some(Side::Source));
+        due.doubted.extend(std::mem::take(&mut progress.is_target_metadata_stale).then_some(Side::Target));
         let is_full =
             progress.partition_copies.values().map(PartitionCopy::buffered).sum::<usize>() >= MAX_BUFFERED_BYTES;
         // Copy the schemas that existed at the start of the run before any other record.
@@ -178,7 +178,7 @@ impl Run {
             // Errors are ignored: the network client logs an outage, and the partitions request another refresh.
             _ = admin.network().refresh(MetadataRequestScope::Topics(&topics), false) => {}
             // Time out, because other metadata requests queue behind this one.
-            () = self.mirror.clock().sleep(CALL) => {}
+            () = self.mirror.clock().sleep(CALL_TIMEOUT) => {}
         }
         self.mirror.clock().sleep(2 * TICK).await;
     }
@@ -212,12 +212,12 @@ impl Run {
                 copy.failure = Some(format!("the {user}'s user needs {operation} on topic {:?}", ticket.id.topic));
             }
             if side == Side::Target {
-                copy.begin_again();
+                copy.restart();
             }
             copy.back_off(now);
             has_errors = true;
         }
-        *(if side == Side::Source { &mut progress.doubts_source } else { &mut progress.doubts_target }) |= has_errors;
+        *(if side == Side::Source { &mut progress.is_source_metadata_stale } else { &mut progress.is_target_metadata_stale }) |= has_errors;
     }
 
     /// Awaits a request, and records that its bytes are moving. On a slow link, one request can take minutes.
@@ -330,7 +330,7 @@ impl Run {
             });
         }
         for ticket in at_gap {
-            let end = requests::end_of_hole(source, &ticket).await.map(|end| vec![end]);
+            let end = requests::end_of_gap(source, &ticket).await.map(|end| vec![end]);
             self.answer((Side::Source, &[ticket]), end, |copy, ticket, end| {
                 copy.skip_to(&ticket.id, end, sent);
                 Ok(())

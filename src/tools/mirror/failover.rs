@@ -24,7 +24,7 @@ use super::configs::{self, Configs, Edits};
 use super::run::POLL;
 use super::topics::Copies;
 use super::writable::{self, fail_with};
-use super::{CALL, MirrorError, SCHEMAS};
+use super::{CALL_TIMEOUT, MirrorError, SCHEMAS};
 
 /// How long a failover waits for a topic's final end offsets.
 const END_OFFSETS_TIMEOUT: Duration = Duration::from_secs(30);
@@ -43,7 +43,7 @@ enum Report {
 }
 
 impl Report {
-    fn of(responses: &[Option<PartitionProduceResponse>]) -> Report {
+    fn from_responses(responses: &[Option<PartitionProduceResponse>]) -> Report {
         let has_code = |code| responses.iter().flatten().any(|response| response.error_code == code);
         if has_code(ErrorCode::POLICY_VIOLATION) {
             return Report::Stopped;
@@ -73,7 +73,7 @@ pub fn failover(
 ) -> BoxFuture<'_, Result<Vec<String>, MirrorError>> {
     Box::pin(async move {
         target.any().await.map_err(MirrorError::Target)?;
-        let target = Admin::with_network(target, CALL);
+        let target = Admin::with_network(target, CALL_TIMEOUT);
         let copies = Copies::read(&target, |_| true).await?;
         let chosen = choose(&copies, topics)?;
         let (stopping, mut failures) = freeze(&target, &copies, &chosen).await?;
@@ -141,11 +141,11 @@ async fn record_ends(target: &Admin, mut remaining: Vec<String>) -> Result<BTree
     let deadline = clock.monotonic() + END_OFFSETS_TIMEOUT;
     let mut failures = BTreeMap::new();
     while !remaining.is_empty() {
-        let responses = offsets::retrying(network, 2 * CALL, || writable::ask_leaders(network, &remaining)).await;
+        let responses = offsets::retrying(network, 2 * CALL_TIMEOUT, || writable::probe_leaders(network, &remaining)).await;
         let mut ends = BTreeMap::new();
         let mut waiting = BTreeMap::new();
         for (name, responses) in responses.map_err(MirrorError::Target)? {
-            match Report::of(&responses) {
+            match Report::from_responses(&responses) {
                 Report::Ends(found) => drop(ends.insert(name, found)),
                 Report::Stopped => {}
                 Report::Waiting(index) => {
@@ -212,7 +212,7 @@ mod tests {
     fn end_offset_is_final_only_when_stopping_and_replicated() {
         let response =
             |error_code, mirror_end| Some(PartitionProduceResponse { error_code, mirror_end, ..Default::default() });
-        let report = |second| Report::of(&[response(ErrorCode::OFFSET_NOT_AVAILABLE, 7), second]);
+        let report = |second| Report::from_responses(&[response(ErrorCode::OFFSET_NOT_AVAILABLE, 7), second]);
         assert_eq!(report(response(ErrorCode::OFFSET_NOT_AVAILABLE, 0)), Report::Ends(vec![7, 0]));
         assert_eq!(report(response(ErrorCode::OFFSET_NOT_AVAILABLE, -1)), Report::Waiting(1));
         assert_eq!(report(response(ErrorCode::OFFSET_OUT_OF_RANGE, 3)), Report::Waiting(1), "it is still mirroring");

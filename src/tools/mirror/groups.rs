@@ -20,7 +20,7 @@ use strandline_protocol::messages::describe_groups::DescribeGroupsRequest;
 
 use super::configs::{self, Edits};
 use super::run::{POLL, Run};
-use super::{CALL, Mirror, MirrorError, State};
+use super::{CALL_TIMEOUT, Mirror, MirrorError, State};
 
 /// How long a round waits before it warns about the open transaction that blocks it.
 const BLOCKED_WARNING_DELAY: Duration = Duration::from_secs(10);
@@ -90,7 +90,7 @@ impl Mirror {
         // Only a wildcard ACL matches the group name `*`. Any broker checks authorization before it looks up the group.
         let request = DescribeGroupsRequest { groups: vec!["*".into()], ..Default::default() };
         let source = self.source.network();
-        let sentence = match offsets::retrying(source, CALL, || source.call_any(&request)).await {
+        let sentence = match offsets::retrying(source, CALL_TIMEOUT, || source.call_any(&request)).await {
             Ok(response)
                 if response.groups.iter().any(|group| group.error_code == ErrorCode::GROUP_AUTHORIZATION_FAILED) =>
             {
@@ -103,7 +103,7 @@ impl Mirror {
     }
 
     /// Returns the partitions in which a group's offset is higher on the target than on the source.
-    pub(super) async fn further_here(&self, id: &str, group: &Group) -> Vec<TopicPartition> {
+    pub(super) async fn partitions_ahead_on_target(&self, id: &str, group: &Group) -> Vec<TopicPartition> {
         let target_offsets = offsets_of(&self.target, id, group.is_share_group).await.unwrap_or_default();
         let is_further = |(id, target): &(TopicPartition, CommittedOffset)| {
             group.offsets.get(id).is_some_and(|source| source.offset < target.offset)

@@ -57,7 +57,7 @@ pub use summary::MirrorSummary;
 /// The topic of the schema registry.
 const SCHEMAS: &str = "_schemas";
 /// The timeout of a single call to a cluster. A run retries failed calls.
-const CALL: Duration = Duration::from_secs(10);
+const CALL_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The source position at which mirroring of a topic starts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -194,7 +194,7 @@ impl Mirror {
     /// Creates a mirror without sending any request. The mirror needs exclusive use of both network clients, and closes
     /// them on drop.
     pub fn new(source: Arc<NetworkClient>, target: Arc<NetworkClient>, options: Options) -> Arc<Mirror> {
-        let [source, target] = [source, target].map(|network| Admin::with_network(network, CALL));
+        let [source, target] = [source, target].map(|network| Admin::with_network(network, CALL_TIMEOUT));
         Arc::new(Mirror { source, target, options })
     }
 

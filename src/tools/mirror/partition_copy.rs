@@ -27,7 +27,7 @@ pub(super) type Leader = (NodeId, LeaderEpoch);
 
 /// The topic-level properties that a partition copy needs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct LaneSpec {
+pub(super) struct TopicSpec {
     pub(super) source_id: Uuid,
     pub(super) target_id: Uuid,
     /// The source topic's `delete.retention.ms`, if the topic is compacted.
@@ -78,7 +78,7 @@ struct Position {
 /// The state of copying one partition.
 #[derive(Debug)]
 pub(super) struct PartitionCopy {
-    pub(super) spec: LaneSpec,
+    pub(super) spec: TopicSpec,
     /// The source's log start, or a later start that the user chose.
     wanted_start: Offset,
     position: Option<Position>,
@@ -98,7 +98,7 @@ pub(super) struct PartitionCopy {
 
 impl PartitionCopy {
     /// Creates the state for one partition. `start` is the user-requested start offset for an empty copy.
-    pub(super) fn new(spec: LaneSpec, start: Offset, generation: u64) -> PartitionCopy {
+    pub(super) fn new(spec: TopicSpec, start: Offset, generation: u64) -> PartitionCopy {
         PartitionCopy {
             spec,
             wanted_start: start,
@@ -125,7 +125,7 @@ impl PartitionCopy {
     }
 
     /// Discards the target's known end offset and all fetched batches.
-    pub(super) fn begin_again(&mut self) {
+    pub(super) fn restart(&mut self) {
         (self.position, self.target, self.is_appending) = (None, None, false);
         self.generation += 1;
     }
@@ -152,7 +152,7 @@ impl PartitionCopy {
     /// offsets.
     pub(super) fn note_target(&mut self, leader: Leader) {
         if self.target.is_some_and(|known| known != leader) {
-            self.begin_again();
+            self.restart();
         }
     }
 
@@ -228,7 +228,7 @@ impl PartitionCopy {
             position.verified_in = Some(current);
         } else if position.next > position.end {
             // The source may have lost only records that were fetched but not appended.
-            self.begin_again();
+            self.restart();
         } else {
             let from = end.clamp(position.start, (position.next - 1).max(position.start));
             self.lost(id, from);
@@ -248,7 +248,7 @@ impl PartitionCopy {
         if end < next && next > position.end {
             // Either the user-requested start offset does not exist, or the source lost records that were only fetched.
             self.wanted_start = self.wanted_start.min(end);
-            self.begin_again();
+            self.restart();
         } else if end < next {
             self.lost(id, end);
         } else if start > next {

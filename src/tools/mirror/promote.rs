@@ -100,7 +100,7 @@ impl Mirror {
             if group.is_active {
                 tracing::warn!("group {id:?} still has members on the source: their commits there are not copied");
             }
-            if let Some(partition) = self.further_here(id, group).await.first() {
+            if let Some(partition) = self.partitions_ahead_on_target(id, group).await.first() {
                 tracing::warn!(
                     "group {id:?} is further ahead on the target than on the source in {partition}, so its offset is \
                      unchanged"

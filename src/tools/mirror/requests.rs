@@ -18,7 +18,7 @@ use strandline_protocol::messages::produce::{
 };
 use strandline_protocol::{ApiKey, ErrorCode};
 
-use super::CALL;
+use super::CALL_TIMEOUT;
 use super::partition_copy::Append;
 
 /// The first version of Fetch that identifies topics by id.
@@ -75,7 +75,7 @@ pub(super) async fn append(
         partition_data,
     };
     let topic_data = by_topic(tickets.iter().zip(appends).map(data)).into_iter().map(topic).collect();
-    let request = ProduceRequest { transactional_id: None, acks: -1, timeout_ms: CALL.as_millis() as i32, topic_data };
+    let request = ProduceRequest { transactional_id: None, acks: -1, timeout_ms: CALL_TIMEOUT.as_millis() as i32, topic_data };
     // Use the connection for long-running requests, because this one waits for replication.
     let response = target.connection_for(leader, BrokerConnectionPurpose::Fetch).await?.call(&request).await?;
     let mut found = HashMap::new();
@@ -163,16 +163,16 @@ pub(super) async fn fetch(
 pub(super) async fn ranges(source: &NetworkClient, tickets: &[Ticket]) -> Answers<(Offset, Offset)> {
     let list = async |time| {
         let wanted = tickets.iter().map(|ticket| (TopicPartition::clone(&ticket.id), time)).collect();
-        list_offsets(source, &wanted, false, CALL).await
+        list_offsets(source, &wanted, false, CALL_TIMEOUT).await
     };
     let (starts, ends) = (list(EARLIEST).await?, list(LATEST).await?);
     Ok(tickets.iter().map(|ticket| Some((starts.get(&*ticket.id)?.offset, ends.get(&*ticket.id)?.offset))).collect())
 }
 
 /// Returns the partition's last stable offset if there are no batches between the ticket's offset and that offset.
-pub(super) async fn end_of_hole(source: &Arc<NetworkClient>, ticket: &Ticket) -> Result<Option<Offset>> {
+pub(super) async fn end_of_gap(source: &Arc<NetworkClient>, ticket: &Ticket) -> Result<Option<Offset>> {
     let (partition, offset) = (TopicPartition::clone(&ticket.id), ticket.offset);
     let fetch = FetchBatchesRequest { partition, offset, max_bytes: 1, read_committed: true, check_crcs: false };
-    let fetched = fetch.fetch(source, CALL).await?;
+    let fetched = fetch.fetch(source, CALL_TIMEOUT).await?;
     Ok(fetched.batches.is_empty().then_some(fetched.end))
 }

@@ -43,8 +43,8 @@ pub(super) struct Progress {
     /// Whether `_schemas` has been copied up to its end offset at the start of the run.
     pub(super) has_schemas: bool,
     /// Whether a request has failed since the copier last refreshed that cluster's metadata.
-    pub(super) doubts_source: bool,
-    pub(super) doubts_target: bool,
+    pub(super) is_source_metadata_stale: bool,
+    pub(super) is_target_metadata_stale: bool,
     /// The groups that the last round could not copy, and the reason for each.
     pub(super) refused_groups: BTreeMap<String, String>,
     warnings: HashSet<String>,

@@ -18,8 +18,8 @@ use strandline_network::offsets::{self, LATEST};
 use strandline_protocol::ErrorCode;
 
 use super::configs::{self, Configs, Edits, LeftOut, Plan};
-use super::partition_copy::{COPY_AGAIN, LaneSpec};
-use super::{CALL, Mirror, MirrorError, SCHEMAS, Start, State};
+use super::partition_copy::{COPY_AGAIN, TopicSpec};
+use super::{CALL_TIMEOUT, Mirror, MirrorError, SCHEMAS, Start, State};
 
 /// A kind of topic failure that affects how a run or promotion treats the other topics.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -37,7 +37,7 @@ pub(super) struct Surveyed {
     /// The topic's partition count on the source.
     pub(super) partitions: i32,
     /// The properties that its partition copies need. Set only while the topic is mirroring.
-    pub(super) spec: Option<LaneSpec>,
+    pub(super) spec: Option<TopicSpec>,
     pub(super) cause: Option<Cause>,
     /// The source topic's configs that are not copied.
     pub(super) left_out: Vec<LeftOut>,
@@ -102,7 +102,7 @@ impl Copies {
 }
 
 async fn view_of(cluster: &Admin) -> ClientResult<Arc<MetadataSnapshot>> {
-    offsets::retrying(cluster.network(), CALL, || cluster.network().refresh(MetadataRequestScope::All, false)).await
+    offsets::retrying(cluster.network(), CALL_TIMEOUT, || cluster.network().refresh(MetadataRequestScope::All, false)).await
 }
 
 /// Maps a failed request for a topic to the topic's state. `operation` is the permission that the request requires.
@@ -278,7 +278,7 @@ impl Mirror {
         let is_compacted = configs.get(key::CLEANUP_POLICY.name()).is_some_and(|policy| policy.contains("compact"));
         let tombstones_ms = configs.number(key::DELETE_RETENTION_MS.name()).filter(|_| is_compacted);
         let synced = target_configs.number(key::MIRROR_SYNCED_MS.name()).unwrap_or(0);
-        let spec = LaneSpec { source_id: topic.id, target_id: copy.id, tombstones_ms, synced };
+        let spec = TopicSpec { source_id: topic.id, target_id: copy.id, tombstones_ms, synced };
         Surveyed { state: State::Mirroring, spec: Some(spec), ..pending }
     }
 
@@ -396,7 +396,7 @@ impl Mirror {
         is_committed: bool,
     ) -> Result<HashMap<TopicPartition, Offset>, MirrorError> {
         let wanted = ids.iter().map(|id| (id.clone(), time)).collect();
-        let found = offsets::list_offsets(self.source.network(), &wanted, is_committed, CALL).await;
+        let found = offsets::list_offsets(self.source.network(), &wanted, is_committed, CALL_TIMEOUT).await;
         Ok(found.map_err(MirrorError::Source)?.into_iter().map(|(id, listed)| (id, listed.offset)).collect())
     }
 }

@@ -19,7 +19,7 @@ use super::configs;
 use super::partition_copy::Append;
 use super::requests::{self, Ticket};
 use super::topics::{Copies, partitions_of};
-use super::{CALL, MirrorError, SCHEMAS};
+use super::{CALL_TIMEOUT, MirrorError, SCHEMAS};
 
 /// Each partition leader's response, by topic and in partition order. An entry is `None` if the leader did not respond.
 pub(super) type Responses = BTreeMap<String, Vec<Option<PartitionProduceResponse>>>;
@@ -64,13 +64,13 @@ pub(super) async fn stop(target: &Admin, topics: &[String]) -> Result<(), Mirror
 
 /// Waits until each leader of these stopped topics accepts writes.
 pub(super) async fn until_writable(target: &Admin, topics: &[String]) -> Result<(), MirrorError> {
-    let writable = offsets::retrying(target.network(), 3 * CALL, || check_writable(target.network(), topics)).await;
+    let writable = offsets::retrying(target.network(), 3 * CALL_TIMEOUT, || check_writable(target.network(), topics)).await;
     writable.map_err(MirrorError::Target)
 }
 
 /// Fails with a retriable error unless every leader of these topics rejects mirror appends.
 async fn check_writable(target: &NetworkClient, topics: &[String]) -> Result<(), ClientError> {
-    for (topic, responses) in ask_leaders(target, topics).await? {
+    for (topic, responses) in probe_leaders(target, topics).await? {
         for (index, response) in (0..).zip(responses) {
             let id = TopicPartition::new(topic.as_str(), index);
             match response.map(|response| response.error_code) {
@@ -94,7 +94,7 @@ async fn check_writable(target: &NetworkClient, topics: &[String]) -> Result<(),
 
 /// Probes the leaders of these topics with an append that can never succeed. Each response's error code reveals the
 /// state of its partition. Topics that do not exist are omitted.
-pub(super) async fn ask_leaders(target: &NetworkClient, topics: &[String]) -> Result<Responses, ClientError> {
+pub(super) async fn probe_leaders(target: &NetworkClient, topics: &[String]) -> Result<Responses, ClientError> {
     let names: Vec<Arc<str>> = topics.iter().map(|name| name.as_str().into()).collect();
     let view = target.refresh(MetadataRequestScope::Topics(&names), false).await?;
     let topics: Vec<_> = names.iter().filter_map(|name| view.topics.get(name)).collect();
@@ -129,6 +129,6 @@ async fn probe_leader(
     let probe = Append { expected_end: -1, log_start: 0, batches: Bytes::new(), records: 0 };
     tokio::select! {
         answers = requests::append(target, leader, tickets, vec![probe; tickets.len()]) => answers.unwrap_or_default(),
-        () = target.connector().clock.sleep(CALL) => Vec::new(),
+        () = target.connector().clock.sleep(CALL_TIMEOUT) => Vec::new(),
     }
 }

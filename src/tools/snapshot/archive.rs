@@ -7,7 +7,7 @@ use std::io::{self, IoSlice, Read, Write};
 use std::path::{Component, Path, PathBuf};
 use std::sync::Arc;
 
-use strandline_log::fs::names::create_folder;
+use strandline_log::fs::names::create_partition_dir;
 use strandline_log::fs::{File, FileSystem, OpenMode};
 
 use super::CopyError;
@@ -131,7 +131,7 @@ pub fn unpack(fs: &dyn FileSystem, from: &Path, to: &Path) -> Result<(), CopyErr
             last = name.display().to_string();
             let path = to.join(&name);
             if let Some(dir) = path.parent().filter(|dir| *dir != to && *dir != current_dir) {
-                create_folder(fs, dir)?;
+                create_partition_dir(fs, dir)?;
                 current_dir = dir.to_owned();
             }
             let mut out =

@@ -258,7 +258,7 @@ impl AssembledLogDir {
     }
 
     /// Returns whether a broker has a replica of the partition.
-    fn has(&self, id: &TopicPartition, node: NodeId) -> bool {
+    fn has_replica(&self, id: &TopicPartition, node: NodeId) -> bool {
         self.image.partition(&id.topic, id.partition).is_some_and(|partition| partition.replicas.contains(&node))
     }
 
@@ -286,7 +286,7 @@ impl AssembledLogDir {
             (checkpoint::CLEANER, &self.cleaned),
         ];
         for (name, offsets) in checkpoints {
-            let own = offsets.iter().filter(|(id, _)| self.has(id, target.meta.node_id));
+            let own = offsets.iter().filter(|(id, _)| self.has_replica(id, target.meta.node_id));
             let own: CheckpointOffsets = own.map(|(id, offset)| (id.clone(), *offset)).collect();
             if !own.is_empty() {
                 write(name, &checkpoint::encode(&own))?;
@@ -357,7 +357,7 @@ pub fn distribute(
     for id in &ids {
         let name = id.to_string();
         let from = copy.root.join(&name);
-        let mut owners = targets.iter().filter(|target| copy.has(id, target.meta.node_id));
+        let mut owners = targets.iter().filter(|target| copy.has_replica(id, target.meta.node_id));
         let last = owners.next_back();
         for target in owners {
             copy_log(fs, &from, &target.root.join(&name))?;

@@ -150,7 +150,7 @@ fn seal(fs: &dyn FileSystem, root: &Path, manifest: Manifest) -> Result<Manifest
         let file = fs.open(&path, OpenMode::Read).map_err(CopyError::file(&path))?;
         let size = file.sync().and_then(|()| file.len()).map_err(CopyError::file(&path))?;
         let info = match name.ends_with(".log") {
-            true => FileInfo { size, crc: None, headers: Some(Headers::of(fs, &path)?.crc) },
+            true => FileInfo { size, crc: None, headers: Some(Headers::read(fs, &path)?.crc) },
             false => FileInfo { size, crc: Some(checksum(fs, &path)?), headers: None },
         };
         listed.insert(name, info);
@@ -273,7 +273,7 @@ impl AssembledLogDir {
     ) -> Result<Manifest, CopyError> {
         // Start a new incarnation, because a broker may open the snapshot directory directly.
         let lineage = Lineage { origin: Some(origin).filter(|_| !is_masked), ..Lineage::default() };
-        let cluster_id = self.begin_life(fs, &lineage, values, now)?;
+        let cluster_id = self.begin_incarnation(fs, &lineage, values, now)?;
         let target = TargetLogDir { root: self.root.clone(), meta: identity(&cluster_id, node) };
         self.finish(fs.as_ref(), &target, &target.voters(), FsyncMode::Lazy, now)?;
         let is_private = contains_secrets(&self.image);

@@ -44,7 +44,7 @@ pub struct Lineage<'a> {
 }
 
 /// Returns a topic's key prefix in the object store.
-pub(super) fn folder_in_store(cluster_id: &str, topic: &str, topic_id: Uuid) -> String {
+pub(super) fn store_prefix(cluster_id: &str, topic: &str, topic_id: Uuid) -> String {
     RemotePartitionDir { cluster_id: cluster_id.to_owned(), topic: topic.to_owned(), topic_id, partition: 0 }
         .topic_folder()
 }
@@ -84,7 +84,7 @@ pub fn origin_in_store(name: &str, topic: &RemoteStorageTopic) -> TopicOrigin {
     let count = topic.partitions.keys().max().map_or(0, |last| last + 1);
     let end = |index| topic.partitions.get(&index).map_or(0, |state| state.end().unwrap_or(state.log_start));
     TopicOrigin {
-        folder: folder_in_store(&topic.cluster_id, name, topic.topic_id),
+        folder: store_prefix(&topic.cluster_id, name, topic.topic_id),
         epoch: topic.partitions.values().map(latest_epoch).fold(0, i32::max).saturating_add(1),
         ends: Some((0..count).map(end).collect()),
         is_fork: false,
@@ -108,7 +108,7 @@ impl AssembledLogDir {
     ///
     /// # Errors
     /// [`CopyError`]. The directory is then left incomplete.
-    pub fn begin_life(
+    pub fn begin_incarnation(
         &mut self,
         fs: &SharedFs,
         lineage: &Lineage<'_>,
@@ -177,7 +177,7 @@ impl AssembledLogDir {
                 changes.extend(earlier.map(|_| (name.to_owned(), None)));
                 continue;
             };
-            let folder = folder_in_store(cluster_id, name, topic.id);
+            let folder = store_prefix(cluster_id, name, topic.id);
             let ids = || (0..).zip(&topic.partitions).map(|(index, _)| TopicPartition::new(name, index));
             let shares = lineage.shares_segments && is_tiered(image, name);
             let lacks_records = ids().any(|id| remote.contains_key(&id));

@@ -124,7 +124,7 @@ impl Restoring<'_> {
             shares_segments: false,
             as_of: as_of.as_ref(),
         };
-        let cluster_id = copy.begin_life(self.fs, &lineage, self.values, self.now)?;
+        let cluster_id = copy.begin_incarnation(self.fs, &lineage, self.values, self.now)?;
         let durability = self.options.durability();
         let target = |id: &NodeId| {
             let root: PathBuf = if is_alone { to.to_owned() } else { to.join(format!("broker-{id}")) };

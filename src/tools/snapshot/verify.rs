@@ -17,7 +17,7 @@ use strandline_record::batches;
 
 use super::CopyError;
 use super::folder::{Manifest, Reference, damaged, partition_of};
-use super::lineage::{folder_in_store, remote_ranges};
+use super::lineage::{store_prefix, remote_ranges};
 
 /// Memory-maps a file.
 #[allow(unsafe_code)]
@@ -40,7 +40,7 @@ pub(super) struct Headers {
 }
 
 impl Headers {
-    pub(super) fn of(fs: &dyn FileSystem, path: &Path) -> Result<Headers, CopyError> {
+    pub(super) fn read(fs: &dyn FileSystem, path: &Path) -> Result<Headers, CopyError> {
         let (bytes, mut headers) = (mapped(fs, path).map_err(CopyError::file(path))?, Headers::default());
         for batch in batches(&bytes).map_while(Result::ok) {
             let (offset, epoch) = (batch.base_offset().to_be_bytes(), batch.partition_leader_epoch().to_be_bytes());
@@ -67,7 +67,7 @@ impl Manifest {
             if let Some(damage) = damage_in(fs, &path).map_err(CopyError::file(&path))? {
                 return Err(damaged(&path, damage));
             }
-            let headers = Headers::of(fs, &path)?;
+            let headers = Headers::read(fs, &path)?;
             let (dir_name, file) = name.split_once('/').unwrap_or_default();
             let base = file.trim_end_matches(".log").parse().unwrap_or(0);
             let (partition, later) = (partition_of(dir_name), next.insert(dir_name, base));
@@ -94,7 +94,7 @@ impl Manifest {
         let image = read_metadata(fs, root)?.unwrap_or_default();
         let ranges = remote_ranges(fs, root, &image, &checkpoint::read(fs, root, checkpoint::LOG_START)?)?;
         let references = ranges.into_iter().filter_map(|(partition, offsets)| {
-            let folder = folder_in_store(&self.cluster_id, &partition.topic, image.topic(&partition.topic)?.id);
+            let folder = store_prefix(&self.cluster_id, &partition.topic, image.topic(&partition.topic)?.id);
             Some(Reference { partition, offsets, folder })
         });
         Ok(references.collect())

@@ -99,7 +99,7 @@ impl Buffer {
         self.sought.extend(partitions.iter().cloned());
     }
 
-    pub(crate) fn has_work(&self) -> bool {
+    pub(crate) fn has_in_progress(&self) -> bool {
         !self.in_progress.is_empty()
     }
 
@@ -111,7 +111,7 @@ impl Buffer {
 
     /// Returns whether there are in-progress messages that have not been marked as either finished or unfinished.
     pub(crate) fn is_undecided(&self) -> bool {
-        self.has_work() && !self.is_unfinished
+        self.has_in_progress() && !self.is_unfinished
     }
 
     /// Returns the position of each partition's first in-progress message if `is_unfinished` is set, or else an empty

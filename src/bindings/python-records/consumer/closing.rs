@@ -66,7 +66,7 @@ impl Inner {
     /// Determines whether the in-progress messages are finished, and returns the final `on_revoke` call if one is
     /// needed.
     fn last_callback(self: &Arc<Self>, py: Python<'_>, cause: CloseCause) -> PyResult<Option<LastCallback>> {
-        let is_working = self.buffer.lock().has_work();
+        let is_working = self.buffer.lock().has_in_progress();
         let is_finished = !is_working || self.taker.has_finished(py, cause)?;
         self.buffer.lock().settle(is_finished);
         let callbacks = self.callbacks.lock().clone();

@@ -48,7 +48,7 @@ use crate::consumer::reading::later;
 use crate::consumer::shared::CLOSE;
 use crate::message::Message;
 use inner::{Callbacks, Ends, Inner};
-use shared::{Most, Shared};
+use shared::{MaxRecords, Shared};
 
 pub use shared::{found_offset, found_time, wanted_times, with_start};
 
@@ -589,9 +589,9 @@ faces! {
         #[pyo3(signature = (max_records=None, timeout=Some(1.0)))]
         #[pyo3(text_signature = "($self, max_records=None, timeout=1.0)")]
         fn poll(
-            &self, py: Python<'_>, max_records: Option<Most>, #[pyo3(from_py_with = arg::timeout)] timeout: Option<f64>,
+            &self, py: Python<'_>, max_records: Option<MaxRecords>, #[pyo3(from_py_with = arg::timeout)] timeout: Option<f64>,
         ) -> PyResult<Py<PyAny>> {
-            reading::poll(py, self.0.inner()?, shared::most(max_records)?, convert::timeout(timeout)?)
+            reading::poll(py, self.0.inner()?, shared::check_max_records(max_records)?, convert::timeout(timeout)?)
         }
 
         fn __iter__(slf: &Bound<'_, Self>) -> PyResult<Loop> {
@@ -659,9 +659,9 @@ faces! {
         #[pyo3(signature = (max_records=None, timeout=Some(1.0)))]
         #[pyo3(text_signature = "($self, max_records=None, timeout=1.0)")]
         fn poll(
-            slf: &Bound<'_, Self>, max_records: Option<Most>, #[pyo3(from_py_with = arg::timeout)] timeout: Option<f64>,
+            slf: &Bound<'_, Self>, max_records: Option<MaxRecords>, #[pyo3(from_py_with = arg::timeout)] timeout: Option<f64>,
         ) -> PyResult<Coroutine> {
-            let (limit, timeout) = (shared::most(max_records)?, convert::timeout(timeout)?);
+            let (limit, timeout) = (shared::check_max_records(max_records)?, convert::timeout(timeout)?);
             slf.get().0.inner()?.check_not_processing()?;
             later("AsyncConsumer.poll", slf, limit, Some(timeout))
         }

@@ -130,7 +130,7 @@ pub fn with_start<'py>(
 }
 
 /// Validates the `max_records` argument of `poll`.
-pub(crate) fn most(max_records: Option<Most>) -> PyResult<Option<usize>> {
+pub(crate) fn check_max_records(max_records: Option<MaxRecords>) -> PyResult<Option<usize>> {
     match max_records.map(|limit| limit.0) {
         Some(limit) if limit < 1 => Err(errors::invalid(format!(
             "max_records is {limit}: it must be at least 1; poll(timeout=0) returns without waiting"
@@ -141,13 +141,13 @@ pub(crate) fn most(max_records: Option<Most>) -> PyResult<Option<usize>> {
 
 /// The first argument of `poll`. A float gets a specific error, because confluent-kafka takes the timeout in this
 /// position.
-pub(crate) struct Most(i64);
+pub(crate) struct MaxRecords(i64);
 
-impl<'py> FromPyObject<'_, 'py> for Most {
+impl<'py> FromPyObject<'_, 'py> for MaxRecords {
     type Error = PyErr;
 
-    fn extract(object: Borrowed<'_, 'py, PyAny>) -> PyResult<Most> {
-        object.extract().map(Most).map_err(|error: PyErr| match object.cast::<pyo3::types::PyFloat>() {
+    fn extract(object: Borrowed<'_, 'py, PyAny>) -> PyResult<MaxRecords> {
+        object.extract().map(MaxRecords).map_err(|error: PyErr| match object.cast::<pyo3::types::PyFloat>() {
             Ok(seconds) => pyo3::exceptions::PyTypeError::new_err(format!(
                 "the first argument of poll is max_records, an integer: to wait, write poll(timeout={:?}), which \
                  returns a list of messages",

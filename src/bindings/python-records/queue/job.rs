@@ -20,7 +20,7 @@ const UNWIND_GRACE: Duration = Duration::from_secs(1);
 /// Returns the outcome of a job whose processing raised an exception. Ctrl-C, cancellation and a successful
 /// `SystemExit` are clean shutdowns, not job failures. `GeneratorExit` counts as a failure, because it may hide an
 /// exception in the generator's caller.
-pub(super) fn after_error(error: &Bound<'_, PyAny>) -> ShareRecordOutcome {
+pub(super) fn outcome_for_exception(error: &Bound<'_, PyAny>) -> ShareRecordOutcome {
     let is_failure = match error.is_instance_of::<PySystemExit>() {
         true => error.getattr("code").and_then(|code| code.is_truthy()).unwrap_or(true),
         false => error.is_instance_of::<PyException>() || error.is_instance_of::<PyGeneratorExit>(),
@@ -29,7 +29,7 @@ pub(super) fn after_error(error: &Bound<'_, PyAny>) -> ShareRecordOutcome {
 }
 
 /// A job that this process has acquired. Dropping it without an acknowledgement releases it.
-pub(super) struct Held {
+pub(super) struct AcquiredJob {
     /// Keeps the queue open.
     pub(super) queue: Py<NativeQueue>,
     id: ShareConsumerRecordId,
@@ -43,7 +43,7 @@ pub(super) struct Held {
     is_aside: AtomicBool,
 }
 
-impl Held {
+impl AcquiredJob {
     /// Acknowledges the job. Repeating the same outcome has no effect, and a different outcome is an error.
     pub(super) fn decide(&self, decision: ShareRecordOutcome) -> PyResult<bool> {
         let queue = self.queue.get().queue()?;
@@ -100,7 +100,7 @@ impl Held {
     }
 }
 
-impl Drop for Held {
+impl Drop for AcquiredJob {
     fn drop(&mut self) {
         if self.decided.get_mut().is_none() && *self.is_aside.get_mut() {
             // This fails in a forked child, where the queue does not exist.
@@ -138,13 +138,13 @@ impl Drop for Held {
 /// ...             print(job.value, job.deliveries)
 /// b'welcome' 1
 #[pyclass(frozen, extends = Message, module = "strandline")]
-pub struct Job(pub(super) Held);
+pub struct Job(pub(super) AcquiredJob);
 
 impl Job {
     /// Creates the Python object for an acquired record.
     pub(super) fn create(native: &Bound<'_, NativeQueue>, job: &queue::ShareConsumerRecord) -> PyResult<Py<Job>> {
         let batch = Arc::new(MessageBatch::read(&job.record, native.get().source.registry().cloned()));
-        let held = Held {
+        let held = AcquiredJob {
             queue: native.clone().unbind(),
             id: job.id,
             deliveries: job.deliveries,
@@ -256,7 +256,7 @@ impl Job {
         _traceback: &Bound<'_, PyAny>,
     ) -> PyResult<()> {
         if !self.0.is_decided() {
-            self.0.decide(error.map_or(ShareRecordOutcome::Accept, after_error))?;
+            self.0.decide(error.map_or(ShareRecordOutcome::Accept, outcome_for_exception))?;
         }
         Ok(())
     }

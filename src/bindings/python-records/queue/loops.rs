@@ -25,7 +25,7 @@ use strandline_python_runtime::errors;
 use strandline_python_runtime::loops::has_raised;
 
 use super::NativeQueue;
-use super::job::{Job, after_error};
+use super::job::{Job, outcome_for_exception};
 
 /// The state of a loop over a queue.
 #[derive(Clone, Default)]
@@ -112,7 +112,7 @@ impl Current {
         let ended = Python::try_attach(|py| {
             let error = PyErr::take(py);
             let ended = match error.as_ref().filter(|error| !error.is_instance_of::<PyGeneratorExit>(py)) {
-                Some(error) => job.get().0.decide(after_error(error.value(py))).map(drop),
+                Some(error) => job.get().0.decide(outcome_for_exception(error.value(py))).map(drop),
                 None => self.end_without_error(job.bind(py)),
             };
             let ended = ended.map_err(|error| handle_drop_error(py, error)).ok();

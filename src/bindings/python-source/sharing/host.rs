@@ -35,7 +35,7 @@ struct HostedBrokers {
 
 impl DirectoryHost {
     /// Returns this process's host for a directory, creating it if necessary.
-    pub(super) fn of(py: Python<'_>, dir: SharedDir) -> PyResult<Arc<DirectoryHost>> {
+    pub(super) fn get_or_create(py: Python<'_>, dir: SharedDir) -> PyResult<Arc<DirectoryHost>> {
         let hosts = &runtime::local::<DirectoryHosts>()?.0;
 
         // If the directory was renamed, its previous brokers may not have detected that yet, so wait for them to fail.

@@ -60,7 +60,7 @@ impl DirectoryLease {
         let (path, id, owners): PickledLease = serde_json::from_str(json).map_err(io::Error::from)?;
         let Some(dir) = SharedDir::reopen(&path, id) else { return Ok(None) };
 
-        let lease = DirectoryLease::new(DirectoryHost::of(py, dir)?);
+        let lease = DirectoryLease::new(DirectoryHost::get_or_create(py, dir)?);
         lease.routes.lock().update(owners);
         *lease.state.lock() = LeaseState::Unpickled;
         Ok(Some(lease))

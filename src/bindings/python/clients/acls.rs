@@ -25,7 +25,7 @@ faces! {
         ///     If the cluster has no authorizer.
         fn create_acls(&self, py, acls: Vec<AclArgument>) -> Call {
             let acls: Vec<_> = acls.into_iter().map(|given| given.0).collect();
-            let admin = self.source()?.asker()?;
+            let admin = self.source()?.owned_admin()?;
             Ok(Call::new(async move { done(admin.create_acls(&acls).await) }, nothing))
         }
 
@@ -75,7 +75,7 @@ faces! {
         ) -> Call {
             let texts = [principal, operation, resource_type, resource_name, pattern_type, host, permission];
             let filter = filter(texts)?;
-            let admin = self.source()?.asker()?;
+            let admin = self.source()?.owned_admin()?;
             Ok(Call::new(async move { admin.describe_acls(&filter).await }, |py, found| {
                 list(py, &found, |entry| acl(py, entry))
             }))
@@ -130,7 +130,7 @@ faces! {
             if filter == Default::default() {
                 return Err(PyTypeError::new_err("specify at least one field of the ACLs to delete"));
             }
-            let admin = self.source()?.asker()?;
+            let admin = self.source()?.owned_admin()?;
             Ok(Call::new(async move { admin.delete_acls(&filter).await }, |py, found| {
                 list(py, &found, |entry| acl(py, entry))
             }))

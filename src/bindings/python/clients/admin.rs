@@ -220,7 +220,7 @@ faces! {
         /// names : str, Topic or list of str or Topic
         ///     Topics to delete.
         fn delete_topics(&self, py, #[pyo3(from_py_with = arg::topic_names)] names: Vec<String>) -> Call {
-            let admin = self.source()?.asker()?;
+            let admin = self.source()?.owned_admin()?;
             Ok(Call::new(async move { done(admin.delete_topics(&names).await) }, nothing))
         }
 
@@ -237,7 +237,7 @@ faces! {
         ///     The topic names, sorted.
         #[pyo3(signature = (internal=false))]
         fn list_topics(&self, py, internal: bool) -> Call {
-            let admin = self.source()?.asker()?;
+            let admin = self.source()?.owned_admin()?;
             Ok(Call::new(async move { admin.list_topics(internal).await }, |py, found| {
                 Ok(PyList::new(py, found.iter().map(|topic| &*topic.name))?.into_any().unbind())
             }))
@@ -256,7 +256,7 @@ faces! {
         ///     Each topic's partitions, leaders and replicas.
         #[pyo3(signature = (names=None))]
         fn describe_topics(&self, py, #[pyo3(from_py_with = arg::topic_names)] names: Option<Vec<String>>) -> Call {
-            let admin = self.source()?.asker()?;
+            let admin = self.source()?.owned_admin()?;
             let asking = async move {
                 match names {
                     None => admin.list_topics(false).await,
@@ -293,7 +293,7 @@ faces! {
             total: Option<i32>,
         ) -> Call {
             let total = either!(required num_partitions, total)?;
-            let admin = self.source()?.asker()?;
+            let admin = self.source()?.owned_admin()?;
             Ok(Call::new(async move { done(admin.create_partitions(&[(topic, total)], false).await) }, nothing))
         }
 
@@ -332,7 +332,7 @@ faces! {
             group: Option<String>,
         ) -> Call {
             let resource = [convert::config_resource(topic, either!(group_id, group)?, broker, all_brokers)?];
-            let admin = self.source()?.asker()?;
+            let admin = self.source()?.owned_admin()?;
             Ok(Call::new(async move { all(admin.describe_configs(&resource, documentation).await) }, |py, found| {
                 let entries: Vec<_> = found.into_iter().flat_map(|(_, entries)| entries).collect();
                 Ok(configs(py, &entries)?.into_any().unbind())
@@ -411,7 +411,7 @@ faces! {
             changes.extend(delete.unwrap_or_default().into_iter().map(ConfigChange::Delete));
             changes.extend(with(append, ConfigChange::Append)?);
             changes.extend(with(subtract, ConfigChange::Subtract)?);
-            let admin = self.source()?.asker()?;
+            let admin = self.source()?.owned_admin()?;
             let altering = async move { done(admin.alter_configs(&[(resource, changes)], dry_run).await) };
             Ok(Call::new(altering, nothing))
         }
@@ -423,7 +423,7 @@ faces! {
         /// list of GroupListing
         ///     Each group's ID, type and state.
         fn list_groups(&self, py) -> Call {
-            let admin = self.source()?.asker()?;
+            let admin = self.source()?.owned_admin()?;
             Ok(Call::new(async move { admin.list_groups().await }, |py, found| {
                 list(py, &found, |group| {
                     let fields = (&group.id, &group.protocol_type, &group.state, &group.group_type);
@@ -444,7 +444,7 @@ faces! {
         /// list of GroupDescription
         ///     Each group's state, members and partition assignments.
         fn describe_groups(&self, py, #[pyo3(from_py_with = arg::groups)] groups: Vec<String>) -> Call {
-            let admin = self.source()?.asker()?;
+            let admin = self.source()?.owned_admin()?;
             Ok(Call::new(async move { all(admin.describe_groups(&groups).await) }, |py, found| {
                 list(py, &found, |(_, one)| group(py, one))
             }))
@@ -464,7 +464,7 @@ faces! {
         /// GroupIdNotFoundError
         ///     If a group does not exist.
         fn delete_groups(&self, py, #[pyo3(from_py_with = arg::groups)] groups: Vec<String>) -> Call {
-            let admin = self.source()?.asker()?;
+            let admin = self.source()?.owned_admin()?;
             Ok(Call::new(async move { done(admin.delete_groups(&groups).await) }, nothing))
         }
 
@@ -484,7 +484,7 @@ faces! {
         #[pyo3(signature = (group_id, partitions=None))]
         fn committed_offsets(&self, py, group_id: String, partitions: Option<PartitionsArgument>) -> Call {
             let partitions = partitions.map(types::names);
-            let admin = self.source()?.asker()?;
+            let admin = self.source()?.owned_admin()?;
             let asking = async move { admin.group_offsets(&group_id, partitions.as_deref()).await };
             Ok(Call::new(asking, |py, found| {
                 Ok(types::by_partition(py, &found, |committed| types::committed(py, committed))?.into_any().unbind())
@@ -531,7 +531,7 @@ faces! {
         ) -> Call {
             let (group, offsets) = (either!(required group_id, group)?, spelling::required("offsets", offsets)?);
             let offsets = offsets.into_iter().map(|(named, commit)| (named.0, commit.0)).collect();
-            let admin = self.source()?.asker()?;
+            let admin = self.source()?.owned_admin()?;
             Ok(Call::new(async move { admin.alter_group_offsets(&group, &offsets).await }, nothing))
         }
 
@@ -554,7 +554,7 @@ faces! {
         fn delete_offsets(&self, py, group_id: Option<String>, partitions: Option<PartitionsArgument>, group: Option<String>) -> Call {
             let group = either!(required group_id, group)?;
             let partitions = types::names(spelling::required("partitions", partitions)?);
-            let admin = self.source()?.asker()?;
+            let admin = self.source()?.owned_admin()?;
             Ok(Call::new(async move { done(admin.delete_group_offsets(&group, &partitions).await) }, nothing))
         }
 
@@ -565,7 +565,7 @@ faces! {
         /// ClusterDescription
         ///     The cluster ID, controller and brokers.
         fn describe_cluster(&self, py) -> Call {
-            let admin = self.source()?.asker()?;
+            let admin = self.source()?.owned_admin()?;
             Ok(Call::new(async move { admin.describe_cluster().await }, |py, found| cluster(py, &found)))
         }
 
@@ -582,7 +582,7 @@ faces! {
         ///     Each directory's disk usage and replica sizes.
         #[pyo3(signature = (brokers=None))]
         fn describe_log_dirs(&self, py, #[pyo3(from_py_with = arg::brokers)] brokers: Option<Vec<NodeId>>) -> Call {
-            let admin = self.source()?.asker()?;
+            let admin = self.source()?.owned_admin()?;
             let asking = async move { all(admin.describe_log_dirs(&brokers.unwrap_or_default()).await) };
             Ok(Call::new(asking, |py, found| log_dirs(py, &found)))
         }

@@ -18,19 +18,19 @@ use crate::clients::admin::{Admin, AdminState, AsyncAdmin};
 use crate::clients::described::{done, list};
 
 /// The arguments common to all methods that move replicas.
-pub(crate) struct Moving {
+pub(crate) struct MoveArguments {
     options: ReassignmentOptions,
     within: Option<Duration>,
     callback: Option<Arc<Py<PyAny>>>,
 }
 
-impl Moving {
+impl MoveArguments {
     pub(crate) fn new(
         dry_run: bool,
         throttle: Option<i64>,
         timeout: Option<f64>,
         progress: Option<&Bound<'_, PyAny>>,
-    ) -> PyResult<Moving> {
+    ) -> PyResult<MoveArguments> {
         if let Some(rate) = throttle.filter(|rate| *rate < 1) {
             return Err(errors::invalid(format!("throttle is {rate}: it must be at least 1 byte per second, or None")));
         }
@@ -48,7 +48,7 @@ impl Moving {
             ..ReassignmentOptions::default()
         };
         let callback = callback.map(|callback| Arc::new(callback.unbind()));
-        Ok(Moving { options, within: convert::timeout(timeout)?, callback })
+        Ok(MoveArguments { options, within: convert::timeout(timeout)?, callback })
     }
 
     /// Returns a call that runs `moves` with these options, reports its progress and enforces the timeout.
@@ -171,7 +171,7 @@ faces! {
             #[pyo3(from_py_with = arg::timeout)] timeout: Option<f64>,
             progress: Option<&Bound<'_, PyAny>>,
         ) -> Call {
-            let (admin, moving) = (self.source()?.asker()?, Moving::new(dry_run, throttle, timeout, progress)?);
+            let (admin, moving) = (self.source()?.owned_admin()?, MoveArguments::new(dry_run, throttle, timeout, progress)?);
             Ok(moving.call(|options| async move { admin.balance(&options).await.map_err(errors::client) }))
         }
 
@@ -224,7 +224,7 @@ faces! {
             #[pyo3(from_py_with = arg::timeout)] timeout: Option<f64>,
             progress: Option<&Bound<'_, PyAny>>,
         ) -> Call {
-            let (admin, moving) = (self.source()?.asker()?, Moving::new(dry_run, throttle, timeout, progress)?);
+            let (admin, moving) = (self.source()?.owned_admin()?, MoveArguments::new(dry_run, throttle, timeout, progress)?);
             Ok(moving.call(|options| async move {
                 admin.drain(&brokers, keep_vote, &options).await.map_err(errors::client)
             }))
@@ -270,7 +270,7 @@ faces! {
             progress: Option<&Bound<'_, PyAny>>,
         ) -> Call {
             let targets: Vec<_> = targets.into_iter().map(|(named, replicas)| (named.0, replicas)).collect();
-            let (admin, moving) = (self.source()?.asker()?, Moving::new(dry_run, throttle, timeout, progress)?);
+            let (admin, moving) = (self.source()?.owned_admin()?, MoveArguments::new(dry_run, throttle, timeout, progress)?);
             Ok(moving.call(|options| async move { admin.reassign(&targets, &options).await.map_err(errors::client) }))
         }
 
@@ -290,7 +290,7 @@ faces! {
         ///     If there is no reassignment to cancel.
         fn alter_partition_reassignments(&self, py, targets: HashMap<PartitionArgument, Option<Vec<NodeId>>>) -> Call {
             let targets: Vec<_> = targets.into_iter().map(|(named, replicas)| (named.0, replicas)).collect();
-            let admin = self.source()?.asker()?;
+            let admin = self.source()?.owned_admin()?;
             Ok(Call::new(async move { done(admin.alter_reassignments(&targets).await) }, nothing))
         }
 
@@ -301,7 +301,7 @@ faces! {
         /// dict of TopicPartition to Reassignment
         ///     The replicas being added to and removed from each partition.
         fn list_partition_reassignments(&self, py) -> Call {
-            let admin = self.source()?.asker()?;
+            let admin = self.source()?.owned_admin()?;
             Ok(Call::new(async move { admin.list_reassignments(None).await }, |py, moving| {
                 let moving = moving.into_iter().map(|one| (one.partition.clone(), one)).collect();
                 let result = types::by_partition(py, &moving, |one| {
@@ -329,7 +329,7 @@ faces! {
         #[pyo3(signature = (broker=None, *, node=None))]
         fn unregister(&self, py, broker: Option<NodeId>, node: Option<NodeId>) -> Call {
             let node = either!(required broker, node)?;
-            let admin = self.source()?.asker()?;
+            let admin = self.source()?.owned_admin()?;
             Ok(Call::new(async move { admin.unregister(node).await }, nothing))
         }
     }

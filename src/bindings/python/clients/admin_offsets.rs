@@ -21,7 +21,7 @@ impl AdminState {
         wanted: HashMap<TopicPartition, Timestamp>,
         value: impl Fn(Python<'_>, &ListedOffset) -> PyResult<Py<PyAny>> + Send + 'static,
     ) -> PyResult<Call> {
-        let admin = self.source()?.asker()?;
+        let admin = self.source()?.owned_admin()?;
         Ok(Call::new(async move { admin.list_offsets(&wanted).await }, move |py, found| {
             let result = types::by_partition(py, &found, |listed| Ok(value(py, listed)?.into_bound(py)))?;
             Ok(result.into_any().unbind())
@@ -79,7 +79,7 @@ faces! {
         ///     The number of records in each range.
         fn count_records(&self, py, ranges: HashMap<PartitionArgument, (Offset, Offset)>) -> Call {
             let ranges: Vec<_> = ranges.into_iter().map(|(named, (start, end))| (named.0, start, end)).collect();
-            let admin = self.source()?.asker()?;
+            let admin = self.source()?.owned_admin()?;
             let counting = async move {
                 let counts = admin.count_records_without_deadline(&ranges, PATIENCE).await;
                 Ok(ranges.into_iter().map(|(partition, ..)| partition).zip(counts).collect::<HashMap<_, _>>())
@@ -119,7 +119,7 @@ faces! {
         ///     The new start offset of each partition.
         fn delete_records(&self, py, before: HashMap<PartitionArgument, Offset>) -> Call {
             let before: Vec<_> = before.into_iter().map(|(named, offset)| (named.0, offset)).collect();
-            let admin = self.source()?.asker()?;
+            let admin = self.source()?.owned_admin()?;
             Ok(Call::new(async move { all(admin.delete_records(&before).await) }, |py, done| {
                 let done: HashMap<_, _> = done.into_iter().collect();
                 let result = types::by_partition(py, &done, |offset| Ok(offset.into_pyobject(py)?.into_any()))?;

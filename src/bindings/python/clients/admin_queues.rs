@@ -35,7 +35,7 @@ faces! {
         #[pyo3(signature = (group_id=None, *, group=None))]
         fn count_jobs(&self, py, group_id: Option<String>, group: Option<String>) -> Call {
             let group = either!(required group_id, group)?;
-            let admin = self.source()?.asker()?;
+            let admin = self.source()?.owned_admin()?;
             Ok(Call::new(async move { admin.share_group_jobs(&group).await }, |py, found| {
                 let result = types::by_partition(py, &found, |jobs| {
                     names::types::JobCounts.call(py, (jobs.start, jobs.lag, jobs.waiting(), jobs.locked, jobs.given_up))
@@ -78,7 +78,7 @@ faces! {
             let mut consumer = Consumer::new(source.connector()?, &values).map_err(errors::client)?;
             let values = source.values(py, ConfigScope::Producer, None, None, &redrive::PRODUCER)?;
             let producer = Producer::new(source.connector()?, &values).map_err(errors::client)?;
-            let admin = source.asker()?;
+            let admin = source.owned_admin()?;
             let sending = async move { redrive::redrive(&admin, &mut consumer, &producer, &group, &dead_letter).await };
             Ok(Call::new(sending, |py, done| Ok(names::types::Redriven.call(py, (done.sent, done.skipped))?.unbind())))
         }

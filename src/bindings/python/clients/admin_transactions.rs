@@ -25,7 +25,7 @@ faces! {
         ///     Each transactional ID with its state and producer ID.
         #[pyo3(signature = (states=None))]
         fn list_transactions(&self, py, #[pyo3(from_py_with = arg::states)] states: Option<Vec<String>>) -> Call {
-            let admin = self.source()?.asker()?;
+            let admin = self.source()?.owned_admin()?;
             let asking = async move { admin.list_transactions(&states.unwrap_or_default(), &[]).await };
             Ok(Call::new(asking, |py, found| {
                 list(py, &found, |one| names::types::TransactionListing.call(py, (&one.id, &one.state, one.producer_id)))
@@ -49,7 +49,7 @@ faces! {
         /// TransactionalIdNotFoundError
         ///     If an ID does not exist.
         fn describe_transactions(&self, py, #[pyo3(from_py_with = arg::ids)] ids: Vec<String>) -> Call {
-            let admin = self.source()?.asker()?;
+            let admin = self.source()?.owned_admin()?;
             Ok(Call::new(async move { all(admin.describe_transactions(&ids).await) }, |py, found| {
                 list(py, &found, |(_, one)| transaction(py, one))
             }))
@@ -72,7 +72,7 @@ faces! {
         /// TransactionalIdNotFoundError
         ///     If the ID does not exist.
         fn abort_transaction(&self, py, id: String) -> Call {
-            let admin = self.source()?.asker()?;
+            let admin = self.source()?.owned_admin()?;
             Ok(Call::new(async move { admin.abort_transaction(&id).await }, |py, was_open| {
                 Ok(was_open.into_pyobject(py)?.to_owned().into_any().unbind())
             }))

@@ -71,7 +71,7 @@ faces! {
             let renewers = principals(renewers.unwrap_or_default())?;
             let owner = owner.as_deref().map(parse::<Principal>).transpose()?;
             let lifetime = max_lifetime.as_ref().map(|given| length("max_lifetime", given)).transpose()?;
-            let admin = self.source()?.asker()?;
+            let admin = self.source()?.owned_admin()?;
             let creating = async move { admin.create_delegation_token(owner.as_ref(), &renewers, lifetime).await };
             Ok(Call::new(creating, |py, token| Ok(convert_token(py, &token)?.unbind())))
         }
@@ -102,7 +102,7 @@ faces! {
         #[pyo3(signature = (token, period=None))]
         fn renew_delegation_token(&self, py, token: TokenArgument, period: Option<Bound<'_, PyAny>>) -> Call {
             let period = period.as_ref().map(|given| length("period", given)).transpose()?;
-            let admin = self.source()?.asker()?;
+            let admin = self.source()?.owned_admin()?;
             Ok(Call::new(async move { admin.renew_delegation_token(&token.0, period).await }, clamped_datetime))
         }
 
@@ -134,7 +134,7 @@ faces! {
         #[pyo3(signature = (token, after=None))]
         fn expire_delegation_token(&self, py, token: TokenArgument, after: Option<Bound<'_, PyAny>>) -> Call {
             let after = after.as_ref().map(|given| length("after", given)).transpose()?;
-            let admin = self.source()?.asker()?;
+            let admin = self.source()?.owned_admin()?;
             Ok(Call::new(async move { admin.expire_delegation_token(&token.0, after).await }, clamped_datetime))
         }
 
@@ -163,7 +163,7 @@ faces! {
             #[pyo3(from_py_with = arg::owners)] owners: Option<Vec<String>>,
         ) -> Call {
             let owners = owners.map(principals).transpose()?;
-            let admin = self.source()?.asker()?;
+            let admin = self.source()?.owned_admin()?;
             let asking = async move { admin.describe_delegation_tokens(owners.as_deref()).await };
             Ok(Call::new(asking, |py, found| list(py, &found, |token| convert_token(py, token))))
         }

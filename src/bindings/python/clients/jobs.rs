@@ -21,7 +21,7 @@ fn invalid(error: impl ToString) -> PyErr {
 impl Admin {
     /// Return the jobs, and the error for each unreadable state topic.
     fn _jobs(&self, py: Python<'_>, names: Option<Vec<String>>, with_lag: bool, timeout: f64) -> PyResult<Py<PyAny>> {
-        let admin = self.0.source()?.asker()?;
+        let admin = self.0.source()?.owned_admin()?;
         let within = Duration::try_from_secs_f64(timeout).map_err(invalid)?.min(admin.timeout());
         let listing = async move {
             let mut listing = admin.list_jobs(names.as_deref(), within).await?;
@@ -41,7 +41,7 @@ impl Admin {
 
     /// Return the lag for a report's positions, or `None` if it cannot be measured.
     fn _job_lag(&self, py: Python<'_>, report: &str, timeout: f64) -> PyResult<Py<PyAny>> {
-        let admin = self.0.source()?.asker()?;
+        let admin = self.0.source()?.owned_admin()?;
         let report: StreamingJobRunReport = serde_json::from_str(report).map_err(invalid)?;
         let within = Duration::try_from_secs_f64(timeout).map_err(invalid)?;
         Call::raw(async move { admin.job_lag(report, within).await }, |py, lag| lag.into_py_any(py)).wait(py)
@@ -49,7 +49,7 @@ impl Admin {
 
     /// Publish a run's status, and return the outcome.
     fn _publish_job(&self, py: Python<'_>, name: String, update: &str, timeout: f64) -> PyResult<Py<PyAny>> {
-        let admin = self.0.source()?.asker()?;
+        let admin = self.0.source()?.owned_admin()?;
         let update: JobStatusUpdate = serde_json::from_str(update).map_err(invalid)?;
         let within = Duration::try_from_secs_f64(timeout).map_err(invalid)?.min(admin.timeout());
         let publishing = async move { admin.publish_job_status(&name, &update, within).await };
@@ -64,14 +64,14 @@ impl Admin {
 
     /// Return whether a job may modify the consumer group with its name.
     fn _is_job_group(&self, py: Python<'_>, name: String, kind: String, is_legacy: bool) -> PyResult<Py<PyAny>> {
-        let admin = self.0.source()?.asker()?;
+        let admin = self.0.source()?.owned_admin()?;
         let checking = async move { admin.is_job_group(&name, &kind, is_legacy).await };
         Call::new(checking, |py, is_own| is_own.into_py_any(py)).wait(py)
     }
 
     /// Delete a job from the cluster, or only check that this is allowed. Return the job, or null if there is none.
     fn _delete_job(&self, py: Python<'_>, name: String, outputs: bool, check_only: bool) -> PyResult<Py<PyAny>> {
-        let admin = self.0.source()?.asker()?;
+        let admin = self.0.source()?.owned_admin()?;
         let deleting = async move {
             let deletion = admin.plan_job_deletion(&name, outputs).await?;
             let job = json!(deletion.as_ref().map(|deletion| &deletion.job)).to_string();

@@ -38,7 +38,7 @@ pub(crate) fn create_topics(
         ..NewTopic::new(name, partitions)
     });
     let topics: Vec<_> = topics.collect();
-    let (admin, source) = (source.asker()?, source.clone());
+    let (admin, source) = (source.owned_admin()?, source.clone());
     let brokers = source.brokers().cloned();
     let making = async move {
         let results = match &brokers {

@@ -40,7 +40,7 @@ faces! {
         ///     If the current user lacks the `DESCRIBE` permission on the cluster.
         #[pyo3(signature = (names=None))]
         fn describe_users(&self, py, #[pyo3(from_py_with = arg::names)] names: Option<Vec<String>>) -> Call {
-            let admin = self.source()?.asker()?;
+            let admin = self.source()?.owned_admin()?;
             let asking = async move { all(admin.describe_users(&names.unwrap_or_default()).await) };
             Ok(Call::new(asking, |py, found| {
                 list(py, &found, |(name, mechanisms)| {
@@ -97,7 +97,7 @@ faces! {
                 SaslMechanism::named(name).ok_or_else(unknown)
             };
             let mechanisms = mechanisms.iter().flatten().map(named).collect::<PyResult<Vec<_>>>()?;
-            let admin = self.source()?.asker()?;
+            let admin = self.source()?.owned_admin()?;
             Ok(Call::new(async move { admin.set_password(&user, &password, &mechanisms, iterations).await }, nothing))
         }
 
@@ -115,7 +115,7 @@ faces! {
         /// ClusterAuthorizationFailedError
         ///     If the current user lacks the `ALTER` permission on the cluster.
         fn delete_users(&self, py, #[pyo3(from_py_with = arg::names)] names: Vec<String>) -> Call {
-            let admin = self.source()?.asker()?;
+            let admin = self.source()?.owned_admin()?;
             Ok(Call::new(async move { done(admin.delete_users(&names).await) }, nothing))
         }
 
@@ -143,7 +143,7 @@ faces! {
         ///     If the current user lacks the `DESCRIBE_CONFIGS` permission on the cluster.
         #[pyo3(signature = (*, user=None, client_id=None, ip=None))]
         fn describe_quotas(&self, py, user: Option<String>, client_id: Option<String>, ip: Option<String>) -> Call {
-            let admin = self.source()?.asker()?;
+            let admin = self.source()?.owned_admin()?;
             let wanted = QuotaEntity { user, client_id, ip };
             Ok(Call::new(async move { admin.describe_quotas(&wanted).await }, |py, found| {
                 list(py, &found, |(entity, limits)| {
@@ -217,7 +217,7 @@ faces! {
                 limits.push((limit, Some(value)));
             }
             limits.extend(delete.into_iter().flatten().map(|limit| (limit, None)));
-            let admin = self.source()?.asker()?;
+            let admin = self.source()?.owned_admin()?;
             Ok(Call::new(async move { admin.alter_quotas(&entity, &limits, dry_run).await }, nothing))
         }
     }

@@ -110,6 +110,6 @@ impl Cluster {
         let copy = LocalBrokers::new(copy, temporary, data_dir, brokers.access().clone(), time)?;
         copy.mark_as_fork();
         let source = ClusterSource::of_brokers(&copy, py)?;
-        Ok(Cluster::of(copy, source))
+        Ok(Cluster::from_parts(copy, source))
     }
 }

@@ -60,7 +60,7 @@ use crate::cluster::disk::Disk;
 /// The maximum number of brokers in a cluster.
 const MAX_BROKERS: u32 = 100;
 /// Config keys that must differ between brokers.
-const OF_EACH: [&str; 8] = [
+const PER_BROKER_KEYS: [&str; 8] = [
     "node.id",
     "broker.id",
     "log.dir",
@@ -158,7 +158,7 @@ pub(crate) struct Cluster {
 }
 
 impl Cluster {
-    pub(crate) fn of(brokers: Arc<LocalBrokers>, source: Arc<ClusterSource>) -> Cluster {
+    pub(crate) fn from_parts(brokers: Arc<LocalBrokers>, source: Arc<ClusterSource>) -> Cluster {
         Cluster { inner: ProcessLocal::new("cluster", (brokers, source)) }
     }
 
@@ -272,7 +272,7 @@ impl Cluster {
             settings.set("iceberg.catalog.listener", &format!("{}://{host}:0", access.protocol));
         }
         for (key, value) in paths::resolve_configs(convert::configs(config.as_deref(), configs)?)? {
-            if brokers > 1 && OF_EACH.contains(&key.as_str()) {
+            if brokers > 1 && PER_BROKER_KEYS.contains(&key.as_str()) {
                 let sentence = format!("{key} is a per-broker setting: with brokers={brokers}, the cluster assigns it");
                 return Err(errors::invalid(sentence));
             }
@@ -342,10 +342,10 @@ impl Cluster {
 
         let acls: Vec<_> = acls.into_iter().flatten().map(|given| given.0).collect();
         if !acls.is_empty() {
-            let admin = source.asker()?;
+            let admin = source.owned_admin()?;
             runtime::wait(py, async move { admin.create_acls(&acls).await })?.map_err(errors::client)?;
         }
-        let cluster = Cluster::of(brokers, source.clone());
+        let cluster = Cluster::from_parts(brokers, source.clone());
         if let Some(Err(raised)) = durable_dirs.map(|dirs| startup::warn_of_expired(py, &source, dirs)) {
             cluster.close(py)?;
             return Err(raised);

@@ -7,9 +7,9 @@ use strandline_common::ids::NodeId;
 use strandline_python_runtime::kinds::Config;
 use strandline_python_runtime::{self as runtime, arg, convert, either, errors};
 
-use crate::clients::admin_moves::Moving;
+use crate::clients::admin_moves::MoveArguments;
 use crate::cluster::broker::Broker;
-use crate::cluster::{Cluster, MAX_BROKERS, OF_EACH};
+use crate::cluster::{Cluster, MAX_BROKERS, PER_BROKER_KEYS};
 
 #[pymethods]
 impl Cluster {
@@ -57,9 +57,9 @@ impl Cluster {
         configs: Option<&Bound<'_, PyDict>>,
     ) -> PyResult<Broker> {
         let brokers = self.running()?;
-        let admin = self.source()?.asker()?;
+        let admin = self.source()?.owned_admin()?;
         let configs = runtime::paths::resolve_configs(convert::configs(config.as_deref(), configs)?)?;
-        if let Some((key, _)) = configs.iter().find(|(key, _)| OF_EACH.contains(&key.as_str())) {
+        if let Some((key, _)) = configs.iter().find(|(key, _)| PER_BROKER_KEYS.contains(&key.as_str())) {
             return Err(errors::invalid(format!("{key} is a per-broker setting: the cluster assigns it")));
         }
         let local = brokers.local().clone();
@@ -113,8 +113,8 @@ impl Cluster {
         #[pyo3(from_py_with = arg::timeout)] timeout: Option<f64>,
         progress: Option<&Bound<'_, PyAny>>,
     ) -> PyResult<Py<PyAny>> {
-        let (local, admin) = (self.running()?.local().clone(), self.source()?.asker()?);
-        let moving = Moving::new(false, throttle, timeout, progress)?;
+        let (local, admin) = (self.running()?.local().clone(), self.source()?.owned_admin()?);
+        let moving = MoveArguments::new(false, throttle, timeout, progress)?;
         let removing =
             |options| async move { local.remove_broker(&admin, broker, &options).await.map_err(errors::local) };
         moving.call(removing).wait(py)

@@ -149,7 +149,7 @@ impl Client {
         #[pyo3(from_py_with = arg::topics)] topics: Option<Vec<String>>,
         mask: Option<Bound<'_, PyAny>>,
     ) -> PyResult<()> {
-        let admin = self.source()?.asker()?;
+        let admin = self.source()?.owned_admin()?;
         let mask = mask.map(self::mask).transpose()?;
         let (values, _) = ConfigValues::broker(std::iter::empty::<(&str, &str)>())
             .map_err(|error| errors::invalid(error.to_string()))?;

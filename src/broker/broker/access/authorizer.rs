@@ -63,7 +63,7 @@ impl Authorizer {
     ///
     /// # Errors
     /// A name in `super.users` is not a valid principal.
-    pub(crate) fn of(
+    pub(crate) fn from_config(
         properties: &ConfigValues,
         controller: &Arc<Controller>,
     ) -> Result<Option<Arc<Authorizer>>, String> {

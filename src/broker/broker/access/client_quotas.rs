@@ -33,7 +33,7 @@ pub(crate) struct QuotaBurstWindows {
 }
 
 impl QuotaBurstWindows {
-    pub(crate) fn of(values: &ConfigValues) -> QuotaBurstWindows {
+    pub(crate) fn from_config(values: &ConfigValues) -> QuotaBurstWindows {
         let seconds = |number: i32, size: i32| f64::from(number.max(1)) * f64::from(size);
         QuotaBurstWindows {
             // Kafka's current, partly filled window is excluded.
@@ -217,7 +217,7 @@ mod tests {
     fn burst_windows_match_kafka_quota_windows() {
         let bursts = |pairs: &[(&str, &str)]| {
             let (values, _) = ConfigValues::broker(pairs.iter().copied()).unwrap();
-            let QuotaBurstWindows { traffic, mutations } = QuotaBurstWindows::of(&values);
+            let QuotaBurstWindows { traffic, mutations } = QuotaBurstWindows::from_config(&values);
             (traffic, mutations)
         };
         assert_eq!(bursts(&[]), (10.0, 11.0));

@@ -32,7 +32,7 @@ impl AccessControl {
     pub(super) fn new(metadata: Arc<ClusterMetadata>, authorizer: Option<Arc<Authorizer>>) -> AccessControl {
         AccessControl {
             node: metadata.node.clone(),
-            bursts: QuotaBurstWindows::of(&metadata.node.values()),
+            bursts: QuotaBurstWindows::from_config(&metadata.node.values()),
             metadata,
             authorizer,
             client_quotas: Arc::default(),

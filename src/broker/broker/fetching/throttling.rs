@@ -62,7 +62,7 @@ impl FetchThrottle {
     /// Charges the response's throttled bytes to the quota. Called when the response is sent.
     pub(crate) fn sent(&self, partitions: &LocalPartitions) {
         if self.bytes > 0 {
-            partitions.replicas.gave_throttled(self.bytes, partitions.node.clock.monotonic());
+            partitions.replicas.record_throttled_bytes(self.bytes, partitions.node.clock.monotonic());
         }
     }
 }

@@ -76,7 +76,7 @@ pub(super) async fn handle(
             if !status.is_fenced {
                 let ends = request.reports_log_ends.then(|| request.log_ends.iter().map(log_end).collect());
                 active_controller.recover_partitions((id, heartbeat.epoch), ends).await;
-                active_controller.note_room(id, request.is_full).await;
+                active_controller.record_disk_state(id, request.is_full).await;
             }
             respond(status, active_controller.cluster_time(), repairs)
         }

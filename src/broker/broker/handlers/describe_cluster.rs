@@ -94,7 +94,7 @@ pub(super) async fn handle(
         if with_fenced {
             let request =
                 DescribeClusterRequest { endpoint_type: CONTROLLERS, include_health: true, ..Default::default() };
-            reports.extend(health::of_controllers(context.part(), &request).await);
+            reports.extend(health::collect_controller_health(context.part(), &request).await);
         }
     }
     ApiHandlerOutcome::Reply(DescribeClusterResponse {

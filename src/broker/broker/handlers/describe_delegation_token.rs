@@ -43,7 +43,7 @@ pub(super) async fn handle(
     });
     let owners: Option<Vec<Principal>> = owners;
     let is_requested =
-        |token: &DelegationToken| owners.as_ref().is_none_or(|owners| owners.iter().any(|owner| token.is_of(owner)));
+        |token: &DelegationToken| owners.as_ref().is_none_or(|owners| owners.iter().any(|owner| token.is_owner_or_renewer(owner)));
     let tokens = metadata.read(|image| {
         let tokens = image.delegation_tokens().iter();
         let tokens = tokens.filter(|token| is_requested(token) && may_describe(context, image, token));
@@ -58,7 +58,7 @@ pub(super) async fn handle(
 
 fn may_describe(context: &RequestContext, image: &MetadataImage, token: &DelegationToken) -> bool {
     let owner = token.owner.to_string();
-    token.is_of(&context.connection.principal())
+    token.is_owner_or_renewer(&context.connection.principal())
         || context.may_in(
             image,
             Operation::Describe,

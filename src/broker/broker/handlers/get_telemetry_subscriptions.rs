@@ -26,7 +26,7 @@ pub(super) async fn handle(
     context: &RequestContext,
     request: GetTelemetrySubscriptionsRequest,
 ) -> ApiHandlerOutcome<GetTelemetrySubscriptionsResponse> {
-    let sender = TelemetryClientAttributes::of(&context.connection, context.client_id());
+    let sender = TelemetryClientAttributes::from_connection(&context.connection, context.client_id());
     let client_instance_id = match request.client_instance_id {
         Uuid::ZERO => Uuid::random(),
         known => known,

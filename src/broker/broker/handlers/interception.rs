@@ -71,7 +71,7 @@ fn is_broker_client_id(client_id: &str) -> bool {
 
 fn content(broker: &Broker, message: &mut dyn AnyMessage, version: i16) -> RequestLogEntry {
     let names = |id| broker.controller().read(|image| image.topic_by_id(id).map(|topic| topic.name.clone()));
-    RequestLogEntry::of(message, version, &names)
+    RequestLogEntry::from_message(message, version, &names)
 }
 
 /// An intercepted request that has not been answered yet.

@@ -242,7 +242,7 @@ async fn describe_or_create_topic(
         }
         return find(metadata, &name, context).unwrap_or_else(|| refuse(requested, ErrorCode::LEADER_NOT_AVAILABLE));
     }
-    match to_controller.create_topic(CreateTopic::by_use(&name, &to_controller.node.values())).await {
+    match to_controller.create_topic(CreateTopic::auto_created(&name, &to_controller.node.values())).await {
         // Another client may have created the topic concurrently, which is fine.
         Ok(()) => {}
         Err(refusal) if refusal.code == ErrorCode::TOPIC_ALREADY_EXISTS => {}

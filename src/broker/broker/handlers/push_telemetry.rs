@@ -13,7 +13,7 @@ pub(super) async fn handle(
     context: &RequestContext,
     request: PushTelemetryRequest,
 ) -> ApiHandlerOutcome<PushTelemetryResponse> {
-    let sender = TelemetryClientAttributes::of(&context.connection, context.client_id());
+    let sender = TelemetryClientAttributes::from_connection(&context.connection, context.client_id());
     let error_code = telemetry.take(&sender, &request).err().unwrap_or(ErrorCode::NONE);
     ApiHandlerOutcome::Reply(PushTelemetryResponse { error_code, ..Default::default() })
 }

@@ -65,7 +65,7 @@ pub(super) async fn handle(
         has_acknowledgements: partitions().any(|(_, partition)| !partition.acknowledgement_batches.is_empty()),
     };
     let max_wait = Duration::from_millis(u64::try_from(request.max_wait_ms).unwrap_or(0));
-    let limit = (context.connection.id, shares.most_sessions());
+    let limit = (context.connection.id, shares.max_sessions());
     let accepted = match shares.sessions.fetch((&group_id, &member_id), epoch, changes, limit) {
         Ok(accepted) => accepted,
         Err(code) => {

@@ -32,7 +32,7 @@ use strandline_security::nodes::{self, CertificateHostnameMonitor};
 use crate::partitions::LocalPartitions;
 use crate::{Broker, disk};
 use catch_up::CatchUpState;
-pub(crate) use controllers::of_controllers;
+pub(crate) use controllers::collect_controller_health;
 use problems::{ClusterMembershipStatus, HealthCheckContext, HealthProblemCause};
 use strays::StrayDirectories;
 
@@ -206,7 +206,7 @@ impl HealthMonitor {
         let values = node.values();
         let max_silence_ms = millis(2 * max_age(&values)) + values.get(key::REPLICA_FETCH_WAIT_MAX_MS);
         let mut silent = Vec::new();
-        for (leader, silence) in replicas.silences_of_leaders(node.socket_clock.monotonic()) {
+        for (leader, silence) in replicas.leader_response_delays(node.socket_clock.monotonic()) {
             if millis(silence) > max_silence_ms
                 && metadata.read(|image| image.broker(leader).is_some_and(BrokerImage::is_active))
             {

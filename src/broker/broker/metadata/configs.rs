@@ -263,7 +263,7 @@ pub(crate) struct ThrottledReplicaLists {
 
 impl ThrottledReplicaLists {
     /// Reads the lists from the topic's configs.
-    pub(crate) fn of(values: &ConfigValues) -> ThrottledReplicaLists {
+    pub(crate) fn from_config(values: &ConfigValues) -> ThrottledReplicaLists {
         ThrottledReplicaLists {
             leader: ThrottledReplicas::from_list(&values.get(topic::LEADER_REPLICATION_THROTTLED_REPLICAS)),
             follower: ThrottledReplicas::from_list(&values.get(topic::FOLLOWER_REPLICATION_THROTTLED_REPLICAS)),

@@ -69,7 +69,7 @@ impl ClusterMetadata {
                     return Err(ApiError::new(ErrorCode::INVALID_TOPIC_EXCEPTION, sentence));
                 }
                 check_partition_dirs(&node, &new_topic.name, &records)?;
-                let made = CreatedTopic::of(&records, new_topic.configs, validate_only);
+                let made = CreatedTopic::from_records(&records, new_topic.configs, validate_only);
                 quota.take(usize::try_from(made.partitions).unwrap_or(0))?;
                 all.extend(records);
                 taken.push(new_topic.name);
@@ -260,7 +260,7 @@ impl ControllerChannel {
 
 impl CreatedTopic {
     /// Summarizes a new topic from its metadata records. With `validate_only`, the id is zero.
-    fn of(records: &[MetadataRecord], configs: ResourceConfigMap, validate_only: bool) -> CreatedTopic {
+    fn from_records(records: &[MetadataRecord], configs: ResourceConfigMap, validate_only: bool) -> CreatedTopic {
         let mut created = CreatedTopic { id: Uuid::ZERO, partitions: 0, replication_factor: 0, configs };
         for record in records {
             match record {

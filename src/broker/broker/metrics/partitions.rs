@@ -33,7 +33,7 @@ struct PartitionMetricsInput {
 }
 
 impl TopicMetricsInput {
-    fn of(image: &MetadataImage, topic: &TopicImage, default_min_isr: i32, node: NodeId) -> TopicMetricsInput {
+    fn from_image(image: &MetadataImage, topic: &TopicImage, default_min_isr: i32, node: NodeId) -> TopicMetricsInput {
         let configs = image.configs(ResourceType::Topic, &topic.name);
         let min_isr = configs.and_then(|configs| configs.get(topic_key::MIN_INSYNC_REPLICAS.name())?.parse().ok());
         let state = |partition: &PartitionImage| PartitionMetricsInput {
@@ -77,7 +77,7 @@ impl LocalPartitions {
         let (node, default_min_isr) = (self.node.id, self.node.values().get(key::MIN_INSYNC_REPLICAS));
         let is_controller = self.metadata.is_active_controller();
         let mut topics: Vec<TopicMetricsInput> = self.metadata.read(|image| {
-            image.topics().map(|topic| TopicMetricsInput::of(image, topic, default_min_isr, node)).collect()
+            image.topics().map(|topic| TopicMetricsInput::from_image(image, topic, default_min_isr, node)).collect()
         });
         topics.sort_unstable_by(|a, b| a.name.cmp(&b.name));
         let mut counts = PartitionCountsByState::default();

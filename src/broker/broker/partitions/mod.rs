@@ -181,7 +181,7 @@ impl LocalPartitions {
             replicas: partition.replicas.clone(),
             isr: partition.isr.clone(),
             min_in_sync_replicas: values.get(topic_key::MIN_INSYNC_REPLICAS),
-            throttled: ThrottledReplicaLists::of(&values).at(self.node.id, index),
+            throttled: ThrottledReplicaLists::from_config(&values).at(self.node.id, index),
             config: log_config(&values, &self.node.values()),
         })
     }

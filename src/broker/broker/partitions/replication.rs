@@ -52,7 +52,7 @@ pub(crate) fn start(
         address_of: Arc::new(move |id| broker_channel.address_of(id)),
         shutdown: node.shutdown.clone(),
         fetchers: values.get(key::NUM_REPLICA_FETCHERS),
-        limits: FetchLimits::of(&values),
+        limits: FetchLimits::from_config(&values),
         socket_timeout: millis(values.get(key::REPLICA_SOCKET_TIMEOUT_MS)),
         old_records: partitions.remote_segments.clone().map(|segments| RemoteLogSource {
             start_behind: Arc::new(move |partition, offset| {
@@ -64,7 +64,7 @@ pub(crate) fn start(
     });
     let (metadata, known) = (metadata.clone(), metadata.clone());
     let shortage = move |id: &TopicPartition| known.read(|image| plan::shortage(image, &id.topic, id.partition));
-    replicas.heed_disks(partitions.room.clone(), Box::new(shortage));
+    replicas.enable_disk_checks(partitions.room.clone(), Box::new(shortage));
     replicas.set_eligibility(Arc::new(move |id, epoch| is_active(&metadata, id, epoch)));
     if let Some(requests) = replicas.isr_requests() {
         let changes = AlterPartitionManager { replicas: replicas.clone(), to_controller: to_controller.clone() };

@@ -124,7 +124,7 @@ impl SharePartitionManager {
                 ("message.timestamp.type", "CreateTime"),
             ];
             let configs = configs.map(|(key, value)| (key.to_owned(), value.to_owned())).into_iter().collect();
-            let wanted = CreateTopic { configs, ..CreateTopic::by_use(name, &broker) };
+            let wanted = CreateTopic { configs, ..CreateTopic::auto_created(name, &broker) };
             match self.to_controller.create_topic(wanted).await {
                 Err(refusal) if refusal.code != ErrorCode::TOPIC_ALREADY_EXISTS => {
                     return Err(DeadLetterError::Failed(refusal.code));

@@ -86,7 +86,7 @@ impl SharePartitionManager {
     }
 
     /// Returns the maximum number of share sessions.
-    pub(super) fn most_sessions(&self) -> usize {
+    pub(super) fn max_sessions(&self) -> usize {
         usize::try_from(self.node.values().get(share::MAX_SHARE_SESSIONS)).unwrap_or(usize::MAX)
     }
 

@@ -27,7 +27,7 @@ const MAX_CLIENTS: usize = 16_384;
 /// The maximum number of values across all clients.
 pub(super) const MAX_VALUES: usize = 20_000;
 /// The maximum number of values per client.
-pub(super) const MAX_VALUES_OF_ONE: usize = 1_000;
+pub(super) const MAX_VALUES_PER_CLIENT: usize = 1_000;
 /// The maximum combined length of a metric's name and attributes, in bytes.
 const MAX_NAME_BYTES: usize = 500;
 
@@ -146,7 +146,7 @@ impl TelemetryClients {
             if !value.is_finite() {
                 continue;
             }
-            let has_room = self.values < MAX_VALUES && client.values.len() < MAX_VALUES_OF_ONE;
+            let has_room = self.values < MAX_VALUES && client.values.len() < MAX_VALUES_PER_CLIENT;
             let key = (Box::from(metric), attributes.into_boxed_str());
             match client.values.get_mut(&key) {
                 Some(known) => {

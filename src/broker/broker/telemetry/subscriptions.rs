@@ -27,7 +27,7 @@ pub(crate) struct TelemetryClientAttributes {
 
 impl TelemetryClientAttributes {
     /// Collects a client's attributes from its connection.
-    pub(crate) fn of(connection: &Connection, client_id: String) -> TelemetryClientAttributes {
+    pub(crate) fn from_connection(connection: &Connection, client_id: String) -> TelemetryClientAttributes {
         let software = connection.software.get().cloned().unwrap_or_default();
         let software = (software.0.to_string(), software.1.to_string());
         TelemetryClientAttributes { client_id, software, address: connection.peer, connection: connection.id }

@@ -6,7 +6,7 @@ use strandline_config::ConfigValues;
 use strandline_metadata::records::ConfigRecord;
 use strandline_metadata::{MetadataImage, MetadataRecord, ResourceType};
 
-use super::clients::{ClientMetricValue, MAX_VALUES_OF_ONE};
+use super::clients::{ClientMetricValue, MAX_VALUES_PER_CLIENT};
 use super::otlp::tests::message;
 use super::*;
 
@@ -139,7 +139,7 @@ fn values_beyond_per_client_limits_are_dropped() {
     let (mut clients, now) = (TelemetryClients::default(), Duration::from_secs(1));
     clients.get(INSTANCE_ID, &sender("a", 1), &subscriptions(1, &[]), now).unwrap();
     let many: Vec<u8> =
-        (0..MAX_VALUES_OF_ONE + 5).flat_map(|node| message("m", &node.to_string(), 1.0, true)).collect();
+        (0..MAX_VALUES_PER_CLIENT + 5).flat_map(|node| message("m", &node.to_string(), 1.0, true)).collect();
     assert_eq!(clients.store(INSTANCE_ID, String::new(), points(&many)), 5);
     assert_eq!(clients.store(INSTANCE_ID, String::new(), points(&many)), 5, "the known ones go on");
     clients.disconnected(1);

@@ -36,7 +36,7 @@ use positions::RemoteReadPositionCache;
 use read_ahead::RemoteSegmentPrefetcher;
 
 /// The size of a chunk, in bytes.
-const CHUNK: u64 = 8 << 20;
+const CHUNK_BYTES: u64 = 8 << 20;
 /// How many chunks are prefetched.
 const PREFETCH_CHUNKS: u64 = 3;
 /// The next segment is prefetched when a reader is this many reads from the end of the current segment.
@@ -159,8 +159,8 @@ impl RemoteSegmentCache {
 
     /// Starts loading the chunk that contains `position`, unless it is cached.
     fn load_around(&self, segment: &RemoteSegment, position: u64) {
-        let start = position - position % CHUNK;
-        drop(self.load(&segment.object, start..segment.bytes.min(start + CHUNK)));
+        let start = position - position % CHUNK_BYTES;
+        drop(self.load(&segment.object, start..segment.bytes.min(start + CHUNK_BYTES)));
     }
 
     /// Drops the cached chunks of an object.
@@ -202,19 +202,19 @@ impl SegmentReader for RemoteSegmentCache {
         range: Range<u64>,
     ) -> BoxFuture<'a, Result<Bytes, RemoteStorageError>> {
         Box::pin(async move {
-            let (object, start) = (&segment.object, range.start - range.start % CHUNK);
+            let (object, start) = (&segment.object, range.start - range.start % CHUNK_BYTES);
             if self.shared.files.is_folder()
                 && !self.has(object, start)
-                && let Some(bytes) = self.read_folder(segment, range.clone()).await?
+                && let Some(bytes) = self.read_directory(segment, range.clone()).await?
             {
                 return Ok(bytes);
             }
-            let chunk = |at: u64| at..segment.bytes.min(at + CHUNK);
-            let is_sequence = range.start - start > CHUNK / 4 || (start > 0 && self.has(object, start - CHUNK));
+            let chunk = |at: u64| at..segment.bytes.min(at + CHUNK_BYTES);
+            let is_sequence = range.start - start > CHUNK_BYTES / 4 || (start > 0 && self.has(object, start - CHUNK_BYTES));
             let loading = self.load(object, chunk(start));
             if is_sequence {
                 let next =
-                    (1..=PREFETCH_CHUNKS).map(|index| start + index * CHUNK).take_while(|at| *at < segment.bytes);
+                    (1..=PREFETCH_CHUNKS).map(|index| start + index * CHUNK_BYTES).take_while(|at| *at < segment.bytes);
                 next.for_each(|at| drop(self.load(object, chunk(at))));
             }
             Ok(loading.await.map_err(RemoteStorageError::Shared)?.read(range.start - start..range.end - start)?)

@@ -70,7 +70,7 @@ impl RemoteSegments {
         for folder in directories {
             // Verify the store first, because the directory would also appear empty in the wrong store.
             let deleted = match self.checkpoint.confirm().await {
-                Ok(()) => self.files.delete_life(&folder).await,
+                Ok(()) => self.files.delete_incarnation(&folder).await,
                 Err(error) => Err(error),
             };
             if !matches!(deleted, Ok(0)) {

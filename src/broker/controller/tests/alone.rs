@@ -111,7 +111,7 @@ async fn snapshot_has_kafka_header_footer_and_voters() {
     settled().await;
     let names = files(&fs, ".checkpoint");
     assert_eq!(names.len(), 1, "{names:?}");
-    let bytes = read_file(&fs, &Path::new(FOLDER).join(&names[0]), 1 << 20).unwrap().unwrap();
+    let bytes = read_file(&fs, &Path::new(METADATA_DIR).join(&names[0]), 1 << 20).unwrap().unwrap();
     let (mut kinds, mut next) = (Vec::new(), 0);
     for batch in batches_in(&bytes) {
         let batch = batch.unwrap();
@@ -173,7 +173,7 @@ async fn snapshot_write_failure_does_not_block_changes() {
     // Create directories at the snapshots' temporary paths, so that writing them fails.
     for offset in 1..60 {
         let name = snapshot::SnapshotId { offset, epoch: 1 }.name();
-        fs.create_dir_all(&Path::new(FOLDER).join(format!("{name}.part"))).unwrap();
+        fs.create_dir_all(&Path::new(METADATA_DIR).join(format!("{name}.part"))).unwrap();
     }
     for n in 0..20 {
         create_topic(&controller, &format!("tide {n}")).await.unwrap();
@@ -206,7 +206,7 @@ async fn a_metadata_log_without_quorum_entries_is_taken_over() {
     let controller = open(&fs, &clock, NEVER).await;
     assert!(has_topic(&controller, "old") && has_topic(&controller, "older"));
     assert!(files(&fs, ".checkpoint").is_empty(), "the snapshot is not among the files of Kafka");
-    let own_files = fs.list(&Path::new(FOLDER).join("strandline")).unwrap();
+    let own_files = fs.list(&Path::new(METADATA_DIR).join("strandline")).unwrap();
     assert_eq!(own_files.iter().filter(|entry| entry.name.ends_with(".checkpoint")).count(), 1);
     assert_eq!(controller.leader().borrow().epoch, 6, "its terms go on");
     create_topic(&controller, "new").await.unwrap();

@@ -31,7 +31,7 @@ const FAULTS: [(&str, Fault); 12] = [
 ];
 
 fn newest(fs: &MemoryFs, suffix: &str) -> PathBuf {
-    Path::new(FOLDER).join(files(fs, suffix).last().unwrap())
+    Path::new(METADATA_DIR).join(files(fs, suffix).last().unwrap())
 }
 
 fn read(fs: &MemoryFs, path: &Path) -> Vec<u8> {
@@ -95,7 +95,7 @@ async fn a_damaged_voter_keeps_its_files_and_recovers_from_its_peers() {
         let mut quorum = quorum_with_snapshots(3).await;
         quorum.kill(id).await;
         fault(&quorum.disks[&id]);
-        let damaged = contents(&quorum.disks[&id], FOLDER);
+        let damaged = contents(&quorum.disks[&id], METADATA_DIR);
 
         quorum.run(id).await;
         quorum.wait_for_topic("d").await;
@@ -158,11 +158,11 @@ async fn last_copy_of_damaged_metadata_is_never_modified() {
             quorum.kill(id).await;
         }
         fault(&quorum.disks[&1]);
-        let damaged = contents(&quorum.disks[&1], FOLDER);
+        let damaged = contents(&quorum.disks[&1], METADATA_DIR);
 
         let error = start_error(&quorum, 1).await;
         assert!(error.contains("__cluster_metadata-0") && error.contains("from a backup"), "{name}: {error}");
-        assert!(contents(&quorum.disks[&1], FOLDER) == damaged, "{name}");
+        assert!(contents(&quorum.disks[&1], METADATA_DIR) == damaged, "{name}");
 
         if let Some((_, advice)) = error.split_once("remove ").filter(|_| voters == 1) {
             quorum.disks[&1].remove_file(Path::new(advice.split(' ').next().unwrap())).unwrap();

@@ -84,7 +84,7 @@ async fn force_vote_file_allows_an_election_without_a_lost_voter() {
     quorum.run(3).await;
     assert_no_leader(&quorum).await;
 
-    quorum.disks[&1].open(&Path::new(FOLDER).join(staleness::FORCE_VOTE), OpenMode::Create).unwrap();
+    quorum.disks[&1].open(&Path::new(METADATA_DIR).join(staleness::FORCE_VOTE), OpenMode::Create).unwrap();
     quorum.commit("without node 2").await;
     sleep_secs(2).await;
     assert!(files(&quorum.disks[&1], staleness::FORCE_VOTE).is_empty(), "the override applies once");
@@ -118,7 +118,7 @@ async fn voter_missing_vote_or_generations_file_abstains_until_caught_up() {
         for id in [1, 2, 3] {
             quorum.kill(id).await;
         }
-        quorum.disks[&1].remove_file(&Path::new(FOLDER).join(file)).unwrap();
+        quorum.disks[&1].remove_file(&Path::new(METADATA_DIR).join(file)).unwrap();
 
         quorum.run(1).await;
         quorum.run(2).await;

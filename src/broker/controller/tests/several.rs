@@ -201,7 +201,7 @@ async fn a_voter_that_is_far_behind_installs_a_snapshot() {
     let leader = quorum.leader(&[1, 2, 3]).await;
     let gone = quorum.others(leader)[0];
     quorum.kill(gone).await;
-    for n in 0..KEPT_FOR_OTHERS + 200 {
+    for n in 0..RETAINED_ENTRIES + 200 {
         create_topic(&quorum.nodes[&leader], &format!("tide {n}")).await.unwrap();
     }
     assert!(quorum.nodes[&leader].core.store.journal.lock().purged().is_some());
@@ -229,7 +229,7 @@ async fn a_snapshot_that_could_not_be_written_is_sent_again() {
     let leader = quorum.leader(&[1, 2, 3]).await;
     let gone = quorum.others(leader)[0];
     quorum.kill(gone).await;
-    for n in 0..KEPT_FOR_OTHERS + 100 {
+    for n in 0..RETAINED_ENTRIES + 100 {
         create_topic(&quorum.nodes[&leader], &format!("tide {n}")).await.unwrap();
     }
     quorum.run(gone).await;
@@ -238,7 +238,7 @@ async fn a_snapshot_that_could_not_be_written_is_sent_again() {
     SystemClock::shared().sleep(Duration::from_millis(500)).await;
     assert!(quorum.nodes[&gone].core.store.failure.lock().is_some(), "the disk failed");
     disk.fail_at(None);
-    quorum.wait_for_topic(&format!("tide {}", KEPT_FOR_OTHERS + 99)).await;
+    quorum.wait_for_topic(&format!("tide {}", RETAINED_ENTRIES + 99)).await;
     create_topic(&quorum.nodes[&leader], "last").await.unwrap();
     quorum.wait_for_topic("last").await;
     assert_eq!(image(&quorum.nodes[&gone]), image(&quorum.nodes[&leader]));

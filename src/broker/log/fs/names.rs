@@ -98,7 +98,7 @@ pub fn check_partition_dir(fs: &dyn FileSystem, partition_dir: &Path) -> io::Res
 }
 
 /// Creates a partition's directory if it is missing. Fails in the same cases as [`check_partition_dir`].
-pub fn create_folder(fs: &dyn FileSystem, partition_dir: &Path) -> io::Result<()> {
+pub fn create_partition_dir(fs: &dyn FileSystem, partition_dir: &Path) -> io::Result<()> {
     let created = fs.create_dir_all(partition_dir);
     // Check after creating the directory, because the other topic's directory may be created concurrently.
     check_partition_dir(fs, partition_dir).and(created)

@@ -37,7 +37,7 @@ impl ErrorReportingFs {
     }
 
     /// Like [`ErrorReportingFs::of`], but also enforces the reserve of `disk_space`.
-    pub fn with_room(
+    pub fn with_disk_space(
         under: SharedFs,
         disk_space: Arc<DiskSpace>,
         on_failure: impl Fn(&Path, &io::Error) + Send + Sync + 'static,

@@ -157,7 +157,7 @@ impl Segment {
 
     fn needs_diagnosis(&self, error: &io::Error) -> bool {
         match error.kind() {
-            io::ErrorKind::InvalidData => CorruptSegmentRange::of(error).is_none(),
+            io::ErrorKind::InvalidData => CorruptSegmentRange::from_io_error(error).is_none(),
             io::ErrorKind::NotFound | io::ErrorKind::UnexpectedEof => {
                 !self.integrity.is_unowned.load(Ordering::Acquire)
             }

@@ -214,7 +214,7 @@ impl Segment {
     pub(crate) fn visit_intact(&self, mut offset: Offset, mut visit: impl FnMut(&Batch<'_>) -> bool) -> io::Result<()> {
         loop {
             let Err(error) = self.visit(offset, &mut visit) else { return Ok(()) };
-            offset = CorruptSegmentRange::of(&error).map(|damage| damage.offsets.end).ok_or(error)?;
+            offset = CorruptSegmentRange::from_io_error(&error).map(|damage| damage.offsets.end).ok_or(error)?;
         }
     }
 }

@@ -36,7 +36,7 @@ pub(super) const ELIGIBLE_FEATURE: &str = "eligible.leader.replicas.version";
 pub(super) const MIN_IN_SYNC: &str = "min.insync.replicas";
 
 /// Returns whether eligible leader replicas (ELR) are enabled.
-pub(super) fn keeps_eligible(image: &MetadataImage) -> bool {
+pub(super) fn is_elr_enabled(image: &MetadataImage) -> bool {
     image.features().get(ELIGIBLE_FEATURE).is_some_and(|level| *level > 0)
 }
 
@@ -82,7 +82,7 @@ pub(super) struct PartitionChangeBuilder<'a> {
 
 impl<'a> PartitionChangeBuilder<'a> {
     /// Starts a change from the current state of partition `index`. Returns `None` if the partition does not exist.
-    pub(super) fn of(
+    pub(super) fn new(
         image: &'a MetadataImage,
         topic: &'a TopicImage,
         index: usize,
@@ -111,7 +111,7 @@ impl<'a> PartitionChangeBuilder<'a> {
     /// Returns the change record, or `None` if nothing changes.
     pub(super) fn finish(mut self) -> Option<PartitionChangeRecord> {
         self.complete_reassignment();
-        let elr_enabled = keeps_eligible(self.image);
+        let elr_enabled = is_elr_enabled(self.image);
         self.find_eligible(elr_enabled);
         let previous = self.previous;
         let mut record = change_of(self.topic, self.index);

@@ -11,7 +11,7 @@ use strandline_config::alter::{AlterConfigOp, apply};
 use strandline_config::{ConfigError, ConfigOwner, ConfigScope, ConfigSource, ConfigValues};
 use strandline_protocol::{ErrorCode, Str};
 
-use super::change::{MIN_IN_SYNC, keeps_eligible};
+use super::change::{MIN_IN_SYNC, is_elr_enabled};
 use super::failover::change_of;
 use super::features::{KNOWS_STOPPING, MIRROR_FEATURE, supported_by_all};
 use super::{ApiError, MetadataRecordsResult};
@@ -138,7 +138,7 @@ pub fn replace_configs(
         }
     }
     let min_changes = current.get(MIN_IN_SYNC) != wanted.get(MIN_IN_SYNC);
-    if min_changes && keeps_eligible(image) && kind == ResourceType::Broker {
+    if min_changes && is_elr_enabled(image) && kind == ResourceType::Broker {
         let reject = |sentence: &str| Err(ApiError::new(ErrorCode::INVALID_CONFIG, sentence));
         match (name.is_empty(), wanted.get(MIN_IN_SYNC)) {
             (false, _) => return reject("Broker-level min.insync.replicas cannot be altered while ELR is enabled."),

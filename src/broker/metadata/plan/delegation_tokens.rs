@@ -161,7 +161,7 @@ fn check_valid(token: &DelegationToken, now: Timestamp) -> Result<(), ApiError> 
 }
 
 fn check_client(token: &DelegationToken, client: &Principal) -> Result<(), ApiError> {
-    match token.is_of(client) {
+    match token.is_owner_or_renewer(client) {
         true => Ok(()),
         false => {
             let sentence = format!("{client} is neither the owner nor a renewer of the delegation token {}", token.id);

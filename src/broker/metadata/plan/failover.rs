@@ -95,7 +95,7 @@ pub fn elect_unclean(
     let partitions = topics.flat_map(|topic| (0..topic.partitions.len()).map(move |index| (topic, index)));
     let changes = partitions.filter_map(|(topic, index)| {
         let mut change =
-            PartitionChangeBuilder::of(image, topic, index).filter(|_| topic.partitions[index].leader == NO_LEADER)?;
+            PartitionChangeBuilder::new(image, topic, index).filter(|_| topic.partitions[index].leader == NO_LEADER)?;
         change.unclean = true;
         change.finish()
     });
@@ -170,7 +170,7 @@ pub fn alter_isr(image: &MetadataImage, request: &AlterIsr) -> MetadataRecordsRe
         );
         return reject(ErrorCode::INELIGIBLE_REPLICA, sentence);
     }
-    let mut change = PartitionChangeBuilder::of(image, topic, index).ok_or_else(unknown)?;
+    let mut change = PartitionChangeBuilder::new(image, topic, index).ok_or_else(unknown)?;
     change.isr = isr;
     // An ISR request implies that the leader has finished recovering its log.
     change.recovered = true;
@@ -213,7 +213,7 @@ pub fn elect_leader(
         }
         ElectionType::Unclean => {
             // Records held only by the other replicas are lost.
-            let changed = PartitionChangeBuilder::of(image, topic, index).and_then(|mut change| {
+            let changed = PartitionChangeBuilder::new(image, topic, index).and_then(|mut change| {
                 (change.unclean, change.longest) = (true, ends.longest(image, topic, index));
                 change.finish()
             });
@@ -246,7 +246,7 @@ fn each_change(
     image.topics().flat_map(move |topic| (0..topic.partitions.len()).map(move |index| (topic, index))).filter_map(
         move |(topic, index)| {
             topic.partitions.get(index).filter(|partition| is_affected(partition))?;
-            let mut changed = PartitionChangeBuilder::of(image, topic, index)?;
+            let mut changed = PartitionChangeBuilder::new(image, topic, index)?;
             change(&mut changed);
             changed.finish().map(MetadataRecord::PartitionChange)
         },

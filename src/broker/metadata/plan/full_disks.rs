@@ -62,7 +62,7 @@ fn hand_over(image: &MetadataImage, topic: &TopicImage, index: usize) -> Option<
     let partition = &topic.partitions[index];
     let DiskFullReplicas { full, has_enough } = shortage_of(image, &topic.name, partition)?;
     if has_enough {
-        let mut change = PartitionChangeBuilder::of(image, topic, index)?;
+        let mut change = PartitionChangeBuilder::new(image, topic, index)?;
         change.isr.retain(|id| !full.contains(id));
         return change.finish();
     }

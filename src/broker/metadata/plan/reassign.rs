@@ -46,7 +46,7 @@ pub fn reassign(image: &MetadataImage, request: &ReassignmentTarget) -> Metadata
     let topic = image.topic(&request.topic).ok_or_else(unknown)?;
     let index = usize::try_from(request.partition).map_err(|_| unknown())?;
     let partition = topic.partitions.get(index).ok_or_else(unknown)?;
-    let mut change = PartitionChangeBuilder::of(image, topic, index).ok_or_else(unknown)?;
+    let mut change = PartitionChangeBuilder::new(image, topic, index).ok_or_else(unknown)?;
     match &request.target {
         Some(target) => {
             check_replicas(image, target, &partition.replicas)?;

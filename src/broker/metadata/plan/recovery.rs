@@ -179,7 +179,7 @@ pub fn elect_last_leader(image: &MetadataImage, id: NodeId) -> Vec<MetadataRecor
 }
 
 fn elect(image: &MetadataImage, topic: &TopicImage, index: usize, leader: NodeId) -> Option<MetadataRecord> {
-    let mut change = PartitionChangeBuilder::of(image, topic, index)?;
+    let mut change = PartitionChangeBuilder::new(image, topic, index)?;
     change.longest = Some(leader);
     change.finish().map(MetadataRecord::PartitionChange)
 }

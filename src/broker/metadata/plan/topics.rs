@@ -36,7 +36,7 @@ pub struct CreateTopic {
 impl CreateTopic {
     /// Builds the request for an auto-created topic. Uses the broker's `num.partitions` and
     /// `default.replication.factor` if they are set, and otherwise the controller's.
-    pub fn by_use(name: &str, broker: &ConfigValues) -> CreateTopic {
+    pub fn auto_created(name: &str, broker: &ConfigValues) -> CreateTopic {
         let (partitions, factor) = (broker_key::NUM_PARTITIONS, broker_key::DEFAULT_REPLICATION_FACTOR);
         CreateTopic {
             name: name.to_owned(),

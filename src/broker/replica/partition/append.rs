@@ -81,7 +81,7 @@ impl Partition {
             return Err(PartitionAppendError::NotLeader(self.leader_hint()));
         };
         if inner.log.config().mirror_of.is_some() {
-            return self.refuse_as_mirror(&inner.log, options).map(|skipped| (skipped, None));
+            return self.reject_as_mirror(&inner.log, options).map(|skipped| (skipped, None));
         }
 
         self.check_room(options.origin, acks_all)?;

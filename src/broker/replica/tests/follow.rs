@@ -14,7 +14,7 @@ async fn an_append_is_replicated_when_all_followers_have_it() {
     let append = trio.append("a").expect("the others have it not yet");
     trio.append("b");
     trio.leader().await_replication(append).await.unwrap();
-    trio.all_until_safe(2).await;
+    trio.all_until_committed(2).await;
     trio.assert_same();
     assert_eq!(values(&trio.partition(3)), ["a", "b"]);
     assert_eq!(trio.partition(2).leader_hint().leader_id, 1);
@@ -27,7 +27,7 @@ async fn a_follower_replicates_producers_and_epochs() {
     trio.elect(1, &[1, 2, 3]);
     trio.update_all();
     trio.append("b");
-    trio.all_until_safe(2).await;
+    trio.all_until_committed(2).await;
     for node in 1..=3 {
         let epochs: Vec<_> = trio.partition(node).with_log(|log| {
             log.leader_epochs().entries().iter().map(|entry| (entry.epoch, entry.start_offset)).collect()
@@ -40,7 +40,7 @@ async fn a_follower_replicates_producers_and_epochs() {
 async fn high_watermark_waits_for_lagging_follower_until_it_leaves_the_isr() {
     let mut trio = Trio::start();
     trio.append("a");
-    trio.all_until_safe(1).await;
+    trio.all_until_committed(1).await;
     trio.net.cut.lock().insert(3);
     let append = trio.append("b").unwrap();
     trio.append("c");
@@ -53,13 +53,13 @@ async fn high_watermark_waits_for_lagging_follower_until_it_leaves_the_isr() {
     trio.brokers[&1].manager.shrink_isrs(trio.clock.monotonic());
     assert_eq!(trio.grant().await, [1, 2]);
     leader.await_replication(append).await.unwrap();
-    trio.until_safe(2, 3).await;
+    trio.until_committed(2, 3).await;
 
     // Once broker 3 has caught up, the leader asks to add it back.
     trio.net.cut.lock().clear();
-    trio.rested().await;
+    trio.skip_backoff().await;
     assert_eq!(trio.grant().await, [1, 2, 3]);
-    trio.all_until_safe(3).await;
+    trio.all_until_committed(3).await;
     trio.assert_same();
 }
 
@@ -67,14 +67,14 @@ async fn high_watermark_waits_for_lagging_follower_until_it_leaves_the_isr() {
 async fn follower_reports_a_recently_unreachable_leader() {
     let trio = Trio::start();
     trio.append("a");
-    trio.all_until_safe(1).await;
+    trio.all_until_committed(1).await;
     let has_lost = |node| trio.brokers[&node].manager.has_lost(1, trio.clock.monotonic());
     trio.net.cut.lock().insert(2);
     trio.append("b");
     until(|| has_lost(2), || "2 lost 1 and does not know".to_owned()).await;
     assert!(!has_lost(3));
     trio.net.cut.lock().clear();
-    trio.rested().await;
+    trio.skip_backoff().await;
     until(|| !has_lost(2), || "2 has found 1 and does not know".to_owned()).await;
 }
 
@@ -93,9 +93,9 @@ async fn acks_all_is_rejected_below_min_isr() {
     assert_eq!(trio.leader().high_watermark(), 0);
     trio.net.cut.lock().remove(&2);
     trio.update(2);
-    trio.rested().await;
+    trio.skip_backoff().await;
     assert_eq!(trio.grant().await, [1, 2]);
-    trio.until_safe(1, 1).await;
+    trio.until_committed(1, 1).await;
 }
 
 #[tokio::test]
@@ -124,7 +124,7 @@ async fn an_append_fails_when_the_leader_changes() {
 async fn a_former_leader_truncates_unreplicated_records() {
     let mut trio = Trio::start();
     trio.append("a");
-    trio.all_until_safe(1).await;
+    trio.all_until_committed(1).await;
     // The old leader keeps appending while partitioned.
     trio.net.cut.lock().insert(1);
     trio.append("lost");
@@ -133,11 +133,11 @@ async fn a_former_leader_truncates_unreplicated_records() {
     trio.update(2);
     trio.update(3);
     trio.append("b");
-    trio.until_safe(3, 2).await;
+    trio.until_committed(3, 2).await;
     // The old leader returns with more records than the new leader.
     trio.net.cut.lock().clear();
     trio.update(1);
-    trio.until_safe(1, 2).await;
+    trio.until_committed(1, 2).await;
     assert_eq!(values(&trio.partition(1)), ["a", "b"]);
     trio.assert_same();
 }
@@ -146,7 +146,7 @@ async fn a_former_leader_truncates_unreplicated_records() {
 async fn an_epoch_without_records_does_not_stop_followers() {
     let mut trio = Trio::start();
     trio.append("a");
-    trio.all_until_safe(1).await;
+    trio.all_until_committed(1).await;
     // Broker 2 is elected but writes no records in its epoch. Broker 3 is elected next, and has never seen that epoch.
     trio.net.cut.lock().insert(2);
     trio.elect(2, &[2]);
@@ -155,10 +155,10 @@ async fn an_epoch_without_records_does_not_stop_followers() {
     trio.update(3);
     trio.update(1);
     trio.append("b");
-    trio.until_safe(1, 2).await;
+    trio.until_committed(1, 2).await;
     trio.net.cut.lock().clear();
     trio.update(2);
-    trio.until_safe(2, 2).await;
+    trio.until_committed(2, 2).await;
     trio.assert_same();
 }
 
@@ -168,7 +168,7 @@ async fn high_watermark_does_not_regress_on_a_new_leader() {
     for value in ["a", "b", "c"] {
         trio.append(value);
     }
-    trio.all_until_safe(3).await;
+    trio.all_until_committed(3).await;
     let before = trio.partition(2).high_watermark();
     trio.elect(2, &[1, 2, 3]);
     trio.update(2);
@@ -180,16 +180,16 @@ async fn high_watermark_does_not_regress_on_a_new_leader() {
 async fn follower_behind_leader_log_start_restarts_its_log_there() {
     let mut trio = Trio::start();
     trio.append("a");
-    trio.all_until_safe(1).await;
+    trio.all_until_committed(1).await;
     trio.net.cut.lock().insert(3);
     trio.append("b");
     trio.append("c");
-    trio.put_out().await;
-    trio.until_safe(1, 3).await;
+    trio.evict_lagging_followers().await;
+    trio.until_committed(1, 3).await;
     trio.leader().delete_records(2).unwrap();
     trio.net.cut.lock().clear();
-    trio.rested().await;
-    trio.until_safe(3, 3).await;
+    trio.skip_backoff().await;
+    trio.until_committed(3, 3).await;
     assert_eq!((trio.partition(3).log_start_offset(), values(&trio.partition(3))), (2, vec!["c".to_owned()]));
 }
 
@@ -197,23 +197,23 @@ async fn follower_behind_leader_log_start_restarts_its_log_there() {
 async fn a_restarted_follower_log_has_no_old_epochs() {
     let mut trio = Trio::start();
     trio.append("a");
-    trio.all_until_safe(1).await;
+    trio.all_until_committed(1).await;
     trio.net.cut.lock().insert(3);
     trio.append("b");
-    trio.put_out().await;
-    trio.until_safe(2, 2).await;
+    trio.evict_lagging_followers().await;
+    trio.until_committed(2, 2).await;
     trio.elect(1, &[1, 2]);
     trio.update_all();
     trio.append("c");
-    trio.rested().await;
-    trio.until_safe(1, 3).await;
+    trio.skip_backoff().await;
+    trio.until_committed(1, 3).await;
     // The leader still knows where the first epoch ended, but no longer has any of its records.
     assert_eq!(trio.leader().delete_records(3), Ok(3));
     trio.net.cut.lock().clear();
-    trio.rested().await;
-    trio.until_safe(3, 3).await;
+    trio.skip_backoff().await;
+    trio.until_committed(3, 3).await;
     trio.append("d");
-    trio.until_safe(3, 4).await;
+    trio.until_committed(3, 4).await;
     assert_eq!(values(&trio.partition(3)), ["d"]);
 }
 
@@ -222,7 +222,7 @@ async fn records_deleted_by_the_leader_are_deleted_by_its_followers() {
     let mut trio = Trio::start();
     trio.append("a");
     trio.append("b");
-    trio.all_until_safe(2).await;
+    trio.all_until_committed(2).await;
     let leader = trio.leader();
     assert_eq!(leader.delete_records(-1), Ok(2));
     until(|| leader.low_watermark() == Ok(2), || format!("{:?}", leader.low_watermark())).await;
@@ -230,8 +230,8 @@ async fn records_deleted_by_the_leader_are_deleted_by_its_followers() {
     trio.elect(1, &[1, 2, 3]);
     trio.update_all();
     trio.append("c");
-    trio.rested().await;
-    trio.all_until_safe(3).await;
+    trio.skip_backoff().await;
+    trio.all_until_committed(3).await;
     assert_eq!(leader.delete_records(-1), Ok(3));
     // For a deleted epoch, the log start offset is returned.
     assert_eq!(leader.end_offset_for(0), (0, 3));
@@ -241,17 +241,17 @@ async fn records_deleted_by_the_leader_are_deleted_by_its_followers() {
 async fn followers_of_an_unclean_leader_truncate_committed_records() {
     let mut trio = Trio::start();
     trio.append("a");
-    trio.all_until_safe(1).await;
+    trio.all_until_committed(1).await;
     trio.net.cut.lock().insert(3);
     trio.append("b");
-    trio.put_out().await;
-    trio.until_safe(2, 2).await;
+    trio.evict_lagging_followers().await;
+    trio.until_committed(2, 2).await;
     // Broker 3 is missing "b", but is elected anyway.
     trio.net.cut.lock().clear();
     trio.elect(3, &[3]);
     trio.update_all();
     trio.append("other");
-    trio.rested().await;
+    trio.skip_backoff().await;
     until(|| values(&trio.partition(2)) == ["a", "other"], || format!("{:?}", values(&trio.partition(2)))).await;
     assert_eq!(trio.grant().await.len(), 2);
 }
@@ -260,20 +260,20 @@ async fn followers_of_an_unclean_leader_truncate_committed_records() {
 async fn a_restarted_follower_continues_with_its_high_watermark() {
     let mut trio = Trio::start();
     trio.append("a");
-    trio.all_until_safe(1).await;
+    trio.all_until_committed(1).await;
     let fs = trio.stop(3).await;
     trio.elect(1, &[1, 2]);
     trio.update_all();
     trio.append("b");
-    trio.until_safe(1, 2).await;
+    trio.until_committed(1, 2).await;
     trio.boot(3, fs);
     trio.net.cut.lock().insert(3);
     trio.update(3);
     assert_eq!((trio.partition(3).log_end_offset(), trio.partition(3).high_watermark()), (1, 1));
     trio.net.cut.lock().clear();
-    trio.rested().await;
+    trio.skip_backoff().await;
     assert_eq!(trio.grant().await, [1, 2, 3]);
-    trio.all_until_safe(2).await;
+    trio.all_until_committed(2).await;
     trio.assert_same();
 }
 
@@ -281,7 +281,7 @@ async fn a_restarted_follower_continues_with_its_high_watermark() {
 async fn a_failed_disk_stops_only_its_own_replica() {
     let mut trio = Trio::start();
     trio.append("a");
-    trio.all_until_safe(1).await;
+    trio.all_until_committed(1).await;
     let fs = trio.brokers[&3].fs.clone();
     fs.fail_at(Some(MemoryFsFault { at: fs.operations(), kind: ErrorKind::StorageFull, stays: true, written: 0 }));
     trio.append("b");
@@ -289,7 +289,7 @@ async fn a_failed_disk_stops_only_its_own_replica() {
     trio.clock.advance(Duration::from_secs(31));
     trio.brokers[&1].manager.shrink_isrs(trio.clock.monotonic());
     assert_eq!(trio.grant().await, [1, 2]);
-    trio.until_safe(2, 2).await;
+    trio.until_committed(2, 2).await;
     assert_eq!(trio.partition(3).log_end_offset(), 1);
 }
 
@@ -297,7 +297,7 @@ async fn a_failed_disk_stops_only_its_own_replica() {
 async fn a_follower_serves_consumers_up_to_its_high_watermark() {
     let trio = Trio::start();
     trio.append("a");
-    trio.all_until_safe(1).await;
+    trio.all_until_committed(1).await;
     let from = PartitionReadParams {
         offset: 0,
         current_leader_epoch: -1,
@@ -424,7 +424,7 @@ async fn leader_throttle_applies_only_to_out_of_sync_followers() {
     let (leader, second) = (trio.leader(), Duration::from_secs(1));
     let manager = trio.brokers[&1].manager.clone();
     manager.set_throttle_rates(ReplicationThrottleRates { leader: 1_000, follower: u64::MAX });
-    manager.gave_throttled(3_000, Duration::ZERO);
+    manager.record_throttled_bytes(3_000, Duration::ZERO);
     assert_eq!(leader.withheld_from(3, second), None, "the partition is not throttled");
     trio.throttled = ThrottledReplicaRoles { as_leader: true, as_follower: false };
     trio.update(1);

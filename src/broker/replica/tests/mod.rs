@@ -306,14 +306,14 @@ impl Trio {
 
     /// Advances time past `replica.lag.time.max.ms`, and removes the lagging followers from the ISR. Assumes that
     /// broker 1 leads.
-    async fn put_out(&mut self) {
+    async fn evict_lagging_followers(&mut self) {
         self.clock.advance(Duration::from_secs(31));
         self.brokers[&1].manager.shrink_isrs(self.clock.monotonic());
         self.grant().await;
     }
 
     /// Waits until `node` has all records up to `end`, and a high watermark of `end`.
-    async fn until_safe(&self, node: NodeId, end: Offset) {
+    async fn until_committed(&self, node: NodeId, end: Offset) {
         let what = || {
             let partition = self.partition(node);
             (partition.log_end_offset(), partition.high_watermark())
@@ -321,14 +321,14 @@ impl Trio {
         until(|| what() == (end, end), || format!("{node} is at {:?}, not at {end}", what())).await;
     }
 
-    async fn all_until_safe(&self, end: Offset) {
+    async fn all_until_committed(&self, end: Offset) {
         for node in self.brokers.keys() {
-            self.until_safe(*node, end).await;
+            self.until_committed(*node, end).await;
         }
     }
 
     /// Advances time past the fetch backoff, so that followers retry.
-    async fn rested(&self) {
+    async fn skip_backoff(&self) {
         self.clock.advance(Duration::from_secs(1));
         tokio::task::yield_now().await;
     }

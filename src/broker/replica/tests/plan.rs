@@ -103,12 +103,12 @@ fn failed_partition_leaves_the_session_during_its_backoff() {
     let mut plan = plan(&[A, B]);
     let _ = next_request(&mut plan, START);
     plan.answered(ErrorCode::NONE, 77).unwrap();
-    plan.rest(A, START);
+    plan.back_off(A, START);
     assert_eq!(plan.requested_position(A, 9), None);
     let next = next_request(&mut plan, START).unwrap();
     assert_eq!((left(&next), named(&next)), (vec![A], vec![]));
     plan.answered(ErrorCode::NONE, 77).unwrap();
-    assert_eq!(plan.next_rested(), Some(START + Duration::from_millis(5)));
+    assert_eq!(plan.next_resume_time(), Some(START + Duration::from_millis(5)));
     let back = next_request(&mut plan, START + Duration::from_secs(1)).unwrap();
     assert_eq!((left(&back), named(&back)), (vec![], vec![(A, 0)]));
 }
@@ -119,7 +119,7 @@ fn a_resumed_partition_is_not_also_removed_from_the_session() {
     next_request(&mut plan, START).unwrap();
     plan.answered(ErrorCode::NONE, 77).unwrap();
     // The partition backs off, but no request removes it from the session, because there is nothing else to fetch.
-    plan.rest(A, START);
+    plan.back_off(A, START);
     assert!(next_request(&mut plan, START).is_none());
     let again = next_request(&mut plan, START + Duration::from_secs(1)).unwrap();
     assert_eq!((named(&again), left(&again)), (vec![(A, 0)], vec![]));
@@ -129,12 +129,12 @@ fn a_resumed_partition_is_not_also_removed_from_the_session() {
 fn no_request_is_sent_while_all_partitions_pause() {
     let mut plan = plan(&[A, B]);
     let _ = next_request(&mut plan, START);
-    plan.rest_all(START);
+    plan.back_off_all(START);
     assert!(next_request(&mut plan, START).is_none());
     let later = START + Duration::from_secs(1);
     let again = next_request(&mut plan, later).unwrap();
     assert_eq!((again.session_id, named(&again).len()), (0, 2));
-    assert_eq!(plan.next_rested(), None);
+    assert_eq!(plan.next_resume_time(), None);
 }
 
 #[test]
@@ -202,8 +202,8 @@ fn lagging_throttled_partitions_are_omitted_above_the_quota() {
     plan.follow(A, at(0), true);
     plan.follow(C, at(0), true);
     in_session(&mut plan);
-    plan.lags(A, 0, 1);
-    plan.lags(C, 9, 1);
+    plan.record_lag(A, 0, 1);
+    plan.record_lag(C, 9, 1);
     plan.moved(C, at(5));
     let without = next_request_with_quota(&mut plan, true).unwrap();
     assert_eq!((named(&without), left(&without)), (vec![], vec![C]));
@@ -222,7 +222,7 @@ fn no_request_is_sent_if_all_partitions_are_throttled() {
     let mut plan = plan(&[]);
     plan.follow(A, at(0), true);
     assert!(next_request_with_quota(&mut plan, true).is_none() && plan.holds_back());
-    assert_eq!(plan.next_rested(), None);
+    assert_eq!(plan.next_resume_time(), None);
     // Following the partition again, as in a new leader epoch, does not release it.
     plan.follow(A, at(1), true);
     assert!(next_request_with_quota(&mut plan, true).is_none() && plan.holds_back());
@@ -237,7 +237,7 @@ fn response_applies_to_a_partition_throttled_after_the_request() {
     plan.hold_back(|| true);
     assert_eq!(plan.requested_position(A, number), Some(at(0)));
     // The response brings the partition up to the high watermark.
-    plan.lags(A, -1, 1);
+    plan.record_lag(A, -1, 1);
     plan.moved(A, at(4));
     plan.hold_back(|| true);
     assert!(!plan.holds_back());
@@ -248,13 +248,13 @@ fn response_applies_to_a_partition_throttled_after_the_request() {
 fn only_responses_with_records_change_the_lag() {
     let mut plan = plan(&[]);
     plan.follow(A, at(0), true);
-    plan.lags(A, 0, 0);
+    plan.record_lag(A, 0, 0);
     // A leader that withholds records still sends its high watermark. A replica that was in sync must keep getting
     // records.
-    plan.lags(A, 7, 0);
+    plan.record_lag(A, 7, 0);
     plan.hold_back(|| true);
     assert!(!plan.holds_back());
-    plan.lags(A, 7, 1);
+    plan.record_lag(A, 7, 1);
     plan.hold_back(|| true);
     assert!(plan.holds_back());
 }
@@ -276,27 +276,27 @@ fn lagging_partitions_pause_while_others_are_fetched() {
     let mut plan = plan(&[A, B]);
     in_session(&mut plan);
     assert!(!plan.catches_up());
-    plan.lags(A, 90, 10);
-    plan.lags(B, 0, 10);
+    plan.record_lag(A, 90, 10);
+    plan.record_lag(B, 0, 10);
     plan.moved(A, at(10));
     plan.moved(B, at(10));
     assert!(plan.catches_up());
 
     let rested = START + Duration::from_millis(4);
-    plan.rest_from_catching_up(rested);
+    plan.pause_lagging(rested);
     let without = next_request(&mut plan, START).unwrap();
     assert_eq!((named(&without), left(&without), plan.catches_up()), (vec![(B, 10)], vec![A], false));
     plan.answered(ErrorCode::NONE, 77).unwrap();
     // A's pause ends during the long poll for B.
-    assert_eq!((plan.has_more(START), plan.next_rested()), (false, Some(rested)));
+    assert_eq!((plan.has_more(START), plan.next_resume_time()), (false, Some(rested)));
     assert!(plan.has_more(rested) && !plan.catches_up());
     let with = next_request(&mut plan, rested).unwrap();
     assert_eq!((named(&with), left(&with), plan.catches_up()), (vec![(A, 10)], vec![], true));
     // After an error, A backs off like any other partition and does not count as catching up.
-    plan.rest(A, rested);
+    plan.back_off(A, rested);
     assert!(!plan.catches_up());
     // A has reached the high watermark, so it no longer counts as catching up.
-    plan.lags(A, 0, 90);
+    plan.record_lag(A, 0, 90);
     assert!(!plan.catches_up());
 }
 
@@ -305,20 +305,20 @@ fn a_replica_that_cannot_catch_up_does_not_pause() {
     let mut plan = plan(&[A]);
     in_session(&mut plan);
     // The first response gives no baseline for the leader's write rate.
-    assert!(!plan.lags(A, 100, 10));
-    assert!(plan.lags(A, 90, 10) && plan.lags(A, 84, 10));
+    assert!(!plan.record_lag(A, 100, 10));
+    assert!(plan.record_lag(A, 90, 10) && plan.record_lag(A, 84, 10));
     // Ten records are fetched each time, while the leader commits five and then twelve.
-    assert!(!plan.lags(A, 79, 10) && !plan.lags(A, 81, 10));
-    assert!(plan.lags(A, 71, 10));
+    assert!(!plan.record_lag(A, 79, 10) && !plan.record_lag(A, 81, 10));
+    assert!(plan.record_lag(A, 71, 10));
     // A response without records does not update the lag.
-    assert!(!plan.lags(A, 50, 0));
+    assert!(!plan.record_lag(A, 50, 0));
 }
 
 #[test]
 fn removing_or_refollowing_a_partition_clears_its_lag() {
     let mut plan = plan(&[A, B, C]);
     for key in [A, B, C] {
-        plan.lags(key, 9, 1);
+        plan.record_lag(key, 9, 1);
     }
     plan.leave(A);
     plan.follow(B, at(0), false);

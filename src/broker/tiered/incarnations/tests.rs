@@ -66,12 +66,12 @@ impl TestStore {
     /// Applies retention, and returns how many objects it deletes.
     async fn expire(&self, name: &RemotePartitionDir, log_start: Offset) -> usize {
         let mut gone = Vec::new();
-        self.change(name, |state| gone = state.begin_at(log_start)).await;
+        self.change(name, |state| gone = state.advance_log_start(log_start)).await;
         self.files.release(name, &gone).await.unwrap()
     }
 
     async fn delete(&self, name: &RemotePartitionDir) {
-        while self.files.delete_life(&name.topic_folder()).await.unwrap() > 0 {}
+        while self.files.delete_incarnation(&name.topic_folder()).await.unwrap() > 0 {}
     }
 
     async fn newest(&self) -> Result<Uuid, RemoteTopicLookupError> {

@@ -26,7 +26,7 @@ use super::plan::Plan;
 use super::reader::Reader;
 use super::record::{Data, Record, TruncationLimits, decode};
 use super::{Search, Start};
-use crate::answer::{Params, Problem, saved_as};
+use crate::answer::{Params, Problem, content_disposition};
 use crate::{Console, topics};
 
 /// The number of records per chunk of the response.
@@ -85,7 +85,7 @@ pub(crate) async fn get(
         Format::Csv => ("text/csv; charset=utf-8", "csv", HEADINGS),
         Format::Jsonl => ("application/x-ndjson", "jsonl", ""),
     };
-    let file = saved_as(&format!("{name}.{extension}"));
+    let file = content_disposition(&format!("{name}.{extension}"));
     let lines = stream::try_unfold(export, |mut export| async move {
         let next = export.next().await.map_err(|problem| std::io::Error::other(format!("{problem:?}")))?;
         Ok::<_, std::io::Error>(next.map(|lines| (lines, export)))

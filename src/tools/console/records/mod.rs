@@ -28,7 +28,7 @@ use axum::extract::{Path, State};
 use serde::{Deserialize, Serialize};
 
 use super::answer::{Params, Problem};
-use super::{Console, SOON, topics};
+use super::{Console, OPTIONAL_TIMEOUT, topics};
 use plan::Plan;
 use record::{Record, TruncationLimits};
 
@@ -123,7 +123,7 @@ pub(super) async fn get(
         // If the registry does not respond in time, return the records undecoded.
         tokio::select! {
             () = record::decode(&mut records, &topic.name, registry, PREVIEW) => {}
-            () = clock.sleep(SOON) => {}
+            () = clock.sleep(OPTIONAL_TIMEOUT) => {}
         }
     }
     Ok(Json(Found {

@@ -12,8 +12,8 @@ use strandline_network::fetch::FetchBatchesRequest;
 use strandline_record::batches;
 
 use super::record::{Record, TruncationLimits, decode};
-use crate::answer::{Params, Problem, saved_as};
-use crate::{Console, PATIENCE, SOON, topics};
+use crate::answer::{Params, Problem, content_disposition};
+use crate::{Console, PATIENCE, OPTIONAL_TIMEOUT, topics};
 
 /// The truncation limits for the JSON response. A larger value can be downloaded as a file.
 const DETAIL_LIMITS: TruncationLimits = TruncationLimits { bytes: 1 << 20, headers: 1_000, is_readable: false };
@@ -66,7 +66,7 @@ pub(crate) async fn get(
         if let Some(registry) = &console.options.registry {
             tokio::select! {
                 () = decode(&mut shown, &name, registry, DETAIL_LIMITS) => {}
-                () = console.admin().network().connector().clock.sleep(SOON) => {}
+                () = console.admin().network().connector().clock.sleep(OPTIONAL_TIMEOUT) => {}
             }
         }
         let [shown] = shown;
@@ -76,7 +76,7 @@ pub(crate) async fn get(
         Part::Key => (record.key, "key"),
         Part::Value => (record.value, "value"),
     };
-    let file = saved_as(&format!("{name}-{partition}-{offset}.{what}"));
+    let file = content_disposition(&format!("{name}-{partition}-{offset}.{what}"));
     let headers = [(CONTENT_TYPE, "application/octet-stream".to_owned()), (CONTENT_DISPOSITION, file)];
     Ok((headers, bytes.unwrap_or_default().to_vec()).into_response())
 }

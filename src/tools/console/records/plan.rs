@@ -17,7 +17,7 @@ use super::cursor::Cursor;
 use super::reader::{Order, PartitionScan};
 use super::{Search, Start};
 use crate::answer::Problem;
-use crate::{Console, SOON};
+use crate::{Console, OPTIONAL_TIMEOUT};
 
 /// The maximum number of partitions to read at a time.
 const MAX_PARTITIONS: usize = 64;
@@ -57,7 +57,7 @@ impl Plan {
         let is_filtered = search.key.is_some() || search.text.is_some();
         let look_up = async |partitions: &[i32], which: Timestamp| -> HashMap<i32, ListedOffset> {
             let wanted = partitions.iter().map(|index| (TopicPartition::new(&*topic.name, *index), which));
-            let found = console.admin().offsets_soon(&wanted.collect::<Vec<_>>(), true, SOON).await;
+            let found = console.admin().offsets_soon(&wanted.collect::<Vec<_>>(), true, OPTIONAL_TIMEOUT).await;
             found.into_iter().map(|(partition, listed)| (partition.partition, listed)).collect()
         };
         let (partitions, rest) = if is_filtered || partitions.len() <= MAX_PARTITIONS {

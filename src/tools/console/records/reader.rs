@@ -234,7 +234,7 @@ impl FetchContext {
             let limits = self.limits;
             // The filter may block on the registry, so it must not run on an async worker thread.
             let reading =
-                tokio::task::spawn_blocking(move || Chunk::of(fetched?, &partition, start..end, &filter, limits));
+                tokio::task::spawn_blocking(move || Chunk::from_fetched(fetched?, &partition, start..end, &filter, limits));
             let chunk = reading.await.map_err(|_| ClientError::Closed("console"))??;
 
             loaded[index].items.extend(chunk.items);
@@ -248,7 +248,7 @@ impl FetchContext {
 
 impl Chunk {
     /// Decodes and filters the fetched records that fall within `offsets`.
-    fn of(
+    fn from_fetched(
         fetched: FetchedChunk,
         name: &TopicPartition,
         offsets: Range<Offset>,

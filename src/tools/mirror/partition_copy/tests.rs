@@ -6,7 +6,7 @@ use strandline_record::{Batch, BatchBuilder, BatchOptions, BatchProducerFields, 
 
 use super::*;
 
-const SPEC: LaneSpec = LaneSpec { source_id: Uuid([1; 16]), target_id: Uuid([2; 16]), tombstones_ms: None, synced: 0 };
+const SPEC: TopicSpec = TopicSpec { source_id: Uuid([1; 16]), target_id: Uuid([2; 16]), tombstones_ms: None, synced: 0 };
 const LEADER: Leader = (1, 3);
 
 fn id() -> TopicPartition {
@@ -102,7 +102,7 @@ impl Target {
             }
             self.end = batch.next_offset();
         }
-        if is_lost { copy.begin_again() } else { copy.appended(self.start, self.end) }
+        if is_lost { copy.restart() } else { copy.appended(self.start, self.end) }
     }
 }
 

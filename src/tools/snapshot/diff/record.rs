@@ -45,7 +45,7 @@ fn text(bytes: Option<&Vec<u8>>) -> String {
 
 impl Record {
     /// Reads one row of a scan batch.
-    pub(super) fn of(batch: &RecordBatch, row: usize) -> Record {
+    pub(super) fn from_row(batch: &RecordBatch, row: usize) -> Record {
         let (times, headers) = (batch.column(TIMESTAMP), batch.column(HEADERS).as_list::<i32>().value(row));
         let (names, values) = (headers.as_struct().column(0).as_string::<i32>(), headers.as_struct().column(1));
         Record {

@@ -32,7 +32,7 @@ pub(super) fn compare(
     retry_on_deletion(scans, is_by_offset, found, |[ours, theirs], found| {
         for offsets in unshared(bounds(ours), bounds(theirs), shared) {
             let range = [PartitionOffsetRange { partition, start: offsets.start, end: offsets.end }];
-            compare_rows(Rows::of(&ours.within(&range))?, Rows::of(&theirs.within(&range))?, options, found)?;
+            compare_rows(Rows::new(&ours.within(&range))?, Rows::new(&theirs.within(&range))?, options, found)?;
         }
         Ok(())
     })
@@ -79,7 +79,7 @@ pub(super) fn compare_by_key(
 ) -> Result<(), DiffError> {
     let scans = || Ok([scan(here, topic, None)?, scan(there, topic, None)?]);
     retry_on_deletion(scans, false, found, |[ours, theirs], found| {
-        compare_keys(Rows::of(ours)?, Rows::of(theirs)?, options, found)
+        compare_keys(Rows::new(ours)?, Rows::new(theirs)?, options, found)
     })
 }
 
@@ -175,7 +175,7 @@ struct Rows {
 }
 
 impl Rows {
-    fn of(scan: &TopicScan) -> Result<Rows, DiffError> {
+    fn new(scan: &TopicScan) -> Result<Rows, DiffError> {
         let mut rows = Rows { reader: scan.reader(), batch: None, at: 0 };
         rows.fill()?;
         Ok(rows)
@@ -213,7 +213,7 @@ impl Rows {
 
     /// Returns the next record.
     fn next(&mut self) -> Result<Option<Record>, DiffError> {
-        let Some(record) = self.batch.as_ref().map(|batch| Record::of(batch, self.at)) else { return Ok(None) };
+        let Some(record) = self.batch.as_ref().map(|batch| Record::from_row(batch, self.at)) else { return Ok(None) };
         self.take(1).map(|()| Some(record))
     }
 }

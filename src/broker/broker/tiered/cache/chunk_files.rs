@@ -93,7 +93,7 @@ impl SegmentChunkFiles {
 mod tests {
     use strandline_log::fs::RealFs;
 
-    use super::super::CHUNK;
+    use super::super::CHUNK_BYTES;
     use super::*;
 
     #[test]
@@ -102,11 +102,11 @@ mod tests {
         let count = || std::fs::read_dir(dir.path()).unwrap().count();
         std::fs::write(dir.path().join(format!("{PREFIX}0")), "left by a crash").unwrap();
         let files = SegmentChunkFiles::new(Arc::new(RealFs), dir.path().to_owned());
-        let full = |byte| files.store(&vec![byte; CHUNK as usize]).unwrap();
+        let full = |byte| files.store(&vec![byte; CHUNK_BYTES as usize]).unwrap();
         let first = full(1).read(0..2).unwrap();
         drop(full(2));
-        let third = full(3).read(0..CHUNK).unwrap();
-        assert_eq!((&first[..], third[0], third[CHUNK as usize - 1], count()), (&[1, 1][..], 3, 3, 2));
+        let third = full(3).read(0..CHUNK_BYTES).unwrap();
+        assert_eq!((&first[..], third[0], third[CHUNK_BYTES as usize - 1], count()), (&[1, 1][..], 3, 3, 2));
         assert_eq!(files.store(b"tail").unwrap().read(1..9).unwrap(), "ail");
         drop((first, files));
         assert_eq!(count(), 1);
@@ -118,12 +118,12 @@ mod tests {
     fn released_chunk_file_is_never_overwritten() {
         let dir = tempfile::tempdir().unwrap();
         let files = SegmentChunkFiles::new(Arc::new(RealFs), dir.path().to_owned());
-        let first = files.store(&vec![1; CHUNK as usize]).unwrap();
+        let first = files.store(&vec![1; CHUNK_BYTES as usize]).unwrap();
         let link = dir.path().join("link");
         std::fs::hard_link(dir.path().join(format!("{PREFIX}0")), &link).unwrap();
         drop(first);
 
-        files.store(&vec![2; CHUNK as usize]).unwrap();
+        files.store(&vec![2; CHUNK_BYTES as usize]).unwrap();
         assert_eq!(std::fs::read(link).unwrap()[0], 1);
     }
 }

@@ -12,7 +12,7 @@ use bytes::Bytes;
 use strandline_tiered::{RemoteSegment, RemoteStorageError};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-use super::{CHUNK, RemoteSegmentCache, RemoteSegmentCacheInner};
+use super::{CHUNK_BYTES, RemoteSegmentCache, RemoteSegmentCacheInner};
 
 /// The memory budget, in bytes.
 const MAX_MEMORY_BYTES: usize = 64 << 20;
@@ -68,7 +68,7 @@ impl Drop for ResumableRemoteRead<'_> {
 
 impl RemoteSegmentCache {
     /// Returns a prefix of the range, or `None` if it must be read through the on-disk cache.
-    pub(super) async fn read_folder(
+    pub(super) async fn read_directory(
         &self,
         segment: &RemoteSegment,
         range: Range<u64>,
@@ -96,7 +96,7 @@ impl RemoteSegmentCache {
         let len = MAX_READ_BYTES.min(max_bytes as u64).min(segment.bytes - position);
         // A consumer whose limit is 0 bytes gets single batches, so skip the prefetch. Also skip data that is already
         // cached.
-        if len == 0 || self.has(&segment.object, position - position % CHUNK) {
+        if len == 0 || self.has(&segment.object, position - position % CHUNK_BYTES) {
             return;
         }
         let Some(sender) = self.shared.ahead.begin(&segment.object, position, len) else { return };
