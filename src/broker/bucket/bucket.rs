@@ -71,7 +71,7 @@ pub(crate) struct ObjectStoreFsState {
     /// The chunks that the journal referred to when a chunk was last found missing.
     pub(crate) live_chunks: tokio::sync::Mutex<Option<BTreeSet<ChunkObjectName>>>,
     /// The client for upload rounds and claim checks.
-    pub(crate) lasting: RetryingStoreClient,
+    pub(crate) upload_client: RetryingStoreClient,
     /// The client for all other requests.
     pub(crate) brief: RetryingStoreClient,
     pub(crate) cache: Arc<CacheDirectory>,
@@ -181,7 +181,7 @@ impl ObjectStoreFs {
         let wake = Arc::new(Notify::new());
         let clients = Arc::new(ObjectStoreClients::new(store));
         let shared = ObjectStoreFsState {
-            lasting: RetryingStoreClient::new(clients.clone(), clock.clone(), RetryPolicy::Until(timeout)),
+            upload_client: RetryingStoreClient::new(clients.clone(), clock.clone(), RetryPolicy::Until(timeout)),
             brief: RetryingStoreClient::new(clients.clone(), clock.clone(), RetryPolicy::Startup(timeout)),
             is_writer: AtomicBool::new(false),
             live_chunks: tokio::sync::Mutex::default(),
@@ -223,7 +223,7 @@ impl ObjectStoreFs {
 
     /// Returns the object store's error while uploads are failing.
     pub fn trouble(&self) -> Option<String> {
-        self.shared.lasting.trouble()
+        self.shared.upload_client.trouble()
     }
 
     /// Returns the error that stopped the data directory, if any.

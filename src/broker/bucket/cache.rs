@@ -2,9 +2,10 @@
 //!
 //! ```text
 //! bucket.cache.dir/strandline-bucket-<random>/
-//!   .lock      locked while the data dir is open, with the id of its process
-//!   1, 2, ...  the copies. Their names are only in memory, so it does not matter which names the local disk allows
+//!   .lock      locked while the data directory is open; contains the owner's process ID
+//!   1, 2, ...  the local copies, numbered so that the local file system's naming rules do not matter
 //! ```
+//!
 //! Crash: the directory is left behind. The next startup on this machine finds it unlocked, and removes it in the
 //! background, because freeing gigabytes can take the file system several seconds.
 

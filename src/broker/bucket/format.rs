@@ -1,18 +1,19 @@
 //! The encoding of claims and journal objects. A chunk contains raw file bytes, without a header.
 //!
 //! ```text
-//! a claim            {"version":1,"id":"MkU3OEVBNTcwNTJENDM2Qg","host":"web-2","time":1767225600000}
+//! claim            {"version":1,"id":"MkU3OEVBNTcwNTJENDM2Qg","host":"web-2","time":1767225600000}
 //!
-//! a journal object   "SLBJ" | version u16 | epoch u64 | number u64 | closed u8 | change ... | CRC-32C of all before, u32
-//! a change           1 | name                                                          the name is removed
-//!                    2 | name                                                          the name is a folder
-//!                    3 | name | file u64                                               the name is this file
-//!                    4 | file u64 | modified i64 | length u32 | bytes                  the file's tail grows
-//!                    5 | file u64 | modified i64 | epoch u64 | number u64 | length u32 | CRC-32C u32    a chunk
-//! a name             length u32 | UTF-8
+//! journal object   "SLBJ" | version u16 | epoch u64 | number u64 | closed u8 | change ... | CRC-32C u32
+//! change           1 | name                                                                     remove the name
+//!                  2 | name                                                                     create a directory
+//!                  3 | name | file u64                                                          name a file
+//!                  4 | file u64 | modified i64 | length u32 | bytes                             append to the tail
+//!                  5 | file u64 | modified i64 | epoch u64 | number u64 | length u32 | CRC-32C u32   append a chunk
+//! name             length u32 | UTF-8
 //! ```
-//! Integers are big-endian. A checkpoint's changes apply to an empty manifest. `closed` is 1 in the last object that a
-//! broker writes when it closes the data directory.
+//!
+//! Integers are big-endian, and a journal object's final CRC covers all preceding bytes. A checkpoint's changes apply
+//! to an empty manifest. `closed` is 1 in the last object that a broker writes when it closes the data directory.
 //!
 //! Crash: object writes are atomic. A round writes its chunks before the journal object that refers to them.
 

@@ -1,12 +1,13 @@
 //! Object names.
 //!
 //! ```text
-//! writers/0000000003                          a claim: one for each start, whose epoch is 3. It is never deleted
-//! journal/0000000003-0000000000.checkpoint    the whole table. Number 0 of an epoch is always a checkpoint
-//! journal/0000000003-0000000001.changes       what has changed in one round
-//! chunks/0000000003-0000000017                at most 8 MiB of one file
-//! store/                                      remote segments and Iceberg tables, which this crate leaves alone
+//! writers/0000000003                          the claim on epoch 3. Each startup writes one, and none is ever deleted
+//! journal/0000000003-0000000000.checkpoint    the full manifest. An epoch's object 0 is always a checkpoint
+//! journal/0000000003-0000000001.changes       one round's changes
+//! chunks/0000000003-0000000017                up to 8 MiB of one file
+//! store/                                      remote segments and Iceberg tables, which this crate does not manage
 //! ```
+//!
 //! A name is never reused for different content, so every request is safe to retry.
 
 use std::fmt;

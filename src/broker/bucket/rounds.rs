@@ -79,7 +79,7 @@ impl ObjectStoreFsState {
                     bytes.map_err(|error| BucketErrorKind::Cache(error.to_string()))
                 };
                 // The receiver is dropped only with this task.
-                let _ = garbage.send(writer.round(&self.lasting, change_set, &read).await?);
+                let _ = garbage.send(writer.round(&self.upload_client, change_set, &read).await?);
             }
             for (file, inode) in files.iter().zip(inodes.values()) {
                 inode.stored_len.store(file.len, Relaxed);
@@ -125,7 +125,7 @@ impl ObjectStoreFsState {
     async fn check_claims(&self, claim: &WriterEpochClaim) -> Result<Infallible, BucketErrorKind> {
         loop {
             self.clock.sleep(CLAIM_CHECK_INTERVAL).await;
-            claim.check(&self.lasting).await?;
+            claim.check(&self.upload_client).await?;
         }
     }
 

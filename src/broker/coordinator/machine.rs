@@ -18,12 +18,11 @@
 //!
 //! ## Reporting the progress of a write
 //!
-//! ```text
-//! it cannot be appended                  on_written, with the error
-//! all in-sync replicas have it at once   on_written
-//! otherwise                              on_appended at once, on_written when they have it
-//! that takes too long                    on_late in between: the client gets an error, and the write goes on
-//! ```
+//! - If the append fails, call `on_written` with the error.
+//! - If all in-sync replicas have the write immediately, call `on_written`.
+//! - Otherwise, call `on_appended` immediately, and `on_written` once the write is replicated.
+//! - If replication times out, call `on_late` in between. The client gets an error, but the write stays in flight.
+//!
 //! The state is never ahead of the log: a record takes effect only once it is appended. From then on, it is visible to
 //! every request, timer and expiry check, because a leader never truncates its log. Replies that depend on the record
 //! wait until all in-sync replicas have it. As in Kafka, state that exists only in memory (joining members, running

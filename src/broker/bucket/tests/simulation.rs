@@ -129,8 +129,8 @@ impl ObjectStoreOperations for Actor {
         self.line.create(object, bytes)
     }
 
-    fn list(&self, folder: &'static str) -> ObjectStoreFuture<'_, Vec<(ObjectName, u64)>> {
-        self.line.list(folder)
+    fn list(&self, prefix: &'static str) -> ObjectStoreFuture<'_, Vec<(ObjectName, u64)>> {
+        self.line.list(prefix)
     }
 
     fn is_empty(&self) -> ObjectStoreFuture<'_, bool> {
@@ -298,8 +298,8 @@ impl ObjectStoreOperations for ActorWithoutReads {
         self.0.create(object, bytes)
     }
 
-    fn list(&self, folder: &'static str) -> ObjectStoreFuture<'_, Vec<(ObjectName, u64)>> {
-        self.0.list(folder)
+    fn list(&self, prefix: &'static str) -> ObjectStoreFuture<'_, Vec<(ObjectName, u64)>> {
+        self.0.list(prefix)
     }
 
     fn is_empty(&self) -> ObjectStoreFuture<'_, bool> {

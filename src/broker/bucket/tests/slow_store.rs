@@ -161,8 +161,8 @@ impl Line {
         let mut store = self.store.lock();
         match (self.actor, request) {
             (None, Request::Get(object)) => drop(sender.send(Response::Bytes(store.objects.get(&object).cloned()))),
-            (None, Request::List(folder, ..)) => {
-                drop(sender.send(Response::Listed(store.after(folder, None).map(|object| (object, 0)).collect())));
+            (None, Request::List(prefix, ..)) => {
+                drop(sender.send(Response::Listed(store.after(prefix, None).map(|object| (object, 0)).collect())));
             }
             (actor, request) => {
                 let delay = store.delay();
@@ -190,8 +190,8 @@ impl ObjectStoreOperations for Line {
         self.ask(Request::Create(object, bytes), |answer| Some(matches!(answer, Response::Done(true))))
     }
 
-    fn list(&self, folder: &'static str) -> ObjectStoreFuture<'_, Vec<(ObjectName, u64)>> {
-        let request = Request::List(folder, BTreeSet::new(), Vec::new());
+    fn list(&self, prefix: &'static str) -> ObjectStoreFuture<'_, Vec<(ObjectName, u64)>> {
+        let request = Request::List(prefix, BTreeSet::new(), Vec::new());
         self.ask(request, |answer| if let Response::Listed(found) = answer { Some(found) } else { None })
     }
 

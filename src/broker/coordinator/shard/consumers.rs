@@ -49,7 +49,7 @@ impl GroupCoordinatorShard {
         now: Timestamp,
     ) -> GroupCoordinatorResult {
         let mut step = GroupCoordinatorResult::default();
-        match self.beat(request, topics, now) {
+        match self.process_consumer_heartbeat(request, topics, now) {
             Ok((change, tombstones, reply)) => {
                 let reply = Some((token.id(), Ok(reply).into()));
                 self.write_change(change, tombstones, Some(&request.member_id), reply, &mut step, now);
@@ -60,14 +60,14 @@ impl GroupCoordinatorShard {
     }
 
     /// Computes a heartbeat's change to the group, tombstones for any group that it replaces, and the reply.
-    fn beat(
+    fn process_consumer_heartbeat(
         &self,
         request: &ConsumerHeartbeat,
         topics: TopicResolver<'_>,
         now: Timestamp,
     ) -> Result<(ConsumerGroupChange, Vec<GroupRecord>, ConsumerHeartbeatReply), HeartbeatError> {
         heartbeat::check(request, &self.config.consumer)?;
-        let (mut change, tombstones) = self.joined(request, topics.image, now)?;
+        let (mut change, tombstones) = self.find_or_create_consumer_group(request, topics.image, now)?;
         let view = TopicMetadataSnapshot::of(topics, &change.group, request, now)?;
         let reply = heartbeat::heartbeat(&mut change, request, &view, self.config_of(&request.group_id), now)?;
         Ok((change, tombstones, reply))
@@ -75,7 +75,7 @@ impl GroupCoordinatorShard {
 
     /// Finds or creates the consumer group for a heartbeat. If it replaces a group of another type, also returns that
     /// group's tombstones. The offsets are kept, and so are the members of an upgraded classic group.
-    fn joined(
+    fn find_or_create_consumer_group(
         &self,
         request: &ConsumerHeartbeat,
         image: &MetadataImage,
@@ -318,7 +318,7 @@ impl GroupCoordinatorShard {
                 // On an upgrade, make the classic members rejoin, so that they get their assignments from the new
                 // group.
                 self.with_group(&group_id, now, step, |old, cx| {
-                    rebalance::refuse_waiting(old, cx, ErrorCode::REBALANCE_IN_PROGRESS);
+                    rebalance::fail_waiting_requests(old, cx, ErrorCode::REBALANCE_IN_PROGRESS);
                 });
                 if was_classic {
                     tracing::info!(group = group_id, "a classic group changes to the consumer protocol");

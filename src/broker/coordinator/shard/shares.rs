@@ -4,11 +4,10 @@
 //! change is in the log. The share coordinator is called once the change is replicated, and these replies also wait for
 //! it:
 //!
-//! ```text
-//! the first heartbeat of a member    until its partitions have a state, but not for long: then it gets them at once
-//! a changed offset                   until the new state is there
-//! deleted topics, deleted groups     until the states are deleted
-//! ```
+//! - A member's first heartbeat waits briefly for its partitions' state to be initialized, so that the response can
+//!   include the assignment.
+//! - An offset reset waits until the new state exists.
+//! - Deleting a group, or its offsets for a topic, waits until the state is deleted.
 
 use std::collections::{BTreeMap, BTreeSet};
 

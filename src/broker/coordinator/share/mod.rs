@@ -1,11 +1,10 @@
 //! Record delivery for share groups (KIP-932). Members read the same partitions concurrently, and each record is
 //! delivered to one member at a time.
 //!
-//! ```text
-//! group coordinator       members and their partitions: `groups/share`
-//! leader of a partition   which records are locked, and what became of them: [`partition`]
-//! share coordinator       the stored state of that, in `__share_group_state`: [`shard`]
-//! ```
+//! - The group coordinator tracks members and their assignments (`groups/share`).
+//! - The partition leader tracks acquisition locks and acknowledgements ([`partition`]).
+//! - The share coordinator persists the delivery state in `__share_group_state` ([`shard`]).
+//!
 //! | file | content |
 //! |---|---|
 //! | [`partition`] | [`partition::SharePartition`]: one group's in-flight records in one partition |

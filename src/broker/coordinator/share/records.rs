@@ -1,9 +1,10 @@
 //! The records of `__share_group_state`, in the format of Apache Kafka 4.4.
 //!
 //! ```text
-//! key    i16 type | group | topic id | partition       0  a whole state       1  the changes since then
-//! value  i16 0 | fields, flexible                      a key of type 0 without a value: the state is deleted
+//! key    i16 type | group | topic id | partition       type 0: snapshot       type 1: incremental update
+//! value  i16 0 | fields, flexible                      a type 0 key without a value is a tombstone
 //! ```
+//!
 //! The topic is not compacted. Instead, the coordinator periodically snapshots all states, and deletes the log before
 //! the snapshots.
 //!

@@ -1,10 +1,9 @@
 //! The share coordinator shard, which stores share partition states in one partition of `__share_group_state`.
 //!
-//! ```text
-//! Initialize   creates a state, or replaces one of an earlier group epoch. A repeated request changes nothing
-//! Read         returns a state to the leader of the partition. From then on, earlier leaders can neither read nor write
-//! Write        adds changes. The start offset never moves back
-//! ```
+//! - Initialize creates a state, or replaces a state from an earlier group epoch. It is idempotent.
+//! - Read returns the state to the partition leader, and fences earlier leaders from reading and writing.
+//! - Write applies an update. The start offset never decreases.
+//!
 //! The log is not compacted. When it grows too long, the coordinator prunes it: it snapshots every state, and deletes
 //! the log before the snapshots. `runtime_hooks` handles log and metadata events.
 

@@ -8,13 +8,14 @@
 //!   checked first, because the client may already hold the producer ID and epoch that the change is about to set.
 //!
 //! ```text
-//!                  old client           transaction.version 2: repeat = the epoch before the current one
-//! state            commit    abort      commit    its repeat    abort     its repeat
+//!                  old client           transaction.version 2 (a retry carries the previous epoch)
+//! state            commit    abort      commit    commit retry  abort     abort retry
 //! Ongoing          commits   aborts     commits   fenced        aborts    fenced
 //! CompleteCommit   OK        invalid    invalid   OK            aborts    invalid
 //! CompleteAbort    invalid   OK         invalid   invalid       aborts    OK
 //! Empty            invalid   invalid    invalid   fenced        aborts    fenced
 //! ```
+//!
 //! "invalid" is INVALID_TXN_STATE. An abort without any partitions still bumps the epoch: a client sends one if its
 //! first write failed, and that write may still arrive.
 

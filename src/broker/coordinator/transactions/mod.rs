@@ -11,7 +11,7 @@
 //! | [`shard`] | [`TxnCoordinatorShard`]: the transactional IDs of one partition; the entry point of every request |
 //!
 //! ```text
-//!                  partition added        EndTxn, time-out          all markers written
+//!                  partition added        EndTxn, timeout           all markers written
 //! Empty, Complete ---------------> Ongoing --------------> Prepare --------------------> Complete
 //! ```
 //! Each change is written to the log before it takes effect. While a write or markers are in flight, other changes to

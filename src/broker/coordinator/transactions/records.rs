@@ -1,10 +1,10 @@
 //! The records of `__transaction_state`, in the format of Apache Kafka 4.4.
 //!
 //! ```text
-//! key    i16 0 | the transactional id
-//! value  i16 version | the value's fields           no value: the id is forgotten
+//! key    i16 0 | transactional ID
+//! value  i16 version | the value's fields           no value: tombstone
 //!
-//! written   value version 0 at transaction.version 0, and version 1 from level 1 on
+//! written   value version 0 at transaction.version 0, and value version 1 at higher levels
 //! read      value versions 0 and 1; other keys and versions are skipped
 //! ```
 //!

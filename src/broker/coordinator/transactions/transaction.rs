@@ -1,11 +1,12 @@
 //! The state of one transactional ID, and its transitions.
 //!
 //! ```text
-//! event                                  epoch of old clients     epoch with transaction.version 2
-//! the client commits or aborts           stays                    + 1, also in the markers
-//! the coordinator aborts                 + 1, also in the markers the same
-//! InitProducerId                         + 1                      + 1
+//! event                           epoch for old clients      epoch with transaction.version 2
+//! the client commits or aborts    unchanged                  + 1, including in markers
+//! the coordinator aborts          + 1, including in markers  + 1, including in markers
+//! InitProducerId                  + 1                        + 1
 //! ```
+//!
 //! A client's epoch is at most 32766. The last epoch is reserved, so that the coordinator can always fence a producer.
 //! When epochs are exhausted, the transactional ID gets a new producer ID with epoch 0.
 

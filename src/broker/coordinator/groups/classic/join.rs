@@ -188,13 +188,13 @@ fn join_known(
         ClassicGroupState::PreparingRebalance => rejoin(group, cx, token, request),
         // The member may have lost the previous response, so send it again.
         ClassicGroupState::CompletingRebalance if same_protocols => {
-            let reply = joined(group, &member_id);
+            let reply = join_reply(group, &member_id);
             cx.reply(token, reply);
         }
         // Only a follower gets the current generation again. The leader may be rejoining because of a change that no
         // member's metadata shows, such as new partitions.
         ClassicGroupState::Stable if same_protocols && !group.is_leader(&member_id) => {
-            let reply = JoinGroupReply { members: Vec::new(), ..joined(group, &member_id) };
+            let reply = JoinGroupReply { members: Vec::new(), ..join_reply(group, &member_id) };
             cx.reply(token, reply);
         }
         ClassicGroupState::CompletingRebalance | ClassicGroupState::Stable => rejoin(group, cx, token, request),
@@ -215,7 +215,7 @@ fn rejoin(
 }
 
 /// Builds a member's JoinGroup response for the current generation.
-pub(super) fn joined(group: &ClassicGroup, member_id: &str) -> JoinGroupReply {
+pub(super) fn join_reply(group: &ClassicGroup, member_id: &str) -> JoinGroupReply {
     let protocol = group.protocol_name.as_deref().unwrap_or_default();
     let member = |member: &ClassicGroupMember| JoinGroupReplyMember {
         member_id: member.member_id.clone(),
@@ -332,7 +332,7 @@ fn replace_static(
             if let Some(member) = group.members.get_mut(&new_id) {
                 member.awaiting_join = None;
             }
-            let mut success = joined(group, &new_id);
+            let mut success = join_reply(group, &new_id);
             if supports_skipping {
                 success.skip_assignment = group.is_leader(&new_id);
             } else {

@@ -5,9 +5,9 @@ use std::collections::BTreeMap;
 use strandline_protocol::ErrorCode;
 
 use super::group::{ClassicGroup, ClassicGroupState};
-use super::join::{JoinGroupReply, begin_initial_wait, joined};
+use super::join::{JoinGroupReply, begin_initial_wait, join_reply};
 use super::member::ClassicGroupMember;
-use super::sync::{SyncGroupReply, hand_out};
+use super::sync::{SyncGroupReply, propagate_assignment};
 use super::{ClassicGroupContext, join_key, sync_key};
 use crate::records::GroupRecord;
 use crate::result::GroupPostWriteActions;
@@ -21,7 +21,7 @@ pub(super) fn prepare_or_complete(group: &mut ClassicGroup, cx: &mut ClassicGrou
 pub(crate) fn prepare(group: &mut ClassicGroup, cx: &mut ClassicGroupContext<'_>) {
     if group.state == ClassicGroupState::CompletingRebalance {
         // Fail the waiting SyncGroup requests, because this generation will not get an assignment.
-        hand_out(group, cx, &BTreeMap::new(), ErrorCode::REBALANCE_IN_PROGRESS);
+        propagate_assignment(group, cx, &BTreeMap::new(), ErrorCode::REBALANCE_IN_PROGRESS);
     }
     group.pending_sync.clear();
     cx.timers.cancel(&sync_key(group));
@@ -100,7 +100,7 @@ fn complete(group: &mut ClassicGroup, cx: &mut ClassicGroupContext<'_>) {
     group.transition(ClassicGroupState::CompletingRebalance, cx.now);
     let ids: Vec<String> = group.members.keys().cloned().collect();
     for member_id in ids {
-        let reply = joined(group, &member_id);
+        let reply = join_reply(group, &member_id);
         if let Some(member) = group.members.get_mut(&member_id) {
             member.is_new = false;
             if let Some(token) = member.awaiting_join.take() {

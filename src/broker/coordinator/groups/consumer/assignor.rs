@@ -1,11 +1,9 @@
-//! The assignors of the broker. Each assigns every partition to exactly one subscriber; neither considers racks.
+//! The server-side assignors. Both assign every partition to exactly one subscriber, and neither is rack-aware.
 //!
-//! ```text
-//! range     for each topic: the subscribers in order get runs of neighbouring partitions. The previous assignment does
-//!           not matter. Equally partitioned topics with the same subscribers are assigned alike
-//! uniform   members keep their partitions. What is left goes to the member with the fewest. Then partitions move from
-//!           the member with the most to the one with the fewest, until the difference is at most one
-//! ```
+//! - `range` gives each topic's subscribers contiguous partition ranges, in member order, and ignores the previous
+//!   assignment. Topics with the same partition count and the same subscribers are assigned identically.
+//! - `uniform` is sticky: members keep their partitions, and each unassigned partition goes to the least loaded member.
+//!   Partitions then move from the most loaded to the least loaded member until their counts differ by at most one.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,11 +1,12 @@
-//! Changes of a group with members from one protocol to the other.
+//! Online migration of a non-empty group between the classic and consumer protocols.
 //!
-//! ```text
-//! up     the first ConsumerGroupHeartbeat of a new member. The generation becomes the epoch of the group, of the
-//!        assignment and of all members, which keep their partitions and go on with the classic protocol
-//! down   the last member of the consumer protocol is gone, and classic members are left: they rebalance
-//! ```
-//! `group.consumer.migration.policy` can forbid either.
+//! - A classic group is upgraded by the first ConsumerGroupHeartbeat from a new member. The generation becomes the
+//!   group epoch, the assignment epoch and every member's epoch. Existing members keep their partitions, and continue
+//!   to use the classic protocol.
+//! - A consumer group is downgraded when its last consumer protocol member is gone and classic members remain. They
+//!   rebalance unless their assignment is already settled.
+//!
+//! `group.consumer.migration.policy` can disable either direction.
 
 use std::collections::{BTreeMap, BTreeSet};
 

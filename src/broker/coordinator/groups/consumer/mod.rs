@@ -2,12 +2,13 @@
 //! incrementally.
 //!
 //! ```text
-//! heartbeat  the member's changes -> group epoch -> target assignment -> the member's own step towards it
+//! heartbeat: update the member -> bump the group epoch -> compute the target assignment -> reconcile the member
 //!
-//! group epoch        increases when something that matters to the assignment changes
+//! group epoch        increases with every change that affects the assignment
 //! assignment epoch   the group epoch for which the target assignment was computed
 //! member epoch       the assignment epoch that a member has reached
 //! ```
+//!
 //! | file | content |
 //! |---|---|
 //! | [`records`] | the group's log records |

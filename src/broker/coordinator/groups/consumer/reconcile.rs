@@ -1,12 +1,12 @@
-//! The step of one member towards its target assignment: first it gives partitions up, then it gets new ones.
+//! Reconciles a member with its target assignment: first revoke old partitions, then assign new ones.
 //!
-//! ```text
-//! 1  partitions that are not in the target must go. The member stays at its epoch, and may use only the others
-//! 2  a heartbeat lists the partitions that the member owns, without those: they are free
-//! 3  the member reaches the epoch of the target, and gets the new partitions that are free. If others still hold some,
-//!    each later heartbeat tries again
-//! ```
-//! So no partition ever has two owners.
+//! 1. The member must revoke the partitions that are not in its target. It stays at its epoch, and may use only the
+//!    remaining partitions.
+//! 2. The revoked partitions are released once a heartbeat no longer lists them as owned.
+//! 3. The member advances to the target's epoch, and receives the new partitions that are free. If other members still
+//!    hold some of them, each later heartbeat tries again.
+//!
+//! This ensures that a partition never has two owners.
 
 use std::collections::{BTreeMap, BTreeSet};
 

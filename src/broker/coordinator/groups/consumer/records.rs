@@ -3,10 +3,11 @@
 //! ```text
 //! key    i16 type | group [, member or expression]         value  i16 0 | fields, flexible
 //!
-//!  3  the group: its epoch, and a hash of the topics        6  the epoch of the target assignment
-//!  5  a member: its subscription and its client             7  a member's target assignment
-//! 16  a regular expression, and the topics it matches       8  a member's current assignment
+//!  3  group epoch and topic metadata hash                   6  target assignment epoch
+//!  5  member subscription and client details                7  member's target assignment
+//! 16  regular expression and matching topics                8  member's current assignment
 //! ```
+//!
 //! After compaction, any of these records may be a group's first. Deleting a group writes a tombstone for each key, in
 //! this order of types: 8, 7, 6, 5, 16, 3.
 

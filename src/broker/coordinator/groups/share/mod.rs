@@ -1,11 +1,10 @@
 //! Share group (KIP-932) membership and assignment. Several members may read the same partition, so there is no
 //! revocation step.
 //!
-//! ```text
-//! a topic that is new to the group    the share coordinator creates a state for each partition, and then the partitions
-//!                                     are assigned. The first heartbeat waits for that
-//! group epoch                         increases when members, topics or partitions with a state change
-//! ```
+//! When a group subscribes to a new topic, the share coordinator initializes each partition's state before the
+//! partition is assigned. A joining member's first heartbeat waits for that. The group epoch increases when the
+//! members, the topics or the initialized partitions change.
+//!
 //! | file | content |
 //! |---|---|
 //! | [`records`] | the group's log records |

@@ -3,10 +3,11 @@
 //! ```text
 //! key    i16 type | group [, member]                       value  i16 0 | fields, flexible
 //!
-//! 10  a member: its topics and its client                  13  a member's target assignment
-//! 11  the group: its epoch, and a hash of the topics       14  a member's current assignment
-//! 12  the epoch of the target assignment                   15  the partitions with a state at the share coordinator
+//! 10  member subscription and client details               13  member's target assignment
+//! 11  group epoch and topic metadata hash                  14  member's current assignment
+//! 12  target assignment epoch                              15  partitions that have state in the share coordinator
 //! ```
+//!
 //! After compaction, any of these records may be a group's first. Deleting a group writes a tombstone for each key, in
 //! this order of types: 14, 13, 12, 10, 15, 11.
 

@@ -1,11 +1,10 @@
 //! Kafka's sticky task assignor for streams groups.
 //!
-//! ```text
-//! 1  an active task stays with its member, if that has room
-//! 2  else it goes where a copy of its state is: a standby, or what an instance found on its disk
-//! 3  else to the process with the fewest tasks for each of its threads, and there to the thread with the fewest
-//! 4  standby tasks follow the same order, but never to a process that has the task already
-//! ```
+//! 1. An active task stays with its previous owner, if that member is below its quota.
+//! 2. Otherwise, it goes to a member with local state for it: a standby task, or state that the instance found on disk.
+//! 3. Otherwise, it goes to the least loaded thread of the process with the fewest tasks per thread.
+//! 4. Standby tasks follow the same order, but never go to a process that already has the task.
+//!
 //! A member's quota is an equal share of the tasks, rounded up. Whenever a member reaches it, the quota is recomputed
 //! for the remaining members.
 
@@ -46,7 +45,7 @@ pub fn assign(
     let mut builder = TaskAssignmentBuilder::new(members);
 
     builder.share = StreamsTaskQuota::new(tasks.len(), members.len());
-    let unassigned = tasks.iter().filter(|task| !builder.keep(task)).collect::<Vec<_>>();
+    let unassigned = tasks.iter().filter(|task| !builder.assign_active_to_owner(task)).collect::<Vec<_>>();
     let mut unassigned: Vec<&StreamsTaskId> =
         unassigned.into_iter().filter(|task| !builder.assign_by_local_state(task, true)).collect();
     unassigned.sort();
@@ -175,7 +174,7 @@ impl<'a> TaskAssignmentBuilder<'a> {
 
     /// Assigns an active task to its previous owner, if that member is below its quota. Returns whether it was
     /// assigned.
-    fn keep(&mut self, task: &StreamsTaskId) -> bool {
+    fn assign_active_to_owner(&mut self, task: &StreamsTaskId) -> bool {
         let owner = self.owners.get(task).copied().filter(|owner| self.has_room(owner));
         owner.map(|owner| self.give(owner, task, true)).is_some()
     }

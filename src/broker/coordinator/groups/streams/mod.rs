@@ -1,12 +1,11 @@
 //! Streams groups (KIP-1071): the coordinator stores the topology of a Kafka Streams application, and assigns its
 //! tasks.
 //!
-//! ```text
-//! the first member      brings the program (the topology). Later ones must have the same
-//! internal topics       are created by the broker that serves the heartbeat, in the name of the client
-//! group epoch           increases when members, topics or the number of standby tasks change
-//! target assignment     after a delay for an empty group, so that its first member does not get all tasks
-//! ```
+//! - The first member supplies the topology, and later members must send the same one.
+//! - The broker that serves the heartbeat creates the internal topics, on behalf of the client.
+//! - The group epoch increases when the members, the topics or the number of standby replicas change.
+//! - An empty group's first assignment is delayed, so that its first member does not get all the tasks.
+//!
 //! | file | content |
 //! |---|---|
 //! | [`records`] | the group's log records |

@@ -1,11 +1,10 @@
 //! Reconciles a member with its target assignment: first revoke old tasks, then assign new ones.
 //!
-//! ```text
-//! 1  tasks that are not in the target must go. The member stays at its epoch, and gets nothing new
-//! 2  a heartbeat lists the tasks that the member has, without those: they are free
-//! 3  the member reaches the epoch of the target, and gets the new tasks that are free. If others still have some, each later
-//!    heartbeat tries again
-//! ```
+//! 1. The member must revoke the tasks that are not in its target. It stays at its epoch, and gets no new tasks.
+//! 2. The revoked tasks are released once a heartbeat no longer lists them as owned.
+//! 3. The member advances to the target's epoch, and receives the new tasks that are free. If other members still hold
+//!    some of them, each later heartbeat tries again.
+//!
 //! Two members never run the same active task. Two threads of one process never hold the same task in any role, because
 //! they share its state directory. A thread may promote its own standby task to active, or demote an active task, and
 //! keeps the state.

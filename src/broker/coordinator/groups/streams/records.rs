@@ -3,10 +3,11 @@
 //! ```text
 //! key    i16 type | group [, member]                       value  i16 0 | fields, flexible
 //!
-//! 17  the group: its epoch, and a hash of the topics       21  a member's target assignment
-//! 19  a member: its client and its process                 22  a member's current assignment
-//! 20  the epoch of the target assignment                   23  the topology
+//! 17  group epoch and topic metadata hash                  21  member's target assignment
+//! 19  member's client and process details                  22  member's current assignment
+//! 20  target assignment epoch                              23  topology
 //! ```
+//!
 //! After compaction, any of these records may be a group's first. Deleting a group writes a tombstone for each key, in
 //! this order of types: 22, 21, 20, 19, 17, 23.
 

@@ -3,12 +3,12 @@
 //! A topology names its internal topics, but usually leaves their partition counts to be derived from its source
 //! topics:
 //!
-//! ```text
-//! repartition topic    the largest number among the sources of the subtopology that writes it, unless the program sets one
-//! copartitioned        all topics of the group have the same number; ordinary topics decide
-//! tasks                the largest number among the sources of the subtopology
-//! changelog            one partition for each task
-//! ```
+//! - A repartition topic gets the highest partition count among the sources of the subtopology that writes it, unless
+//!   the topology sets a count.
+//! - Copartitioned topics must have the same partition count. External source topics take precedence over repartition
+//!   topics.
+//! - A subtopology has as many tasks as its largest source topic has partitions.
+//! - A changelog topic has one partition per task.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

@@ -3,14 +3,12 @@
 //! The partition leader reads the log starting at [`SharePartition::next_offset`], and passes the batches to
 //! [`SharePartition::acquire`].
 //!
-//! ```text
-//! new records        are delivered while fewer than max_locks records are under way
-//! whole batches      are locked, unless the client has set a strict limit
-//! skipped batches    control records, and aborted ones for read_committed: no member gets them
-//! offsets without a batch    their records were compacted away: they are done
-//! suspects           records with half of the allowed deliveries: half of a run, and nothing else in the same response.
-//!                    A record that may be delivered only once more comes alone
-//! ```
+//! - New records are delivered only while fewer than `max_locks` records are in flight.
+//! - Whole batches are acquired, unless the client has set a strict limit.
+//! - Control batches are never delivered, and neither are aborted batches under `read_committed`.
+//! - Offsets without a batch were compacted away, and are archived.
+//! - Records that have used half of their allowed deliveries are throttled to isolate a poison record: a response
+//!   contains half of such a range and nothing else. On its final delivery, a record is delivered alone.
 
 use strandline_common::ids::{Offset, Timestamp};
 

@@ -3,14 +3,15 @@
 //!
 //! ```text
 //!          start                              end                    high watermark
-//!  ... done  |  locked, released, done, ...    |  never delivered yet   |
-//!            +--------- under way -------------+
+//!  ... done  |  locked, released, done, ...    |  not delivered yet     |
+//!            +---------- in flight ------------+
 //!
-//!  available ---- acquire ----> locked by a member, until a time
+//!  available ---- acquire ----> acquired (locked by a member until the lock expires)
 //!      ^                            |
-//!      +--- release, time is up ----+--- accept --> acknowledged
-//!                                   +--- reject, or delivered too often --> [archiving: to the dead-letter topic] --> archived
+//!      +--- release, lock expiry ---+--- accept --> acknowledged
+//!                                   +--- reject, or delivery limit --> [archiving: dead-letter write] --> archived
 //! ```
+//!
 //! **An accepted record is never redelivered.** Its new state is written to the share coordinator's log before the
 //! member gets a response. Only one write is in flight at a time, and changes that arrive during it go into the next
 //! write. If a write fails, its records return to the acquired state.

@@ -71,7 +71,7 @@ impl SharePartition {
         }
         self.writes.is_forced = false;
         let mut changes = std::mem::take(&mut self.writes.next);
-        changes.ranges = joined(changes.ranges);
+        changes.ranges = merge_ranges(changes.ranges);
         let (mut batches, mut newly_done) = (Vec::new(), 0);
         for (first, last) in &changes.ranges {
             for run in self.records.within((*first).max(self.start), *last) {
@@ -182,14 +182,14 @@ impl SharePartition {
 }
 
 /// Sorts the ranges, and merges those that overlap or are adjacent.
-fn joined(mut ranges: Vec<(Offset, Offset)>) -> Vec<(Offset, Offset)> {
+fn merge_ranges(mut ranges: Vec<(Offset, Offset)>) -> Vec<(Offset, Offset)> {
     ranges.sort_unstable();
-    let mut joined: Vec<(Offset, Offset)> = Vec::with_capacity(ranges.len());
+    let mut merged: Vec<(Offset, Offset)> = Vec::with_capacity(ranges.len());
     for (first, last) in ranges {
-        match joined.last_mut() {
+        match merged.last_mut() {
             Some((_, end)) if first <= *end + 1 => *end = last.max(*end),
-            _ => joined.push((first, last)),
+            _ => merged.push((first, last)),
         }
     }
-    joined
+    merged
 }
