@@ -318,7 +318,7 @@ impl GroupCoordinatorShard {
                 // On an upgrade, make the classic members rejoin, so that they get their assignments from the new
                 // group.
                 self.with_group(&group_id, now, step, |old, cx| {
-                    rebalance::refuse_waiting(old, cx, ErrorCode::REBALANCE_IN_PROGRESS);
+                    rebalance::fail_waiting_requests(old, cx, ErrorCode::REBALANCE_IN_PROGRESS);
                 });
                 if was_classic {
                     tracing::info!(group = group_id, "a classic group changes to the consumer protocol");

@@ -1,11 +1,10 @@
 //! Kafka's sticky task assignor for streams groups.
 //!
-//! ```text
-//! 1  an active task stays with its member, if that has room
-//! 2  else it goes where a copy of its state is: a standby, or what an instance found on its disk
-//! 3  else to the process with the fewest tasks for each of its threads, and there to the thread with the fewest
-//! 4  standby tasks follow the same order, but never to a process that has the task already
-//! ```
+//! 1. An active task stays with its previous owner, if that member is below its quota.
+//! 2. Otherwise, it goes to a member with local state for it: a standby task, or state that the instance found on disk.
+//! 3. Otherwise, it goes to the least loaded thread of the process with the fewest tasks per thread.
+//! 4. Standby tasks follow the same order, but never go to a process that already has the task.
+//!
 //! A member's quota is an equal share of the tasks, rounded up. Whenever a member reaches it, the quota is recomputed
 //! for the remaining members.
 
