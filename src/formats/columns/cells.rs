@@ -347,7 +347,7 @@ impl Column {
 
 /// Returns whether a value has a string that is not UTF-8, or is a malformed number.
 pub(crate) fn is_unreadable(value: &[u8]) -> bool {
-    Type::of(value).is_none() || str::from_utf8(value).is_err()
+    Type::of_value(value).is_none() || str::from_utf8(value).is_err()
 }
 
 impl Object {

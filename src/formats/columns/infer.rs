@@ -177,7 +177,7 @@ impl Kind {
 
     /// Adds a value that is within `level` lists and objects.
     fn see(&mut self, value: &[u8], level: usize, parses_dates: bool) {
-        let mut own = Type::of(value).unwrap_or(Type::Json);
+        let mut own = Type::of_value(value).unwrap_or(Type::Json);
         match own {
             _ if self.is_kept && own != self.own => return,
             // A text that is not UTF-8 says nothing about the other values.

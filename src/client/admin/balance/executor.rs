@@ -150,7 +150,7 @@ impl<'a> ReassignmentExecutor<'a> {
         loop {
             self.admin.list_topics(true).await?;
             let view = self.admin.network.view();
-            let surviving = moves.iter().filter(|planned| survey.is_same_topic(&planned.partition, &view));
+            let mut surviving = moves.iter().filter(|planned| survey.is_same_topic(&planned.partition, &view));
             let mismatch = surviving.find_map(|partition_move| {
                 let replicas = &view.partition(&partition_move.partition.topic, partition_move.partition.partition)?.replicas;
                 (*replicas != partition_move.after).then(|| {
