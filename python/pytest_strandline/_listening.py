@@ -44,11 +44,11 @@ class Listening:
         self._cluster: Any = None
         config.add_cleanup(self._closing.close)
         if is_served and self.spec.config:
-            sentence = (
+            message = (
                 "strandline_config does not apply to a broker started by `strandline serve`: pass --override to "
                 "that command"
             )
-            config.issue_config_time_warning(pytest.PytestConfigWarning(sentence), stacklevel=2)
+            config.issue_config_time_warning(pytest.PytestConfigWarning(message), stacklevel=2)
         if not self.is_own:
             # Read the environment variables once, because a test may change them.
             self._address = served if is_served else os.environ["KAFKA_BOOTSTRAP_SERVERS"]

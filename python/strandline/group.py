@@ -212,18 +212,18 @@ class Group:
     ) -> str:
         members, partitions = len(described.members), len(lag)
         behind = sum(partition_lag.records for partition_lag in lag.values())
-        sentence = (
+        message = (
             f"Group '{self._group_id}': {described.state}, {members:,} member{'' if members == 1 else 's'}, "
             f"{partitions:,} partition{'' if partitions == 1 else 's'}, "
         )
         if jobs is None:
             about = "about " if any(isinstance(place, _EstimatedLag) for place in lag.values()) else ""
-            return f"{sentence}{about}{behind:,} record{'' if behind == 1 else 's'} behind"
-        sentence += f"{behind:,} job{'' if behind == 1 else 's'} to do"
+            return f"{message}{about}{behind:,} record{'' if behind == 1 else 's'} behind"
+        message += f"{behind:,} job{'' if behind == 1 else 's'} to do"
         if any(None in counts for counts in jobs.values()):
-            return sentence
+            return message
         waiting, locked, given_up = (sum(counts[field] or 0 for counts in jobs.values()) for field in (2, 3, 4))
-        return f"{sentence} ({waiting:,} waiting, {locked:,} locked), {given_up:,} given up"
+        return f"{message} ({waiting:,} waiting, {locked:,} locked), {given_up:,} given up"
 
     def _repr_html_(self) -> str:
         """Show a group's committed offset, lag and member for each partition."""
@@ -233,22 +233,20 @@ class Group:
             described, lag, jobs = in_time(self._fetch_summary)
         except KafkaError as error:
             return page(f"Group '{self.group_id}': {error}", (), ())
-        sentence = self._sentence(described, lag, jobs)
+        message = self._sentence(described, lag, jobs)
         if jobs is not None:
             counts = [
                 (*name, *_lag_cells(lag[name]), *("" if n is None else n for n in jobs[name][2:]))
                 for name in sorted(jobs)
             ]
-            return page(
-                sentence, ("topic", "partition", "start", "end", "lag", "waiting", "locked", "given up"), counts
-            )
+            return page(message, ("topic", "partition", "start", "end", "lag", "waiting", "locked", "given up"), counts)
         members = described.members
         readers = {name: member.client_id for member in members for name in member.assignment}
         rows = [
             (name.topic, name.partition, *_lag_cells(lag.get(name)), readers.get(name, ""))
             for name in sorted({*lag, *readers})
         ]
-        return page(sentence, ("topic", "partition", "committed", "end", "lag", "client"), rows)
+        return page(message, ("topic", "partition", "committed", "end", "lag", "client"), rows)
 
 
 def _lag_cells(lag: Lag | None) -> tuple[object, object, object]:

@@ -39,7 +39,7 @@ def _find(
     with offsets_reporter(progress, "find", "searched") as report:
         while (offsets := search.step()) is not None:
             report(*offsets)
-    table, unreadable, sentences = client._found(search)
-    for sentence in sentences:
-        warnings.warn(sentence, stacklevel=2)
+    table, unreadable, messages = client._found(search)
+    for message in messages:
+        warnings.warn(message, stacklevel=2)
     return Hits(table, unreadable)

@@ -302,8 +302,8 @@ class Mirror(BaseJob[MirrorStatus]):
             writable, and the error lists the offsets.
         """
         topics, left_out = self._native().promote(convert.duration("timeout", timeout))
-        for sentence in left_out:
-            _LOG.warning("not copied: %s", sentence)
+        for message in left_out:
+            _LOG.warning("not copied: %s", message)
         return topics
 
     def failover(self) -> list[str]:

@@ -220,7 +220,7 @@ fn format_output_matches_the_kafka_storage_tool() {
     assert_eq!(format_node(&node(5, "broker,controller"), &["-I", &voters]), ok(other));
     assert_eq!(format_node(&node(6, "broker"), &["-s"]), refused("You can only use --standalone on a controller."));
     assert_eq!(format_node(&node(6, "broker"), &[]), ok(plain));
-    for (wrong, sentence) in [
+    for (wrong, message) in [
         ("7@h:9093", "it must be id@host:port:directory"),
         ("7@h:9093:nonsense", "it must be id@host:port:directory"),
         ("7@:9093:JEXY6aqzQY-32P5TStzaFg", "it must be id@host:port:directory"),
@@ -228,7 +228,7 @@ fn format_output_matches_the_kafka_storage_tool() {
         ("7@h:1:JEXY6aqzQY-32P5TStzaFg,7@h:2:JEXY6aqzQY-32P5TStzaFg", "Node id 7 was specified more than once."),
     ] {
         let (code, text) = format_node(&node(7, "broker,controller"), &["-I", wrong]);
-        assert!(code == Some(1) && text.contains(sentence), "{wrong}: {text}");
+        assert!(code == Some(1) && text.contains(message), "{wrong}: {text}");
     }
     let named = Node::new(&temp_dir, 8, "broker,controller", &[("controller.quorum.voters", "8@h:9093")]);
     assert!(format_node(&named, &["-s"]).1.contains("please remove controller.quorum.voters"));

@@ -48,10 +48,10 @@ def in_time(function: Callable[[], _T]) -> _T:
     return future.result()
 
 
-def page(sentence: str, heads: Sequence[str], rows: Iterable[Sequence[object]], note: str = "") -> str:
+def page(summary: str, heads: Sequence[str], rows: Iterable[Sequence[object]], note: str = "") -> str:
     """Render a summary line, an optional note and the first `MAX_ROWS` rows as HTML."""
     rows = list(rows)
-    content = f"<div>{escape(sentence)}</div>" + (
+    content = f"<div>{escape(summary)}</div>" + (
         f'<div style="white-space: pre-wrap; font-family: monospace">{escape(note)}</div>' if note else ""
     )
     if not rows:
@@ -88,7 +88,7 @@ _STATUS = ("partition", "leader", "epoch", "replicas", "in sync", "from", "to", 
 
 def status(status: TopicStatus) -> str:
     """Show the replicas of each partition of a topic, and their lag."""
-    return page(_status_sentence(status), _STATUS, map(_status_row, status.partitions))
+    return page(_status_summary(status), _STATUS, map(_status_row, status.partitions))
 
 
 def status_text(status: TopicStatus) -> str:
@@ -97,10 +97,10 @@ def status_text(status: TopicStatus) -> str:
     widths = [max(len(row[column]) for row in rows) for column in range(len(_STATUS))]
     lines = ["  ".join(cell.ljust(width) for cell, width in zip(row, widths, strict=True)).rstrip() for row in rows]
     more = [f"and {len(status.partitions) - MAX_ROWS:,} more"] if len(status.partitions) > MAX_ROWS else []
-    return "\n  ".join([_status_sentence(status), *lines, *more])
+    return "\n  ".join([_status_summary(status), *lines, *more])
 
 
-def _status_sentence(status: TopicStatus) -> str:
+def _status_summary(status: TopicStatus) -> str:
     count = len(status.partitions)
     replicas = max((len(partition.replicas) for partition in status.partitions), default=0)
     out_of_sync = sum(not partition.in_sync for partition in status.partitions)
@@ -137,19 +137,19 @@ def _or_none(number: int | None) -> object:
 def diagnosis(diagnosis: Diagnosis) -> str:
     """Render the findings of a cluster diagnosis."""
     problems = sum(finding.severity == "problem" for finding in diagnosis.findings)
-    sentence = f"{problems or 'No'} problem{'' if problems == 1 else 's'} found"
-    return page(sentence, ("severity", "finding"), [(found.severity, found.text) for found in diagnosis.findings])
+    summary = f"{problems or 'No'} problem{'' if problems == 1 else 's'} found"
+    return page(summary, ("severity", "finding"), [(found.severity, found.text) for found in diagnosis.findings])
 
 
 def group(group: GroupDescription) -> str:
     """Show a group's members, and their partitions."""
     count = len(group.members)
-    sentence = f"Group '{group.group_id}': {group.state}, {count} member{'' if count == 1 else 's'}"
+    summary = f"Group '{group.group_id}': {group.state}, {count} member{'' if count == 1 else 's'}"
     rows = [
         (member.client_id, member.client_host, len(member.assignment), _partitions(member.assignment))
         for member in group.members
     ]
-    return page(sentence, ("client", "host", "partitions", "which"), rows)
+    return page(summary, ("client", "host", "partitions", "which"), rows)
 
 
 def console(console: Console) -> str:
@@ -164,8 +164,8 @@ def message(message: Message) -> str:
     rows = [("timestamp", _timestamp_text(message)), ("key", _bytes(message.key)), ("value", _bytes(message.value))]
     rows += _decoded(message)
     rows += [(f"header {key}", _bytes(value)) for key, value in message.headers]
-    sentence = f"Message of {message.topic}, partition {message.partition}, offset {message.offset:,}"
-    return page(sentence, ("", ""), rows)
+    summary = f"Message of {message.topic}, partition {message.partition}, offset {message.offset:,}"
+    return page(summary, ("", ""), rows)
 
 
 def _decoded(message: Message) -> list[tuple[str, str]]:

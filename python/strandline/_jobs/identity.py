@@ -34,9 +34,9 @@ class JobId(NamedTuple):
         """The offset metadata that marks a consumer group commit as coming from a job."""
         return f"strandline-{self.kind}"
 
-    def error(self, sentence: str) -> JobError:
+    def error(self, message: str) -> JobError:
         """Return a fatal error of the class that this kind of job raises."""
-        return PipelineError(sentence) if self.kind in _WITH_PIPELINE_ERRORS else JobError(sentence)
+        return PipelineError(message) if self.kind in _WITH_PIPELINE_ERRORS else JobError(message)
 
     def check_name(self) -> None:
         """Reject a name that is not valid as part of a topic name."""

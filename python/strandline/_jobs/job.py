@@ -76,8 +76,8 @@ class BaseJob(ABC, Generic[StatusT]):
             If the cluster returns a permanent error, such as for a missing or read-only topic.
         """
         if until not in (None, "latest", "end"):
-            sentence = f'until is {until!r}: it must be "latest", "end" or None'
-            raise ValueError(sentence)
+            message = f'until is {until!r}: it must be "latest", "end" or None'
+            raise ValueError(message)
         return self._run(until, lists_failure=False)
 
     def _run(self, until: str | None, *, lists_failure: bool) -> StatusT:

@@ -233,9 +233,9 @@ class StateLog(Generic[StateT]):
             topic_configs.warn_once(self.client, topic, topic_configs.STATE_CHECK)
             return
         if policy != "compact":
-            sentence = f"cleanup.policy of topic {topic} is {policy}: it must be compact"
+            message = f"cleanup.policy of topic {topic} is {policy}: it must be compact"
             advice = "If the topic serves another purpose, rename the job instead"
-            raise self.job.error(f"{sentence}, because {self.job.title} keeps its state there. {advice}")
+            raise self.job.error(f"{message}, because {self.job.title} keeps its state there. {advice}")
 
     def create(self, topic: str, partitions: int | None = None, configs: TopicConfigs = DEFAULT_CONFIGS) -> None:
         """Create a topic unless it exists.
@@ -347,8 +347,8 @@ class StateLog(Generic[StateT]):
             self.send_rows(topic, table, **options)
         except RefusedRow as refused:
             shown = printable(table.slice(refused.row, 1))[0]
-            sentence = f"{self.job.title} could not write {shown!r:.300} to {topic}: {refused.__cause__}"
-            raise self.job.error(sentence) from refused.__cause__
+            message = f"{self.job.title} could not write {shown!r:.300} to {topic}: {refused.__cause__}"
+            raise self.job.error(message) from refused.__cause__
 
     def send_text(self, topic: str, key: str, text: str) -> None:
         """Send one record to the first partition of a topic."""

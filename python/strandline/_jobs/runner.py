@@ -277,19 +277,19 @@ class BaseRunner(ABC, Generic[StatusT]):
 
     # Logging and waiting
 
-    def log_once(self, kind: str, sentence: str, level: int = logging.WARNING) -> None:
+    def log_once(self, kind: str, message: str, level: int = logging.WARNING) -> None:
         """Log a message about the job, at most once per run for each `kind`."""
         if kind not in self._logged:
             self._logged.add(kind)
-            LOG.log(level, "%s %s", self.title, sentence)
+            LOG.log(level, "%s %s", self.title, message)
 
     def warn_of_failover(self, topic: str, lasting_effect: str = "") -> None:
         """Warn, once per run, that the checkpoint predates a failover. `lasting_effect` is appended to the warning."""
         if "failover" not in self._logged:
             self._logged.add("failover")
-            sentence = f"{self.title} continues after a failover of topic {topic}"
+            message = f"{self.title} continues after a failover of topic {topic}"
             effect = "results from the seconds before the failover may be missing or duplicated"
-            warnings.warn(f"{sentence}, so {effect}{lasting_effect}", stacklevel=1)
+            warnings.warn(f"{message}, so {effect}{lasting_effect}", stacklevel=1)
 
     def show_wait(self, reason: str) -> None:
         """Enter or stay in the state `waiting`, until `report(waits_for=None)`. Short waits are normal at startup."""

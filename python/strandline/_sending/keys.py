@@ -77,8 +77,8 @@ def check_key(series: pandas.Series, name: str) -> None:
 def warn_of_whole_floats(present: list[float], name: str) -> None:
     """Warn about float keys with nulls, which pandas may have converted. They may be real floats, so do not raise."""
     if present and all(number % 1 == 0 for number in present):
-        sentence = (
+        message = (
             f"key: column {name!r} contains whole-number floats and a null, so pandas may have converted integers to "
             "floats"
         )
-        warnings.warn(f"{sentence}: cast it to integers for integer keys", stacklevel=4)
+        warnings.warn(f"{message}: cast it to integers for integer keys", stacklevel=4)

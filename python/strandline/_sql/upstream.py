@@ -45,7 +45,9 @@ def upstream_of(client: Connected, topic: str, pause: Callable[[float], object])
     states = client.topic(state_topic_of(capture))
     try:
         # Commit markers reach the topics one at a time, so the state topic's marker may arrive last.
-        if capture == topic or not topics.await_markers(states, topics.ends(states), pause, monotonic() + MARKER_TIMEOUT):
+        if capture == topic or not topics.await_markers(
+            states, topics.ends(states), pause, monotonic() + MARKER_TIMEOUT
+        ):
             return None
         state = last_record(states)
     except (errors.UnknownTopicOrPartitionError, errors.TopicAuthorizationFailedError, TypeError, ValueError):

@@ -174,8 +174,8 @@ def complete(coroutine: Coroutine[Any, Any, T]) -> T:
         coroutine.send(None)
     except StopIteration as end:
         return end.value  # type: ignore[no-any-return]
-    sentence = f"{coroutine!r} needs an event loop"
-    raise RuntimeError(sentence)
+    error_message = f"{coroutine!r} needs an event loop"
+    raise RuntimeError(error_message)
 
 
 class _Call:

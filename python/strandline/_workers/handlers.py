@@ -18,10 +18,10 @@ from strandline._strandline import Delivery
 class WrongHandler(BaseException):
     """A handler returned work that it did not perform. This stops the loop and does not count as a message failure."""
 
-    def __init__(self, sentence: str) -> None:
+    def __init__(self, error_message: str) -> None:
         """Wrap the message in the `TypeError` that is raised to the caller."""
-        super().__init__(sentence)
-        self.error = TypeError(sentence)
+        super().__init__(error_message)
+        self.error = TypeError(error_message)
 
 
 _NEEDS_LOOP = "threads cannot await it, so use async_queue(...).run or async_consumer(...).process, or a plain def"
@@ -31,18 +31,18 @@ _YIELDS = "its body would never run, so it must return instead of yield"
 def check(handler: Any, *, is_async: bool) -> None:
     """Raise `TypeError` if inspection shows that the handler cannot process a message."""
     if not callable(handler):
-        sentence = f"handler is {handler!r}: it must be a function that takes a message"
-        raise TypeError(sentence)
+        error_message = f"handler is {handler!r}: it must be a function that takes a message"
+        raise TypeError(error_message)
     function = handler
     while isinstance(function, partial):
         function = function.func
     for called in (function, type(function).__call__):
         if inspect.isgeneratorfunction(called) or inspect.isasyncgenfunction(called):
-            sentence = f"handler {handler!r} is a generator: {_YIELDS}"
-            raise TypeError(sentence)
+            error_message = f"handler {handler!r} is a generator: {_YIELDS}"
+            raise TypeError(error_message)
         if inspect.iscoroutinefunction(called) and not is_async:
-            sentence = f"handler {handler!r} is an async def: {_NEEDS_LOOP}"
-            raise TypeError(sentence)
+            error_message = f"handler {handler!r} is an async def: {_NEEDS_LOOP}"
+            raise TypeError(error_message)
     try:
         signature = inspect.signature(handler, follow_wrapped=False)
     except (TypeError, ValueError):
@@ -51,8 +51,8 @@ def check(handler: Any, *, is_async: bool) -> None:
     try:
         signature.bind(None)
     except TypeError as error:
-        sentence = f"handler {handler!r} cannot be called with one message: {error}"
-        raise TypeError(sentence) from None
+        error_message = f"handler {handler!r} cannot be called with one message: {error}"
+        raise TypeError(error_message) from None
 
 
 def wait_for(result: object) -> None:
@@ -62,8 +62,8 @@ def wait_for(result: object) -> None:
     elif inspect.isawaitable(result) and not isinstance(result, Delivery):
         if isinstance(result, CoroutineType):
             result.close()
-        sentence = f"the handler has returned {result!r}: {_NEEDS_LOOP}"
-        raise WrongHandler(sentence)
+        error_message = f"the handler has returned {result!r}: {_NEEDS_LOOP}"
+        raise WrongHandler(error_message)
     else:
         _refuse_generator(result)
 
@@ -90,5 +90,5 @@ async def await_for(result: object) -> None:
 
 def _refuse_generator(result: object) -> None:
     if isinstance(result, GeneratorType | AsyncGeneratorType):
-        sentence = f"the handler has returned {result!r}: {_YIELDS}"
-        raise WrongHandler(sentence)
+        error_message = f"the handler has returned {result!r}: {_YIELDS}"
+        raise WrongHandler(error_message)

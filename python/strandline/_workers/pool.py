@@ -49,8 +49,8 @@ class Rules(NamedTuple):
         for name, minimum in (("workers", 1), ("retries", 0), ("backoff", 0)):
             given = getattr(self, name)
             if not given >= minimum:
-                sentence = f"{name} is {given}: it must be at least {minimum}"
-                raise ValueError(sentence)
+                error_message = f"{name} is {given}: it must be at least {minimum}"
+                raise ValueError(error_message)
         check(self.handler, is_async=is_async)
 
 

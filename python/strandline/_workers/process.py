@@ -55,8 +55,8 @@ class Processor(Runner[Message]):
     def __init__(self, consumer: Consumer | AsyncConsumer, rules: Rules, order: _Order) -> None:
         """Check the arguments."""
         if order not in ("key", "partition", "none"):
-            sentence = f"order is {order!r}: it must be 'key', 'partition' or 'none'"
-            raise ValueError(sentence)
+            error_message = f"order is {order!r}: it must be 'key', 'partition' or 'none'"
+            raise ValueError(error_message)
         super().__init__(rules, Control(), is_async=isinstance(consumer, AsyncConsumer))
         self.consumer = consumer
         self.order = order

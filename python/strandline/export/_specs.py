@@ -62,9 +62,9 @@ class ExportSpec:
             (len({*self.folder_names}) < len(self.folder_names), "partition_by names a column twice"),
             (bool(self.storage_options) and not self.is_in_cloud, "storage_options requires a URL as the target"),
         ]
-        for is_wrong, sentence in problems:
+        for is_wrong, message in problems:
             if is_wrong:
-                raise ValueError(f"{self.job.title}: {sentence}")
+                raise ValueError(f"{self.job.title}: {message}")
 
     @property
     def job(self) -> JobId:

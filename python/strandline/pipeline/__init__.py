@@ -126,8 +126,8 @@ def rows(
     """
     topic = convert.topic("topic", topic)
     if unit not in (None, "s", "ms", "us", "ns"):
-        sentence = f'unit is {unit!r}: it must be "s", "ms", "us" or "ns"'
-        raise ValueError(sentence)
+        message = f'unit is {unit!r}: it must be "s", "ms", "us" or "ns"'
+        raise ValueError(message)
     options = scan_options(
         partitions=partitions,
         columns=columns,
@@ -185,8 +185,8 @@ def table(
     """
     topic = convert.topic("topic", topic)
     if str(errors) in ("reject", "column"):
-        sentence = f'errors for table {topic} is {errors!r}: it must be "raise" or "null"'
-        raise ValueError(sentence)
+        message = f'errors for table {topic} is {errors!r}: it must be "raise" or "null"'
+        raise ValueError(message)
     options = scan_options(
         partitions=partitions,
         columns=columns,
@@ -235,8 +235,8 @@ def state(*, key: str | list[str], schema: Any, ttl: Duration | None = None) -> 
     fields, keys = checked_schema(schema), _column_names("key", key)
     for name in keys:
         if name not in fields.names or fields.field(name).type.num_fields:
-            sentence = f"key is {key!r}: it must name non-nested schema columns (the schema has {fields.names})"
-            raise ValueError(sentence)
+            message = f"key is {key!r}: it must name non-nested schema columns (the schema has {fields.names})"
+            raise ValueError(message)
     return State(keys, fields, None if ttl is None else _positive("ttl", ttl))
 
 
@@ -264,16 +264,16 @@ def sessions(gap: Duration, *, by: str | list[str], longest: Duration | None = N
 
 def _positive(name: str, duration: Duration) -> int:
     if (count := millis(name, duration, is_exact=True)) < 1:
-        sentence = f"{name} is {duration!r}: it must be at least 1 ms"
-        raise ValueError(sentence)
+        message = f"{name} is {duration!r}: it must be at least 1 ms"
+        raise ValueError(message)
     return count
 
 
 def _column_names(name: str, given: object) -> list[str]:
     names: list[Any] = [*given] if isinstance(given, list | tuple) else [given]
     if {*map(type, names)} != {str}:
-        sentence = f"{name} is {given!r}: it must be a column name or a list of column names"
-        raise TypeError(sentence)
+        message = f"{name} is {given!r}: it must be a column name or a list of column names"
+        raise TypeError(message)
     return names
 
 
@@ -287,12 +287,12 @@ def _named(inputs: Any) -> dict[str, Any]:
     if not isinstance(inputs, Mapping):
         listed = inputs if isinstance(inputs, list | tuple | set) else [inputs]
         if any(isinstance(it, State) or _is_frame(it) for it in listed):
-            sentence = "inputs contains an unnamed state or DataFrame: pass a dict that names each input"
-            raise TypeError(sentence)
+            message = "inputs contains an unnamed state or DataFrame: pass a dict that names each input"
+            raise TypeError(message)
         names = [it.topic if isinstance(it, Rows | Table) else convert.topic("inputs", it) for it in listed]
         if len({*names}) < len(names):
-            sentence = f"inputs contains the same topic twice, {names}: pass a dict that names each input"
-            raise ValueError(sentence)
+            message = f"inputs contains the same topic twice, {names}: pass a dict that names each input"
+            raise ValueError(message)
         inputs = dict(zip(names, listed, strict=True))
     given = {name: rows(it) if isinstance(it, str | Topic | DataDirTopic) else it for name, it in inputs.items()}
     for name, it in given.items():
@@ -417,8 +417,8 @@ class Pipeline(BaseJob[PipelineStatus]):
     @property
     def _client(self) -> Cluster | Client:
         if self._given_client is None:
-            sentence = f"pipeline {self.name!r} has no client, so only apply() works"
-            raise PipelineError(sentence)
+            message = f"pipeline {self.name!r} has no client, so only apply() works"
+            raise PipelineError(message)
         return self._given_client
 
     def _new_runner(self, until: str | None) -> Runner:
@@ -519,8 +519,8 @@ class Pipeline(BaseJob[PipelineStatus]):
         from strandline.pipeline._query import NO_TOPIC, to_frame
 
         if frame not in (None, "polars", "pandas", "pyarrow"):
-            sentence = f'frame is {frame!r}: it must be "polars", "pandas" or "pyarrow"'
-            raise ValueError(sentence)
+            message = f'frame is {frame!r}: it must be "polars", "pandas" or "pyarrow"'
+            raise ValueError(message)
         if frame is None and self._spec.sql is not None:
             frame = next(name for name in ("polars", "pandas", "pyarrow") if find_spec(name))
         kind = frame or next(iter(self._kinds.values())).replace("lazy", "polars")

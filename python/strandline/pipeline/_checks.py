@@ -92,8 +92,8 @@ def dependence(spec: Spec, results: Tables, count: int, of_slices: Iterable[Tabl
         )
         advice = f"each result must take the state into account, and {_ONLY_OWN_KEYS}" if spec.states else advice
         others = "joins require margins, list aggregates require ORDER BY, and LIMIT is not supported"
-        sentence = f"the query of pipeline {spec.name!r} returns {problem}, so its output would depend on timing"
-        return f"{sentence}: {advice}; {others}"
+        message = f"the query of pipeline {spec.name!r} returns {problem}, so its output would depend on timing"
+        return f"{message}: {advice}; {others}"
     return None
 
 
@@ -136,9 +136,9 @@ def _warn_of_order(spec: Spec, topic: str, one: pa.Table, other: pa.Table) -> No
         return
     one, other = (table.sort_by([(key, "ascending") for key in keys]) for table in (one, other))
     if any(_differ(one[name], other[name]) for name in one.column_names):
-        sentence = f"the query of pipeline {spec.name!r} returns each key's rows in an order that depends on timing"
+        message = f"the query of pipeline {spec.name!r} returns each key's rows in an order that depends on timing"
         advice = 'joins and GROUP BY do not preserve order, so end the query with an ORDER BY, for example on "offset"'
-        warnings.warn(f"{sentence}: {advice}", stacklevel=1)
+        warnings.warn(f"{message}: {advice}", stacklevel=1)
 
 
 def _differ(left: Any, right: Any) -> bool:
@@ -238,14 +238,14 @@ class Trial:
     def _warn(self, compared: Callable[[], str | None]) -> None:
         """Warn of the problem that a comparison finds, if there is one."""
         try:
-            sentence = compared()
+            message = compared()
         except Warning:
             raise
         except Exception as error:  # the call itself shows whether the query works
-            sentence = f"the query of pipeline {self.query.spec.name!r} fails on a subset of its rows: {error!r}"
-        self._has_warned = sentence is not None
-        if sentence is not None:
-            warnings.warn(sentence, stacklevel=1)
+            message = f"the query of pipeline {self.query.spec.name!r} fails on a subset of its rows: {error!r}"
+        self._has_warned = message is not None
+        if message is not None:
+            warnings.warn(message, stacklevel=1)
 
 
 def _halves(spec: Spec, call: Call) -> list[Call]:

@@ -87,8 +87,8 @@ def shaped(spec: Spec, name: str, table: pa.Table, lacks_fields: bool = False) -
         if time is None or not (is_time(table[time].type) or is_text(table[time].type)):
             time = None
             if source != "timestamp" and not lacks_fields:
-                sentence = f"input {name!r} has no time column {source!r}, so its partitions are not merged by time"
-                warnings.warn(f"{sentence}: its columns are {', '.join(visible(table).column_names)}", stacklevel=1)
+                message = f"input {name!r} has no time column {source!r}, so its partitions are not merged by time"
+                warnings.warn(f"{message}: its columns are {', '.join(visible(table).column_names)}", stacklevel=1)
         table = table.append_column(TIME, _times(name, table, time, unit))
     sources = {it: it for it in table.column_names if it not in of_paths}
     if (columns := given.options.get("columns")) is not None:
@@ -108,11 +108,11 @@ def _times(name: str, table: pa.Table, column: str | None, unit: str | None) -> 
         return pa.nulls(table.num_rows, pa.int64())
     times = millis_of(table[column], unit)
     if unit is None and (pc.max(times).as_py() or 0) in _SECONDS:
-        sentence = (
+        message = (
             f"column {column!r} of input {name!r} contains 10-digit timestamps, which are read as milliseconds and "
             "fall in 1970"
         )
-        warnings.warn(f'{sentence}: pass unit="s" to read them as seconds', stacklevel=1)
+        warnings.warn(f'{message}: pass unit="s" to read them as seconds', stacklevel=1)
     return times
 
 
@@ -130,17 +130,17 @@ def _warn_of_hidden_fields(spec: Spec, name: str, columns: list[str]) -> None:
     ):
         is_meant = spec.rows[name].time_source == "window_end"
         if "window_end" in columns and "window_end" in used and not is_meant and not spec.sql.reads_windows:
-            sentence = f"the column window_end of input {name!r} is a field, not the end of its window"
-            warnings.warn(f"{sentence}: omit or rename the field with columns=", stacklevel=1)
+            message = f"the column window_end of input {name!r} is a field, not the end of its window"
+            warnings.warn(f"{message}: omit or rename the field with columns=", stacklevel=1)
     for column in OF_RECORDS:
         if column not in columns or (field := f"value.{column}") not in columns:
             continue
         if column == "timestamp" and is_timed:
-            sentence = f"the event time of input {name!r} is the record timestamp, not the value field named timestamp"
-            warnings.warn(f'{sentence}: pass time="value.timestamp" to use the field', stacklevel=1)
+            message = f"the event time of input {name!r} is the record timestamp, not the value field named timestamp"
+            warnings.warn(f'{message}: pass time="value.timestamp" to use the field', stacklevel=1)
         elif column in used and (field not in used or (chosen is None and spec.sql is None)):
-            sentence = f"column {column} of input {name!r} is record metadata, not the value field named {column}"
-            warnings.warn(f'{sentence}: refer to the field as "{field}", or rename it with columns=', stacklevel=1)
+            message = f"column {column} of input {name!r} is record metadata, not the value field named {column}"
+            warnings.warn(f'{message}: refer to the field as "{field}", or rename it with columns=', stacklevel=1)
 
 
 def _keyed(spec: Spec, name: str, table: pa.Table, column: str) -> tuple[pa.Table, Any]:

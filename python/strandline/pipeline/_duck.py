@@ -98,13 +98,13 @@ def of_relation(relation: Any, is_protobuf: bool) -> pa.Table:
     """Return the rows of a relation, unless their export would change them."""
     kinds = relation.types
     for column, kind in zip(relation.columns, kinds, strict=True):
-        for sentence in duck.wrong_exports(column, kind):
-            raise PipelineError(sentence)
+        for message in duck.wrong_exports(column, kind):
+            raise PipelineError(message)
     table = replaced(as_table(relation), _lacks_keys, _with_text_keys)
     for column, cells in zip(table.column_names, table.columns, strict=True):
         if any(_is_infinite(leaf) for chunk in cells.chunks for leaf in _leaves(chunk)):
-            sentence = f"column {column!r} has an infinite date or timestamp, which only DuckDB supports"
-            raise PipelineError(f"{sentence}: replace it with null, or cast it to VARCHAR")
+            message = f"column {column!r} has an infinite date or timestamp, which only DuckDB supports"
+            raise PipelineError(f"{message}: replace it with null, or cast it to VARCHAR")
     if not is_protobuf:
         return table
     # The sum of integers has 128 bits, which Protobuf lacks.

@@ -171,8 +171,8 @@ class Reader:
                 if self._is_declared:
                     found = "json"
                 else:
-                    sentence = "pipeline %r reads %s as %s, because not all values are JSON objects or have a schema"
-                    LOG.warning(sentence, self.spec.name, self.input.topic, found)
+                    message = "pipeline %r reads %s as %s, because not all values are JSON objects or have a schema"
+                    LOG.warning(message, self.spec.name, self.input.topic, found)
             self.options[f"{part}_format"] = found
             self._open.remove(part)
             self._empty = None
@@ -360,8 +360,8 @@ class Reader:
             self._choose_formats()
             self._begin()
             if not self.has_columns:
-                sentence = f"input {self.name!r} has no columns, because no value of {self.input.topic} has a field yet"
-                raise PipelineError(f"{sentence}: give the input a schema")
+                message = f"input {self.name!r} has no columns, because no value of {self.input.topic} has a field yet"
+                raise PipelineError(f"{message}: give the input a schema")
             ends = {index: (end, end) for index, (_, end) in self.cursor.known_ranges.items()}
             self._empty = self.read(ends).slice(0, 0)
         return self._empty
@@ -506,11 +506,11 @@ class WatermarkReader:
             # The broker does not say whether the topic exists, unless the client may describe it. Most inputs have
             # no watermarks, so the warning otherwise comes with the first late row.
             level, self._is_denied = logging.WARNING if self.exists else logging.INFO, True
-            sentence = (
+            message = (
                 "pipeline %r is not authorized to read topic %s, so it receives no watermarks from pipelines that "
                 "write %s"
             )
-            LOG.log(level, sentence, self.reader.spec.name, self.topic.name, self.reader.input.topic)
+            LOG.log(level, message, self.reader.spec.name, self.topic.name, self.reader.input.topic)
         self.upstream = Upstream(self.upstream.column, self.topic.name if self._is_denied else None)
         self.exists = False
         self.next = 0

@@ -95,10 +95,10 @@ class Memory:
         try:
             return cast(table[column], kind)
         except (pa.ArrowInvalid, pa.ArrowNotImplementedError, pa.ArrowTypeError) as error:
-            sentence = (
+            message = (
                 f"column {column!r} of {what} cannot be converted to {kind}, its type in the schema of state {name!r}"
             )
-            raise PipelineError(f"{sentence}: {error}") from error
+            raise PipelineError(f"{message}: {error}") from error
 
     def _seen(self, name: str, call: Call, has_keys: bool = True) -> pa.Table:
         """Return the key and the moment of each row of a call. A moment is never before the state's clock."""
@@ -162,9 +162,9 @@ class Memory:
     def _warn_of_unseen(self, name: str, changes: pa.Table, spans: pa.Table) -> None:
         replaced = changes[KEY].filter(pc.invert(changes[TOMBSTONE]))
         if self.rows[name].has_others(replaced, spans[KEY]):
-            sentence = f"pipeline {self.spec.name!r} replaces a row of state {name!r} that its query did not receive"
+            message = f"pipeline {self.spec.name!r} replaces a row of state {name!r} that its query did not receive"
             advice = "each call receives only the state for its input keys, so rename a key that the query computes"
-            warnings.warn(f"{sentence}: {advice}", stacklevel=1)
+            warnings.warn(f"{message}: {advice}", stacklevel=1)
 
 
 def replayed(spec: Spec, calls: Iterable[Call], empty: Tables, run: Callable[[Call, Tables], Tables]) -> Tables:

@@ -120,9 +120,9 @@ class MicroBatchLoop:
                 for partition, (offset, _) in ranges.items():
                     self.windows.open(name, partition, offset)
         if may_have_lost_state and writer.has_offsets() and runner.group.is_own():
-            sentence = f"pipeline {spec.name!r} has no state in {spec.state_topic}, but its group has offsets"
+            message = f"pipeline {spec.name!r} has no state in {spec.state_topic}, but its group has offsets"
             warnings.warn(
-                f"{sentence}: it restarts from the configured start position and may write duplicate results",
+                f"{message}: it restarts from the configured start position and may write duplicate results",
                 stacklevel=1,
             )
         # Saves the id of this run, and its offsets: "latest" or "1h" would mean others at the next start.
@@ -343,11 +343,11 @@ class MicroBatchLoop:
             self.runner.report(waiting=windows.waiting)
         if ranges and (held := windows.held_bytes) > spec.memory:
             advice = "use shorter windows and a second pipeline on their results, set idle, or increase memory"
-            sentence = (
+            message = (
                 f"the open windows of pipeline {spec.name!r} use {held:,} bytes, which exceeds the memory limit of "
                 f"{spec.memory:,}"
             )
-            raise PipelineError(f"{sentence}: {advice}{self._writers()}")
+            raise PipelineError(f"{message}: {advice}{self._writers()}")
         return has_advanced
 
     def _add(self, ranges: dict[Key, tuple[int, int]], targets: dict[Key, int]) -> list[pa.Table]:
@@ -490,8 +490,8 @@ class MicroBatchLoop:
                     self.has_tried_query = False
                     self._try_query()
                     return
-                sentence = f"the query of pipeline {self.spec.name!r} cannot run on its current input columns"
-                warnings.warn(f"{sentence}, so its next call may fail: {error}", stacklevel=1)
+                message = f"the query of pipeline {self.spec.name!r} cannot run on its current input columns"
+                warnings.warn(f"{message}, so its next call may fail: {error}", stacklevel=1)
 
     def _table_ends(self, name: str) -> Ranges:
         table = self.spec.tables[name]
@@ -554,10 +554,8 @@ class MicroBatchLoop:
         elif any(mark is not None and mark.quiet != self._quiet() for mark in self.marks.values()):
             self._commit([], [])
         if waiting := windows.waiting:
-            sentence = f'has {waiting:,} rows waiting in open windows{self._writers()}: run(until="end") closes them'
-            LOG.log(
-                logging.INFO if self.origin is None else logging.WARNING, "pipeline %r %s", self.spec.name, sentence
-            )
+            message = f'has {waiting:,} rows waiting in open windows{self._writers()}: run(until="end") closes them'
+            LOG.log(logging.INFO if self.origin is None else logging.WARNING, "pipeline %r %s", self.spec.name, message)
         self.writer.settle_all()
 
     def _commit(self, results: list[tuple[str, pa.Table]], rejected: list[pa.Table]) -> None:
@@ -607,8 +605,8 @@ class MicroBatchLoop:
         for kind in pc.unique(kinds).to_pylist():
             at = pc.index(kinds, text(kind).cast(kinds.type)).as_py()
             name, topic, partition, offset, reason = (column[at].as_py() for column in rows.columns[:5])
-            sentence = f"rejected the record at offset {offset} of {topic}-{partition} ({reason})"
-            sentence += f": rejected records are written to {self.spec.rejected_topic}"
+            message = f"rejected the record at offset {offset} of {topic}-{partition} ({reason})"
+            message += f": rejected records are written to {self.spec.rejected_topic}"
             if kind.startswith(LATE) and name in self.watermarks:
-                sentence += self.watermarks[name].upstream.cause_of_late_rows()
-            self.runner.log_once(f"{name} {kind}", sentence)
+                message += self.watermarks[name].upstream.cause_of_late_rows()
+            self.runner.log_once(f"{name} {kind}", message)

@@ -103,8 +103,8 @@ def _table(reader: Reader) -> pa.Table:
 def of_frames(spec: Spec, frames: Mapping[str, Any]) -> Inputs:
     """Return frames as rows of one partition, and as tables."""
     if set(frames) != {*spec.rows, *spec.tables}:
-        sentence = f"got DataFrames for {list(frames)}, but pipeline {spec.name!r} needs {[*spec.rows, *spec.tables]}"
-        raise TypeError(sentence)
+        message = f"got DataFrames for {list(frames)}, but pipeline {spec.name!r} needs {[*spec.rows, *spec.tables]}"
+        raise TypeError(message)
     given = {name: shaped(spec, name, _as_read(spec, name, to_table(frame, name))) for name, frame in frames.items()}
     tables = {name: last_of_each_key(given[name], given[name][KEY]) for name in spec.tables}
     return Inputs({name: given[name] for name in spec.rows}, tables, Start(), {}, {})
@@ -177,11 +177,11 @@ def preview(spec: Spec, query: Query, inputs: Inputs, check: bool) -> Tables:
     if reasons:
         counts = ", ".join(f"{count:,} {reason}" for reason, count in reasons.most_common())
         total = sum(table.num_rows for name, table in inputs.rows.items() if spec.first_like(name) == name)
-        sentence = f"pipeline {spec.name!r} rejects {reasons.total():,} of {total:,} rows: {counts}"
+        message = f"pipeline {spec.name!r} rejects {reasons.total():,} of {total:,} rows: {counts}"
         advice = "; send rows in event time order, or increase lateness" if "late" in reasons else ""
         if "late" in reasons:
             advice += "".join(dict.fromkeys(it.cause_of_late_rows() for it in inputs.upstreams.values()))
-        warnings.warn(sentence + advice, stacklevel=4)
+        warnings.warn(message + advice, stacklevel=4)
     empty, whole = {name: table.slice(0, 0) for name, table in inputs.rows.items()}, windows.whole()
 
     def run(*calls: Call) -> Tables:
@@ -211,8 +211,8 @@ def _as_written(spec: Spec, query: Query, topic: str, table: pa.Table) -> pa.Tab
         values = table.filter(pc.invert(table[marker].fill_null(False))) if marker in table.column_names else table
         values = values.select(spec.value_of(topic, table.column_names))
         if misfit := _first_misfit(values, schema, spec.value_format):
-            sentence = f"row {misfit[0]} of the result of pipeline {spec.name!r} does not match its output_schema"
-            raise PipelineError(f"{sentence}: {misfit[1]}")
+            message = f"row {misfit[0]} of the result of pipeline {spec.name!r} does not match its output_schema"
+            raise PipelineError(f"{message}: {misfit[1]}")
         kinds |= {it.name: it.type for it in to_arrow(schema)} if has_columns(schema) else {}
     for at, field in enumerate(table.schema):
         # A column that Arrow cannot cast keeps its type, such as a sum beyond 64 bits.

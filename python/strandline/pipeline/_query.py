@@ -104,11 +104,11 @@ def to_table(
         if levels and levels.isdisjoint(frame.columns if frame.columns.nlevels == 1 else keys):
             frame = frame.reset_index()
     elif not hasattr(frame, "__arrow_c_stream__") and not hasattr(frame, "__arrow_c_array__"):
-        sentence = (
+        message = (
             f"{what} is {type(frame).__name__}: it must be a polars or pandas DataFrame, a pyarrow table or a "
             "DuckDB relation"
         )
-        raise TypeError(sentence)
+        raise TypeError(message)
     converted: Any
     whole = [*keys] if len(keys) == 1 else []
     converted, json_columns = exported(frame, whole, None, [*keys], [], is_json, value_format, is_for_query=True)
@@ -166,13 +166,13 @@ class Query:
             reads_windows = spec.sql is not None and spec.sql.reads_windows
             self.kinds = dict.fromkeys([*names, "windows"] if reads_windows else names, "pyarrow")
             if len({name.lower() for name in names}) < len(names):
-                sentence = f"two inputs of pipeline {spec.name!r} differ only in case, which SQL ignores: rename one"
-                raise ValueError(sentence)
+                message = f"two inputs of pipeline {spec.name!r} differ only in case, which SQL ignores: rename one"
+                raise ValueError(message)
         else:
             self.kinds = _kinds(spec.query)
             if inspect.iscoroutinefunction(spec.query):
-                sentence = f"the function of pipeline {spec.name!r} is async: it must be a regular function"
-                raise TypeError(sentence)
+                message = f"the function of pipeline {spec.name!r} is async: it must be a regular function"
+                raise TypeError(message)
             self._positional_input = self._bind(spec.query, names)
             if self._positional_input is not None:
                 first, *others = self.kinds
@@ -181,14 +181,14 @@ class Query:
                 }
         self.wants_windows = "windows" in self.kinds and "windows" not in names
         if self.wants_windows and spec.window is None:
-            sentence = f"the query of pipeline {spec.name!r} uses windows, but the pipeline has no window"
-            raise ValueError(sentence)
+            message = f"the query of pipeline {spec.name!r} uses windows, but the pipeline has no window"
+            raise ValueError(message)
         if self.wants_windows and spec.sessions is not None:
-            sentence = (
+            message = (
                 f"the query of pipeline {spec.name!r} uses windows, which is not available with sessions because a "
                 "session is never empty"
             )
-            raise ValueError(sentence)
+            raise ValueError(message)
 
     def _bind(self, function: Callable[..., Any], names: list[str]) -> str | None:
         """Check the function's parameters. Return the name of the only input if it must be passed by position."""
@@ -385,10 +385,10 @@ class Query:
         except duckdb.TransactionException as error:
             if not is_guarded:
                 raise
-            sentence = (
+            message = (
                 f"the SQL of pipeline {self.spec.name!r} writes to an attached database, which would be rolled back"
             )
-            raise PipelineError(f"{sentence}: select the rows, and copy them from the output topic") from error
+            raise PipelineError(f"{message}: select the rows, and copy them from the output topic") from error
         finally:
             self._connection.rollback()
 

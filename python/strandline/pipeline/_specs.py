@@ -28,8 +28,8 @@ def millis(name: str, duration: object, *, is_exact: bool = False) -> int:
     """Return the milliseconds of a duration. They are rounded unless `is_exact`."""
     count = round(convert.duration(name, duration) * 1000, 3)
     if is_exact and count != round(count):
-        sentence = f"{name} is {count:g} ms: it must be a whole number of milliseconds"
-        raise ValueError(sentence)
+        message = f"{name} is {count:g} ms: it must be a whole number of milliseconds"
+        raise ValueError(message)
     return round(count)
 
 
@@ -40,15 +40,15 @@ def grid_of(window: object, zone: object) -> Grid | None:
         try:
             ZoneInfo(name)
         except (ZoneInfoNotFoundError, ValueError, OSError):
-            sentence = f'zone is {zone!r}: it must be a name such as "Europe/Berlin" (on Windows: pip install tzdata)'
-            raise ValueError(sentence) from None
+            message = f'zone is {zone!r}: it must be a name such as "Europe/Berlin" (on Windows: pip install tzdata)'
+            raise ValueError(message) from None
     if isinstance(window, str) and (found := re.fullmatch(r"(\d+) ?(?:(mo|months?)|y|years?)", window)):
         months = int(found[1]) * (1 if found[2] else 12)
         return Grid(months * 31 * DAY, months, name)
     size = None if window is None else millis("window", window, is_exact=True)
     if name is not None and (size is None or size % DAY):
-        sentence = f'window is {window!r}: with a zone it must be whole days, weeks or months, such as "1d" or "1mo"'
-        raise ValueError(sentence)
+        message = f'window is {window!r}: with a zone it must be whole days, weeks or months, such as "1d" or "1mo"'
+        raise ValueError(message)
     return None if size is None else Grid(size, 0, name)
 
 
@@ -56,18 +56,18 @@ def windows_of_arguments(window: object, every: object, zone: object) -> dict[st
     """Return the fields of a `Spec` for these arguments."""
     if isinstance(window, Sessions):
         if every is not None or zone is not None:
-            sentence = "window is sessions(...), which cannot be combined with every or zone"
-            raise ValueError(sentence)
+            message = "window is sessions(...), which cannot be combined with every or zone"
+            raise ValueError(message)
         return {"grid": Grid(1), "sessions": window}
     grid = grid_of(window, zone)
     if every is None:
         return {"grid": grid}
     if grid is None or not grid.is_fixed:
-        sentence = f'every is {every!r}: it requires a fixed-length window, such as "10m", without a zone'
-        raise ValueError(sentence)
+        message = f'every is {every!r}: it requires a fixed-length window, such as "10m", without a zone'
+        raise ValueError(message)
     if not 0 < (step := millis("every", every, is_exact=True)) <= grid.size:
-        sentence = f"every is {every!r}: it must be at least 1 ms, and at most the window of {window!r}"
-        raise ValueError(sentence)
+        message = f"every is {every!r}: it must be at least 1 ms, and at most the window of {window!r}"
+        raise ValueError(message)
     return {"grid": Grid(step), "overlap": grid.size - step}
 
 
@@ -75,8 +75,8 @@ def scan_options(**options: Any) -> dict[str, Any]:
     """Check the `ReadOptions` of an input, and return them as its scans take them. `None` leaves a format open."""
     errors = options["errors"]
     if errors not in ("raise", "null", "reject", "column"):
-        sentence = f'errors is {errors!r}: it must be "raise", "null" or "reject"'
-        raise ValueError(sentence)
+        message = f'errors is {errors!r}: it must be "raise", "null" or "reject"'
+        raise ValueError(message)
     checked = {**options, "errors": "column" if errors == "reject" else errors}
     for name in ("key_format", "value_format"):
         checked[name] = options[name] and canonical(options[name])
@@ -183,7 +183,7 @@ class Spec:
         """Refuse what cannot work together."""
         self.job.check_name()
         has_margins, statements = self.has_margins, self.query.values() if isinstance(self.query, dict) else [""]
-        for is_wrong, sentence in [
+        for is_wrong, message in [
             (not self.rows, "it requires at least one rows() input"),
             (self.window == 0, "window must be at least 1 ms"),
             (self.window is None and (has_margins or self.lateness), "lateness, before and after need a window"),
@@ -227,8 +227,8 @@ class Spec:
             ),
         ]:
             if is_wrong:
-                sentence = f"pipeline {self.name!r}: {sentence}"
-                raise ValueError(sentence)
+                message = f"pipeline {self.name!r}: {message}"
+                raise ValueError(message)
 
     @property
     def job(self) -> JobId:

@@ -148,6 +148,6 @@ def _warn_of_skipped(spec: Spec, readers: Mapping[str, Reader], start: Start, fo
     for name in found if spec.window is not None else ():
         log = readers[name].bounds()
         if is_ahead or any(index in log and first > log[index][0] for index, (first, _) in found[name].items()):
-            sentence = f"pipeline {spec.name!r} starts after the first records of {spec.rows[name].topic}"
-            warnings.warn(f"{sentence}, so its first windows and margins may be incomplete", stacklevel=2)
+            message = f"pipeline {spec.name!r} starts after the first records of {spec.rows[name].topic}"
+            warnings.warn(f"{message}, so its first windows and margins may be incomplete", stacklevel=2)
             return

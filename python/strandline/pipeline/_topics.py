@@ -52,9 +52,9 @@ def check_inputs(spec: Spec, client: Connected, until: str | None) -> None:
         needed = (spec.window or 0) + spec.overlap + spec.lateness + rows.before + rows.after
         needed += 0 if spec.sessions is None else spec.sessions.longest or spec.sessions.gap
         if until != "end" and (retention := retention_of(client, rows.topic)) is not None and retention < needed:
-            sentence = f"retention.ms for topic {rows.topic} is {retention}, but a restart of pipeline"
+            message = f"retention.ms for topic {rows.topic} is {retention}, but a restart of pipeline"
             advice = 'increase the retention, or use run(until="end") if the input is complete'
-            raise PipelineError(f"{sentence} {spec.name!r} rereads the last {needed} ms: {advice}")
+            raise PipelineError(f"{message} {spec.name!r} rereads the last {needed} ms: {advice}")
 
 
 def check_tables(spec: Spec, client: Connected) -> None:
@@ -63,19 +63,19 @@ def check_tables(spec: Spec, client: Connected) -> None:
         if (retention := retention_of(client, table.topic)) is None:
             continue
         if table.topic == spec.output or any(client.topic(table.topic).earliest_offsets()):
-            sentence = (
+            message = (
                 f"retention.ms for topic {table.topic} is {retention}, so table {name!r} of pipeline {spec.name!r}"
             )
-            warnings.warn(f"{sentence} loses keys that do not change: set cleanup.policy to compact", stacklevel=1)
+            warnings.warn(f"{message} loses keys that do not change: set cleanup.policy to compact", stacklevel=1)
 
 
 def warn_of_rows_counted_twice(spec: Spec, client: Connected, outputs: set[str], *, is_cleared: bool) -> None:
     """Warn after a reset of each pipeline that may get the rows of an output from both runs."""
     for name, table in spec.tables.items():
         if table.topic in outputs and not is_cleared and has_records(client, table.topic):
-            sentence = f"input {name!r} of pipeline {spec.name!r} is its output {table.topic}, which keeps its rows"
+            message = f"input {name!r} of pipeline {spec.name!r} is its output {table.topic}, which keeps its rows"
             advice = "delete them with reset(clear=True), or use a strandline.state, which every reset clears"
-            warnings.warn(f"{sentence}, so the next run may count rows twice: {advice}", stacklevel=3)
+            warnings.warn(f"{message}, so the next run may count rows twice: {advice}", stacklevel=3)
     for state_topic in (it for it in client.topics() if it.endswith(STATE_SUFFIX) and it != spec.state_topic):
         # The topic may not be a pipeline's, or this client may not read it.
         with suppress(errors.KafkaError, TypeError, ValueError):
@@ -83,9 +83,9 @@ def warn_of_rows_counted_twice(spec: Spec, client: Connected, outputs: set[str],
             read = outputs & {topic for topic, _ in client.admin().list_offsets(reader)}
             state = (last_record(client.topic(state_topic)) if read else None) or {}
             if "inputs" in state or ("outputs" in state and not is_cleared):
-                sentence = f"pipeline {reader!r} reads {min(read)}, which pipeline {spec.name!r} will write again"
+                message = f"pipeline {reader!r} reads {min(read)}, which pipeline {spec.name!r} will write again"
                 advice = "call reset(clear=True) on both, starting with the downstream pipeline"
-                warnings.warn(f"{sentence}, so it may count rows twice: {advice}", stacklevel=3)
+                warnings.warn(f"{message}, so it may count rows twice: {advice}", stacklevel=3)
 
 
 def _problem_of_writing(writer: MicroBatchWriter, topic: str, **options: Any) -> str | None:

@@ -340,9 +340,9 @@ class Windows:
         first, last = self._times()
         first, last = max(grid.floor(first - self.spec.overlap), self.start.begin), grid.end(last)
         if self.wants_empty and self.closed is None and (count := (last - first) // grid.size) > 100 * MAX_WINDOWS:
-            sentence = f"the rows of pipeline {self.spec.name!r} span {count:,} windows starting at {first}"
+            message = f"the rows of pipeline {self.spec.name!r} span {count:,} windows starting at {first}"
             raise PipelineError(
-                f"{sentence}, too many for a query that includes empty windows: start after the oldest rows"
+                f"{message}, too many for a query that includes empty windows: start after the oldest rows"
             )
         return first, last
 

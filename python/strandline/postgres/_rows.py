@@ -98,7 +98,9 @@ class Reader:
     def read(self, ranges: Ranges) -> tuple[pa.Table, int, dict[int, int]]:
         """Return the rows in `ranges` up to the size limit, the number of records read, and the next offsets."""
         fields = [
-            source_name.removeprefix("value.") for source_name in self.sources.values() if source_name not in RECORD_COLUMNS
+            source_name.removeprefix("value.")
+            for source_name in self.sources.values()
+            if source_name not in RECORD_COLUMNS
         ]
         if self.spec.columns is None:
             fields += [column.name for column in self.target.columns if column.is_generated]

@@ -209,14 +209,14 @@ class Session:
             if table.chosen is None or column.name in table.chosen
         ]
         if unsent:
-            sentence = f"omits {', '.join(unsent)} of {table.title}"
+            message = f"omits {', '.join(unsent)} of {table.title}"
             reason = "only PostgreSQL 18 and later publish generated columns, with publish_generated_columns = stored"
-            log_once(sentence, f"{sentence}, because {reason}")
+            log_once(message, f"{message}, because {reason}")
         if table.children:
             captured = {other.oid for other in self.tables.values()}
             if children := [name for oid, name in table.children.items() if oid not in captured]:
-                sentence = f"omits the rows of {', '.join(children)}, which inherit from {table.title}"
-                log_once(sentence, f"{sentence}: add these child tables to tables=")
+                message = f"omits the rows of {', '.join(children)}, which inherit from {table.title}"
+                log_once(message, f"{message}: add these child tables to tables=")
 
     def _has_same_topic(self, table: Table) -> bool:
         """Create a table's topic if needed, and return whether it is the topic that the checkpoint describes."""

@@ -105,8 +105,8 @@ class TableMicroBatchLoop:
         if target != self._target:
             targets.create_stage(db, target)
             self._target = target
-            for sentence in cautions(db, self._spec, target):
-                runner.log_once(sentence, sentence)
+            for message in cautions(db, self._spec, target):
+                runner.log_once(message, message)
             if version.key and (statement := targets.missing_index(db, target)) is not None:
                 runner.log_once(statement, f"may scan table {self._spec.table} for each change: run {statement}")
         runner.note_begun()

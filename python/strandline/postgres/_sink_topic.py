@@ -135,8 +135,8 @@ class TopicMicroBatchLoop:
         cursor = self._cursor
         # A time and the topic's end offsets at that time. Once they are reached, all unread records are newer.
         milestone = time.time(), cursor.checked_log().positions
-        for sentence in cautions(self._db, runner.spec, self._target):
-            runner.log_once(sentence, sentence)
+        for message in cautions(self._db, runner.spec, self._target):
+            runner.log_once(message, message)
         runner.note_begun()
         pace = MicroBatchPace()
         while True:
@@ -221,8 +221,8 @@ class TopicMicroBatchLoop:
             # In a topic that is not from a capture, the field may just be rare, so only warn.
             for field in sorted(reader.empty_fields):
                 others = ", ".join(reader.left_out[:10])
-                sentence = f"found no value for the field {field!r} of columns=, but the records have {others}"
-                self._runner.log_once(f"field {field}", f"{sentence}. It writes null, so check the name")
+                message = f"found no value for the field {field!r} of columns=, but the records have {others}"
+                self._runner.log_once(f"field {field}", f"{message}. It writes null, so check the name")
 
     def _without_dropped(self, fields: list[str]) -> list[str]:
         """Exclude the fields that the captured table has dropped, because later events replace those rows."""

@@ -10,9 +10,9 @@ _KEY_FORMATS = ("auto", "text", "binary", "json", "schema", "int16", "int32", "i
 
 
 def _raise_first_problem(job: str, problems: list[tuple[bool, str]]) -> None:
-    for is_wrong, sentence in problems:
+    for is_wrong, message in problems:
         if is_wrong:
-            raise ValueError(f"{job}: {sentence}")
+            raise ValueError(f"{job}: {message}")
 
 
 @dataclass(frozen=True)

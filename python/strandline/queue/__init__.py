@@ -100,8 +100,10 @@ class _Base:
         from strandline.queue._runner import JobRunner
 
         if self._runner is not None and self._runner.has_begun and not self._runner.ended.is_set():
-            sentence = f"process is already running on {self!r}: give that call more workers, or create another queue"
-            raise InvalidRequestError(sentence)
+            error_message = (
+                f"process is already running on {self!r}: give that call more workers, or create another queue"
+            )
+            raise InvalidRequestError(error_message)
         self._runner = JobRunner(self._native, Rules(handler, *numbers), is_async=is_async)
         return self._runner
 

@@ -139,10 +139,10 @@ def _partition_rows(topic: Topic, admin: Admin) -> list[tuple[object, ...]]:
     ]
 
 
-def scan(sentence: str, scan: NativeScan) -> str:
+def scan(summary: str, scan: NativeScan) -> str:
     """Show the offsets of a scan in each partition, and its first rows."""
     rows = [(partition, start, end, end - start) for partition, start, end in scan.ranges]
-    return page(sentence, ("partition", "from", "to", "offsets"), rows) + records(scan, _FIRST)
+    return page(summary, ("partition", "from", "to", "offsets"), rows) + records(scan, _FIRST)
 
 
 def records(scan: NativeScan, rows: int) -> str:

@@ -54,12 +54,12 @@ class ViewSpec:
         keys = {name.lower() for name in self.key}
         for name in self.by:
             if name.lower() not in keys:
-                sentence = f"by contains {name!r}, but key is {self.key}: each column of by must be in key"
-                raise ValueError(f"{job.title}: {sentence}")
+                message = f"by contains {name!r}, but key is {self.key}: each column of by must be in key"
+                raise ValueError(f"{job.title}: {message}")
         if self.every is not None and self.every <= 0:
             raise ValueError(f"{job.title}: every is {self.every:g} s: expected a positive interval")
         if self.value_format not in _FORMATS:
             formats = '"json", "json-schema", "avro" or "protobuf"'
-            sentence = f"value_format is {self.value_format!r}: it is the format of the result, and must be {formats}"
+            message = f"value_format is {self.value_format!r}: it is the format of the result, and must be {formats}"
             advice = "To set an input's format, pass a scan: orders=client.topic('orders').scan(value_format=...)"
-            raise ValueError(f"{job.title}: {sentence}. {advice}")
+            raise ValueError(f"{job.title}: {message}. {advice}")

@@ -214,11 +214,11 @@ where
             ignore(name, "no Kafka client has such a setting");
         }
     }
-    let sentence = |(why, names): (&str, Vec<String>)| match names.as_slice() {
+    let message = |(why, names): (&str, Vec<String>)| match names.as_slice() {
         [name] => format!("{name} has no effect on {owner}: {}", why.replacen("they are", "it is", 1)),
         names => format!("{} have no effect on {owner}: {why}", names.join(", ")),
     };
-    adopted.notices = without_effect.into_iter().map(sentence).collect();
+    adopted.notices = without_effect.into_iter().map(message).collect();
     Ok(adopted)
 }
 

@@ -102,12 +102,12 @@ pub enum ConfigError {
         key: &'static str,
     },
     /// Two values that conflict.
-    #[error("{owner}: {sentence}")]
+    #[error("{owner}: {message}")]
     Conflict {
         /// The owner of the configuration.
         owner: ConfigOwner,
         /// Which values conflict, and what would be valid.
-        sentence: String,
+        message: String,
     },
     /// Only a list can be appended to or subtracted from.
     #[error("{key} for {owner} is not a list: it can be set or deleted, not appended to or subtracted from")]
@@ -118,11 +118,11 @@ pub enum ConfigError {
         key: &'static str,
     },
     /// A properties file has a line that cannot be read.
-    #[error("line {line}: {sentence}")]
+    #[error("line {line}: {message}")]
     Syntax {
         /// The line number, starting at 1.
         line: usize,
         /// What is wrong with the line.
-        sentence: String,
+        message: String,
     },
 }

@@ -49,7 +49,7 @@ pub(super) fn add(
     };
     let (_, value) = check(owner, def.name, text)?;
     let name = format!("{}.{}", name[..at].to_ascii_lowercase(), def.name);
-    let reject = |sentence| Err(ConfigError::Conflict { owner: owner.clone(), sentence });
+    let reject = |message| Err(ConfigError::Conflict { owner: owner.clone(), message });
     match source {
         ConfigSource::StaticBroker => {}
         _ if def.update != UpdateMode::PerListener => {

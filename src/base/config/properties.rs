@@ -19,8 +19,8 @@ pub fn read(bytes: &[u8]) -> Result<Vec<(String, String)>, ConfigError> {
     }
     let text: String = bytes.iter().map(|byte| char::from(*byte)).collect();
     if let Some((line, _)) = logical_lines(&text).into_iter().find(|(_, logical)| !logical.is_ascii()) {
-        let sentence = "non-ASCII character in an unknown encoding: save the file as UTF-8";
-        return Err(ConfigError::Syntax { line, sentence: sentence.to_owned() });
+        let message = "non-ASCII character in an unknown encoding: save the file as UTF-8";
+        return Err(ConfigError::Syntax { line, message: message.to_owned() });
     }
     parse(&text)
 }
@@ -51,7 +51,7 @@ pub fn parse(text: &str) -> Result<Vec<(String, String)>, ConfigError> {
         let key = unescape(&chars[..end], line)?;
         let value = unescape(&chars[start..], line)?;
         if key.is_empty() {
-            return Err(ConfigError::Syntax { line, sentence: format!("no key before {logical:?}") });
+            return Err(ConfigError::Syntax { line, message: format!("no key before {logical:?}") });
         }
         pairs.retain(|(known, _)| *known != key);
         pairs.push((key, value));
@@ -121,8 +121,8 @@ fn unescape(chars: &[char], line: usize) -> Result<String, ConfigError> {
                 match u16::from_str_radix(&digits, 16) {
                     Ok(unit) if digits.len() == 4 && !digits.starts_with('+') => units.push(unit),
                     _ => {
-                        let sentence = format!("\\u{digits} is not a character: \\u takes four hexadecimal digits");
-                        return Err(ConfigError::Syntax { line, sentence });
+                        let message = format!("\\u{digits} is not a character: \\u takes four hexadecimal digits");
+                        return Err(ConfigError::Syntax { line, message });
                     }
                 }
             }
@@ -132,7 +132,7 @@ fn unescape(chars: &[char], line: usize) -> Result<String, ConfigError> {
     }
     String::from_utf16(&units).map_err(|_| ConfigError::Syntax {
         line,
-        sentence: "incomplete surrogate pair: a character past \\uFFFF requires two \\u escapes".to_owned(),
+        message: "incomplete surrogate pair: a character past \\uFFFF requires two \\u escapes".to_owned(),
     })
 }
 
@@ -181,10 +181,10 @@ mod tests {
 
     #[test]
     fn an_error_names_its_line() {
-        let sentence = |text: &str| parse(text).unwrap_err().to_string();
-        assert_eq!(sentence("a=1\n\nb=\\u00"), "line 3: \\u00 is not a character: \\u takes four hexadecimal digits");
-        assert_eq!(sentence("\n = x"), "line 2: no key before \"= x\"");
-        assert!(sentence("a=\\uD83D").starts_with("line 1: incomplete surrogate pair"));
+        let message = |text: &str| parse(text).unwrap_err().to_string();
+        assert_eq!(message("a=1\n\nb=\\u00"), "line 3: \\u00 is not a character: \\u takes four hexadecimal digits");
+        assert_eq!(message("\n = x"), "line 2: no key before \"= x\"");
+        assert!(message("a=\\uD83D").starts_with("line 1: incomplete surrogate pair"));
     }
 
     #[test]

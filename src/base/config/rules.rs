@@ -28,7 +28,7 @@ pub(super) fn check(values: &ConfigValues) -> Result<(), ConfigError> {
     };
     match broken {
         None => Ok(()),
-        Some(sentence) => Err(ConfigError::Conflict { owner: values.owner().clone(), sentence }),
+        Some(message) => Err(ConfigError::Conflict { owner: values.owner().clone(), message }),
     }
 }
 
@@ -57,8 +57,8 @@ fn broker_rules(values: &ConfigValues) -> Option<String> {
     if old_id != -1 && values.is_set(broker::NODE_ID) && old_id != id {
         return Some(format!("node.id is {id} and broker.id is {old_id}: make them equal, or remove broker.id"));
     }
-    if let Some(sentence) = quorum_rules(values) {
-        return Some(sentence);
+    if let Some(message) = quorum_rules(values) {
+        return Some(message);
     }
     let (min, max) =
         (values.get(broker::GROUP_MIN_SESSION_TIMEOUT_MS), values.get(broker::GROUP_MAX_SESSION_TIMEOUT_MS));
@@ -83,8 +83,8 @@ fn broker_rules(values: &ConfigValues) -> Option<String> {
         ));
     }
     let dirs = data_dirs(values);
-    if let Some(sentence) = dirs.iter().find_map(|dir| check_data_dir("log.dirs", Path::new(dir)).err()) {
-        return Some(sentence);
+    if let Some(message) = dirs.iter().find_map(|dir| check_data_dir("log.dirs", Path::new(dir)).err()) {
+        return Some(message);
     }
     if dirs.len() != 1 {
         let dirs = dirs.join(",");
@@ -125,13 +125,13 @@ fn quorum_rules(values: &ConfigValues) -> Option<String> {
     let text = roles.join(",");
     let voters = match listener::voters(values) {
         Ok(voters) => voters,
-        Err(sentence) => return Some(sentence),
+        Err(message) => return Some(message),
     };
     let id = node_id(values);
     let votes = voters.iter().any(|(voter, ..)| *voter == id);
     let servers = match listener::bootstrap_servers(values) {
         Ok(servers) => servers,
-        Err(sentence) => return Some(sentence),
+        Err(message) => return Some(message),
     };
     if voters.is_empty() && servers.is_empty() && !has("controller") {
         let must = "without the controller role, the node needs the controller addresses in \

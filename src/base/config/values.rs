@@ -221,11 +221,11 @@ impl ConfigValues {
                 _ => matches!(def.update, UpdateMode::ClusterWide | UpdateMode::OnlyWhileRunning),
             };
             if def.is_some_and(|def| def.update == UpdateMode::PerListener) {
-                let sentence = format!(
+                let message = format!(
                     "{name} cannot change for all listeners while the broker is running: set \
                      listener.name.<listener>.{name}"
                 );
-                return Err(ConfigError::Conflict { owner: self.owner.clone(), sentence });
+                return Err(ConfigError::Conflict { owner: self.owner.clone(), message });
             }
             if let Some(def) = def.filter(|def| !fits(def)) {
                 return Err(ConfigError::ReadOnly { owner: self.owner.clone(), key: def.name });

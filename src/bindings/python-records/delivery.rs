@@ -111,8 +111,8 @@ pub(crate) fn reduce(
 ) -> PyResult<(Bound<'_, PyAny>, (Py<PyAny>,))> {
     let known = match result {
         None => {
-            let sentence = "the delivery is not done: wait for its result before you pickle or copy it";
-            return Err(PyTypeError::new_err(sentence));
+            let message = "the delivery is not done: wait for its result before you pickle or copy it";
+            return Err(PyTypeError::new_err(message));
         }
         Some(result) => match outcome(result) {
             Ok(metadata) => Py::new(py, metadata)?.into_any(),

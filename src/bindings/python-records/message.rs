@@ -411,8 +411,8 @@ impl Message {
         let header = place.headers.iter().find(|(key, _)| key.in_body(body) == Some(name));
         let (topic, partition, offset) = self.parts();
         let decode_error = |reason: &str| {
-            let sentence = format!("the {part} at offset {offset} of {topic}-{partition} cannot be decoded: {reason}");
-            PyValueError::new_err(sentence)
+            let message = format!("the {part} at offset {offset} of {topic}-{partition} cannot be decoded: {reason}");
+            PyValueError::new_err(message)
         };
         let (key, framed) = framing::split(value, header.and_then(|(_, id)| id.in_body(body))).map_err(decode_error)?;
         let subject = format!("{topic}-{part}");

@@ -197,9 +197,9 @@ impl LastCallback {
         if let Some(close) = awaitable.bind(py).getattr_opt("close")? {
             close.call0()?;
         }
-        let sentence = "the last offsets were not committed, because on_revoke is async and could not be awaited: close \
+        let message = "the last offsets were not committed, because on_revoke is async and could not be awaited: close \
                         the consumer with `await consumer.close()` or `async with`";
-        crate::log::now(py, crate::log::Level::Warning, sentence)
+        crate::log::now(py, crate::log::Level::Warning, message)
     }
 }
 

@@ -202,8 +202,8 @@ impl Drop for Coroutine {
         if !matches!(self.state.get_mut(), CoroutineState::New(_)) {
             return;
         }
-        let sentence = format!("coroutine '{}' was never awaited", self.name);
-        let text = std::ffi::CString::new(sentence).unwrap_or_default();
+        let message = format!("coroutine '{}' was never awaited", self.name);
+        let text = std::ffi::CString::new(message).unwrap_or_default();
         let _ = Python::try_attach(|py| {
             if let Err(error) = PyErr::warn(py, &py.get_type::<PyRuntimeWarning>(), &text, 1) {
                 error.write_unraisable(py, None);

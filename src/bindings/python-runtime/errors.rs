@@ -30,14 +30,14 @@ pub fn _error_table() -> Vec<(i16, &'static str, bool, &'static str)> {
 }
 
 /// Creates an exception of the class that corresponds to a Kafka error code.
-pub fn coded(code: ErrorCode, sentence: String) -> PyErr {
+pub fn coded(code: ErrorCode, message: String) -> PyErr {
     Python::attach(|py| {
         let make = || -> PyResult<PyErr> {
             let class = match names::errors::_BY_CODE.get(py)?.cast::<PyDict>()?.get_item(code.code())? {
                 Some(class) => class.cast_into::<PyType>()?,
                 None => names::errors::KafkaError.get(py)?.clone().cast_into::<PyType>()?,
             };
-            let error = PyErr::from_type(class, (sentence,));
+            let error = PyErr::from_type(class, (message,));
             if !code.is_known() {
                 error.value(py).setattr("code", code.code())?;
             }
@@ -48,14 +48,14 @@ pub fn coded(code: ErrorCode, sentence: String) -> PyErr {
 }
 
 /// Creates an exception of a `strandline.errors` class that has no Kafka error code.
-fn named(class: &names::LazyAttribute, sentence: String) -> PyErr {
+fn named(class: &names::LazyAttribute, message: String) -> PyErr {
     if std::ptr::eq(class, &names::errors::ClosedError) || std::ptr::eq(class, &names::errors::ClusterFailedError) {
         crate::sleep_if_ending();
     }
     Python::attach(|py| {
         let make = || -> PyResult<PyErr> {
             let class = class.get(py)?.clone().cast_into::<PyType>()?;
-            Ok(PyErr::from_type(class, (sentence,)))
+            Ok(PyErr::from_type(class, (message,)))
         };
         make().unwrap_or_else(|error| error)
     })
@@ -66,35 +66,35 @@ pub fn client(error: ClientError) -> PyErr {
     client_with_message(&error, error.to_string())
 }
 
-fn client_with_message(error: &ClientError, sentence: String) -> PyErr {
+fn client_with_message(error: &ClientError, message: String) -> PyErr {
     match error {
         ClientError::Collateral(cause) => Python::attach(|py| {
-            let exception = client_with_message(cause, sentence);
+            let exception = client_with_message(cause, message);
             let marked = exception.value(py).setattr("collateral", true);
             marked.err().unwrap_or(exception)
         }),
-        ClientError::Kafka { code, .. } => coded(*code, sentence),
-        ClientError::Timeout { .. } => coded(ErrorCode::REQUEST_TIMED_OUT, sentence),
-        ClientError::Tls { .. } => named(&names::errors::TlsError, sentence),
-        ClientError::Disconnected { .. } => coded(ErrorCode::NETWORK_EXCEPTION, sentence),
+        ClientError::Kafka { code, .. } => coded(*code, message),
+        ClientError::Timeout { .. } => coded(ErrorCode::REQUEST_TIMED_OUT, message),
+        ClientError::Tls { .. } => named(&names::errors::TlsError, message),
+        ClientError::Disconnected { .. } => coded(ErrorCode::NETWORK_EXCEPTION, message),
         ClientError::UnsupportedVersion { .. } | ClientError::Request(_) => {
-            coded(ErrorCode::UNSUPPORTED_VERSION, sentence)
+            coded(ErrorCode::UNSUPPORTED_VERSION, message)
         }
-        ClientError::Response { .. } => coded(ErrorCode::UNKNOWN_SERVER_ERROR, sentence),
-        ClientError::Batch { .. } | ClientError::CorruptLog { .. } => coded(ErrorCode::CORRUPT_MESSAGE, sentence),
-        ClientError::Config(_) => coded(ErrorCode::INVALID_CONFIG, sentence),
-        ClientError::Invalid(_) => coded(ErrorCode::INVALID_REQUEST, sentence),
-        ClientError::Truncated { .. } => coded(ErrorCode::OFFSET_OUT_OF_RANGE, sentence),
-        ClientError::NoOffset(_) => named(&names::errors::NoOffsetForPartitionError, sentence),
-        ClientError::BufferFull { .. } => named(&names::errors::BufferExhaustedError, sentence),
-        ClientError::Closed(_) => named(&names::errors::ClosedError, sentence),
-        ClientError::ClusterFailed(_) | ClientError::ClusterUnavailable(_) => cluster_failed(sentence),
+        ClientError::Response { .. } => coded(ErrorCode::UNKNOWN_SERVER_ERROR, message),
+        ClientError::Batch { .. } | ClientError::CorruptLog { .. } => coded(ErrorCode::CORRUPT_MESSAGE, message),
+        ClientError::Config(_) => coded(ErrorCode::INVALID_CONFIG, message),
+        ClientError::Invalid(_) => coded(ErrorCode::INVALID_REQUEST, message),
+        ClientError::Truncated { .. } => coded(ErrorCode::OFFSET_OUT_OF_RANGE, message),
+        ClientError::NoOffset(_) => named(&names::errors::NoOffsetForPartitionError, message),
+        ClientError::BufferFull { .. } => named(&names::errors::BufferExhaustedError, message),
+        ClientError::Closed(_) => named(&names::errors::ClosedError, message),
+        ClientError::ClusterFailed(_) | ClientError::ClusterUnavailable(_) => cluster_failed(message),
     }
 }
 
 /// Creates the exception for an embedded cluster that has failed permanently.
-pub fn cluster_failed(sentence: String) -> PyErr {
-    named(&names::errors::ClusterFailedError, sentence)
+pub fn cluster_failed(message: String) -> PyErr {
+    named(&names::errors::ClusterFailedError, message)
 }
 
 /// Creates the exception for brokers that did not stop cleanly. A broker in a child process reports only a message.
@@ -108,12 +108,10 @@ pub fn unclean_stop(message: String) -> PyErr {
 
 /// Converts a schema registry error.
 pub fn registry(error: RegistryError) -> PyErr {
-    let sentence = error.to_string();
+    let message = error.to_string();
     match error {
-        RegistryError::Unreachable(_) => coded(ErrorCode::NETWORK_EXCEPTION, sentence),
-        RegistryError::Refused { .. } | RegistryError::Schema(_) => {
-            named(&names::errors::SchemaRegistryError, sentence)
-        }
+        RegistryError::Unreachable(_) => coded(ErrorCode::NETWORK_EXCEPTION, message),
+        RegistryError::Refused { .. } | RegistryError::Schema(_) => named(&names::errors::SchemaRegistryError, message),
     }
 }
 
@@ -128,8 +126,8 @@ pub fn timed_out(what: &str, after: Option<Duration>) -> PyErr {
 }
 
 /// Creates the exception for an invalid argument. The message should state which values are valid.
-pub fn invalid(sentence: impl Into<String>) -> PyErr {
-    coded(ErrorCode::INVALID_REQUEST, sentence.into())
+pub fn invalid(message: impl Into<String>) -> PyErr {
+    coded(ErrorCode::INVALID_REQUEST, message.into())
 }
 
 /// Creates the exception for the use of a closed object.
@@ -146,61 +144,61 @@ pub(crate) fn forked(what: &str) -> PyErr {
 }
 
 /// Creates the `OSError` subclass that corresponds to an OS error code.
-fn os_error(number: Option<i32>, sentence: String) -> PyErr {
+fn os_error(number: Option<i32>, message: String) -> PyErr {
     match number {
         // Windows error codes are not `errno` values. Python translates the code if it is passed as the fourth argument
         // (`winerror`).
-        Some(number) if cfg!(windows) => PyOSError::new_err((0, sentence, None::<String>, number)),
-        _ => PyOSError::new_err((number, sentence)),
+        Some(number) if cfg!(windows) => PyOSError::new_err((0, message, None::<String>, number)),
+        _ => PyOSError::new_err((number, message)),
     }
 }
 
 /// Converts an error from a local cluster.
 pub fn local(error: LocalError) -> PyErr {
-    let sentence = error.to_string();
+    let message = error.to_string();
     match error {
-        LocalError::Start { source, .. } => started(sentence, &source),
-        LocalError::Stop { .. } => coded(ErrorCode::KAFKA_STORAGE_ERROR, sentence),
-        LocalError::DataDir { source, .. } => os_error(source.raw_os_error(), sentence),
+        LocalError::Start { source, .. } => started(message, &source),
+        LocalError::Stop { .. } => coded(ErrorCode::KAFKA_STORAGE_ERROR, message),
+        LocalError::DataDir { source, .. } => os_error(source.raw_os_error(), message),
         LocalError::Unknown { .. } | LocalError::CannotRefuse { .. } | LocalError::CannotRefuseTopic { .. } => {
-            invalid(sentence)
+            invalid(message)
         }
         LocalError::Copy(error) => copy(&error),
-        LocalError::Members(_) => invalid(sentence),
+        LocalError::Members(_) => invalid(message),
         LocalError::Client(error) => client(error),
-        LocalError::State { .. } | LocalError::NoRefusal { .. } => PyRuntimeError::new_err(sentence),
+        LocalError::State { .. } | LocalError::NoRefusal { .. } => PyRuntimeError::new_err(message),
         LocalError::StillUp { .. }
         | LocalError::Late { .. }
         | LocalError::NotRefused { .. }
-        | LocalError::Unhealthy { .. } => PyTimeoutError::new_err(sentence),
+        | LocalError::Unhealthy { .. } => PyTimeoutError::new_err(message),
     }
 }
 
 /// Converts the error of a failed fork, snapshot or restore.
 pub fn copy(error: &CopyError) -> PyErr {
-    let sentence = error.to_string();
+    let message = error.to_string();
     match error {
-        CopyError::File { source, .. } if source.raw_os_error().is_some() => os_error(source.raw_os_error(), sentence),
-        CopyError::UnknownTopic(_) => coded(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION, sentence),
-        CopyError::Leaderless { .. } => PyTimeoutError::new_err(sentence),
-        _ => coded(ErrorCode::KAFKA_STORAGE_ERROR, sentence),
+        CopyError::File { source, .. } if source.raw_os_error().is_some() => os_error(source.raw_os_error(), message),
+        CopyError::UnknownTopic(_) => coded(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION, message),
+        CopyError::Leaderless { .. } => PyTimeoutError::new_err(message),
+        _ => coded(ErrorCode::KAFKA_STORAGE_ERROR, message),
     }
 }
 
 /// Converts a scan error.
 pub fn scan(error: ScanError) -> PyErr {
-    let sentence = error.to_string();
+    let message = error.to_string();
     match error {
-        ScanError::Invalid(_) => PyValueError::new_err(sentence),
+        ScanError::Invalid(_) => PyValueError::new_err(message),
         ScanError::Gone { .. } | ScanError::Cut { .. } | ScanError::Compacted { .. } | ScanError::Removed { .. } => {
-            coded(ErrorCode::OFFSET_OUT_OF_RANGE, sentence)
+            coded(ErrorCode::OFFSET_OUT_OF_RANGE, message)
         }
         ScanError::Batch { .. } | ScanError::Read { source: ReadError::Corrupt { .. }, .. } => {
-            coded(ErrorCode::CORRUPT_MESSAGE, sentence)
+            coded(ErrorCode::CORRUPT_MESSAGE, message)
         }
-        ScanError::Read { .. } | ScanError::Store(_) => coded(ErrorCode::KAFKA_STORAGE_ERROR, sentence),
+        ScanError::Read { .. } | ScanError::Store(_) => coded(ErrorCode::KAFKA_STORAGE_ERROR, message),
         ScanError::Decode { .. } | ScanError::Field { .. } | ScanError::Outgrown | ScanError::Arrow(_) => {
-            coded(ErrorCode::INVALID_RECORD, sentence)
+            coded(ErrorCode::INVALID_RECORD, message)
         }
         ScanError::Client(error) => client(error),
         ScanError::Registry(error) => registry(error),
@@ -209,24 +207,24 @@ pub fn scan(error: ScanError) -> PyErr {
 
 /// Converts a log storage error.
 pub fn storage(error: StorageError) -> PyErr {
-    let mut sentence = error.to_string();
-    sentence.extend(connect_advice(&error));
+    let mut message = error.to_string();
+    message.extend(connect_advice(&error));
     match error {
-        StorageError::Io { source, .. } => os_error(source.raw_os_error(), sentence),
-        StorageError::NoDataDir { .. } => PyValueError::new_err(sentence),
-        _ => coded(ErrorCode::KAFKA_STORAGE_ERROR, sentence),
+        StorageError::Io { source, .. } => os_error(source.raw_os_error(), message),
+        StorageError::NoDataDir { .. } => PyValueError::new_err(message),
+        _ => coded(ErrorCode::KAFKA_STORAGE_ERROR, message),
     }
 }
 
 /// Converts a broker startup error.
-pub fn started(mut sentence: String, error: &StartError) -> PyErr {
-    sentence.extend(earlier_cluster_hint(error));
+pub fn started(mut message: String, error: &StartError) -> PyErr {
+    message.extend(earlier_cluster_hint(error));
     if let StartError::Open(BrokerStartError::Log(cause)) = error {
-        sentence.extend(connect_advice(cause));
+        message.extend(connect_advice(cause));
     }
     match error.errno() {
-        Some(errno) => os_error(Some(errno), sentence),
-        None => coded(error.code(), sentence),
+        Some(errno) => os_error(Some(errno), message),
+        None => coded(error.code(), message),
     }
 }
 

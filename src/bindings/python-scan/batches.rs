@@ -33,13 +33,13 @@ pub fn warn(py: Python<'_>, topic: &str, left_out: &BTreeMap<String, u64>) -> Py
 
 /// Warns about columns in which values may have become text.
 pub(crate) fn warn_of_untyped<'a>(py: Python<'_>, columns: impl IntoIterator<Item = &'a String>) -> PyResult<()> {
-    let sentence = |name| {
+    let message = |name| {
         format!(
             "column {name} had no values during type inference, so it is read as text, including any numbers: pass a \
              schema that declares its type"
         )
     };
-    source::warn(py, &columns.into_iter().map(sentence).collect::<Vec<_>>())
+    source::warn(py, &columns.into_iter().map(message).collect::<Vec<_>>())
 }
 
 /// Warns about deleted offsets that a reader has skipped.

@@ -105,9 +105,9 @@ pub fn open_log(
         return Ok(DataDir { inner: ProcessLocal::new("object store", Arc::new(Logs::Store(topics, place))) });
     }
     if let Some(name) = options.keys().next().map_or(cluster_id.as_ref().map(|_| "cluster_id"), |name| Some(name)) {
-        let sentence =
+        let message =
             format!("{name} is for object stores, whose address contains ://: {} is a directory", data_dir.display());
-        return Err(PyValueError::new_err(sentence));
+        return Err(PyValueError::new_err(message));
     }
     // An archive is unpacked for as long as its topics are used.
     let unpacked = if is_archive(&data_dir) { Some(Arc::new(TemporaryDir::new()?)) } else { None };
@@ -240,8 +240,8 @@ impl DataDir {
         };
         let Some(source) = dir_topic(py, dir, &place, name)? else {
             let known: Vec<_> = topics(dir)?.into_keys().filter(|known| !known.starts_with(INTERNAL)).collect();
-            let sentence = format!("topic {name}: {} has {}", dir.root().display(), known.join(", "));
-            return Err(errors::coded(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION, sentence));
+            let message = format!("topic {name}: {} has {}", dir.root().display(), known.join(", "));
+            return Err(errors::coded(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION, message));
         };
         // `sql` and `find` never show the topic object that carries the notes.
         for note in source.notes() {

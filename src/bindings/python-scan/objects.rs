@@ -70,11 +70,11 @@ impl NativeObjects {
 }
 
 fn exception(error: Error) -> PyErr {
-    let sentence = error.to_string();
+    let message = error.to_string();
     match error {
-        Error::PermissionDenied { .. } | Error::Unauthenticated { .. } => PyPermissionError::new_err(sentence),
-        Error::NotFound { .. } => PyFileNotFoundError::new_err(sentence),
-        Error::Generic { .. } => PyConnectionError::new_err(sentence),
-        _ => PyOSError::new_err(sentence),
+        Error::PermissionDenied { .. } | Error::Unauthenticated { .. } => PyPermissionError::new_err(message),
+        Error::NotFound { .. } => PyFileNotFoundError::new_err(message),
+        Error::Generic { .. } => PyConnectionError::new_err(message),
+        _ => PyOSError::new_err(message),
     }
 }

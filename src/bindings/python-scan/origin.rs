@@ -93,8 +93,8 @@ pub(crate) fn layout(binary: &str) -> PyResult<Binary> {
         "large" => Ok(Binary::Large),
         "small" => Ok(Binary::Small),
         other => {
-            let sentence = format!("binary is {other:?}: it must be 'auto', 'view', 'large' or 'small'");
-            Err(PyValueError::new_err(sentence))
+            let message = format!("binary is {other:?}: it must be 'auto', 'view', 'large' or 'small'");
+            Err(PyValueError::new_err(message))
         }
     }
 }
@@ -122,8 +122,8 @@ pub(crate) fn schemas(py: Python<'_>, dir: &ReadOnlyDataDir, form: ColumnForm) -
         Some((source, _)) => strandline_scan::stored_schemas(Arc::new(source), form).map_err(errors::scan),
         None if form == ColumnForm::Debezium => Ok(ValueSchemas::of_plain_changes()),
         None => {
-            let sentence = format!("{} has no schemas: its broker had no schema registry", dir.root().display());
-            Err(PyValueError::new_err(sentence))
+            let message = format!("{} has no schemas: its broker had no schema registry", dir.root().display());
+            Err(PyValueError::new_err(message))
         }
     }
 }

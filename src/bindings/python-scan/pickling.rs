@@ -219,8 +219,8 @@ fn open_in_dir<'py>(
     topic: &str,
 ) -> PyResult<OpenedTopic<'py>> {
     let Some(logs) = origin::dir_topic(py, &dir, &place, topic)? else {
-        let sentence = format!("topic {topic} is no longer in {}", dir.root().display());
-        return Err(errors::coded(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION, sentence));
+        let message = format!("topic {topic} is no longer in {}", dir.root().display());
+        return Err(errors::coded(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION, message));
     };
     let schemas = Box::new(move |form| origin::schemas(py, &dir, form));
     Ok(OpenedTopic { place, source: logs.source(), schemas, cluster: None })

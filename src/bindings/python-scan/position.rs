@@ -133,8 +133,8 @@ fn by_partition(given: &Bound<'_, PyAny>, topic: &str, what: &str) -> PyResult<O
             let number = key.extract::<i32>().ok().or_else(|| key.extract::<String>().ok()?.parse().ok());
             let named = || key.extract::<(String, i32)>().ok().filter(|(name, _)| name == topic).map(|(_, it)| it);
             let Some(partition) = number.or_else(named) else {
-                let sentence = format!("{what} has the key {}: it must be a partition of topic {topic}", key.repr()?);
-                return Err(PyValueError::new_err(sentence));
+                let message = format!("{what} has the key {}: it must be a partition of topic {topic}", key.repr()?);
+                return Err(PyValueError::new_err(message));
             };
             offsets.insert(partition, offset(&value, &of(partition))?);
         }

@@ -57,21 +57,21 @@ pub(crate) fn topic(py: Python<'_>, topics: &RemoteTopicCatalog, name: &str) -> 
     let found = runtime::wait(py, async move { looking.topic(&wanted).await })?.map_err(error)?;
     let found = found.ok_or_else(|| {
         let known = topics.topics.keys().map(String::as_str).collect::<Vec<_>>().join(", ");
-        let sentence = format!("topic {name}: {} has {known}", topics.files.url());
-        errors::coded(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION, sentence)
+        let message = format!("topic {name}: {} has {known}", topics.files.url());
+        errors::coded(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION, message)
     })?;
     let runtime = runtime::handle()?.clone();
     Ok(ObjectStoreSource::new(topics.files.clone(), runtime, name, found.topic_id, found.partitions))
 }
 
 fn error(error: RemoteTopicLookupError) -> PyErr {
-    let sentence = error.to_string();
+    let message = error.to_string();
     match error {
-        RemoteTopicLookupError::Read { .. } => PyOSError::new_err(sentence),
+        RemoteTopicLookupError::Read { .. } => PyOSError::new_err(message),
         RemoteTopicLookupError::Open(_)
         | RemoteTopicLookupError::Empty(_)
         | RemoteTopicLookupError::NoData(_)
-        | RemoteTopicLookupError::Cluster { .. } => PyValueError::new_err(sentence),
+        | RemoteTopicLookupError::Cluster { .. } => PyValueError::new_err(message),
     }
 }
 
@@ -95,11 +95,11 @@ pub(crate) fn checked(
     match runtime::join(py, &mut runtime::apart(move || checking.check())?)? {
         Ok(()) => Ok(Arc::new(source)),
         Err(ScanError::Store(reason)) => {
-            let sentence = format!(
+            let message = format!(
                 "remote records of topic {} are read through the brokers, because the object store has a problem: {reason}",
                 brokers.topic()
             );
-            source::warn(py, &[sentence])?;
+            source::warn(py, &[message])?;
             Ok(Arc::new(brokers))
         }
         Err(error) => Err(errors::scan(error)),

@@ -212,11 +212,11 @@ pub fn make<'py>(
     let has_default_start = given.start.is_none();
     let isolation = given.isolation.to_owned();
     if let (false, Some(group)) = (all, group_id) {
-        let sentence = format!(
+        let message = format!(
             "partitions and group_id cannot be used together, because group {group:?} assigns the partitions: remove \
              one of them"
         );
-        return Err(PyValueError::new_err(sentence));
+        return Err(PyValueError::new_err(message));
     }
     let has_callbacks = following.callbacks.iter().any(Option::is_some);
     if has_callbacks && group_id.is_none() {

@@ -36,7 +36,7 @@ impl TableSpec {
         keep_key: bool,
         format: &str,
     ) -> PyResult<TableSpec> {
-        let refused = |sentence: String| Err(PyValueError::new_err(sentence));
+        let refused = |message: String| Err(PyValueError::new_err(message));
         let key_format = if key_format == "utf8" { "text" } else { key_format };
         if !matches!(key_format, "binary" | "text") {
             return refused(format!(
@@ -83,10 +83,10 @@ impl TableSpec {
         let Some((index, field)) = schema.column_with_name(name) else { return Ok((batches, options)) };
         let kind = field.data_type();
         if kind.is_floating() || kind.is_nested() || !(is_uuid(field) || can_cast_types(kind, &DataType::LargeUtf8)) {
-            let sentence = format!(
+            let message = format!(
                 "key: column {name:?} is {kind}, which has no exact text representation: cast it to integers or text"
             );
-            return Err(PyValueError::new_err(sentence));
+            return Err(PyValueError::new_err(message));
         }
         // The original column stays if it has another use.
         let stays = options.value != KeyOrValueColumnMapping::Rest

@@ -310,9 +310,9 @@ impl ClusterSource {
         let (values, notices) = ConfigValues::client(scope, all).map_err(|error| errors::config(&error))?;
         warn(py, &given.notices)?;
         if self.registry.is_none() && !given.registry.is_empty() {
-            let sentence =
+            let message =
                 "the schema registry has no effect on a single client: set it with connect(schema_registry=...)";
-            warn(py, &[sentence.to_owned()])?;
+            warn(py, &[message.to_owned()])?;
         }
         warn(py, &notices)?;
         Ok(values)
@@ -363,9 +363,9 @@ impl Drop for ClusterSource {
 
 /// Returns the exception for a client without a schema registry.
 pub fn no_registry() -> PyErr {
-    let sentence = "this operation needs a schema registry: use connect(..., schema_registry=\"http://host:8081\"), or \
+    let message = "this operation needs a schema registry: use connect(..., schema_registry=\"http://host:8081\"), or \
          Cluster(schema_registry=True)";
-    errors::invalid(sentence)
+    errors::invalid(message)
 }
 
 fn connector(

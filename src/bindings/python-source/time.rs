@@ -26,8 +26,8 @@ impl ClusterTime {
             "system" => Ok(ClusterTime::System),
             "manual" => Ok(ClusterTime::Manual(ManualClock::new(SystemClock::shared().now()))),
             other => {
-                let sentence = format!("clock is {other:?}: it must be 'system' or 'manual'");
-                Err(PyValueError::new_err(sentence))
+                let message = format!("clock is {other:?}: it must be 'system' or 'manual'");
+                Err(PyValueError::new_err(message))
             }
         }
     }

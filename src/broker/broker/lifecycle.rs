@@ -138,9 +138,9 @@ impl BrokerLifecycle {
             joined = joining => joined,
             () = self.node.socket_clock.sleep(within) => {
                 let cause = self.to_controller.last_failure().map(|error| format!(" ({error})")).unwrap_or_default();
-                let sentence = format!("no controller registered broker {} within {within:?}: check whether a majority \
+                let message = format!("no controller registered broker {} within {within:?}: check whether a majority \
                                         of the voters is running and reachable{cause}", self.node.id);
-                Err(ApiError::new(ErrorCode::REQUEST_TIMED_OUT, sentence))
+                Err(ApiError::new(ErrorCode::REQUEST_TIMED_OUT, message))
             }
         }
     }
@@ -208,16 +208,16 @@ impl BrokerLifecycle {
                             || "the user of its certificate or ticket".to_owned(),
                             |user| user.to_string(),
                         );
-                        let sentence = format!(
+                        let message = format!(
                             "the controller rejected broker {}, which is {user} at listener {listener}: it needs \
                              CLUSTER_ACTION on the cluster, so add it to super.users",
                             self.node.id
                         );
-                        return Err(ApiError::new(response.error_code, sentence));
+                        return Err(ApiError::new(response.error_code, message));
                     }
                     code => {
-                        let sentence = format!("the controller rejected broker {}: {code}", self.node.id);
-                        return Err(ApiError::new(code, sentence));
+                        let message = format!("the controller rejected broker {}: {code}", self.node.id);
+                        return Err(ApiError::new(code, message));
                     }
                 },
                 Err(code @ ErrorCode::NOT_CONTROLLER) => {

@@ -32,7 +32,7 @@ pub(super) fn check(values: &ConfigValues) -> Result<(), String> {
 /// Applies changed options to the store.
 pub(super) fn configure(store: &Store, values: &ConfigValues) {
     if let Err(error) = options(values).and_then(|options| store.set_options(&options)) {
-        tracing::error!(error = sentence(&error), "keeping the previous object store options");
+        tracing::error!(error = message(&error), "keeping the previous object store options");
     }
 }
 
@@ -41,13 +41,13 @@ pub(super) fn offer_credentials(node: &LocalNode, values: &ConfigValues) {
     let is_dynamic = values.get(key::OBJECT_STORE_OPTIONS) != node.properties.get(key::OBJECT_STORE_OPTIONS);
     let Some(bucket) = node.bucket.as_ref().filter(|_| is_dynamic) else { return };
     if let Err(error) = options(values).and_then(|options| bucket.offer_credentials(options)) {
-        tracing::warn!(error = sentence(&error), "the data directory cannot use the updated credentials");
+        tracing::warn!(error = message(&error), "the data directory cannot use the updated credentials");
     }
 }
 
 fn open_with(values: &ConfigValues) -> Result<Option<Store>, String> {
     let Some(url) = values.get(key::OBJECT_STORE_URL) else { return Ok(None) };
-    options(values).and_then(|options| Store::open(&url, &options)).map(Some).map_err(|error| sentence(&error))
+    options(values).and_then(|options| Store::open(&url, &options)).map(Some).map_err(|error| message(&error))
 }
 
 fn options(values: &ConfigValues) -> Result<ObjectStoreOptions, OpenStoreError> {
@@ -55,7 +55,7 @@ fn options(values: &ConfigValues) -> Result<ObjectStoreOptions, OpenStoreError> 
 }
 
 /// Formats an error, prefixed with the config key that caused it.
-fn sentence(error: &OpenStoreError) -> String {
+fn message(error: &OpenStoreError) -> String {
     match error {
         OpenStoreError::Url(_) | OpenStoreError::Folder { .. } => format!("{}: {error}", key::OBJECT_STORE_URL.name()),
         _ => format!("{}: {error}", key::OBJECT_STORE_OPTIONS.name()),

@@ -68,7 +68,11 @@ type TopicNameLookup<'a> = &'a dyn Fn(Uuid) -> Option<String>;
 
 impl RequestLogEntry {
     /// Extracts the ids, topics and partitions from a request or response.
-    pub(crate) fn from_message(message: &mut dyn AnyMessage, version: i16, names: TopicNameLookup<'_>) -> RequestLogEntry {
+    pub(crate) fn from_message(
+        message: &mut dyn AnyMessage,
+        version: i16,
+        names: TopicNameLookup<'_>,
+    ) -> RequestLogEntry {
         let mut found = RequestLogEntry { version, ..Default::default() };
         found.read(message, "", RequestLogPartitionEntry::default(), names);
         let message: &dyn Any = message;

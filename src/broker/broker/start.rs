@@ -237,7 +237,8 @@ impl Broker {
             let controller = Controller::start(&dir, quorum, || plan::bootstrap(min_isr)).await?;
             let (values, refused) = controller.read(|image| plan::broker_values(image, &properties, node_id));
             super::metadata::configs::warn_of_refused(&refused);
-            let authorizer = Authorizer::from_config(&properties, &controller).map_err(BrokerStartError::Unsupported)?;
+            let authorizer =
+                Authorizer::from_config(&properties, &controller).map_err(BrokerStartError::Unsupported)?;
             let object_store = match options.object_store {
                 Some(store) => Some(store),
                 None => remote_store::open(&properties, &values).map_err(BrokerStartError::Unsupported)?,
@@ -373,7 +374,11 @@ impl Broker {
             background::start(&broker.partitions);
             crate::integrity::start(&broker.partitions, &broker.lifecycle);
             let failures = broker.disk_failures.clone();
-            broker.node.shutdown.spawn(disk::monitor_disk_space(broker.partitions.clone(), broker.lifecycle.clone(), failures));
+            broker.node.shutdown.spawn(disk::monitor_disk_space(
+                broker.partitions.clone(),
+                broker.lifecycle.clone(),
+                failures,
+            ));
             broker.node.shutdown.spawn(broker.health.clone().watch());
             if let Some(probe) = broker.disk_probe.clone().filter(|_| !alone) {
                 broker.node.shutdown.spawn(probe.run());
@@ -522,11 +527,11 @@ impl DataDirOpenParams {
         let is_new = MetaProperties::read(file_cache.fs().as_ref(), &root)?.is_none();
         if is_new && !alone && itself.is_none() && cluster_id.is_none() {
             // Otherwise, each node would generate a different cluster id.
-            let sentence = format!(
+            let error_message = format!(
                 "{} is not formatted, which a multi-node cluster requires: run strandline format --cluster-id ID",
                 root.display()
             );
-            return Err(BrokerStartError::Unsupported(sentence));
+            return Err(BrokerStartError::Unsupported(error_message));
         }
         ownership::check_unformatted(file_cache.fs().as_ref(), &root)?;
         let dir = LogDir::open(file_cache, &root, &std::process::id().to_string())?;

@@ -154,7 +154,7 @@ impl ControllerCore {
             ErrorCode::NONE => Ok(true),
             ErrorCode::NOT_CONTROLLER if has_leader => Ok(false),
             code => {
-                let problem = response.error_message.map_or(code.to_string(), |sentence| sentence.to_string());
+                let problem = response.error_message.map_or(code.to_string(), |message| message.to_string());
                 let is_lasting = !matches!(code, ErrorCode::NOT_CONTROLLER | ErrorCode::REQUEST_TIMED_OUT);
                 Err(QuorumJoinRejection { problem, is_lasting })
             }
@@ -264,11 +264,11 @@ impl Controller {
             }
             let result = match &core.cluster_id {
                 Some(ours) if **ours != *request.cluster_id => {
-                    let sentence = format!(
+                    let message = format!(
                         "node {} belongs to cluster {}: this is cluster {ours}",
                         way.sender_id, request.cluster_id
                     );
-                    Err(ApiError::new(ErrorCode::INCONSISTENT_CLUSTER_ID, sentence))
+                    Err(ApiError::new(ErrorCode::INCONSISTENT_CLUSTER_ID, message))
                 }
                 _ if request.is_disconnected => {
                     core.reachability.lock().note_disconnected_broker(core.clock.monotonic());
@@ -322,9 +322,9 @@ impl ControllerCore {
             return Ok(());
         }
         if id < 0 || id == self.node.id {
-            let sentence =
+            let message =
                 format!("a joining node has the id {id}: it must be at least 0, and not that of {}", self.node);
-            return Err(ApiError::new(ErrorCode::INVALID_REQUEST, sentence));
+            return Err(ApiError::new(ErrorCode::INVALID_REQUEST, message));
         }
         // Do not promote a drained node: the drain removed it from the voters on purpose.
         let wants_vote = wants_vote && (self.voter(id).is_some() || !self.state.image.read().is_drained(id));
@@ -363,10 +363,10 @@ impl ControllerCore {
 }
 
 fn directory_changed_error(id: NodeId, old: Uuid, new: Uuid) -> ApiError {
-    let sentence = format!(
+    let message = format!(
         "voter {id} has lost its votes, because its directory id changed from {old} to {new}: unless it is a voter \
          again within a minute, remove it with `strandline cluster remove-voter --controller-id {id} \
          --controller-directory-id {old}`, after which it joins as an observer"
     );
-    ApiError::new(ErrorCode::INVALID_VOTER_KEY, sentence)
+    ApiError::new(ErrorCode::INVALID_VOTER_KEY, message)
 }

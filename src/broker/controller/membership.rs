@@ -119,8 +119,8 @@ impl ControllerCore {
             self.active_term().ok_or_else(|| self.not_controller())?;
             let membership = self.raft().server_metrics().borrow().membership_config.clone();
             if membership.voter_ids().any(|id| id == voter.id) {
-                let sentence = format!("node {} is a voter already", voter.id);
-                return Err(ApiError::new(ErrorCode::DUPLICATE_VOTER, sentence));
+                let message = format!("node {} is a voter already", voter.id);
+                return Err(ApiError::new(ErrorCode::DUPLICATE_VOTER, message));
             }
             let id = voter.id;
             self.add_observer(voter).await?;
@@ -139,8 +139,8 @@ impl ControllerCore {
                 () = self.clock.sleep(timeout) => false,
             };
             if !has_caught_up {
-                let sentence = format!("node {id} did not catch up with the metadata log in time");
-                return Err(ApiError::new(ErrorCode::REQUEST_TIMED_OUT, sentence));
+                let message = format!("node {id} did not catch up with the metadata log in time");
+                return Err(ApiError::new(ErrorCode::REQUEST_TIMED_OUT, message));
             }
             let _guard = self.begin_change().await?;
             self.change(ChangeMembers::AddVoterIds(BTreeSet::from([id]))).await
@@ -181,8 +181,8 @@ impl ControllerCore {
                 voter.directory_id == directory_id || voter.directory_id.is_zero() || directory_id.is_zero()
             };
             if voter.filter(matches_directory).is_none() {
-                let sentence = format!("there is no voter {id} with the directory {directory_id}");
-                return Err(ApiError::new(ErrorCode::VOTER_NOT_FOUND, sentence));
+                let message = format!("there is no voter {id} with the directory {directory_id}");
+                return Err(ApiError::new(ErrorCode::VOTER_NOT_FOUND, message));
             }
             self.change(ChangeMembers::RemoveVoters(BTreeSet::from([id]))).await
         })
@@ -193,14 +193,14 @@ impl ControllerCore {
             let _guard = self.begin_change().await?;
             let membership = self.raft().server_metrics().borrow().membership_config.clone();
             if membership.voter_ids().any(|voter| voter == id) {
-                let sentence =
+                let message =
                     format!("controller {id} cannot be unregistered, because it is a voter: remove its vote first");
-                return Err(ApiError::new(ErrorCode::INVALID_REQUEST, sentence));
+                return Err(ApiError::new(ErrorCode::INVALID_REQUEST, message));
             }
             if id == self.node.id {
-                let sentence =
+                let message =
                     format!("controller {id} cannot be unregistered, because it is the active one: stop it first");
-                return Err(ApiError::new(ErrorCode::INVALID_REQUEST, sentence));
+                return Err(ApiError::new(ErrorCode::INVALID_REQUEST, message));
             }
             if membership.membership().get_node(&id).is_none() {
                 return Err(ApiError::new(
@@ -226,7 +226,9 @@ impl ControllerCore {
 
     async fn change(&self, change: ChangeMembers<NodeId, QuorumNode>) -> Result<(), ApiError> {
         let changed = self.raft().change_membership(change, true).await;
-        changed.map(|_: openraft::raft::ClientWriteResponse<RaftTypeConfig>| ()).map_err(|error| self.membership_error(&error))
+        changed
+            .map(|_: openraft::raft::ClientWriteResponse<RaftTypeConfig>| ())
+            .map_err(|error| self.membership_error(&error))
     }
 }
 

@@ -142,8 +142,9 @@ mod tests {
 
     #[test]
     fn timeouts_come_from_the_properties_or_have_short_defaults() {
-        let timing =
-            |given: &[(&str, &str)]| QuorumTimeouts::from_config(&ConfigValues::broker(given.iter().copied()).unwrap().0);
+        let timing = |given: &[(&str, &str)]| {
+            QuorumTimeouts::from_config(&ConfigValues::broker(given.iter().copied()).unwrap().0)
+        };
         assert_eq!(timing(&[]), QuorumTimeouts::default());
         let (fetch, election) = ("controller.quorum.fetch.timeout.ms", "controller.quorum.election.timeout.ms");
         let slow = timing(&[(fetch, "2000"), (election, "1000")]);

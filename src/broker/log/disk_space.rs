@@ -163,8 +163,8 @@ impl DiskSpace {
             return Ok(());
         }
         if self.measure().is_some_and(|space| space.free < (space.reserve / 2).saturating_add(bytes)) {
-            let sentence = "the disk is full, except for log.dir.reserve.bytes";
-            return Err(io::Error::new(io::ErrorKind::StorageFull, sentence));
+            let message = "the disk is full, except for log.dir.reserve.bytes";
+            return Err(io::Error::new(io::ErrorKind::StorageFull, message));
         }
         self.unmeasured.fetch_sub(bytes.cast_signed(), Ordering::Relaxed);
         Ok(())

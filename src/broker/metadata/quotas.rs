@@ -150,7 +150,7 @@ fn record(entity: &QuotaEntity, key: &str, value: Option<f64>) -> MetadataRecord
 /// # Errors
 /// INVALID_REQUEST for an unknown entity or key, or a value that is not positive.
 pub fn alter_quotas(change: &QuotaChange) -> MetadataRecordsResult {
-    let reject = |sentence: String| Err(ApiError::new(ErrorCode::INVALID_REQUEST, sentence));
+    let reject = |message: String| Err(ApiError::new(ErrorCode::INVALID_REQUEST, message));
     let mut entity: QuotaEntity = change.entity.iter().cloned().collect();
     if entity.is_empty() || entity.len() != change.entity.len() {
         return reject("the entity of a quota must have a user, a client-id, one of each, or an ip".to_owned());

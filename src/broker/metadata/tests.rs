@@ -82,9 +82,9 @@ fn invalid_create_topic_requests_are_rejected() {
     let mut image = cluster();
     create(&mut image, &new_topic("a.b"));
     assert_eq!(create_error(&image, &new_topic("a.b")).0, ErrorCode::TOPIC_ALREADY_EXISTS);
-    let (code, sentence) = create_error(&image, &new_topic("a_b"));
+    let (code, message) = create_error(&image, &new_topic("a_b"));
     assert_eq!(code, ErrorCode::INVALID_TOPIC_EXCEPTION);
-    assert!(sentence.contains("'a.b'"), "{sentence}");
+    assert!(message.contains("'a.b'"), "{message}");
     assert_eq!(create_error(&image, &new_topic("a b")).0, ErrorCode::INVALID_TOPIC_EXCEPTION);
     assert_eq!(create_error(&image, &CreateTopic { partitions: 0, ..new_topic("t") }).0, ErrorCode::INVALID_PARTITIONS);
     assert_eq!(
@@ -94,9 +94,9 @@ fn invalid_create_topic_requests_are_rejected() {
     let three = CreateTopic { replication_factor: 3, ..new_topic("t") };
     assert_eq!(create_error(&image, &three).0, ErrorCode::INVALID_REPLICATION_FACTOR);
     let configs = ResourceConfigMap::from([("retention.bytes".to_owned(), "-5".to_owned())]);
-    let (code, sentence) = create_error(&image, &CreateTopic { configs, ..new_topic("t") });
+    let (code, message) = create_error(&image, &CreateTopic { configs, ..new_topic("t") });
     assert_eq!(code, ErrorCode::INVALID_CONFIG);
-    assert!(sentence.contains("retention.bytes for topic \"t\" is -5"), "{sentence}");
+    assert!(message.contains("retention.bytes for topic \"t\" is -5"), "{message}");
 }
 
 #[test]

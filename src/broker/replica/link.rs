@@ -103,12 +103,12 @@ impl LeaderClient for LeaderConnection {
         Box::pin(async move {
             let (connection, version) = self.connection_for(ApiKey::Fetch).await?;
             if version < FIRST_VERSION_WITH_TOPIC_IDS {
-                let sentence = format!(
+                let message = format!(
                     "broker {} supports Fetch up to version {version}: a follower needs \
                                         {FIRST_VERSION_WITH_TOPIC_IDS}",
                     self.leader
                 );
-                return Err(LeaderRequestError(sentence));
+                return Err(LeaderRequestError(message));
             }
             if version < FIRST_VERSION_WITH_BROKER_EPOCH {
                 let state = std::mem::take(&mut request.replica_state);

@@ -168,11 +168,11 @@ impl Admin {
         names.insert(ANY_TOPIC.to_owned());
         let Some(name) = self.first_forbidden(names).await? else { return Ok(()) };
         let which = if name == ANY_TOPIC { "all topics".to_owned() } else { format!("topic {name}") };
-        let sentence = format!(
+        let message = format!(
             "this user is not authorized to describe {which}, so the broker may have replicas that it cannot see: \
              grant DESCRIBE on all topics"
         );
-        Err(ClientError::with_message(ErrorCode::TOPIC_AUTHORIZATION_FAILED, context, Some(&sentence)))
+        Err(ClientError::with_message(ErrorCode::TOPIC_AUTHORIZATION_FAILED, context, Some(&message)))
     }
 
     /// Returns the first of these topics that this user may not describe.

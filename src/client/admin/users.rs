@@ -73,10 +73,10 @@ impl Admin {
         iterations: Option<NonZeroU32>,
     ) -> Result<()> {
         if let Some(other) = mechanisms.iter().find(|wanted| MECHANISMS.iter().all(|(known, ..)| known != *wanted)) {
-            let sentence = format!(
+            let message = format!(
                 "{other} does not support setting passwords: the mechanism must be SCRAM-SHA-256 or SCRAM-SHA-512"
             );
-            return Err(ClientError::invalid(sentence));
+            return Err(ClientError::invalid(message));
         }
         if password.reveal().is_empty() {
             return Err(ClientError::invalid(format!("the password of user {user} is empty")));

@@ -92,7 +92,7 @@ mod tests {
 
     #[test]
     fn only_warnings_are_shown_with_their_fields() {
-        let notices = WarningLogSubscriber(|_, sentence| SHOWN.lock().unwrap().push(sentence));
+        let notices = WarningLogSubscriber(|_, message| SHOWN.lock().unwrap().push(message));
         tracing::subscriber::with_default(notices, || {
             tracing::debug!("a detail");
             tracing::warn!(group = "g", error = %"refused", "no commit");

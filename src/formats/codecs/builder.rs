@@ -142,8 +142,8 @@ impl SchemaBuilder {
     pub(crate) fn push_with(&mut self, value: Option<&[u8]>, header: Option<&[u8]>) {
         self.grown += self.width;
         if self.grown > MAX_GROWN {
-            let sentence = "the columns of one record batch would exceed 1 GiB: select fewer columns";
-            self.failed.get_or_insert_with(|| Error::Invalid(sentence.to_owned()));
+            let message = "the columns of one record batch would exceed 1 GiB: select fewer columns";
+            self.failed.get_or_insert_with(|| Error::Invalid(message.to_owned()));
             return;
         }
         let Some(value) = value else { return self.push_null() };
@@ -258,11 +258,11 @@ impl SchemaBuilder {
             return Err(failed.to_string());
         }
         self.schemas.get(key).map_err(|error| {
-            let sentence = error.to_string();
+            let message = error.to_string();
             if !error.is_schema_error() {
                 self.failed = Some(error.into());
             }
-            sentence
+            message
         })
     }
 

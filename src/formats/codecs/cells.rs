@@ -351,8 +351,8 @@ fn unexpected(kind: &DataType) -> ArrowError {
 /// Converts the cells' end offsets into Arrow offsets, which start with 0.
 fn offsets(ends: Vec<i32>) -> Result<Vec<i32>, ArrowError> {
     if ends.last() == Some(&i32::MAX) {
-        let sentence = "a column exceeds 2 GiB in one record batch: lower batch_rows".to_owned();
-        return Err(ArrowError::InvalidArgumentError(sentence));
+        let message = "a column exceeds 2 GiB in one record batch: lower batch_rows".to_owned();
+        return Err(ArrowError::InvalidArgumentError(message));
     }
     Ok([0].into_iter().chain(ends).collect())
 }

@@ -54,7 +54,7 @@ fn other(beginning: &[u8]) -> Option<&'static str> {
     if let [b'B', b'Z', b'h', b'1'..=b'9', b'1', b'A', b'Y', ..] = beginning {
         return Some("it is compressed with bzip2: decompress it with bunzip2");
     }
-    OTHERS.iter().find(|(magic, _)| beginning.starts_with(magic)).map(|(_, sentence)| *sentence)
+    OTHERS.iter().find(|(magic, _)| beginning.starts_with(magic)).map(|(_, message)| *message)
 }
 
 impl InputFile {
@@ -107,7 +107,7 @@ impl InputFile {
     /// A sentence that names the format, and what to do.
     pub fn check_text(&mut self) -> Result<(), String> {
         let beginning = beginning_of(&mut self.read().map_err(|error| error.to_string())?);
-        other(&beginning.map_err(|error| error.to_string())?).map_or(Ok(()), |sentence| Err(sentence.to_owned()))
+        other(&beginning.map_err(|error| error.to_string())?).map_or(Ok(()), |message| Err(message.to_owned()))
     }
 
     /// Reads the unpacked file from its beginning.

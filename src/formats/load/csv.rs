@@ -230,8 +230,7 @@ fn find_separator(beginning: &[u8]) -> Result<u8, String> {
 fn split(beginning: &[u8], separator: u8) -> Option<Split> {
     // The last line may be incomplete.
     let is_cut = beginning.len() as u64 == BEGINNING;
-    let end =
-        if is_cut { beginning.iter().rposition(|byte| b"\r\n".contains(byte))? } else { beginning.len() };
+    let end = if is_cut { beginning.iter().rposition(|byte| b"\r\n".contains(byte))? } else { beginning.len() };
     let text = Unpadded::new(&beginning[..end], separator);
     let reader = csv::ReaderBuilder::new().delimiter(separator).has_headers(false).flexible(true).from_reader(text);
     // A wrong separator makes several rows of a cell with line breaks, so only the numbers of lines can be compared.

@@ -36,7 +36,7 @@ pub struct Difference {
     /// The location in the reader schema, as a JSON pointer or a path of names.
     pub path: String,
     /// A message that describes the problem and how to fix it.
-    pub sentence: String,
+    pub message: String,
 }
 
 impl Difference {
@@ -45,7 +45,7 @@ impl Difference {
         let path = if path.is_empty() { "/" } else { path };
         let problem = problem.to_string();
         let dots = if clipped(&problem).len() < problem.len() { "..." } else { "" };
-        let sentence = format!("{}{dots}: {}", clipped(&problem), clipped(advice));
-        Difference { code, path: clipped(path).to_owned(), sentence }
+        let message = format!("{}{dots}: {}", clipped(&problem), clipped(advice));
+        Difference { code, path: clipped(path).to_owned(), message }
     }
 }

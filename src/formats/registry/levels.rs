@@ -65,9 +65,9 @@ pub(super) fn updated(
     if let Some(level) = request.get("compatibility").filter(|level| !level.is_null()) {
         let name = level.as_str().unwrap_or_default().to_ascii_uppercase();
         if Level::named(&name).is_none() {
-            let sentence = "Invalid compatibility level. Valid values are none, backward, forward, full, \
+            let message = "Invalid compatibility level. Valid values are none, backward, forward, full, \
                             backward_transitive, forward_transitive, and full_transitive";
-            return Err(RegistryApiError::new(42203, sentence));
+            return Err(RegistryApiError::new(42203, message));
         }
         config.insert("compatibilityLevel".to_owned(), name.into());
     }

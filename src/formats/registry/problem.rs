@@ -40,8 +40,8 @@ impl RegistryApiError {
         RegistryApiError::new(40403, format!("Schema {id} not found"))
     }
 
-    pub(super) fn forbidden_by_mode(sentence: impl Into<String>) -> RegistryApiError {
-        RegistryApiError::new(42205, sentence)
+    pub(super) fn forbidden_by_mode(message: impl Into<String>) -> RegistryApiError {
+        RegistryApiError::new(42205, message)
     }
 }
 

@@ -314,8 +314,8 @@ impl RegistryImage {
             Some(own) => own,
             None if or_global => Map::new(),
             None => {
-                let sentence = format!("Subject '{scope}' does not have subject-level compatibility configured");
-                return Err(RegistryApiError::new(40408, sentence));
+                let message = format!("Subject '{scope}' does not have subject-level compatibility configured");
+                return Err(RegistryApiError::new(40408, message));
             }
         };
         if or_global || !config.contains_key("compatibilityLevel") {
@@ -462,7 +462,7 @@ impl RegistryImage {
                 |found: Vec<Difference>| {
                     let found = found.into_iter().take(MAX_DIFFERENCES);
                     messages.extend(found.map(|difference| {
-                        format!("{} ({} at {})", difference.sentence, difference.code, difference.path)
+                        format!("{} ({} at {})", difference.message, difference.code, difference.path)
                     }));
                 };
             if level.backward {

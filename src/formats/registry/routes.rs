@@ -344,7 +344,7 @@ fn mode(body: &[u8]) -> Result<Mode, RegistryApiError> {
 impl PostedSchema {
     fn read(body: &[u8], query: &Query) -> Result<PostedSchema, RegistryApiError> {
         let object = object(body)?;
-        let wrong = |sentence: String| RegistryApiError::new(42201, sentence);
+        let wrong = |message: String| RegistryApiError::new(42201, message);
         let kind = match object.get("schemaType") {
             None | Some(Value::Null) => SchemaType::Avro,
             Some(name) => {

@@ -67,9 +67,8 @@ impl RegistryImage {
                     (Some(config), _) => config.clone(),
                     (None, true) => Map::from_iter([("compatibilityLevel".to_owned(), self.level_name(scope).into())]),
                     (None, false) => {
-                        let sentence =
-                            format!("Subject '{scope}' does not have subject-level compatibility configured");
-                        return Err(RegistryApiError::new(40408, sentence));
+                        let message = format!("Subject '{scope}' does not have subject-level compatibility configured");
+                        return Err(RegistryApiError::new(40408, message));
                     }
                 };
                 Ok(WritePlan {
@@ -138,8 +137,8 @@ impl RegistryImage {
         let definition = self.checked(subject, posted)?;
         let last = self.versions(subject).next_back().map_or(0, |(number, _)| number);
         if let Some(version) = posted.version.filter(|version| *version != last + 1) {
-            let sentence = format!("version is {version}: the next version of subject {subject} is {}", last + 1);
-            return Err(RegistryApiError::new(42201, sentence));
+            let message = format!("version is {version}: the next version of subject {subject} is {}", last + 1);
+            return Err(RegistryApiError::new(42201, message));
         }
         if !posted.force {
             self.check_compatible(subject, &definition)?;
@@ -206,13 +205,13 @@ impl RegistryImage {
         if found.is_empty() {
             return Ok(());
         }
-        let sentence = format!(
+        let message = format!(
             "Schema being registered is incompatible with an earlier schema for subject \"{subject}\", details: [{}] \
              (compatibility level: {})",
             found.join("; "),
             self.level_name(subject)
         );
-        Err(RegistryApiError::new(40901, sentence))
+        Err(RegistryApiError::new(40901, message))
     }
 
     fn delete_subject(&self, subject: &Subject, permanent: bool) -> Result<WritePlan, RegistryApiError> {
@@ -222,12 +221,12 @@ impl RegistryImage {
         match (all.last(), permanent, live.is_empty()) {
             (None, ..) => Err(RegistryApiError::no_subject(subject)),
             (_, true, false) => {
-                let sentence = format!("Subject '{subject}' was not deleted first before being permanently deleted");
-                Err(RegistryApiError::new(40405, sentence))
+                let message = format!("Subject '{subject}' was not deleted first before being permanently deleted");
+                Err(RegistryApiError::new(40405, message))
             }
             (_, false, true) => {
-                let sentence = format!("Subject '{subject}' was soft deleted.Set permanent=true to delete permanently");
-                Err(RegistryApiError::new(40404, sentence))
+                let message = format!("Subject '{subject}' was soft deleted.Set permanent=true to delete permanently");
+                Err(RegistryApiError::new(40404, message))
             }
             (_, true, true) => {
                 self.check_unreferenced(subject, true)?;
@@ -281,8 +280,8 @@ impl RegistryImage {
             None => self.version(subject, None, permanent)?,
             Some(_) => self.version(subject, number, true)?,
         };
-        let refuse = |code, sentence: &str| {
-            Err(RegistryApiError::new(code, format!("Subject '{subject}' Version {number} was {sentence}")))
+        let refuse = |code, message: &str| {
+            Err(RegistryApiError::new(code, format!("Subject '{subject}' Version {number} was {message}")))
         };
         match (version.is_deleted, permanent) {
             (true, false) => return refuse(40406, "soft deleted.Set permanent=true to delete permanently"),
@@ -314,8 +313,8 @@ impl RegistryImage {
                 false => self.subjects.get_key_value(scope).map(|(subject, _)| subject).into_iter().collect(),
             };
             if !force && affected.iter().any(|subject| self.live(subject).next().is_some()) {
-                let sentence = "Cannot import since found existing subjects: delete them, or add force=true";
-                return Err(RegistryApiError::forbidden_by_mode(sentence));
+                let message = "Cannot import since found existing subjects: delete them, or add force=true";
+                return Err(RegistryApiError::forbidden_by_mode(message));
             }
             // Clear soft-deleted versions, whose IDs may belong to other schemas in the source registry.
             let has_deleted = |subject: &&Subject| self.versions(subject).any(|(_, version)| version.is_deleted);

@@ -60,8 +60,8 @@ impl IcebergTables {
     /// Handles a catalog request. `path` may include a query string.
     pub async fn answer(&self, method: &str, path: &str, client: (&Principal, IpAddr)) -> CatalogResponse {
         if !matches!(method, "GET" | "HEAD") {
-            let sentence = "tables change only with their topics: this catalog is read-only";
-            return CatalogResponse::error(406, "UnsupportedOperationException", sentence);
+            let message = "tables change only with their topics: this catalog is read-only";
+            return CatalogResponse::error(406, "UnsupportedOperationException", message);
         }
         let (path, query) = path.split_once('?').unwrap_or((path, ""));
         let parent = query.split('&').find_map(|pair| percent::decode(pair.strip_prefix("parent=")?));
@@ -69,8 +69,8 @@ impl IcebergTables {
         let parts = parts.unwrap_or_default();
         let parts: Vec<&str> = parts.iter().map(String::as_str).collect();
         let no_namespace = |name: &str| {
-            let sentence = format!("there is no namespace {name}: all tables are in {NAMESPACE}");
-            CatalogResponse::error(404, "NoSuchNamespaceException", &sentence)
+            let message = format!("there is no namespace {name}: all tables are in {NAMESPACE}");
+            CatalogResponse::error(404, "NoSuchNamespaceException", &message)
         };
         match parts.as_slice() {
             ["v1", "config"] => CatalogResponse::ok(json!({"defaults": {}, "overrides": {}, "endpoints": ROUTES})),
@@ -82,8 +82,8 @@ impl IcebergTables {
             // Engines first try to load `topics.orders.snapshots` as an ordinary table, and fall back to the metadata
             // table only after this error.
             ["v1", "namespaces", namespace, "tables", name] if *namespace != NAMESPACE => {
-                let sentence = format!("there is no table {name} in this namespace: all tables are in {NAMESPACE}");
-                CatalogResponse::error(404, "NoSuchTableException", &sentence)
+                let message = format!("there is no table {name} in this namespace: all tables are in {NAMESPACE}");
+                CatalogResponse::error(404, "NoSuchTableException", &message)
             }
             ["v1", "namespaces", name, ..] if *name != NAMESPACE => no_namespace(name),
             ["v1", "namespaces", _] => CatalogResponse::ok(json!({"namespace": [NAMESPACE], "properties": {}})),
@@ -126,8 +126,8 @@ impl IcebergTables {
         let missing = |why: &str| CatalogResponse::error(404, "NoSuchTableException", &format!("{name}: {why}"));
         let topic = name.strip_suffix(BAD_TABLE).unwrap_or(name);
         if !self.broker.allows(client, Operation::Read, topic) {
-            let sentence = format!("{} is denied operation Read on topic {topic}", client.0);
-            return CatalogResponse::error(403, "ForbiddenException", &sentence);
+            let message = format!("{} is denied operation Read on topic {topic}", client.0);
+            return CatalogResponse::error(403, "ForbiddenException", &message);
         }
         let found = self.broker.read(|image| {
             let found = image.topic(topic)?;

@@ -205,8 +205,8 @@ impl RowEncoder {
             }
         };
         fits.map(Some).map_err(|shown| {
-            let sentence = format!("partition is {shown}: it must be from 0 to 2147483647");
-            ClientError::Invalid(sentence.into())
+            let message = format!("partition is {shown}: it must be from 0 to 2147483647");
+            ClientError::Invalid(message.into())
         })
     }
 }
@@ -266,8 +266,8 @@ impl BinaryColumnValues {
             }
             Some(CellToBytesConversion::Number(kind)) => BinaryColumnValues::Fixed(big_endian(&recast(&flat, &kind)?)?),
             None => {
-                let sentence = format!("type {} cannot be converted to bytes", flat.data_type());
-                return Err(ArrowError::InvalidArgumentError(sentence));
+                let message = format!("type {} cannot be converted to bytes", flat.data_type());
+                return Err(ArrowError::InvalidArgumentError(message));
             }
         })
     }

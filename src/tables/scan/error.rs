@@ -117,7 +117,7 @@ pub enum ScanError {
 impl From<strandline_codecs::Error> for ScanError {
     fn from(error: strandline_codecs::Error) -> ScanError {
         match error {
-            strandline_codecs::Error::Invalid(sentence) => ScanError::Invalid(sentence),
+            strandline_codecs::Error::Invalid(message) => ScanError::Invalid(message),
             strandline_codecs::Error::Registry(error) => error.into(),
             strandline_codecs::Error::Arrow(error) => error.into(),
         }

@@ -78,9 +78,9 @@ impl TopicScan {
                 Ok(None) => return Ok(()),
                 Ok(Some(_)) => {}
                 Err(error @ ScanError::Decode { .. }) => {
-                    let sentence =
+                    let message =
                         format!("value_format is \"json\", but no record is a JSON object with fields: {error}");
-                    return Err(ScanError::Invalid(sentence));
+                    return Err(ScanError::Invalid(message));
                 }
                 Err(error) => return Err(error),
             }

@@ -363,8 +363,8 @@ impl ScanSchema {
         let (mut names, mut shown) = (HashSet::new(), HashMap::new());
         for (name, column) in &self.columns {
             if !names.insert(name) {
-                let sentence = format!("two columns are named {name:?}: rename one of them");
-                return Err(ScanError::Invalid(sentence));
+                let message = format!("two columns are named {name:?}: rename one of them");
+                return Err(ScanError::Invalid(message));
             }
             if matches!(column, ScanColumn::Path(index) if self.path_type(*index).is_none()) {
                 return Err(ScanError::Invalid(format!(

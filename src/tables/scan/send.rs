@@ -56,8 +56,8 @@ impl<'a> ArrowTableProducer<'a> {
                 return Err(ArrowProduceError::Invalid(format!("partition is {partition}: it must be at least 0")));
             }
             if partition as usize >= known {
-                let sentence = format!("topic {topic} has no partition {partition}: it has {known}");
-                return Err(ArrowProduceError::Invalid(sentence));
+                let message = format!("topic {topic} has no partition {partition}: it has {known}");
+                return Err(ArrowProduceError::Invalid(message));
             }
         }
         let clock = bulk.producer().network().connector().clock.clone();
@@ -130,17 +130,12 @@ impl<'a> ArrowTableProducer<'a> {
                  \"value.{name}\": omit or rename one of them"
             )
         });
-        let of_time = self
-            .plan
-            .only_timestamp
-            .iter()
-            .filter(|(_, is_cut)| is_cut.get().is_some())
-            .map(|(name, _)| {
-                format!(
-                    "timestamp: column {name:?} has fractions of a millisecond, which a record's timestamp truncates: \
+        let of_time = self.plan.only_timestamp.iter().filter(|(_, is_cut)| is_cut.get().is_some()).map(|(name, _)| {
+            format!(
+                "timestamp: column {name:?} has fractions of a millisecond, which a record's timestamp truncates: \
                  keep=True keeps them in the value; or round the column"
-                )
-            });
+            )
+        });
         of_cells.into_iter().chain(of_name).chain(of_time).collect()
     }
 

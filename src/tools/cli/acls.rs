@@ -170,8 +170,8 @@ impl Acls {
             Action::Delete(selection) => {
                 let filter = selection.filter();
                 if filter == AclFilter::default() {
-                    let sentence = "specify what to delete: a resource, --principal or --operation";
-                    return Err(Failure::Sentence(sentence.to_owned()));
+                    let message = "specify what to delete: a resource, --principal or --operation";
+                    return Err(Failure::Message(message.to_owned()));
                 }
                 self.show(admin.delete_acls(&filter).await?, output)
             }

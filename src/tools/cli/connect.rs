@@ -95,7 +95,7 @@ impl Connect {
             pairs.push((key.to_owned(), value));
         }
         let settings =
-            Settings::from_config(url.map(|url| ("url", url)), &pairs).map_err(|error| Failure::Sentence(error.0))?;
+            Settings::from_config(url.map(|url| ("url", url)), &pairs).map_err(|error| Failure::Message(error.0))?;
         settings.iter().flat_map(|settings| &settings.notices).for_each(|notice| eprintln!("strandline: {notice}"));
         Ok(settings)
     }
@@ -128,7 +128,7 @@ impl Connect {
     fn file(&self) -> Result<NormalizedClientSettings, Failure> {
         let Some(path) = &self.command_config else { return Ok(NormalizedClientSettings::default()) };
         let option = self.file_option.unwrap_or("--command-config");
-        let fail = |cause: &dyn Display| Failure::Sentence(format!("{option} {}: {cause}", path.display()));
+        let fail = |cause: &dyn Display| Failure::Message(format!("{option} {}: {cause}", path.display()));
         let bytes = std::fs::read(path).map_err(|cause| fail(&cause))?;
         let pairs = properties::read(&bytes).map_err(|cause| fail(&cause))?;
         adopt(ConfigScope::Client, ClientSettingOrigin::Shared, pairs).map_err(|cause| fail(&cause))
@@ -157,7 +157,7 @@ pub(super) fn pair<'a>(option: &str, text: &'a str) -> Result<(&'a str, String),
     text.split_once('=')
         .filter(|(key, _)| !key.is_empty())
         .map(|(key, value)| (key, strandline_common::units::config_text(key, value)))
-        .ok_or_else(|| Failure::Sentence(format!("{option} {text:?}: it must be KEY=VALUE")))
+        .ok_or_else(|| Failure::Message(format!("{option} {text:?}: it must be KEY=VALUE")))
 }
 
 /// Runs a command that makes blocking calls to a cluster. It runs on the current thread, outside the Tokio runtime.
@@ -176,7 +176,7 @@ pub(super) fn run_outside(command: impl FnOnce(ConnectionFactory) -> Result<(), 
 }
 
 fn runtime() -> std::io::Result<Runtime> {
-    WarningLogSubscriber::show(|_, sentence| eprintln!("strandline: {sentence}"));
+    WarningLogSubscriber::show(|_, message| eprintln!("strandline: {message}"));
     Builder::new_multi_thread().worker_threads(2).thread_name("strandline").enable_all().build()
 }
 

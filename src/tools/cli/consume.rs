@@ -166,13 +166,13 @@ impl Consume {
                 Start::Beginning => own.push(("auto.offset.reset", "earliest")),
                 Start::End => own.push(("auto.offset.reset", "latest")),
                 _ => {
-                    let sentence = "with -G the group's committed offsets apply: -o must be stored, beginning or end \
+                    let message = "with -G the group's committed offsets apply: -o must be stored, beginning or end \
                                     (for partitions without one); use strandline groups reset to change them";
-                    return Err(Failure::Sentence(sentence.to_owned()));
+                    return Err(Failure::Message(message.to_owned()));
                 }
             }
         } else if start == Some(Start::Stored) {
-            return Err(Failure::Sentence("-o stored requires a consumer group: pass -G GROUP".to_owned()));
+            return Err(Failure::Message("-o stored requires a consumer group: pass -G GROUP".to_owned()));
         }
         // Fail on a misspelled topic name instead of creating the topic.
         own.push(("allow.auto.create.topics", "false"));
@@ -229,7 +229,7 @@ impl Consume {
         let network = reading.consumer.network().clone();
         if self.topics.iter().any(|topic| topic.starts_with('^')) {
             if self.group.is_none() {
-                return Err(Failure::Sentence("a pattern (^...) requires a consumer group: pass -G GROUP".to_owned()));
+                return Err(Failure::Message("a pattern (^...) requires a consumer group: pass -G GROUP".to_owned()));
             }
             return Ok(reading.consumer.subscribe_pattern(&self.topics.join("|"))?);
         }
@@ -238,11 +238,11 @@ impl Consume {
         let mut partitions = Vec::new();
         for name in &names {
             if let Some(code) = view.errors.get(name) {
-                return Err(Failure::Sentence(format!("topic {name}: {code}")));
+                return Err(Failure::Message(format!("topic {name}: {code}")));
             }
             let count = view.topics.get(name).map_or(0, |topic| topic.partitions.len()) as i32;
             if let Some(wrong) = self.partitions.iter().find(|wanted| !(0..count).contains(wanted)) {
-                return Err(Failure::Sentence(format!("{name} has no partition {wrong}: it has {count}")));
+                return Err(Failure::Message(format!("{name} has no partition {wrong}: it has {count}")));
             }
             let wanted = (0..count).filter(|index| self.partitions.is_empty() || self.partitions.contains(index));
             partitions.extend(wanted.map(|index| TopicPartition::new(&**name, index)));

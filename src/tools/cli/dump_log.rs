@@ -150,7 +150,7 @@ impl DumpLog {
             };
             match dumped {
                 Ok(()) => {}
-                Err(Failure::Sentence(sentence)) => findings.wrong.push(sentence),
+                Err(Failure::Message(message)) => findings.wrong.push(message),
                 Err(other) => return Err(other),
             }
             if depth.verify {
@@ -159,8 +159,8 @@ impl DumpLog {
             }
             // Flush so that a file's errors appear after its contents when both go to the same terminal.
             output.flush()?;
-            for sentence in findings.wrong.iter().chain(&findings.notes) {
-                eprintln!("strandline: {}: {sentence}", path.display());
+            for message in findings.wrong.iter().chain(&findings.notes) {
+                eprintln!("strandline: {}: {message}", path.display());
             }
             all_ok &= findings.wrong.is_empty();
         }

@@ -162,7 +162,7 @@ impl Find {
             eprintln!("strandline: {warning}");
         }
         if stop.has_begun() {
-            return Err(Failure::Sentence("the search was stopped: showing the matches found so far".to_owned()));
+            return Err(Failure::Message("the search was stopped: showing the matches found so far".to_owned()));
         }
         Ok(searched?)
     }

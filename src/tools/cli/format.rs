@@ -93,9 +93,9 @@ impl Format {
         let voters = self.voters(&values)?;
         let users = self.add_scram.iter().map(|text| scram_user(text.reveal())).collect::<Result<Vec<_>, _>>()?;
         if !users.is_empty() && voters.is_none() {
-            let sentence =
+            let message =
                 "--add-scram needs --standalone or --initial-controllers: the first voters store the passwords";
-            return Err(Failure::Sentence(sentence.to_owned()));
+            return Err(Failure::Message(message.to_owned()));
         }
         let fs = RealFs::shared();
         let cluster_id = self.cluster_id.clone().unwrap_or_else(|| Uuid::random().to_string());
@@ -129,7 +129,7 @@ impl Format {
     /// Accepts an already formatted directory only if it belongs to this node and `--ignore-formatted` is set.
     fn check_formatted(&self, dir: &str, meta: &MetaProperties, node_id: NodeId) -> Result<(), Failure> {
         let refuse = |key: &str, expected: &str, read: &str| {
-            Err(Failure::Sentence(format!(
+            Err(Failure::Message(format!(
                 "Invalid {key} in: {dir}/meta.properties. Expected {expected}, but read {read}"
             )))
         };
@@ -140,10 +140,10 @@ impl Format {
             return refuse("node.id", &node_id.to_string(), &meta.node_id.to_string());
         }
         if !self.ignore_formatted {
-            let sentence = format!(
+            let message = format!(
                 "Log directory {dir} is already formatted. Use --ignore-formatted to ignore this directory and format the others."
             );
-            return Err(Failure::Sentence(sentence));
+            return Err(Failure::Message(message));
         }
         Ok(())
     }
@@ -152,17 +152,17 @@ impl Format {
     fn voters(&self, values: &ConfigValues) -> Result<Option<Vec<QuorumNode>>, Failure> {
         let names_voters = !values.get(key::CONTROLLER_QUORUM_VOTERS).is_empty();
         if names_voters && (self.standalone || self.initial_controllers.is_some()) {
-            let sentence = "You cannot specify controller.quorum.voters and format the node with --initial-controllers or \
+            let message = "You cannot specify controller.quorum.voters and format the node with --initial-controllers or \
                             --standalone. If you want to use dynamic quorum, please remove controller.quorum.voters and \
                             specify controller.quorum.bootstrap.servers instead.";
-            return Err(Failure::Sentence(sentence.to_owned()));
+            return Err(Failure::Message(message.to_owned()));
         }
         let controls = listener::has_role(values, "controller");
         if self.standalone {
             return if controls {
                 Ok(Some(vec![local_voter(values)?]))
             } else {
-                Err(Failure::Sentence("You can only use --standalone on a controller.".to_owned()))
+                Err(Failure::Message("You can only use --standalone on a controller.".to_owned()))
             };
         }
         if let Some(text) = &self.initial_controllers {
@@ -171,9 +171,9 @@ impl Format {
         // Without bootstrap servers, this node is standalone and creates its own cluster at startup.
         let has_servers = !values.get(key::CONTROLLER_QUORUM_BOOTSTRAP_SERVERS).is_empty();
         if controls && has_servers && !names_voters && !self.no_initial_controllers {
-            let sentence = "Because controller.quorum.voters is not set on this controller, you must specify one of the \
+            let message = "Because controller.quorum.voters is not set on this controller, you must specify one of the \
                             following: --standalone, --initial-controllers, or --no-initial-controllers.";
-            return Err(Failure::Sentence(sentence.to_owned()));
+            return Err(Failure::Message(message.to_owned()));
         }
         Ok(None)
     }
@@ -198,7 +198,7 @@ pub(super) fn scram_user(text: &str) -> Result<MetadataRecord, Failure> {
     let fail = |problem: &str| {
         let example = "SCRAM-SHA-256=[name=alice,password=alice-secret]";
         // Do not echo the argument, because it contains a password.
-        Failure::Sentence(format!("--add-scram: {problem}, as in {example}"))
+        Failure::Message(format!("--add-scram: {problem}, as in {example}"))
     };
     let (mechanism, options) = text.split_once('=').ok_or_else(|| fail("it must be MECHANISM=[name=...]"))?;
     let (hash, code) = match mechanism {
@@ -237,7 +237,7 @@ fn initial_controllers(text: &str) -> Result<Vec<QuorumNode>, Failure> {
     for entry in text.split(',').map(str::trim).filter(|entry| !entry.is_empty()) {
         let invalid = || {
             let example = "0@example.com:8082:JEXY6aqzQY-32P5TStzaFg";
-            Failure::Sentence(format!(
+            Failure::Message(format!(
                 "--initial-controllers {entry}: it must be id@host:port:directory, as in {example}"
             ))
         };
@@ -247,12 +247,12 @@ fn initial_controllers(text: &str) -> Result<Vec<QuorumNode>, Failure> {
         let id: NodeId = id.parse().ok().filter(|id| *id >= 0).ok_or_else(invalid)?;
         let directory_id: Uuid = directory.parse().map_err(|_| invalid())?;
         if !ids.insert(id) {
-            return Err(Failure::Sentence(format!("Node id {id} was specified more than once.")));
+            return Err(Failure::Message(format!("Node id {id} was specified more than once.")));
         }
         voters.push(QuorumNode { id, directory_id, host, port });
     }
     if voters.is_empty() {
-        return Err(Failure::Sentence(
+        return Err(Failure::Message(
             "--initial-controllers is empty: it must have at least one \
                                       controller"
                 .to_owned(),

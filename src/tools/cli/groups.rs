@@ -300,7 +300,7 @@ impl Groups {
             && !group.members.is_empty()
         {
             let (id, count) = (&reset.group, group.members.len());
-            return Err(Failure::Sentence(format!(
+            return Err(Failure::Message(format!(
                 "group {id} has {count} members: stop them before changing the group's offsets"
             )));
         }
@@ -350,7 +350,7 @@ async fn described(admin: &Admin, id: &str) -> Result<GroupDescription, Failure>
     let group = group?;
     // Older brokers report a nonexistent group as `Dead`.
     if group.state == "Dead" && group.members.is_empty() {
-        return Err(Failure::Sentence(format!("describe group {id}: GROUP_ID_NOT_FOUND: there is no such group")));
+        return Err(Failure::Message(format!("describe group {id}: GROUP_ID_NOT_FOUND: there is no such group")));
     }
     Ok(group)
 }
@@ -363,12 +363,12 @@ async fn selected_partitions(admin: &Admin, topics: &[String]) -> Result<Vec<Top
     let mut partitions = Vec::new();
     for (name, chosen) in parsed {
         if let Some(code) = view.errors.get(name) {
-            return Err(Failure::Sentence(format!("topic {name}: {code}")));
+            return Err(Failure::Message(format!("topic {name}: {code}")));
         }
         let count = view.topics.get(name).map_or(0, |topic| topic.partitions.len()) as i32;
         let chosen = chosen.unwrap_or_else(|| (0..count).collect());
         if let Some(wrong) = chosen.iter().find(|index| **index >= count) {
-            return Err(Failure::Sentence(format!("{name} has no partition {wrong}: it has {count}")));
+            return Err(Failure::Message(format!("{name} has no partition {wrong}: it has {count}")));
         }
         partitions.extend(chosen.into_iter().map(|index| TopicPartition::new(name, index)));
     }

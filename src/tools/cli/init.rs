@@ -98,7 +98,7 @@ impl Init {
 
     fn create(&self) -> Result<(), Failure> {
         let shown = self.folder.display();
-        let fail = |path: &Path, cause: std::io::Error| Failure::Sentence(format!("{}: {cause}", path.display()));
+        let fail = |path: &Path, cause: std::io::Error| Failure::Message(format!("{}: {cause}", path.display()));
         let hosts = match self.hosts.is_empty() {
             true => vec!["localhost".to_owned(); usize::from(self.nodes)],
             false => self.hosts.clone(),
@@ -106,7 +106,7 @@ impl Init {
         let now = SystemClock::shared().now();
         let make = |path: &Path| match os::create_private_folder(path) {
             Err(cause) if cause.kind() == ErrorKind::AlreadyExists => {
-                Err(Failure::Sentence(format!("{} already exists: choose a new directory", path.display())))
+                Err(Failure::Message(format!("{} already exists: choose a new directory", path.display())))
             }
             made => made.map_err(|cause| fail(path, cause)),
         };

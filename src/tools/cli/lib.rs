@@ -149,7 +149,7 @@ enum Command {
 #[derive(Debug)]
 enum Failure {
     /// An error message for the user.
-    Sentence(String),
+    Message(String),
     /// The error messages are already printed.
     Reported,
     /// The reader of stdout has exited, as `head` does. This is not an error.
@@ -160,7 +160,7 @@ enum Failure {
 
 impl<E: fmt::Display> From<E> for Failure {
     fn from(error: E) -> Failure {
-        Failure::Sentence(error.to_string())
+        Failure::Message(error.to_string())
     }
 }
 
@@ -245,8 +245,8 @@ fn parse_and_run(args: Vec<OsString>, python: Option<PythonCommands>) -> i32 {
         Ok(()) | Err(Failure::Unread) => 0,
         Err(Failure::Reported) => 1,
         Err(Failure::Code(code)) => code,
-        Err(Failure::Sentence(sentence)) => {
-            eprintln!("strandline: {sentence}");
+        Err(Failure::Message(message)) => {
+            eprintln!("strandline: {message}");
             1
         }
     }
@@ -262,7 +262,7 @@ struct InPython {
 impl InPython {
     fn refuse(self, subject: &str, packages: &str, command: &str) -> Result<(), Failure> {
         let args: String = self.args.iter().map(|arg| format!(" {}", arg.display())).collect();
-        Err(Failure::Sentence(format!(
+        Err(Failure::Message(format!(
             "{subject} requires the strandline Python package: in its environment, run pip install {packages}, \
              then python -m strandline {command}{args}"
         )))

@@ -120,7 +120,7 @@ type Declaration = Option<Arc<DeclaredSchema>>;
 impl Load {
     pub(super) fn run(self) -> Result<(), Failure> {
         let (name, declared) = (self.file.display().to_string(), self.schema.read()?);
-        let fail = |error: String| Failure::Sentence(format!("{name}: {error}"));
+        let fail = |error: String| Failure::Message(format!("{name}: {error}"));
         let status = &StatusLine::start();
         let handle = open(&self.file).map_err(|error| fail(error.to_string()))?;
         let mut file = InputFile::new(handle.try_clone()?).map_err(fail)?;
@@ -189,7 +189,7 @@ impl Load {
         let source = self.decode(file)?;
         match csv {
             Some(csv) => {
-                csv.records(source).map_err(|error| Failure::Sentence(format!("{}: {error}", self.file.display())))
+                csv.records(source).map_err(|error| Failure::Message(format!("{}: {error}", self.file.display())))
             }
             None => Ok(lines::records(source, self.key.as_deref(), self.no_keep_key)),
         }
@@ -231,7 +231,7 @@ impl Load {
                 "jsonl" | "ndjson" | "json" => Ok(Format::Jsonl),
                 "arrow" | "arrows" | "feather" => Ok(Format::Arrow),
                 "parquet" | "pq" => Ok(Format::Parquet),
-                _ => Err(Failure::Sentence(format!(
+                _ => Err(Failure::Message(format!(
                     "{}: cannot infer the format from the file name: set --format to csv, jsonl, arrow or parquet",
                     self.file.display()
                 ))),
@@ -245,7 +245,7 @@ impl Load {
         match &unescape(separator)?[..] {
             [byte] => Ok(Some(*byte)),
             _ => {
-                Err(Failure::Sentence(format!("--separator {separator:?}: it must be one character, such as ; or \\t")))
+                Err(Failure::Message(format!("--separator {separator:?}: it must be one character, such as ; or \\t")))
             }
         }
     }
@@ -300,7 +300,7 @@ impl Load {
         let plan = ArrowProducePlan::declared(&batches.schema(), &options, [None, declared.clone()])?;
         let mut batches = with_progress(batches, status, "checked the schema of");
         let Some((row, problem)) = plan.first_misfit(&mut batches)? else { return Ok(()) };
-        Err(Failure::Sentence(format!("{}: record {}: {problem}; nothing was sent", self.file.display(), row + 1)))
+        Err(Failure::Message(format!("{}: record {}: {problem}; nothing was sent", self.file.display(), row + 1)))
     }
 
     /// Checks the `--timestamp` column, and returns its oldest value.
@@ -310,7 +310,7 @@ impl Load {
         status: &StatusLine,
     ) -> Result<Option<Timestamp>, Failure> {
         let Some(column) = &self.timestamp else { return Ok(None) };
-        let fail = |problem: String| Failure::Sentence(format!("{}: {problem}; nothing was sent", self.file.display()));
+        let fail = |problem: String| Failure::Message(format!("{}: {problem}; nothing was sent", self.file.display()));
         let (batches, options) = read()?;
         let options = ArrowProduceOptions { timestamp: options.timestamp, ..ArrowProduceOptions::default() };
         let plan = ArrowProducePlan::new(&batches.schema(), &options)?;
@@ -374,7 +374,7 @@ impl Load {
                 None => Ok(()),
                 Some((row, error)) => {
                     let (row, failed) = (row + 1, report.failed.len());
-                    Err(Failure::Sentence(format!(
+                    Err(Failure::Message(format!(
                         "{failed} records were not written; the first is number {row}: {error}"
                     )))
                 }

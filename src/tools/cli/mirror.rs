@@ -164,7 +164,7 @@ fn start_of(text: &str, connector: &ConnectionFactory) -> Result<Start, Failure>
 /// Converts a mirror error to a `Failure`, printing one line per failed topic.
 fn failure(error: MirrorError) -> Failure {
     let MirrorError::Topics(topics) = error else { return error.into() };
-    topics.values().for_each(|sentence| eprintln!("strandline: {sentence}"));
+    topics.values().for_each(|message| eprintln!("strandline: {message}"));
     Failure::Reported
 }
 
@@ -247,8 +247,8 @@ fn summarize(topics: &str, summary: &MirrorSummary) {
     let here = summary.groups.values().filter(|is_here| **is_here).count();
     let groups = counted(summary.groups.len() as u64, "group", "groups");
     eprintln!("strandline: {topics}; the target has {here} of {groups}");
-    for sentence in &summary.left_out {
-        eprintln!("strandline: not copied: {sentence}");
+    for message in &summary.left_out {
+        eprintln!("strandline: not copied: {message}");
     }
 }
 

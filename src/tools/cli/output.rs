@@ -62,7 +62,7 @@ pub(super) fn counted(count: u64, singular: &str, plural: &str) -> String {
 fn unread(error: io::Error) -> Failure {
     match error.kind() {
         io::ErrorKind::BrokenPipe => Failure::Unread,
-        _ => Failure::Sentence(format!("writing to stdout: {error}")),
+        _ => Failure::Message(format!("writing to stdout: {error}")),
     }
 }
 
@@ -116,6 +116,6 @@ pub(super) mod tests {
         assert!(matches!(output.flush(), Err(Failure::Unread)));
         let mut full = Output::to(Closed(io::ErrorKind::StorageFull));
         full.bytes(b"a line").unwrap();
-        assert!(matches!(full.flush(), Err(Failure::Sentence(text)) if text.starts_with("writing to stdout")));
+        assert!(matches!(full.flush(), Err(Failure::Message(text)) if text.starts_with("writing to stdout")));
     }
 }

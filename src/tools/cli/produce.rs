@@ -95,7 +95,7 @@ impl Produce {
         let key_delimiter = self.key_delimiter.as_deref().map(unescape).transpose()?;
         for (option, separator) in [("-D", Some(&delimiter)), ("-K", key_delimiter.as_ref())] {
             if separator.is_some_and(Vec::is_empty) {
-                return Err(Failure::Sentence(format!("{option} is empty: it must be at least one byte")));
+                return Err(Failure::Message(format!("{option} is empty: it must be at least one byte")));
             }
         }
         let mut own = vec![];
@@ -152,7 +152,7 @@ enum Input {
 fn read(files: Vec<PathBuf>, text: bool, blocks: &mpsc::Sender<Result<Input, Failure>>) -> Result<(), Failure> {
     let stdin = [PathBuf::from("-")];
     for path in if files.is_empty() { &stdin[..] } else { &files[..] } {
-        let fail = |error: io::Error| Failure::Sentence(format!("{}: {error}", path.display()));
+        let fail = |error: io::Error| Failure::Message(format!("{}: {error}", path.display()));
         let mut file: Box<dyn Read> = match path.to_str() {
             Some("-") => Box::new(io::stdin().lock()),
             _ => Box::new(File::open(path).map_err(fail)?),
@@ -237,7 +237,7 @@ impl RecordSender<'_> {
         }
         tokio::select! {
             done = self.settle() => done,
-            () = connect::stop_signal()? => Err(Failure::Sentence(format!("stopped with {} records not sent", self.waiting.len()))),
+            () = connect::stop_signal()? => Err(Failure::Message(format!("stopped with {} records not sent", self.waiting.len()))),
         }
     }
 
@@ -259,7 +259,7 @@ impl RecordSender<'_> {
         if rest.len() > limit {
             self.settle().await?;
             let at = self.written + 1;
-            return Err(Failure::Sentence(format!(
+            return Err(Failure::Message(format!(
                 "record {at} is longer than max.request.size, which is {limit} bytes"
             )));
         }
@@ -318,7 +318,7 @@ impl RecordSender<'_> {
     async fn refuse(&mut self, reason: String) -> Result<(), Failure> {
         let at = self.written + self.waiting.len() as u64 + 1;
         self.settle().await?;
-        Err(Failure::Sentence(format!("record {at} was not sent: {reason}")))
+        Err(Failure::Message(format!("record {at} was not sent: {reason}")))
     }
 
     /// Pops the completed deliveries from the front of the queue, and fails on the first delivery error.
@@ -326,7 +326,7 @@ impl RecordSender<'_> {
         while let Some(result) = self.waiting.front().and_then(RecordDeliveryFuture::result) {
             if let Err(error) = result {
                 let at = self.written + 1;
-                return Err(Failure::Sentence(format!("record {at} was not written: {error}")));
+                return Err(Failure::Message(format!("record {at} was not written: {error}")));
             }
             self.waiting.pop_front();
             self.written += 1;

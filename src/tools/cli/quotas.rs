@@ -97,9 +97,9 @@ impl Entity {
     fn required(&self) -> Result<QuotaEntity, Failure> {
         let entity = self.quota();
         if entity == QuotaEntity::default() {
-            let sentence = "specify a quota entity: --user, --client-id or --ip, or the defaults with --user-defaults, \
+            let message = "specify a quota entity: --user, --client-id or --ip, or the defaults with --user-defaults, \
                  --client-defaults or --ip-defaults";
-            return Err(Failure::Sentence(sentence.to_owned()));
+            return Err(Failure::Message(message.to_owned()));
         }
         Ok(entity)
     }
@@ -155,7 +155,7 @@ impl Quotas {
                 if removed.is_empty() {
                     let known = admin.describe_quotas(&entity).await?.into_iter().find(|(known, _)| *known == entity);
                     let Some((_, limits)) = known else {
-                        return Err(Failure::Sentence(format!("{entity} has no quotas")));
+                        return Err(Failure::Message(format!("{entity} has no quotas")));
                     };
                     removed = limits.into_iter().map(|(limit, _)| (limit, None)).collect();
                 }

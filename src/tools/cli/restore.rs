@@ -56,7 +56,7 @@ fn parse_as_of(text: &str, now: Timestamp) -> Result<Timestamp, Failure> {
     match ScanBound::ago(text, now) {
         Some(ScanBound::Time(parse_as_of)) => Ok(parse_as_of),
         _ => datetime::parse(text).ok_or_else(|| {
-            Failure::Sentence(format!(
+            Failure::Message(format!(
                 "--as-of {text}: it must be a time like 2026-03-01T12:00:00Z, or a relative time like 15m"
             ))
         }),
@@ -69,7 +69,7 @@ impl Restore {
         let as_of = self.as_of.as_deref().map(|text| parse_as_of(text, now)).transpose()?;
         let users = self.add_scram.iter().map(|text| scram_user(text.reveal())).collect::<Result<_, _>>()?;
         if BTreeSet::from_iter(&self.node_ids).len() < self.node_ids.len() {
-            return Err(Failure::Sentence(format!(
+            return Err(Failure::Message(format!(
                 "--node-ids {}: each id may appear only once",
                 joined(&self.node_ids)
             )));

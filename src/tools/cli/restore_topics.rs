@@ -150,13 +150,13 @@ impl Restore {
         for name in names {
             let Some(topic) = stored.topic(&name).await? else {
                 let known = stored.topics.keys().map(String::as_str).collect::<Vec<_>>().join(", ");
-                return Err(Failure::Sentence(format!("topic {name}: the store has {known}")));
+                return Err(Failure::Message(format!("topic {name}: the store has {known}")));
             };
             topic.notes.iter().for_each(|note| eprintln!("strandline: {note}"));
             let mut new = self.new_topic(&name, &topic);
-            let mut sentences = keep_retention(&mut new, &topic, &defaults);
-            sentences.extend(expired(&new, &topic, &defaults));
-            notes.insert(name.clone(), sentences);
+            let mut messages = keep_retention(&mut new, &topic, &defaults);
+            messages.extend(expired(&new, &topic, &defaults));
+            notes.insert(name.clone(), messages);
             topics.push(new);
             found.insert(name, topic);
         }

@@ -132,8 +132,8 @@ impl Format {
     /// Checks that this format can be written to stdout.
     pub(super) fn check(self) -> Result<(), Failure> {
         if self == Format::Arrow && std::io::stdout().is_terminal() {
-            let sentence = "--format arrow cannot be written to a terminal: redirect it to a file or a pipe";
-            return Err(Failure::Sentence(sentence.to_owned()));
+            let message = "--format arrow cannot be written to a terminal: redirect it to a file or a pipe";
+            return Err(Failure::Message(message.to_owned()));
         }
         Ok(())
     }
@@ -174,14 +174,14 @@ impl ScanTopic {
             return connect::run_outside(|connector| {
                 let schemas = self.schemas(|form| match form {
                     ColumnForm::Debezium => Ok(ValueSchemas::of_plain_changes()),
-                    _ => Err(Failure::Sentence(
+                    _ => Err(Failure::Message(
                         "an object store has no schemas: scan the topic of a running cluster".into(),
                     )),
                 })?;
                 let stored = connector.runtime.block_on(async {
                     let topics = self.store.list_for_scan(url).await?;
                     let topic = topics.topic(&self.topic).await?;
-                    let missing = || Failure::Sentence(format!("topic {} has no segments in {url}", self.topic));
+                    let missing = || Failure::Message(format!("topic {} has no segments in {url}", self.topic));
                     Ok::<_, Failure>((topics.files, topic.ok_or_else(missing)?))
                 });
                 let (files, topic) = stored?;
@@ -240,9 +240,9 @@ impl ScanTopic {
             }
             None if form == ColumnForm::Debezium => Ok(ValueSchemas::of_plain_changes()),
             None => {
-                let sentence = "the schema format requires a registry: pass --schema-registry http://HOST:8081, or set \
+                let message = "the schema format requires a registry: pass --schema-registry http://HOST:8081, or set \
                      schema.registry.url in the --command-config file";
-                Err(Failure::Sentence(sentence.to_owned()))
+                Err(Failure::Message(message.to_owned()))
             }
         }
     }
@@ -251,8 +251,8 @@ impl ScanTopic {
     fn topic_in(&self, dir: &ReadOnlyDataDir, connector: &ConnectionFactory) -> Result<SharedScanSource, Failure> {
         let Some(topic) = DataDirTopicSource::open(dir, &self.topic, &self.store.options()?, &connector.runtime)?
         else {
-            let sentence = format!("topic {} not found in {}", self.topic, dir.root().display());
-            return Err(Failure::Sentence(sentence));
+            let message = format!("topic {} not found in {}", self.topic, dir.root().display());
+            return Err(Failure::Message(message));
         };
         topic.notes().for_each(|note| eprintln!("strandline: {note}"));
         Ok(topic.source())
@@ -409,8 +409,8 @@ fn in_dir(dir: &ReadOnlyDataDir, form: ColumnForm) -> Result<Arc<ValueSchemas>, 
         Some((source, _)) => Ok(strandline_scan::stored_schemas(Arc::new(source), form)?),
         None if form == ColumnForm::Debezium => Ok(ValueSchemas::of_plain_changes()),
         None => {
-            let sentence = format!("{} has no schemas: its broker had no schema registry", dir.root().display());
-            Err(Failure::Sentence(sentence))
+            let message = format!("{} has no schemas: its broker had no schema registry", dir.root().display());
+            Err(Failure::Message(message))
         }
     }
 }
@@ -466,8 +466,8 @@ mod tests {
             assert_eq!(position("--start", text, now), Ok(meant), "{text}");
         }
         for text in ["", "middle", "0:x", "5y", "2013-13-01"] {
-            let sentence = position("--end", text, now).unwrap_err();
-            assert!(sentence.starts_with(&format!("--end {text:?}: it must be earliest")), "{sentence}");
+            let message = position("--end", text, now).unwrap_err();
+            assert!(message.starts_with(&format!("--end {text:?}: it must be earliest")), "{message}");
         }
     }
 

@@ -140,9 +140,8 @@ impl Tokens {
 /// Returns the token with this id, if the client may see it.
 async fn find(admin: &Admin, id: &str) -> Result<DelegationToken, Failure> {
     let tokens = admin.describe_delegation_tokens(None).await?;
-    let sentence =
-        || format!("delegation token {id} not found or not visible to this user: see strandline tokens list");
-    tokens.into_iter().find(|token| token.id == id).ok_or_else(|| Failure::Sentence(sentence()))
+    let message = || format!("delegation token {id} not found or not visible to this user: see strandline tokens list");
+    tokens.into_iter().find(|token| token.id == id).ok_or_else(|| Failure::Message(message()))
 }
 
 #[cfg(test)]

@@ -285,7 +285,7 @@ async fn alter(
     let set = configs.iter().map(|(key, value)| ConfigChange::Set((*key).to_owned(), value.clone()));
     let alterations: Vec<_> = set.chain(deleted.iter().map(|key| ConfigChange::Delete(key.clone()))).collect();
     if partitions.is_none() && alterations.is_empty() {
-        return Err(Failure::Sentence("nothing to alter: use --partitions, --config or --delete-config".to_owned()));
+        return Err(Failure::Message("nothing to alter: use --partitions, --config or --delete-config".to_owned()));
     }
     if let Some(count) = partitions {
         each(admin.create_partitions(&[(name.to_owned(), count)], false).await?, |_, ()| {})?;
@@ -307,8 +307,8 @@ pub(super) async fn known(admin: &Admin, names: &[String]) -> Result<Vec<Arc<Cac
     let view = admin.network().refresh(MetadataRequestScope::Topics(&wanted), false).await?;
     let found = wanted.iter().map(|name| match (view.topics.get(name), view.errors.get(name)) {
         (Some(topic), None) => Ok(topic.clone()),
-        (_, Some(code)) => Err(Failure::Sentence(format!("topic {name}: {code}"))),
-        (None, None) => Err(Failure::Sentence(format!("topic {name} is missing from the cluster's response"))),
+        (_, Some(code)) => Err(Failure::Message(format!("topic {name}: {code}"))),
+        (None, None) => Err(Failure::Message(format!("topic {name} is missing from the cluster's response"))),
     });
     found.collect()
 }

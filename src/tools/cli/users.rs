@@ -130,7 +130,7 @@ fn read_password(user: &str) -> Result<Secret, Failure> {
     read?;
     let password = line.trim_end_matches(['\r', '\n']);
     match password.is_empty() {
-        true => Err(Failure::Sentence(format!("no password given for {user}: write it to stdin, or use --password"))),
+        true => Err(Failure::Message(format!("no password given for {user}: write it to stdin, or use --password"))),
         false => Ok(Secret::new(password)),
     }
 }

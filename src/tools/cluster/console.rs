@@ -78,9 +78,7 @@ impl ClusterControl for LocalControl {
                     id: *id,
                     state: state.to_string(),
                     reason: if let BrokerState::Died { reason } = state { Some(reason) } else { None },
-                    is_cut_off: ids
-                        .iter()
-                        .any(|other| links.is_cut(*id, *other) || links.is_cut(*other, *id)),
+                    is_cut_off: ids.iter().any(|other| links.is_cut(*id, *other) || links.is_cut(*other, *id)),
                 })
             });
             ClusterState { brokers: brokers.collect(), clock: self.clock.as_ref().map(|clock| clock.now()) }

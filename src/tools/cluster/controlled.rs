@@ -15,7 +15,7 @@ use tokio::runtime::Handle;
 use tokio::sync::mpsc;
 
 use super::network::Network;
-use super::orders::{Answer, StartupInfo, Bound, FromChild, Order, OrderTarget, ProcessLine, ToChild};
+use super::orders::{Answer, Bound, FromChild, Order, OrderTarget, ProcessLine, StartupInfo, ToChild};
 use super::running::{BoundBroker, RunningBroker, StartError};
 use super::settings::BrokerSettings;
 

@@ -12,13 +12,13 @@ use strandline_iceberg_sink::{CatalogResponse, IcebergTables};
 use super::services::HttpRequest;
 
 /// Builds an error response in the catalog's format.
-pub(super) fn refuse(status: u16, sentence: &str) -> Response {
+pub(super) fn refuse(status: u16, message: &str) -> Response {
     let kind = match status {
         401 => "NotAuthorizedException",
         403 => "ForbiddenException",
         _ => "ServiceUnavailableException",
     };
-    respond(&CatalogResponse::error(status, kind, sentence))
+    respond(&CatalogResponse::error(status, kind, message))
 }
 
 /// Handles a catalog request.

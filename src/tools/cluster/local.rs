@@ -34,7 +34,7 @@ use super::access::CONTROLLERS;
 use super::links::LinkFaults;
 use super::members::{Members, Roster, check_single};
 use super::network::Network;
-use super::orders::{StartupInfo, Bound};
+use super::orders::{Bound, StartupInfo};
 use super::runner::{BrokerState, Changes, Runner};
 use super::running::StartError;
 use super::settings::BrokerSettings;
@@ -512,9 +512,9 @@ impl LocalCluster {
         }
         // With no peer to replicate from, the broker would recreate the lost directory empty, or open whatever replaced
         // it.
-        if let Some(sentence) = self.directory_loss() {
+        if let Some(message) = self.directory_loss() {
             let code = ErrorCode::KAFKA_STORAGE_ERROR;
-            return Err(member.failed(StartError::Reported { code, errno: None, sentence }));
+            return Err(member.failed(StartError::Reported { code, errno: None, message }));
         }
         let starting = async {
             let disk = member.disk.lock().await.clone();

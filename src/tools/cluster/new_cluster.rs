@@ -129,7 +129,8 @@ impl NewCluster {
         for (index, address) in addresses.iter().enumerate() {
             let id = NodeId::try_from(index + 1).unwrap_or(NodeId::MAX);
             let folder = format!("node-{id}");
-            let (certificate, key) = authority.certify(&folder, subject_alt_names(&address.host), Some(validity.for_node(id)))?;
+            let (certificate, key) =
+                authority.certify(&folder, subject_alt_names(&address.host), Some(validity.for_node(id)))?;
             // Backslashes must be escaped in a properties file.
             let path = format!("{target}/{folder}").replace('\\', r"\\");
             let settings = settings(id, addresses.len(), address, &path, &controllers, &passwords[0].1);

@@ -281,14 +281,14 @@ pub(super) enum FromChild {
         /// The OS error number, if any.
         errno: Option<i32>,
         /// The complete message.
-        sentence: String,
+        message: String,
     },
 }
 
 impl StartError {
     /// Converts the error into a response for the parent process.
     pub(super) fn report(&self) -> FromChild {
-        FromChild::Failed { code: self.code().code(), errno: self.errno(), sentence: self.to_string() }
+        FromChild::Failed { code: self.code().code(), errno: self.errno(), message: self.to_string() }
     }
 }
 

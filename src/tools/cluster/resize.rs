@@ -32,9 +32,8 @@ impl LocalCluster {
     /// [`LocalError::DataDir`], [`LocalError::Client`].
     pub async fn add_broker(&self, admin: &Admin, configs: &[(String, String)]) -> Result<NodeId, LocalError> {
         if self.members.len() == 1 {
-            let sentence =
-                "a single broker has no listener for other brokers: start the cluster with brokers=2 or more";
-            return Err(LocalError::Members(sentence.to_owned()));
+            let message = "a single broker has no listener for other brokers: start the cluster with brokers=2 or more";
+            return Err(LocalError::Members(message.to_owned()));
         }
         let mut next = self.next_id.lock().await;
         let (id, template, cluster_id) = (*next, self.members.original(), self.cluster_id().await?);

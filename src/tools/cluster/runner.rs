@@ -24,7 +24,7 @@ use tokio::sync::watch;
 
 use super::child::{Child, Gone, Signal};
 use super::network::Network;
-use super::orders::{Answer, StartupInfo, Bound, FromChild, Order, OrderTarget, ToChild};
+use super::orders::{Answer, Bound, FromChild, Order, OrderTarget, StartupInfo, ToChild};
 use super::running::{BoundBroker, RunningBroker, StartError};
 use super::settings::BrokerSettings;
 
@@ -407,8 +407,8 @@ impl Subprocess {
             self.end();
         }
         match answer {
-            Ok(FromChild::Failed { code, errno, sentence }) => {
-                Err(StartError::Reported { code: ErrorCode::from_code(code), errno, sentence })
+            Ok(FromChild::Failed { code, errno, message }) => {
+                Err(StartError::Reported { code: ErrorCode::from_code(code), errno, message })
             }
             Ok(answer) => Ok(answer),
             Err(Gone) => Err(StartError::Ended(child.exit_report())),
@@ -436,7 +436,7 @@ impl Subprocess {
         }
         self.end();
         match ended? {
-            (Ok(FromChild::Failed { sentence, .. }), _) => Err(sentence),
+            (Ok(FromChild::Failed { message, .. }), _) => Err(message),
             (_, exit) if exit.code() == 0 => Ok(()),
             (_, _) => Err(child.exit_report()),
         }

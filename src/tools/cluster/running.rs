@@ -67,14 +67,14 @@ pub enum StartError {
     #[error(transparent)]
     Open(#[from] BrokerStartError),
     /// An error reported by a broker subprocess.
-    #[error("{sentence}")]
+    #[error("{message}")]
     Reported {
         /// Kafka's error code.
         code: ErrorCode,
         /// The OS error number, if any.
         errno: Option<i32>,
         /// The complete message.
-        sentence: String,
+        message: String,
     },
     /// The broker's process cannot be started.
     #[error("could not start its process: {0}")]
@@ -182,12 +182,12 @@ impl BoundBroker {
             [] => None,
             [spec] => Some(bind(&settings, &properties, spec.clone()).await?),
             several => {
-                let sentence = format!(
+                let message = format!(
                     "{} listeners are in controller.listener.names: there can be only \
                                         one",
                     several.len()
                 );
-                return Err(StartError::Listeners(sentence));
+                return Err(StartError::Listeners(message));
             }
         };
         let http = HttpServer::bind(&settings).await?;
@@ -283,7 +283,13 @@ impl BoundBroker {
             broker.start_clock_checks();
             let (host, port) = here.unwrap_or_default();
             let advertised = vec![(if host.is_empty() { host_name() } else { host }, port)];
-            return Ok(RunningBroker::new(broker, data_dir, settings.socket_clock, (address, http_address), advertised));
+            return Ok(RunningBroker::new(
+                broker,
+                data_dir,
+                settings.socket_clock,
+                (address, http_address),
+                advertised,
+            ));
         }
         let advertised = endpoints.iter().map(|endpoint| (endpoint.host.to_string(), endpoint.port)).collect();
         let plaintext = listener::SecurityProtocol::Plaintext.code();

@@ -17,8 +17,8 @@ const MEDIA_TYPES: [&str; 3] =
     ["application/vnd.schemaregistry.v1+json", "application/vnd.schemaregistry+json", "application/json"];
 
 /// Builds an error response in the registry's format.
-pub(super) fn refuse(status: u16, sentence: &str, headers: &HeaderMap) -> Response {
-    respond(Err(RegistryApiError::new(u32::from(status), sentence)).into(), headers)
+pub(super) fn refuse(status: u16, message: &str, headers: &HeaderMap) -> Response {
+    respond(Err(RegistryApiError::new(u32::from(status), message)).into(), headers)
 }
 
 /// Handles a registry request.

@@ -73,10 +73,10 @@ impl Service {
     }
 
     /// Builds an error response in this service's format.
-    fn refuse(self, status: u16, sentence: &str, headers: &HeaderMap) -> Response {
+    fn refuse(self, status: u16, message: &str, headers: &HeaderMap) -> Response {
         match self {
-            Service::SchemaRegistry => schema_registry::refuse(status, sentence, headers),
-            Service::IcebergCatalog => iceberg_catalog::refuse(status, sentence),
+            Service::SchemaRegistry => schema_registry::refuse(status, message, headers),
+            Service::IcebergCatalog => iceberg_catalog::refuse(status, message),
         }
     }
 

@@ -115,8 +115,11 @@ impl<'a> WrittenCluster<'a> {
         }
         let meta = MetaProperties { cluster_id: self.cluster_id()?, node_id: id, directory_id: Uuid::random() };
         let (authority, _) = self.authority()?;
-        let (certificate, key) =
-            authority.certify(&format!("node-{id}"), subject_alt_names(host), Some(Validity::days(now, days).for_node(id)))?;
+        let (certificate, key) = authority.certify(
+            &format!("node-{id}"),
+            subject_alt_names(host),
+            Some(Validity::days(now, days).for_node(id)),
+        )?;
         let files = vec![
             NewFile::secret(format!("{new}keystore.pem"), format!("{certificate}{key}")),
             NewFile::open(format!("{new}ca.pem"), &authority.certificate),

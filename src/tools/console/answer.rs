@@ -24,29 +24,29 @@ const MAX_ROWS: usize = 500;
 #[derive(Debug)]
 pub(super) struct Problem {
     status: StatusCode,
-    sentence: String,
+    message: String,
 }
 
 impl Problem {
     /// Returns the error for an invalid parameter.
-    pub(super) fn invalid(sentence: impl Into<String>) -> Problem {
-        Problem { status: StatusCode::BAD_REQUEST, sentence: sentence.into() }
+    pub(super) fn invalid(message: impl Into<String>) -> Problem {
+        Problem { status: StatusCode::BAD_REQUEST, message: message.into() }
     }
 
     /// Returns the error for something that does not exist.
-    pub(super) fn missing(sentence: impl Into<String>) -> Problem {
-        Problem { status: StatusCode::NOT_FOUND, sentence: sentence.into() }
+    pub(super) fn missing(message: impl Into<String>) -> Problem {
+        Problem { status: StatusCode::NOT_FOUND, message: message.into() }
     }
 
     /// Returns the error for a change that failed.
-    pub(super) fn failed(sentence: impl Into<String>) -> Problem {
-        Problem { status: StatusCode::CONFLICT, sentence: sentence.into() }
+    pub(super) fn failed(message: impl Into<String>) -> Problem {
+        Problem { status: StatusCode::CONFLICT, message: message.into() }
     }
 }
 
 impl IntoResponse for Problem {
     fn into_response(self) -> Response {
-        (self.status, Json(json!({"error": self.sentence}))).into_response()
+        (self.status, Json(json!({"error": self.message}))).into_response()
     }
 }
 
@@ -65,7 +65,7 @@ impl From<ClientError> for Problem {
             },
             _ => StatusCode::BAD_GATEWAY,
         };
-        Problem { status, sentence: error.to_string() }
+        Problem { status, message: error.to_string() }
     }
 }
 
@@ -73,8 +73,8 @@ impl From<ScanError> for Problem {
     fn from(error: ScanError) -> Problem {
         match error {
             ScanError::Client(error) => error.into(),
-            ScanError::Invalid(sentence) => Problem::invalid(sentence),
-            error => Problem { status: StatusCode::BAD_GATEWAY, sentence: error.to_string() },
+            ScanError::Invalid(message) => Problem::invalid(message),
+            error => Problem { status: StatusCode::BAD_GATEWAY, message: error.to_string() },
         }
     }
 }
@@ -133,7 +133,7 @@ pub(super) fn content_disposition(name: &str) -> String {
 /// # Errors
 /// Fails if changes are disabled, or the request has no `Origin` header and so did not come from the console page.
 pub(super) fn check_change(options: &Options, headers: &HeaderMap) -> Result<(), Problem> {
-    let refused = |sentence: &str| Err(Problem { status: StatusCode::FORBIDDEN, sentence: sentence.to_owned() });
+    let refused = |message: &str| Err(Problem { status: StatusCode::FORBIDDEN, message: message.to_owned() });
     if !options.can_change {
         return refused("this console is read-only: start it with --allow-changes, or allow_changes=True in Python");
     }
@@ -153,7 +153,7 @@ mod tests {
             let request = axum::http::Request::builder().uri(format!("/?{query}")).body(()).unwrap();
             let (mut parts, ()) = request.into_parts();
             let read = Params::<Page>::from_request_parts(&mut parts, &()).await;
-            read.map(|Params(page)| page.page).map_err(|problem| problem.sentence)
+            read.map(|Params(page)| page.page).map_err(|problem| problem.message)
         };
         assert_eq!((read("page=3&other=a").await, read("").await), (Ok(Some(3)), Ok(None)));
         assert!(read("page=three").await.unwrap_err().contains("page"));
@@ -177,9 +177,9 @@ mod tests {
     fn changes_require_opt_in_and_origin_header() {
         let mut headers = HeaderMap::new();
         let allowed = Options { can_change: true, ..Options::default() };
-        assert!(check_change(&allowed, &headers).unwrap_err().sentence.contains("Origin"));
+        assert!(check_change(&allowed, &headers).unwrap_err().message.contains("Origin"));
         headers.insert(ORIGIN, "http://localhost:1".parse().unwrap());
         assert!(check_change(&allowed, &headers).is_ok());
-        assert!(check_change(&Options::default(), &headers).unwrap_err().sentence.contains("--allow-changes"));
+        assert!(check_change(&Options::default(), &headers).unwrap_err().message.contains("--allow-changes"));
     }
 }

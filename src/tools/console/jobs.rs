@@ -9,7 +9,7 @@ use strandline_admin::jobs::StreamingJobDescription;
 use strandline_common::job_names;
 
 use super::answer::{Page, Params, Problem};
-use super::{Console, PATIENCE, OPTIONAL_TIMEOUT};
+use super::{Console, OPTIONAL_TIMEOUT, PATIENCE};
 
 #[derive(Debug, Default, Deserialize)]
 pub(super) struct Selection {

@@ -9,7 +9,7 @@ use strandline_network::offsets::{LATEST, MAX_TIMESTAMP};
 use strandline_network::scheduler::{FetchMode, FetchOptions, FetchRange, FetchScheduler};
 use strandline_record::batches;
 
-use super::{Console, PATIENCE, OPTIONAL_TIMEOUT};
+use super::{Console, OPTIONAL_TIMEOUT, PATIENCE};
 
 /// The maximum number of partitions whose end offsets are looked up per request.
 const MAX_PARTITIONS: usize = 20_000;

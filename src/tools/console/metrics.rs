@@ -22,7 +22,7 @@ use strandline_network::metadata::CachedTopicMetadata;
 use strandline_network::offsets::{EARLIEST, LATEST};
 
 use super::answer::Problem;
-use super::{Console, PATIENCE, OPTIONAL_TIMEOUT};
+use super::{Console, OPTIONAL_TIMEOUT, PATIENCE};
 
 /// The number of groups whose offsets are fetched concurrently.
 const CONCURRENCY: usize = 32;

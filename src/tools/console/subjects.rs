@@ -94,16 +94,7 @@ pub(super) async fn get(
     let is_cut = lines.len() > MAX_LINES;
     lines.truncate(MAX_LINES);
     let references = schema.references.iter().map(|reference| reference.to_json()).collect();
-    Ok(Json(Version {
-        versions,
-        version,
-        before,
-        id,
-        format: schema.kind.to_string(),
-        references,
-        lines,
-        is_cut,
-    }))
+    Ok(Json(Version { versions, version, before, id, format: schema.kind.to_string(), references, lines, is_cut }))
 }
 
 /// Pretty-prints a JSON-based schema. Other schemas are returned unchanged.

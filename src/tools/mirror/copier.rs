@@ -217,7 +217,11 @@ impl Run {
             copy.back_off(now);
             has_errors = true;
         }
-        *(if side == Side::Source { &mut progress.is_source_metadata_stale } else { &mut progress.is_target_metadata_stale }) |= has_errors;
+        *(if side == Side::Source {
+            &mut progress.is_source_metadata_stale
+        } else {
+            &mut progress.is_target_metadata_stale
+        }) |= has_errors;
     }
 
     /// Awaits a request, and records that its bytes are moving. On a slow link, one request can take minutes.

@@ -87,11 +87,11 @@ pub fn failover(
 /// Returns the topics to fail over: the `named` topics, or else all read-only mirror topics.
 fn choose(copies: &Copies, named: Option<&[String]>) -> Result<Vec<String>, MirrorError> {
     let unknown = named.into_iter().flatten().filter(|name| copies.state(name).is_none()).map(|name| {
-        let sentence = match copies.configs.get(name) {
+        let message = match copies.configs.get(name) {
             Some(Err(error)) => format!("the target: {error}"),
             _ => format!("topic {name:?} is not a mirror topic on the target"),
         };
-        (name.clone(), sentence)
+        (name.clone(), message)
     });
     fail_with(unknown.collect())?;
     let chosen = match named {
@@ -141,7 +141,8 @@ async fn record_ends(target: &Admin, mut remaining: Vec<String>) -> Result<BTree
     let deadline = clock.monotonic() + END_OFFSETS_TIMEOUT;
     let mut failures = BTreeMap::new();
     while !remaining.is_empty() {
-        let responses = offsets::retrying(network, 2 * CALL_TIMEOUT, || writable::probe_leaders(network, &remaining)).await;
+        let responses =
+            offsets::retrying(network, 2 * CALL_TIMEOUT, || writable::probe_leaders(network, &remaining)).await;
         let mut ends = BTreeMap::new();
         let mut waiting = BTreeMap::new();
         for (name, responses) in responses.map_err(MirrorError::Target)? {

@@ -90,7 +90,7 @@ impl Mirror {
         // Only a wildcard ACL matches the group name `*`. Any broker checks authorization before it looks up the group.
         let request = DescribeGroupsRequest { groups: vec!["*".into()], ..Default::default() };
         let source = self.source.network();
-        let sentence = match offsets::retrying(source, CALL_TIMEOUT, || source.call_any(&request)).await {
+        let message = match offsets::retrying(source, CALL_TIMEOUT, || source.call_any(&request)).await {
             Ok(response)
                 if response.groups.iter().any(|group| group.error_code == ErrorCode::GROUP_AUTHORIZATION_FAILED) =>
             {
@@ -99,7 +99,7 @@ impl Mirror {
             Ok(_) => return None,
             Err(error) => format!("any groups that the source hides, which could not be checked: {error}"),
         };
-        Some(sentence)
+        Some(message)
     }
 
     /// Returns the partitions in which a group's offset is higher on the target than on the source.

@@ -132,7 +132,7 @@ impl State {
 
     /// Returns the reason if the topic has failed.
     pub fn failure(&self) -> Option<&str> {
-        if let State::Failed(sentence) = self { Some(sentence) } else { None }
+        if let State::Failed(message) = self { Some(message) } else { None }
     }
 }
 

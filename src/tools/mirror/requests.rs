@@ -75,7 +75,8 @@ pub(super) async fn append(
         partition_data,
     };
     let topic_data = by_topic(tickets.iter().zip(appends).map(data)).into_iter().map(topic).collect();
-    let request = ProduceRequest { transactional_id: None, acks: -1, timeout_ms: CALL_TIMEOUT.as_millis() as i32, topic_data };
+    let request =
+        ProduceRequest { transactional_id: None, acks: -1, timeout_ms: CALL_TIMEOUT.as_millis() as i32, topic_data };
     // Use the connection for long-running requests, because this one waits for replication.
     let response = target.connection_for(leader, BrokerConnectionPurpose::Fetch).await?.call(&request).await?;
     let mut found = HashMap::new();

@@ -111,9 +111,9 @@ impl Mirror {
                 );
             }
             if self.options.has_groups
-                && let Some(sentence) = self.hidden_groups().await
+                && let Some(message) = self.hidden_groups().await
             {
-                run.warn_once(format!("not copied: {sentence}"));
+                run.warn_once(format!("not copied: {message}"));
             }
             Ok(run)
         })
@@ -337,14 +337,14 @@ impl Run {
     }
 
     /// Logs a warning, unless this run has logged it before.
-    pub(super) fn warn_once(&self, sentence: String) {
+    pub(super) fn warn_once(&self, message: String) {
         let warnings = &mut self.progress.lock().warnings;
         if warnings.len() >= 10_000 {
             warnings.clear();
         }
-        if !warnings.contains(&sentence) {
-            tracing::warn!("{sentence}");
-            warnings.insert(sentence);
+        if !warnings.contains(&message) {
+            tracing::warn!("{message}");
+            warnings.insert(message);
         }
     }
 }

@@ -70,27 +70,27 @@ impl Mirror {
         let acls = async |cluster| acls_of(cluster).await.map(Vec::from_iter);
         let acls = lacking("ACLs", acls(source).await, acls(target).await).map(|acls| acls.len());
         let quotas = lacking("quotas", quotas_of(source).await, quotas_of(target).await).map(|quotas| quotas.len());
-        let mut sentences = Vec::new();
+        let mut messages = Vec::new();
         match users {
             Ok(users) if users.is_empty() => {}
             Ok(users) => {
                 let names: Vec<&str> = users.iter().map(String::as_str).collect();
-                sentences.push(format!(
+                messages.push(format!(
                     "{}: passwords cannot be read from a cluster, so set them on the target",
                     listed("user", &names)
                 ));
             }
-            Err(sentence) => sentences.push(sentence),
+            Err(message) => messages.push(message),
         }
         for (noun, count) in [("ACL", acls), ("quota", quotas)] {
             match count {
                 Ok(0) => {}
-                Ok(1) => sentences.push(format!("1 {noun}: pass --acls to copy it")),
-                Ok(count) => sentences.push(format!("{count} {noun}s: pass --acls to copy them")),
-                Err(sentence) => sentences.push(sentence),
+                Ok(1) => messages.push(format!("1 {noun}: pass --acls to copy it")),
+                Ok(count) => messages.push(format!("{count} {noun}s: pass --acls to copy them")),
+                Err(message) => messages.push(message),
             }
         }
-        sentences
+        messages
     }
 
     /// Returns the source's groups, and whether each exists on the target.
@@ -123,9 +123,9 @@ impl Run {
     /// Returns one message per rejected group, and one per skipped config that lists the affected topics.
     fn skipped_groups_and_configs(&self) -> Vec<String> {
         let progress = self.progress.lock();
-        let mut sentences = Vec::new();
+        let mut messages = Vec::new();
         for (group, reason) in &progress.refused_groups {
-            sentences.push(format!("group {group:?}: {reason}"));
+            messages.push(format!("group {group:?}: {reason}"));
         }
         let mut topics: BTreeMap<&LeftOut, Vec<&str>> = BTreeMap::new();
         for (name, topic) in &progress.topics {
@@ -134,8 +134,8 @@ impl Run {
             }
         }
         for (LeftOut { config, reason }, names) in topics {
-            sentences.push(format!("{config} of {}: {reason}", listed("topic", &names)));
+            messages.push(format!("{config} of {}: {reason}", listed("topic", &names)));
         }
-        sentences
+        messages
     }
 }

@@ -102,7 +102,8 @@ impl Copies {
 }
 
 async fn view_of(cluster: &Admin) -> ClientResult<Arc<MetadataSnapshot>> {
-    offsets::retrying(cluster.network(), CALL_TIMEOUT, || cluster.network().refresh(MetadataRequestScope::All, false)).await
+    offsets::retrying(cluster.network(), CALL_TIMEOUT, || cluster.network().refresh(MetadataRequestScope::All, false))
+        .await
 }
 
 /// Maps a failed request for a topic to the topic's state. `operation` is the permission that the request requires.
@@ -120,14 +121,14 @@ fn refused(side: &str, operation: &str, topic: &str, error: &ClientError) -> Sta
 
 /// Returns a failure if the target's topic does not mirror the source topic with this cluster id and topic id.
 fn mismatch(name: &str, copy: &Configs, cluster_id: &str, topic_id: Option<Uuid>) -> Option<Surveyed> {
-    let failed = |sentence, cause| Some(Surveyed { cause, ..State::Failed(sentence).into() });
+    let failed = |message, cause| Some(Surveyed { cause, ..State::Failed(message).into() });
     let (problem, cause) = match copy.source().and_then(|source| source.rsplit_once('/')) {
         None if name == SCHEMAS => {
-            let sentence = format!(
+            let message = format!(
                 "topic {name:?} exists on the target and is not a mirror topic, so the ids in the copied records \
                  would refer to different schemas: {COPY_AGAIN}, or exclude it with --no-schemas"
             );
-            return failed(sentence, Some(Cause::Taken));
+            return failed(message, Some(Cause::Taken));
         }
         None => ("exists on the target and is not a mirror topic".to_owned(), Some(Cause::Taken)),
         Some((mirrored_cluster, _)) if mirrored_cluster != cluster_id => (
@@ -220,13 +221,13 @@ impl Mirror {
         // Once both registries assign ids, a schema id from the source may refer to a different schema on the target.
         if self.options.has_schemas && copies.ended(SCHEMAS).is_some() {
             for topic in std::mem::take(&mut missing.topics) {
-                let sentence = format!(
+                let message = format!(
                     "topic {:?} is not copied, because {SCHEMAS:?} is writable on the target, so the ids in its \
                      records may refer to different schemas: if it has no schemas, or both registries agree, use \
                      --no-schemas",
                     topic.name
                 );
-                found.insert(topic.name, State::Failed(sentence).into());
+                found.insert(topic.name, State::Failed(message).into());
             }
         }
         let created =

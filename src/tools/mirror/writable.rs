@@ -64,7 +64,8 @@ pub(super) async fn stop(target: &Admin, topics: &[String]) -> Result<(), Mirror
 
 /// Waits until each leader of these stopped topics accepts writes.
 pub(super) async fn until_writable(target: &Admin, topics: &[String]) -> Result<(), MirrorError> {
-    let writable = offsets::retrying(target.network(), 3 * CALL_TIMEOUT, || check_writable(target.network(), topics)).await;
+    let writable =
+        offsets::retrying(target.network(), 3 * CALL_TIMEOUT, || check_writable(target.network(), topics)).await;
     writable.map_err(MirrorError::Target)
 }
 
@@ -79,11 +80,11 @@ async fn check_writable(target: &NetworkClient, topics: &[String]) -> Result<(),
                     return Err(ClientError::kafka(code, format!("{id} is stopped, but cannot be checked")));
                 }
                 _ => {
-                    let sentence = "it is stopped, but has no leader that accepts writes yet";
+                    let message = "it is stopped, but has no leader that accepts writes yet";
                     return Err(ClientError::with_message(
                         ErrorCode::LEADER_NOT_AVAILABLE,
                         id.to_string(),
-                        Some(sentence),
+                        Some(message),
                     ));
                 }
             }

@@ -17,7 +17,7 @@ use strandline_record::batches;
 
 use super::CopyError;
 use super::folder::{Manifest, Reference, damaged, partition_of};
-use super::lineage::{store_prefix, remote_ranges};
+use super::lineage::{remote_ranges, store_prefix};
 
 /// Memory-maps a file.
 #[allow(unsafe_code)]

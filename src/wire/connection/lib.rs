@@ -587,10 +587,10 @@ fn first_client_throttled_version(api: ApiKey) -> i16 {
 
 /// Returns the error for a failed TLS handshake. It is retriable if the broker merely closed the connection.
 fn handshake_failed(address: &Arc<str>, host: &str, cause: &io::Error) -> ClientError {
-    let (address, sentence) = (address.clone(), tls_errors::explain(cause, host).into());
+    let (address, message) = (address.clone(), tls_errors::explain(cause, host).into());
     match tls_errors::is_lasting(cause) {
-        true => ClientError::Tls { address, cause: sentence },
-        false => ClientError::Disconnected { address, kind: Some(io::ErrorKind::UnexpectedEof), cause: sentence },
+        true => ClientError::Tls { address, cause: message },
+        false => ClientError::Disconnected { address, kind: Some(io::ErrorKind::UnexpectedEof), cause: message },
     }
 }
 
@@ -609,7 +609,7 @@ async fn run(
             shared.is_closed_by_peer.store(true, Ordering::Relaxed);
             match tls_errors::after_handshake(&cause) {
                 _ if is_other_server(&cause) => ClientError::invalid(format!("{} {cause}", shared.address)),
-                Some(sentence) => ClientError::Tls { address: shared.address.clone(), cause: sentence.into() },
+                Some(message) => ClientError::Tls { address: shared.address.clone(), cause: message.into() },
                 None => closed(&cause.to_string()),
             }
         }

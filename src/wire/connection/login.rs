@@ -108,8 +108,9 @@ impl Connection {
             ErrorCode::NONE => {}
             ErrorCode::UNSUPPORTED_SASL_MECHANISM => {
                 let offered: Vec<&str> = handshake.mechanisms.iter().map(|name| &**name).collect();
-                let sentence = format!("the broker offers {}: set sasl.mechanism to one of them", offered.join(", "));
-                return Err(login_error(handshake.error_code, &sentence));
+                let error_message =
+                    format!("the broker offers {}: set sasl.mechanism to one of them", offered.join(", "));
+                return Err(login_error(handshake.error_code, &error_message));
             }
             ErrorCode::ILLEGAL_SASL_STATE => return Err(login_error(handshake.error_code, no_login)),
             code => return Err(ClientError::kafka(code, context)),
@@ -119,8 +120,8 @@ impl Connection {
             .begin(host, &self.connector.transport, &self.connector.clock)
             .await
             .map_err(|error| match error.retriable {
-                true => ClientError::disconnected(self.address(), error.sentence),
-                false => login_error(ErrorCode::SASL_AUTHENTICATION_FAILED, &error.sentence),
+                true => ClientError::disconnected(self.address(), error.message),
+                false => login_error(ErrorCode::SASL_AUTHENTICATION_FAILED, &error.message),
             })?;
         loop {
             on_progress();

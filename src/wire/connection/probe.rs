@@ -39,12 +39,12 @@ impl Connection {
                 names => names.concat(),
             };
             let protocol = if self.connector.security.tls.is_some() { "SASL_SSL" } else { "SASL_PLAINTEXT" };
-            let sentence = format!(
+            let message = format!(
                 "this listener requires authentication with {mechanisms}: set security.protocol to {protocol}, \
                  sasl.mechanism, and either a username and password or a token"
             );
             let context = format!("login at {}", self.address());
-            Err(ClientError::with_message(ErrorCode::SASL_AUTHENTICATION_FAILED, context, Some(&sentence)))
+            Err(ClientError::with_message(ErrorCode::SASL_AUTHENTICATION_FAILED, context, Some(&message)))
         })
     }
 }

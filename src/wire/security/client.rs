@@ -150,9 +150,9 @@ fn kerberos(
     let has_password = keys.client_only(key::SASL_PASSWORD).is_some()
         || module.is_some_and(|module| module.option("password").is_some());
     if has_password {
-        let sentence = "sasl.mechanism is GSSAPI, which is Kafka's default, and Kerberos does not use a password: set \
+        let message = "sasl.mechanism is GSSAPI, which is Kafka's default, and Kerberos does not use a password: set \
                         sasl.mechanism to PLAIN, SCRAM-SHA-256 or SCRAM-SHA-512, or omit the password";
-        return Err(SecurityConfigError(sentence.to_owned()));
+        return Err(SecurityConfigError(message.to_owned()));
     }
     Ok(SaslClientCredentials::Kerberos(Arc::new(KerberosInitiator::from_config(keys, module)?)))
 }
@@ -168,9 +168,9 @@ fn password(
     let is_token = keys.client_only(key::SASL_TOKENAUTH)
         || option("tokenauth").is_some_and(|value| value.reveal().eq_ignore_ascii_case("true"));
     if is_token && mechanism == SaslMechanism::Plain {
-        let sentence = "sasl.tokenauth is true: delegation tokens require SCRAM-SHA-256 or SCRAM-SHA-512, so set \
+        let message = "sasl.tokenauth is true: delegation tokens require SCRAM-SHA-256 or SCRAM-SHA-512, so set \
                         sasl.mechanism to one of them";
-        return Err(SecurityConfigError(sentence.to_owned()));
+        return Err(SecurityConfigError(message.to_owned()));
     }
     match (user.filter(|user| !user.is_empty()), password) {
         (Some(user), Some(password)) => Ok(SaslClientCredentials::Password { user, password, is_token }),
@@ -193,9 +193,9 @@ fn token_source(
         return Ok(Arc::new(UnsignedTokenSource { subject: subject.reveal().to_owned() }));
     }
     let url = keys.get(key::SASL_OAUTHBEARER_TOKEN_ENDPOINT_URL).ok_or_else(|| {
-        let sentence = "OAUTHBEARER needs tokens: set sasl.oauthbearer.token.endpoint.url, or in Python \
+        let message = "OAUTHBEARER needs tokens: set sasl.oauthbearer.token.endpoint.url, or in Python \
                         sasl_oauth_token_provider";
-        SecurityConfigError(sentence.to_owned())
+        SecurityConfigError(message.to_owned())
     })?;
     let parsed = HttpUrl::parse(&url).ok_or_else(|| {
         let url = redact_url(&url);
@@ -207,9 +207,9 @@ fn token_source(
     let id = id.or_else(|| Some(option("clientId")?.reveal().to_owned()));
     let secret = keys.get(key::SASL_OAUTHBEARER_CLIENT_CREDENTIALS_CLIENT_SECRET).map(Secret::new);
     let (Some(id), Some(secret)) = (id, secret.or_else(|| option("clientSecret"))) else {
-        let sentence = "sasl.oauthbearer.token.endpoint.url is set: sasl.oauthbearer.client.credentials.client.id and \
+        let message = "sasl.oauthbearer.token.endpoint.url is set: sasl.oauthbearer.client.credentials.client.id and \
                         sasl.oauthbearer.client.credentials.client.secret must be set too";
-        return Err(SecurityConfigError(sentence.to_owned()));
+        return Err(SecurityConfigError(message.to_owned()));
     };
     let scope = keys.get(key::SASL_OAUTHBEARER_SCOPE).or_else(|| Some(option("scope")?.reveal().to_owned()));
     let millis = keys.get(key::SASL_LOGIN_READ_TIMEOUT_MS).and_then(|millis| u64::try_from(millis).ok());

@@ -64,12 +64,12 @@ impl OAuthIssuer {
                 JwksSource::Nowhere
             }
             None => {
-                let sentence = format!(
+                let message = format!(
                     "sasl.oauthbearer.jwks.endpoint.url is not set: OAUTHBEARER needs the keys that tokens are signed with. \
                      For development, sasl.server.callback.handler.class={} accepts tokens without a signature",
                     key::UNSIGNED_TOKENS
                 );
-                return Err(SecurityConfigError(sentence));
+                return Err(SecurityConfigError(message));
             }
             Some(url) => match url.strip_prefix("file:") {
                 Some(path) => {

@@ -83,8 +83,8 @@ pub enum JwtRejection {
 }
 
 impl From<&str> for JwtRejection {
-    fn from(sentence: &str) -> JwtRejection {
-        JwtRejection::Other(sentence.to_owned())
+    fn from(message: &str) -> JwtRejection {
+        JwtRejection::Other(message.to_owned())
     }
 }
 

@@ -97,8 +97,8 @@ impl fmt::Debug for Secret {
 pub struct SecurityConfigError(pub String);
 
 impl From<String> for SecurityConfigError {
-    fn from(sentence: String) -> SecurityConfigError {
-        SecurityConfigError(sentence)
+    fn from(message: String) -> SecurityConfigError {
+        SecurityConfigError(message)
     }
 }
 

@@ -302,7 +302,7 @@ fn open_listeners(values: &ConfigValues) -> Result<Vec<String>, String> {
     let is_local = |host: &str| matches!(host, "localhost" | "127.0.0.1" | "::1");
     let specs = clients.into_iter().chain(listener::bound(values, ListenerRole::Controller)?);
     let open = specs.filter(|spec| is_open(spec) && !is_local(&spec.endpoint.host));
-    let sentence = |spec: ListenerSpec| {
+    let message = |spec: ListenerSpec| {
         let does = if spec.role == ListenerRole::Controller {
             "act as a node of this cluster"
         } else {
@@ -315,7 +315,7 @@ fn open_listeners(values: &ConfigValues) -> Result<Vec<String>, String> {
             spec.endpoint
         )
     };
-    Ok(open.map(sentence).collect())
+    Ok(open.map(message).collect())
 }
 
 #[cfg(test)]

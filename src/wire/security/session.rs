@@ -89,7 +89,7 @@ pub enum SaslLoginProgress {
     /// The login has failed.
     Refused {
         /// The error message to send to the client.
-        sentence: String,
+        message: String,
         /// The reason for the broker's log.
         cause: String,
     },
@@ -174,9 +174,9 @@ impl SaslSession {
         let known = CombinedSaslCredentialStore { logins: &self.logins, users };
         let (message, user, expires, is_delegated) = match exchange.respond(message, &known, &nonce, wall) {
             SaslResponse::Continue(message) => return SaslLoginProgress::Continue(message),
-            SaslResponse::Refused { sentence, cause } => {
+            SaslResponse::Refused { message: error_message, cause } => {
                 state.exchange = None;
-                return SaslLoginProgress::Refused { sentence, cause };
+                return SaslLoginProgress::Refused { message: error_message, cause };
             }
             SaslResponse::Accepted { message, user, expires, is_delegated } => (message, user, expires, is_delegated),
         };
@@ -184,7 +184,7 @@ impl SaslSession {
         if let Some(previous) = state.user.as_ref().filter(|previous| previous.user != user) {
             let cause = format!("{} logged in again as {user}", previous.user);
             return SaslLoginProgress::Refused {
-                sentence: "Cannot change principals during re-authentication".to_owned(),
+                message: "Cannot change principals during re-authentication".to_owned(),
                 cause,
             };
         }

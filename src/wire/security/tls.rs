@@ -280,9 +280,9 @@ pub(super) fn system() -> Result<&'static [CertificateDer<'static>], SecurityCon
     static SYSTEM: OnceLock<Vec<CertificateDer<'static>>> = OnceLock::new();
     let certificates = SYSTEM.get_or_init(|| rustls_native_certs::load_native_certs().certs);
     if certificates.is_empty() {
-        let sentence = "this system has no trusted certificates (Debian: the package ca-certificates): install them, \
+        let message = "this system has no trusted certificates (Debian: the package ca-certificates): install them, \
                         or specify a CA file with ssl.truststore.location";
-        return Err(SecurityConfigError(sentence.to_owned()));
+        return Err(SecurityConfigError(message.to_owned()));
     }
     Ok(certificates)
 }

@@ -53,18 +53,18 @@ pub(super) fn claims(token: &str) -> Option<Value> {
 
 /// Why a token could not be obtained.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("{sentence}")]
+#[error("{message}")]
 pub struct OAuthTokenError {
     /// The reason, without secrets.
-    pub sentence: String,
+    pub message: String,
     /// Whether a retry may succeed.
     pub retriable: bool,
 }
 
 impl OAuthTokenError {
     /// Creates a non-retriable error.
-    pub fn lasting(sentence: impl Into<String>) -> OAuthTokenError {
-        OAuthTokenError { sentence: sentence.into(), retriable: false }
+    pub fn lasting(message: impl Into<String>) -> OAuthTokenError {
+        OAuthTokenError { message: message.into(), retriable: false }
     }
 }
 
@@ -152,7 +152,7 @@ impl OAuthTokenSource for OAuthTokenEndpoint {
             let scope = self.scope.as_deref().map(|scope| format!("&scope={}", form_encoded(scope)));
             let form = format!("grant_type=client_credentials{}", scope.unwrap_or_default());
             let temporary =
-                |sentence| OAuthTokenError { sentence: format!("the token endpoint at {sentence}"), retriable: true };
+                |message| OAuthTokenError { message: format!("the token endpoint at {message}"), retriable: true };
             let response = tokio::select! {
                 response = http::send(transport, self.tls.as_ref(), &self.url, &headers, Some(&form)) => {
                     response.map_err(temporary)?
@@ -176,8 +176,8 @@ pub fn token_of(
     if !matches!(response.status, 200 | 201) {
         let word = |name: &str| body.get(name).and_then(Value::as_str).map(|text| format!(": {text}"));
         let reason = word("error").unwrap_or_default() + &word("error_description").unwrap_or_default();
-        let sentence = format!("the token endpoint at {host} returned {}{reason}", response.status);
-        return Err(OAuthTokenError { sentence, retriable: is_temporary(response.status) });
+        let message = format!("the token endpoint at {host} returned {}{reason}", response.status);
+        return Err(OAuthTokenError { message, retriable: is_temporary(response.status) });
     }
     let token = body.get("access_token").and_then(Value::as_str).filter(|token| !token.is_empty());
     let token =
@@ -268,9 +268,9 @@ mod tests {
         let token = answer(200, r#"{"access_token": "t", "expires_in": 60}"#).unwrap();
         assert_eq!((token.value.reveal(), token.expires), ("t", Some(61_000)));
         let refused = answer(401, r#"{"error": "invalid_client", "error_description": "who"}"#).unwrap_err();
-        assert_eq!(refused.sentence, "the token endpoint at idp returned 401: invalid_client: who");
+        assert_eq!(refused.message, "the token endpoint at idp returned 401: invalid_client: who");
         assert!(!refused.retriable);
-        assert!(answer(200, "{}").unwrap_err().sentence.contains("no access_token"));
+        assert!(answer(200, "{}").unwrap_err().message.contains("no access_token"));
     }
 
     #[test]

@@ -35,7 +35,7 @@ def refused(kafka: SecureBroker, listener: str, **security: Any) -> str:
         pytest.raises(sl.KafkaError) as error,
     ):
         client.admin().list_topics()
-    return f"{type(error.value).__name__}: {sentence(error.value)}"
+    return f"{type(error.value).__name__}: {message(error.value)}"
 
 
 def login(mechanism: str = "PLAIN", user: str = "app", password: str = "secret") -> dict[str, str]:

@@ -188,9 +188,9 @@ def test_pipeline_accepts_preferred_names(cluster: sl.Cluster, topic: sl.Topic) 
     ],
 )
 def test_type_errors_name_the_offending_parameter(
-    cluster: sl.Cluster, call: Callable[[Any], object], sentence: str
+    cluster: sl.Cluster, call: Callable[[Any], object], message: str
 ) -> None:
-    with pytest.raises(TypeError, match=f"^{sentence}"):
+    with pytest.raises(TypeError, match=f"^{message}"):
         call(cluster)
 
 

@@ -77,7 +77,7 @@ WRONG = {"security_protocol": "SASL_PLAINTEXT", "sasl_mechanism": "PLAIN", "sasl
     ],
 )
 def test_every_call_reports_connection_error_before_timeout(
-    servers: dict[str, str], server: str, config: dict[str, str], sentence: str
+    servers: dict[str, str], server: str, config: dict[str, str], message: str
 ) -> None:
     def error_of(name: str) -> str:
         with sl.connect(servers[server], **config, **LONG_TIMEOUTS) as client, pytest.raises(sl.KafkaError) as caught:
@@ -85,5 +85,5 @@ def test_every_call_reports_connection_error_before_timeout(
         return str(caught.value)
 
     with ThreadPoolExecutor(len(CALLS)) as pool:
-        sentences = dict(zip(CALLS, pool.map(error_of, CALLS), strict=True))
-    assert all(re.search(sentence, text) for text in sentences.values()), sentences
+        messages = dict(zip(CALLS, pool.map(error_of, CALLS), strict=True))
+    assert all(re.search(message, text) for text in messages.values()), messages

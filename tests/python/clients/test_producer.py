@@ -145,9 +145,9 @@ def test_send_rejects_negative_timestamp(cluster: sl.Cluster, topic: sl.Topic) -
     ],
 )
 def test_invalid_headers_raise_descriptive_type_error(
-    cluster: sl.Cluster, topic: sl.Topic, headers: Any, sentence: str
+    cluster: sl.Cluster, topic: sl.Topic, headers: Any, message: str
 ) -> None:
-    with cluster.producer() as producer, pytest.raises(TypeError, match=sentence):
+    with cluster.producer() as producer, pytest.raises(TypeError, match=message):
         producer.send(topic.name, b"v", headers=headers)
 
 

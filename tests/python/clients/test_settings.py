@@ -100,8 +100,8 @@ def test_settings_for_other_libraries_are_ignored_with_warning(secure: sl.Cluste
         ({"bootstrap.servers": None}, "bootstrap_servers is missing"),
     ],
 )
-def test_misspelled_or_unsupported_settings_are_rejected(settings: dict[str, Any], sentence: str) -> None:
-    with pytest.raises(sl.KafkaError, match=sentence):
+def test_misspelled_or_unsupported_settings_are_rejected(settings: dict[str, Any], message: str) -> None:
+    with pytest.raises(sl.KafkaError, match=message):
         sl.connect(config={"bootstrap.servers": "127.0.0.1:1", **settings})
 
 

@@ -238,10 +238,10 @@ def test_export_falls_back_to_hidden_temp_file_and_cleans_it_up(files: Lake, mon
     ],
 )
 def test_invalid_export_argument_raises_descriptive_error(
-    files: Lake, options: dict[str, Any], sentence: str, corrected: dict[str, Any]
+    files: Lake, options: dict[str, Any], message: str, corrected: dict[str, Any]
 ) -> None:
     files.send([1])
-    with pytest.raises((ValueError, sl.JobError), match=sentence):
+    with pytest.raises((ValueError, sl.JobError), match=message):
         files.run(**options)
     files.format = corrected.get("format", "parquet")
     files.run(**corrected)
@@ -253,12 +253,12 @@ def test_invalid_target_raises_descriptive_error(lake: Lake, tmp_path: Path, mon
         monkeypatch.delenv(name)
     lake.send([1])
     (tmp_path / "file").write_text("")
-    for lake.target, sentence in [
+    for lake.target, message in [
         ("s3://bucket/lake", "needs keys"),
         ("ftp://host/lake", "is not the URL of an object store"),
         (tmp_path / "file" / "lake", "cannot use .*lake"),
     ]:
-        with pytest.raises(sl.JobError, match=sentence):
+        with pytest.raises(sl.JobError, match=message):
             lake.run()
 
 

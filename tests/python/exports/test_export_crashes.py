@@ -119,8 +119,8 @@ def test_checkpoint_restored_from_backup_causes_no_duplicates(tmp_path: Path, la
         cluster.snapshot(tmp_path / "backup")
         lake.send([2])
         lake.run()
-    sentence = r"its checkpoint ends at micro-batch 1|up to offset 3, and that log ends at 2"
-    with sl.Cluster(from_snapshot=tmp_path / "backup") as lake.cluster, pytest.raises(sl.JobError, match=sentence):
+    message = r"its checkpoint ends at micro-batch 1|up to offset 3, and that log ends at 2"
+    with sl.Cluster(from_snapshot=tmp_path / "backup") as lake.cluster, pytest.raises(sl.JobError, match=message):
         lake.run()
     assert lake.column() == [0, 1, 2]
 

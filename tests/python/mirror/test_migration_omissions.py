@@ -79,7 +79,7 @@ def test_groups_hidden_by_source_acls_are_reported(new: sl.Cluster, caplog: pyte
         assert "not copied: any ACLs: the source's user is not authorized to list them" in caplog.text
         assert mirror.status().groups == {"billing": True}
         old.admin().create_acls([Acl("User:app", "DESCRIBE", "GROUP", "*")])
-        assert not [sentence for sentence in mirror.status().left_out if "groups" in sentence]
+        assert not [message for message in mirror.status().left_out if "groups" in message]
 
 
 def test_run_fails_if_all_target_topics_have_a_different_origin(old: sl.Cluster, new: sl.Cluster) -> None:

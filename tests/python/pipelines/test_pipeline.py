@@ -172,8 +172,8 @@ def test_apply_needs_no_cluster_and_reports_rejected_rows() -> None:
         ({"inputs": {"events": TIMES}}, r"must be strandline\.rows"),
     ],
 )
-def test_pipeline_rejects_invalid_arguments(options: dict[str, Any], sentence: str) -> None:
-    with pytest.raises((TypeError, ValueError), match=sentence):
+def test_pipeline_rejects_invalid_arguments(options: dict[str, Any], message: str) -> None:
+    with pytest.raises((TypeError, ValueError), match=message):
         sl.Pipeline(None, "p", copy, **{"inputs": {"events": "in"}, **options})
 
 

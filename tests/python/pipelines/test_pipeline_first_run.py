@@ -92,8 +92,8 @@ def test_daily_window_closes_at_local_midnight_on_dst_change(cluster: sl.Cluster
     pipeline(cluster, **options).run(until="latest")
     assert written(cluster, column="n") == [1, 0, 2]
     assert written(cluster, column="day") == ["2024-03-29", "2024-03-30", "2024-03-31"]
-    for change, sentence in [({"window": "1h"}, "whole days"), ({"zone": "Berlin"}, "it must be a name")]:
-        with pytest.raises(ValueError, match=sentence):
+    for change, message in [({"window": "1h"}, "whole days"), ({"zone": "Berlin"}, "it must be a name")]:
+        with pytest.raises(ValueError, match=message):
             pipeline(cluster, **options | change)
 
 
@@ -143,10 +143,10 @@ def test_sql_may_read_an_attached_database_and_not_write_to_it(tmp_path: Path) -
     ],
 )
 def test_a_run_warns_of_a_likely_mistake(
-    cluster: sl.Cluster, query: str, rows: Any, options: Any, sentence: str
+    cluster: sl.Cluster, query: str, rows: Any, options: Any, message: str
 ) -> None:
     put(cluster, *rows)
-    with pytest.warns(UserWarning, match=sentence):
+    with pytest.warns(UserWarning, match=message):
         pipeline(cluster, query, inputs=INFERRED, **options).run(until="latest")
 
 

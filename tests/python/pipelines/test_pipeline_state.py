@@ -149,12 +149,12 @@ def test_state_misuse_produces_specific_errors() -> None:
         {"user": ["x", "X", "x"], "n": [1, 2, 3], "ts": [1, 2, 3]},
         {"totals": sl.state(key="user", schema=TOTAL)},
     )
-    for query, sentence in [
+    for query, message in [
         ("SELECT user FROM a", "is missing the state column 'n'"),
         ("SELECT user, n / 2 AS n FROM a", "column 'n' of the result for totals cannot be converted to int64"),
         ("SELECT user, sum(n) AS n FROM a GROUP BY user", "must take the state into account"),
     ]:
-        with pytest.raises(sl.PipelineError, match=sentence):
+        with pytest.raises(sl.PipelineError, match=message):
             applied({"totals": query}, frame, states=states)
     with pytest.warns(UserWarning, match="that its query did not receive"):
         applied({"totals": "SELECT lower(user) AS user, 1 AS n FROM a"}, frame, states=states)

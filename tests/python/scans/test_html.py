@@ -17,9 +17,9 @@ def shown(thing: object) -> tuple[str, list[list[str]], str]:
     """Check that HTML is well-formed, and return its sentence, the rows of its first table, and the text below."""
     html: str = thing._repr_html_()  # type: ignore[attr-defined]
     root = ElementTree.fromstring(f"<html>{html}</html>")
-    sentences = [element.text or "" for element in root.findall("div")]
+    messages = [element.text or "" for element in root.findall("div")]
     rows = [[cell.text or "" for cell in row] for row in root.findall("table[1]/tr")]
-    return sentences[0], rows, " ".join(sentences[1:])
+    return messages[0], rows, " ".join(messages[1:])
 
 
 def test_a_topic_shows_its_partitions_and_when_its_records_came(cluster: sl.Cluster) -> None:
@@ -32,8 +32,8 @@ def test_a_topic_shows_its_partitions_and_when_its_records_came(cluster: sl.Clus
             hour = 0 if number < 600 else 22
             producer.send("shown", str(number), partition=1, timestamp=f"2013-01-01T{hour:02}:30")
         producer.send("shown", "last", partition=0, timestamp="2013-01-02T00:29:59.999")
-    sentence, rows, rate = shown(topic)
-    assert sentence == repr(topic)
+    summary, rows, rate = shown(topic)
+    assert summary == repr(topic)
     assert rows[0] == heads
     assert [row[:4] + row[5:] for row in rows[1:]] == [
         ["0", "0", "1", "1", "1", "1"],
@@ -73,8 +73,8 @@ def test_a_cluster_shows_its_topics() -> None:
         size = f"{cluster.topic('t01').size} bytes"
         with sl.connect(cluster.bootstrap_servers) as client:
             for thing in (cluster, client):
-                sentence, rows, rest = shown(thing)
-                assert sentence == repr(thing)
+                summary, rows, rest = shown(thing)
+                assert summary == repr(thing)
                 assert rows[:3] == [
                     ["topic", "partitions", "records", "size"],
                     ["t00", "3", "0", "0 bytes"],
@@ -124,8 +124,8 @@ def test_a_group_shows_its_lag(cluster: sl.Cluster) -> None:
     with cluster.consumer(topic.name, group_id="<i>&", client_id="<reader>") as consumer:
         while not consumer.assignment():
             consumer.poll(timeout=0.1)
-        sentence, rows, _ = shown(group)
-        assert sentence.startswith("Group '<i>&': Stable, 1 member, ")
+        summary, rows, _ = shown(group)
+        assert summary.startswith("Group '<i>&': Stable, 1 member, ")
         assert rows[0] == ["topic", "partition", "committed", "end", "lag", "client"]
         assert [row[:2] + row[5:] for row in rows[1:]] == [["lagging", str(p), "<reader>"] for p in range(3)]
         assert rows[2][2:5] == ["750", "750", "0"]

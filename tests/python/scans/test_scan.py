@@ -128,8 +128,8 @@ def test_start_and_end_are_offsets_times_or_words(either: sl.Topic, cluster: sl.
         ({"errors": "ignore"}, 'errors is "ignore"'),
     ],
 )
-def test_invalid_arguments_are_refused(numbers: sl.Topic, options: dict[str, object], sentence: str) -> None:
-    with pytest.raises(ValueError, match=re.escape(sentence)):
+def test_invalid_arguments_are_refused(numbers: sl.Topic, options: dict[str, object], message: str) -> None:
+    with pytest.raises(ValueError, match=re.escape(message)):
         numbers.scan(**options)
 
 

@@ -394,9 +394,9 @@ def test_each_failed_row_is_reported_and_affects_no_other(
     ],
 )
 def test_invalid_arguments_are_refused_before_anything_is_sent(
-    producer: sl.Producer, topic: sl.Topic, data: dict[str, list[object]], options: dict[str, object], sentence: str
+    producer: sl.Producer, topic: sl.Topic, data: dict[str, list[object]], options: dict[str, object], message: str
 ) -> None:
-    with pytest.raises(ValueError, match=re.escape(sentence)):
+    with pytest.raises(ValueError, match=re.escape(message)):
         producer.send_table(topic.name, pa.table(data), **options)
     assert topic.record_count == 0
 
@@ -421,14 +421,14 @@ def test_an_exception_of_the_source_is_the_cause_of_a_value_error(cluster: sl.Cl
         raise RuntimeError("the well is dry")
 
     with cluster.producer() as producer:
-        sentence = r"starting at row 2 \(the rows before it were sent\).*the well is dry"
-        with pytest.raises(ValueError, match=sentence) as raised:
+        message = r"starting at row 2 \(the rows before it were sent\).*the well is dry"
+        with pytest.raises(ValueError, match=message) as raised:
             producer.send_table(topic.name, reader(batches()), value="v")
         assert isinstance(raised.value.__cause__, RuntimeError)
         producer.flush()
         assert topic.record_count == 2
         # A plain Arrow stream only has the text of an exception.
-        with pytest.raises(ValueError, match=sentence):
+        with pytest.raises(ValueError, match=message):
             producer.send_table(topic.name, StreamOnly(reader(batches())), value="v")
 
 

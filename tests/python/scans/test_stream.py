@@ -334,8 +334,8 @@ def test_nothing_is_left_of_closed_clusters(topic: sl.Topic) -> None:
         ({"batch_rows": 0}, "batch_rows is 0"),
     ],
 )
-def test_invalid_arguments_are_refused(topic: sl.Topic, options: dict[str, object], sentence: str) -> None:
-    with pytest.raises(ValueError, match=sentence):
+def test_invalid_arguments_are_refused(topic: sl.Topic, options: dict[str, object], message: str) -> None:
+    with pytest.raises(ValueError, match=message):
         topic.stream(**options)
 
 

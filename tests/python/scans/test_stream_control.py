@@ -45,13 +45,13 @@ def test_a_transaction_commits_the_offsets_of_a_stream(cluster: sl.Cluster) -> N
 
 
 @pytest.mark.parametrize(("options", "sentence"), [({}, "has no group"), ({"group_id": "own"}, "commit=False")])
-def test_a_stream_that_cannot_be_exactly_once_is_refused(cluster: sl.Cluster, options: Any, sentence: str) -> None:
+def test_a_stream_that_cannot_be_exactly_once_is_refused(cluster: sl.Cluster, options: Any, message: str) -> None:
     send(cluster, [1], topic="refused")
     with (
         cluster.producer(transactional_id="refused") as producer,
         cluster.topic("refused").stream(**options) as stream,
         producer.transaction() as transaction,
-        pytest.raises(errors.InvalidRequestError, match=sentence),
+        pytest.raises(errors.InvalidRequestError, match=message),
     ):
         transaction.send_offsets(stream)
 

@@ -144,11 +144,11 @@ UNUSABLE = {
 
 @pytest.mark.parametrize("case", UNUSABLE)
 def test_unusable_certificate_or_key_raises_a_specific_error(made: Path, case: str) -> None:
-    command, sentence = UNUSABLE[case]
+    command, message = UNUSABLE[case]
     shutil.copy(made / "root.key", made / "r.key")
     openssl(made, command)
     config: dict[str, Any] = {"ssl_certificate_location": made / "r.pem", "ssl_key_location": made / "r.key"}
-    with pytest.raises(sl.KafkaError, match=sentence):
+    with pytest.raises(sl.KafkaError, match=message):
         sl.connect("localhost:1", security_protocol="SSL", ssl_ca_location=made / "root.pem", **config)
 
 
@@ -157,12 +157,12 @@ def test_x509_v1_certificate_is_still_verified(made: Path, mutual: sl.Cluster) -
     own: dict[str, Any] = {"ssl_certificate_location": made / "app.pem", "ssl_key_location": made / "app.key"}
     openssl(made, f"req -x509 {EC} -subj /CN=root -keyout false.key -out false.pem")
     port = mutual.bootstrap_servers.rpartition(":")[2]
-    for servers, authority, sentence in [
+    for servers, authority, message in [
         (f"localhost:{port}", "false.pem", "CA that is not trusted"),
         (f"127.0.0.1:{port}", "root.pem", r"not for 127\.0\.0\.1"),
     ]:
         config: dict[str, Any] = {"security_protocol": "SSL", "ssl_ca_location": made / authority, **own}
-        with sl.connect(servers, **config) as client, pytest.raises(sl.errors.TlsError, match=sentence):
+        with sl.connect(servers, **config) as client, pytest.raises(sl.errors.TlsError, match=message):
             client.admin().list_topics()
 
 

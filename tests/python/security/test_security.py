@@ -131,15 +131,15 @@ def test_security_settings_are_validated_at_connect(tmp_path: Path) -> None:
             sl.connect("localhost:9", **config)
         return str(error.value)
 
-    assert "Kerberos does not use a password" in sentence(
+    assert "Kerberos does not use a password" in message(
         security_protocol="SASL_SSL", sasl_username="a", sasl_password="b"
     )
     plain = {"security_protocol": "SASL_PLAINTEXT", "sasl_mechanism": "PLAIN"}
-    assert "sasl.username is not set" in sentence(**plain)
-    assert "sasl.password is not set" in sentence(**plain, sasl_plain_username="a")
-    assert "sasl.jaas.config" in sentence(**plain, sasl_jaas_config="x")
+    assert "sasl.username is not set" in message(**plain)
+    assert "sasl.password is not set" in message(**plain, sasl_plain_username="a")
+    assert "sasl.jaas.config" in message(**plain, sasl_jaas_config="x")
     missing = tmp_path / "none.pem"
-    assert f"ssl.truststore.location is {missing}" in sentence(security_protocol="SSL", ssl_cafile=missing)
+    assert f"ssl.truststore.location is {missing}" in message(security_protocol="SSL", ssl_cafile=missing)
 
 
 def test_a_token_provider_may_return_an_expiry_in_any_form() -> None:

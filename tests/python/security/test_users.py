@@ -55,9 +55,9 @@ def test_password_can_be_set_changed_and_deleted(secure: sl.Cluster) -> None:
     ],
 )
 def test_set_password_rejects_invalid_arguments(
-    secure: sl.Cluster, arguments: dict[str, Any], error: type[Exception], sentence: str
+    secure: sl.Cluster, arguments: dict[str, Any], error: type[Exception], message: str
 ) -> None:
-    with pytest.raises(error, match=sentence):
+    with pytest.raises(error, match=message):
         secure.admin().set_password("bob", **{"password": "hush", **arguments})
 
 

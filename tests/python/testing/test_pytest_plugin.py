@@ -182,12 +182,12 @@ def test_options_are_read_from_pyproject(pytester: pytest.Pytester) -> None:
         ("strandline_config = ['num.partition=1']", "InvalidConfigError: *num.partition*"),
     ],
 )
-def test_a_wrong_option_is_reported(pytester: pytest.Pytester, option: str, sentence: str) -> None:
+def test_a_wrong_option_is_reported(pytester: pytest.Pytester, option: str, message: str) -> None:
     pytester.makepyprojecttoml(f"[tool.pytest.ini_options]\n{option}")
     pytester.makepyfile("def test_it(kafka_topic): pass")
     result = pytester.runpytest_subprocess()
     result.assert_outcomes(errors=1)
-    result.stdout.fnmatch_lines(f"*{sentence}*")
+    result.stdout.fnmatch_lines(f"*{message}*")
 
 
 def test_marker_configures_the_cluster_and_topic(pytester: pytest.Pytester) -> None:

@@ -104,8 +104,8 @@ def test_restart_writes_only_rows_that_differ_from_the_topic(cluster: sl.Cluster
         ),
     ],
 )
-def test_invalid_view_raises_and_writes_nothing(cluster: sl.Cluster, query: str, options: Any, sentence: str) -> None:
-    with pytest.raises(sl.JobError, match=sentence):
+def test_invalid_view_raises_and_writes_nothing(cluster: sl.Cluster, query: str, options: Any, message: str) -> None:
+    with pytest.raises(sl.JobError, match=message):
         cluster.view("v", query, **options).run(until="latest")
     assert "v" not in cluster.topics() or cluster.topic("v").record_count == 0
 

@@ -246,8 +246,8 @@ def interrupt_each_line(cluster: sl.Cluster, kind: str, files: set[str] = FILES,
             load.check()
             load.finish()
         except AssertionError as error:
-            sentence = f"after an interrupt at {line[0]}:{line[1]}: {error}"
-            raise AssertionError(sentence) from error
+            message = f"after an interrupt at {line[0]}:{line[1]}: {error}"
+            raise AssertionError(message) from error
     return len(chosen)
 
 

@@ -159,11 +159,11 @@ impl Close for Inner {
             if let Some(group) = reader.config().group_id.as_ref().filter(|_| is_undecided)
                 && reader.config().auto_commit.is_some()
             {
-                let sentence = format!(
+                let error_message = format!(
                     "a consumer of group {group} was dropped without close(), so its last messages will be delivered \
                      again: use it in a `with` block, or close it"
                 );
-                log::soon(Level::Warning, sentence);
+                log::soon(Level::Warning, error_message);
             }
             self.prepare_last_commit(&mut reader);
             let group = reader.config().group_id.clone().unwrap_or_default();

@@ -65,8 +65,8 @@ pub fn make<'py>(
         "explicit" => true,
         "implicit" => false,
         other => {
-            let sentence = format!("acknowledgement is {other:?}: it must be \"explicit\" or \"implicit\"");
-            return Err(PyValueError::new_err(sentence));
+            let message = format!("acknowledgement is {other:?}: it must be \"explicit\" or \"implicit\"");
+            return Err(PyValueError::new_err(message));
         }
     };
     let values = source.values(py, ConfigScope::Client, spec.config, spec.keywords, &[])?;

@@ -134,9 +134,9 @@ pub(crate) fn fix<'py>(
             "read_uncommitted" => false,
             "read_committed" => true,
             other => {
-                let sentence =
+                let message =
                     format!("isolation_level is {other:?}: it must be 'read_uncommitted' or 'read_committed'");
-                return Err(PyValueError::new_err(sentence));
+                return Err(PyValueError::new_err(message));
             }
         },
     };
@@ -145,10 +145,10 @@ pub(crate) fn fix<'py>(
         ("json" | "schema" | "debezium" | "auto", Some(schema)) => Some(parse_schema(schema)?),
         (_, None) => None,
         (value, Some(_)) => {
-            let sentence = format!(
+            let message = format!(
                 "schema works only with value_format=\"json\", \"schema\", \"debezium\" or \"auto\": value_format is {value:?}"
             );
-            return Err(PyValueError::new_err(sentence));
+            return Err(PyValueError::new_err(message));
         }
     };
     let mut schemas = match value {
@@ -250,8 +250,8 @@ pub(crate) fn fix<'py>(
         let lacks_fields = inferred != SchemaOrigin::No && json.as_ref().is_some_and(|json| json.fields().is_empty());
         // The columns of a stream with schemas are fixed when it starts.
         if follows && lacks_fields && schemas.is_some() {
-            let sentence = "the topic is empty, and its subject has no schema: register one first";
-            return Err(ScanError::Invalid(sentence.to_owned()));
+            let message = "the topic is empty, and its subject has no schema: register one first";
+            return Err(ScanError::Invalid(message.to_owned()));
         }
         let has_value = json.as_ref().is_some_and(|json| json.column_with_name("value").is_some());
         let columns = if has_value || (follows && lacks_fields) { columns } else { as_given };
@@ -283,12 +283,12 @@ pub(crate) fn fix<'py>(
     source::warn(py, &warnings)?;
     source::warn(py, &parse_dates::warnings(&scan, is_derived))?;
     if scan.may_lack_rows() {
-        let sentence = format!(
+        let message = format!(
             "rows of topic {topic} may be missing: if its timestamps are not sorted, records before the time `end` \
              may be anywhere, and the topic is too large to search by default; pass read_to_end=True to read the \
              whole topic"
         );
-        source::warn(py, &[sentence])?;
+        source::warn(py, &[message])?;
     }
     Ok(Fixed { scan, auto, lacks_fields, columns, least, start_group, member_offsets })
 }

@@ -70,9 +70,9 @@ impl MoveArguments {
                 report = &mut moves => Some(report?),
                 () = &mut timeout_timer, if self.within.is_some() => {
                     let (within, progress) = (self.within.unwrap_or_default(), changes.borrow().clone());
-                    let sentence = format!("partitions are still moving after {within:?} (repeat the call to keep \
+                    let message = format!("partitions are still moving after {within:?} (repeat the call to keep \
                                             waiting): {progress}");
-                    return Err(errors::coded(ErrorCode::REQUEST_TIMED_OUT, sentence));
+                    return Err(errors::coded(ErrorCode::REQUEST_TIMED_OUT, message));
                 }
             };
             if report.is_none() || changes.has_changed().unwrap_or(false) {

@@ -205,8 +205,8 @@ impl<'py> FromPyObject<'_, 'py> for TokenArgument {
             Ok(hmac) => Ok(TokenArgument(Secret::new(hmac))),
             Err(_) => {
                 let kind = object.get_type().name()?;
-                let sentence = format!("the token is {kind}: it must be a DelegationToken, or its hmac as str");
-                Err(PyTypeError::new_err(sentence))
+                let message = format!("the token is {kind}: it must be a DelegationToken, or its hmac as str");
+                Err(PyTypeError::new_err(message))
             }
         }
     }

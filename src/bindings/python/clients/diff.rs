@@ -44,8 +44,8 @@ pub(crate) fn diff<'py>(
     options: DiffOptions,
 ) -> PyResult<Bound<'py, PyAny>> {
     let Some(handle) = other.getattr_opt("_source")? else {
-        let sentence = format!("other is a {}: it must be a Cluster or a Client", other.get_type().name()?);
-        return Err(pyo3::exceptions::PyTypeError::new_err(sentence));
+        let message = format!("other is a {}: it must be a Cluster or a Client", other.get_type().name()?);
+        return Err(pyo3::exceptions::PyTypeError::new_err(message));
     };
     let there = handle.call0()?.cast::<SourceHandle>()?.get().0.clone();
     let brokers = (source.brokers().cloned(), there.brokers().cloned());

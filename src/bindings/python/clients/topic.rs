@@ -132,8 +132,8 @@ async fn sizes(admin: &Client, view: &CachedTopicMetadata) -> Result<(i64, Optio
 }
 
 fn no_remote_size() -> PyErr {
-    let sentence = "the brokers cannot read the object store: local_size reports the size on their local disks";
-    errors::coded(ErrorCode::KAFKA_STORAGE_ERROR, sentence.to_owned())
+    let message = "the brokers cannot read the object store: local_size reports the size on their local disks";
+    errors::coded(ErrorCode::KAFKA_STORAGE_ERROR, message.to_owned())
 }
 
 impl Topic {

@@ -155,11 +155,11 @@ pub(crate) fn client_config<'py>(
             }
         }
         other => {
-            let sentence = format!(
+            let message = format!(
                 "style is {other:?}: it must be 'strandline', 'librdkafka', 'java', 'aiokafka', 'kafka-python' or \
                  'schema-registry'"
             );
-            return Err(PyValueError::new_err(sentence));
+            return Err(PyValueError::new_err(message));
         }
     }
     Ok(config)

@@ -75,9 +75,9 @@ impl Clock {
     fn advance(&self, py: Python<'_>, duration: &Bound<'_, PyAny>) -> PyResult<()> {
         let (time, brokers) = self.inner.get()?;
         let ClusterTime::Manual(clock) = time else {
-            let sentence =
+            let message =
                 "this cluster uses the system clock: create it with Cluster(clock=\"manual\") to change its time";
-            return Err(PyRuntimeError::new_err(sentence));
+            return Err(PyRuntimeError::new_err(message));
         };
         let duration = length("duration", duration)?;
         if i64::try_from(duration.as_millis()).is_ok_and(|millis| clock.now() > LAST - millis) {

@@ -193,7 +193,7 @@ impl Cluster {
         };
         let closing = Call::raw(closing, |py, closed: Result<(), String>| match closed {
             Ok(()) => log::all(py).map(|()| py.None()),
-            Err(sentence) => Err(errors::unclean_stop(sentence)),
+            Err(message) => Err(errors::unclean_stop(message)),
         });
         Ok(closing.whole().after(callbacks))
     }
@@ -229,8 +229,8 @@ impl Cluster {
         configs: Option<&Bound<'_, PyDict>>,
     ) -> PyResult<Cluster> {
         if brokers == 0 || brokers > MAX_BROKERS {
-            let sentence = format!("brokers is {brokers}: it must be from 1 to {MAX_BROKERS}");
-            return Err(errors::invalid(sentence));
+            let message = format!("brokers is {brokers}: it must be from 1 to {MAX_BROKERS}");
+            return Err(errors::invalid(message));
         }
         log::show(py)?;
         runtime::raise_open_files_limit();
@@ -240,13 +240,13 @@ impl Cluster {
             ("thread", _) => {}
             ("process", ClusterTime::System) => settings = settings.in_processes(process::command(py)?),
             ("process", ClusterTime::Manual(_)) => {
-                let sentence = "clock='manual' does not work with isolation='process', where brokers use the system \
+                let message = "clock='manual' does not work with isolation='process', where brokers use the system \
                                 clock: use isolation='thread'";
-                return Err(errors::invalid(sentence));
+                return Err(errors::invalid(message));
             }
             (other, _) => {
-                let sentence = format!("isolation is {other:?}: it must be 'thread' or 'process'");
-                return Err(PyValueError::new_err(sentence));
+                let message = format!("isolation is {other:?}: it must be 'thread' or 'process'");
+                return Err(PyValueError::new_err(message));
             }
         }
         if let ClusterTime::Manual(clock) = &time {
@@ -273,8 +273,8 @@ impl Cluster {
         }
         for (key, value) in paths::resolve_configs(convert::configs(config.as_deref(), configs)?)? {
             if brokers > 1 && PER_BROKER_KEYS.contains(&key.as_str()) {
-                let sentence = format!("{key} is a per-broker setting: with brokers={brokers}, the cluster assigns it");
-                return Err(errors::invalid(sentence));
+                let message = format!("{key} is a per-broker setting: with brokers={brokers}, the cluster assigns it");
+                return Err(errors::invalid(message));
             }
             settings.set(&key, &value);
         }

@@ -120,8 +120,8 @@ impl ControllerMutationQuota {
         *longest = pause.max(*longest);
         counted.map(drop).map_err(|wait| {
             let rate = client.rate;
-            let sentence = format!("{CONTROLLER_MUTATION_RATE} is {rate}, and is exceeded: retry in {wait:.1?}");
-            ApiError::new(ErrorCode::THROTTLING_QUOTA_EXCEEDED, sentence)
+            let message = format!("{CONTROLLER_MUTATION_RATE} is {rate}, and is exceeded: retry in {wait:.1?}");
+            ApiError::new(ErrorCode::THROTTLING_QUOTA_EXCEEDED, message)
         })
     }
 

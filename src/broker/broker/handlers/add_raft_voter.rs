@@ -33,12 +33,12 @@ async fn add(metadata: &ClusterMetadata, request: AddRaftVoterRequest) -> Result
     check_cluster(&metadata.node, request.cluster_id.as_ref())?;
     let Some(listener) = request.listeners.first().filter(|listener| !listener.host.is_empty() && listener.port > 0)
     else {
-        let sentence = format!("voter {} has no listener: the other voters need its address", request.voter_id);
-        return Err(ApiError::new(ErrorCode::INVALID_REQUEST, sentence));
+        let message = format!("voter {} has no listener: the other voters need its address", request.voter_id);
+        return Err(ApiError::new(ErrorCode::INVALID_REQUEST, message));
     };
     if request.voter_id < 0 {
-        let sentence = format!("the voter's id is {}: it must be at least 0", request.voter_id);
-        return Err(ApiError::new(ErrorCode::INVALID_REQUEST, sentence));
+        let message = format!("the voter's id is {}: it must be at least 0", request.voter_id);
+        return Err(ApiError::new(ErrorCode::INVALID_REQUEST, message));
     }
     let voter = QuorumNode {
         id: request.voter_id,

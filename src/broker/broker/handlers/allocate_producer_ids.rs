@@ -25,8 +25,8 @@ pub(super) async fn handle(
     let (id, epoch) = (request.broker_id, request.broker_epoch);
     let decide = move |image: &MetadataImage| {
         if image.broker(id).is_none_or(|broker| broker.epoch != epoch) {
-            let sentence = format!("broker {id} is not registered at epoch {epoch}");
-            return Err(ApiError::new(ErrorCode::STALE_BROKER_EPOCH, sentence));
+            let message = format!("broker {id} is not registered at epoch {epoch}");
+            return Err(ApiError::new(ErrorCode::STALE_BROKER_EPOCH, message));
         }
         let (first, count, record) = plan::allocate_producer_ids(image, id, epoch);
         Ok(((first, count), vec![record]))

@@ -53,8 +53,8 @@ fn wanted(context: &RequestContext, resource: &AlterConfigsResource) -> Result<R
     for config in &resource.configs {
         config_references::authorize_change(context, &config.name, config.value.as_deref())?;
         let Some(value) = &config.value else {
-            let sentence = format!("{} of '{}' has no value", config.name, resource.resource_name);
-            return Err(ApiError::new(ErrorCode::INVALID_REQUEST, sentence));
+            let message = format!("{} of '{}' has no value", config.name, resource.resource_name);
+            return Err(ApiError::new(ErrorCode::INVALID_REQUEST, message));
         };
         wanted.insert(config.name.to_string(), value.to_string());
     }

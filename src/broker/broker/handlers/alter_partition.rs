@@ -83,12 +83,12 @@ fn check_recovery(partition: &PartitionData, alteration: &AlterIsr) -> Result<()
     if partition.leader_recovery_state == 0 || alteration.isr.len() == 1 {
         return Ok(());
     }
-    let sentence = format!(
+    let message = format!(
         "a recovering leader requested the ISR {:?}: it must contain only the \
                             leader",
         alteration.isr
     );
-    Err(ApiError::new(ErrorCode::INVALID_REQUEST, sentence))
+    Err(ApiError::new(ErrorCode::INVALID_REQUEST, message))
 }
 
 fn alteration(leader: (i32, i64), topic_id: Uuid, partition: &PartitionData, with_epochs: bool) -> AlterIsr {

@@ -46,8 +46,8 @@ pub(super) async fn handle(
                 let done = if named.insert((reassignment.topic.clone(), index)) {
                     plan::reassign(image, &reassignment).map(|granted| records.extend(granted))
                 } else {
-                    let sentence = format!("{}-{index} is named more than once in the request", topic.name);
-                    Err(ApiError::new(ErrorCode::INVALID_REQUEST, sentence))
+                    let message = format!("{}-{index} is named more than once in the request", topic.name);
+                    Err(ApiError::new(ErrorCode::INVALID_REQUEST, message))
                 };
                 partitions.push(match done {
                     Ok(()) => ReassignablePartitionResponse { partition_index: index, ..Default::default() },

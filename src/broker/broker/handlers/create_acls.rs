@@ -48,8 +48,8 @@ pub(super) async fn handle(
 fn read(creation: &AclCreation) -> Result<Acl, ApiError> {
     fn known<T>(value: Option<T>, code: i8, what: &str) -> Result<T, ApiError> {
         value.ok_or_else(|| {
-            let sentence = format!("{what} of the new entry is {code}: it must be a single known value");
-            ApiError::new(ErrorCode::INVALID_REQUEST, sentence)
+            let message = format!("{what} of the new entry is {code}: it must be a single known value");
+            ApiError::new(ErrorCode::INVALID_REQUEST, message)
         })
     }
     let AclCreation { resource_type, resource_pattern_type, operation, permission_type, .. } = *creation;

@@ -78,6 +78,6 @@ fn may_own(context: &RequestContext, new_token: &NewDelegationToken) -> Result<(
     if new_token.owner == new_token.requester || context.authorize(Operation::CreateTokens, user) {
         return Ok(());
     }
-    let sentence = format!("{} may not create delegation tokens for {owner}", new_token.requester);
-    Err(ApiError::new(ErrorCode::DELEGATION_TOKEN_AUTHORIZATION_FAILED, sentence))
+    let message = format!("{} may not create delegation tokens for {owner}", new_token.requester);
+    Err(ApiError::new(ErrorCode::DELEGATION_TOKEN_AUTHORIZATION_FAILED, message))
 }

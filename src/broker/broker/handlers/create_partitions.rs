@@ -35,8 +35,8 @@ pub(super) async fn handle(
             .as_ref()
             .map(|list| list.iter().map(|assignment| assignment.broker_ids.clone()).collect());
         let done = if occurrences > 1 {
-            let sentence = format!("topic '{}' is named more than once in the request", topic.name);
-            Err(strandline_metadata::ApiError::new(ErrorCode::INVALID_REQUEST, sentence))
+            let message = format!("topic '{}' is named more than once in the request", topic.name);
+            Err(strandline_metadata::ApiError::new(ErrorCode::INVALID_REQUEST, message))
         } else {
             metadata
                 .create_partitions(&topic.name, topic.count, assignments, quota.clone(), request.validate_only)

@@ -41,8 +41,8 @@ pub(super) async fn handle(
     for topic in request.topics {
         if counts.get(&topic.name).is_some_and(|count| *count > 1) {
             if counts.remove(&topic.name).is_some() {
-                let sentence = format!("topic '{}' is named more than once in the request", topic.name);
-                results.push(error_result(topic.name, ApiError::new(ErrorCode::INVALID_REQUEST, sentence)));
+                let message = format!("topic '{}' is named more than once in the request", topic.name);
+                results.push(error_result(topic.name, ApiError::new(ErrorCode::INVALID_REQUEST, message)));
             }
             continue;
         }
@@ -93,15 +93,15 @@ fn new_topic(context: &RequestContext, topic: &CreatableTopic) -> Result<CreateT
     let mut assignments = BTreeMap::new();
     for assignment in &topic.assignments {
         if assignments.insert(assignment.partition_index, assignment.broker_ids.clone()).is_some() {
-            let sentence = format!("partition {} of '{}' is assigned twice", assignment.partition_index, topic.name);
-            return Err(ApiError::new(ErrorCode::INVALID_REPLICA_ASSIGNMENT, sentence));
+            let message = format!("partition {} of '{}' is assigned twice", assignment.partition_index, topic.name);
+            return Err(ApiError::new(ErrorCode::INVALID_REPLICA_ASSIGNMENT, message));
         }
     }
     let mut configs = BTreeMap::new();
     for config in &topic.configs {
         let Some(value) = &config.value else {
-            let sentence = format!("{} of topic '{}' has no value", config.name, topic.name);
-            return Err(ApiError::new(ErrorCode::INVALID_CONFIG, sentence));
+            let message = format!("{} of topic '{}' has no value", config.name, topic.name);
+            return Err(ApiError::new(ErrorCode::INVALID_CONFIG, message));
         };
         config_references::authorize_new_topic(context, &config.name, value)?;
         configs.insert(config.name.to_string(), value.to_string());

@@ -78,8 +78,8 @@ pub(super) fn filter(
     fn code<T>(code: i8, known: Option<T>, what: &str) -> Result<Option<T>, ApiError> {
         match known {
             None if code != ANY => {
-                let sentence = format!("{what} of the filter is {code}: it must be a known number, or {ANY} for any");
-                Err(ApiError::new(ErrorCode::INVALID_REQUEST, sentence))
+                let message = format!("{what} of the filter is {code}: it must be a known number, or {ANY} for any");
+                Err(ApiError::new(ErrorCode::INVALID_REQUEST, message))
             }
             known => Ok(known),
         }

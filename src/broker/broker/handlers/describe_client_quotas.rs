@@ -46,15 +46,15 @@ pub(super) async fn handle(
 }
 
 fn check(components: &[ComponentData]) -> Result<(), ApiError> {
-    let invalid = |sentence| Err(ApiError::new(ErrorCode::INVALID_REQUEST, sentence));
+    let invalid = |message| Err(ApiError::new(ErrorCode::INVALID_REQUEST, message));
     let mut kinds = BTreeSet::new();
     for ComponentData { entity_type: kind, match_type, match_name } in components {
         if kind.is_empty() || !kinds.insert(kind.as_str()) {
             return invalid(format!("the filter has the entity type {kind:?}: it must have each type once"));
         }
         if ![USER, CLIENT_ID, IP].contains(&kind.as_str()) {
-            let sentence = format!("the filter has the entity type {kind:?}: it must be {USER}, {CLIENT_ID} or {IP}");
-            return Err(ApiError::new(ErrorCode::UNSUPPORTED_VERSION, sentence));
+            let message = format!("the filter has the entity type {kind:?}: it must be {USER}, {CLIENT_ID} or {IP}");
+            return Err(ApiError::new(ErrorCode::UNSUPPORTED_VERSION, message));
         }
         match (match_type, match_name) {
             (0, Some(_)) | (1 | 2, None) => {}

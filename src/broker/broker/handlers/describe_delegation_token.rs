@@ -42,8 +42,9 @@ pub(super) async fn handle(
         owners.map(|owner| Principal { kind: owner.principal_type.into(), name: owner.principal_name.into() }).collect()
     });
     let owners: Option<Vec<Principal>> = owners;
-    let is_requested =
-        |token: &DelegationToken| owners.as_ref().is_none_or(|owners| owners.iter().any(|owner| token.is_owner_or_renewer(owner)));
+    let is_requested = |token: &DelegationToken| {
+        owners.as_ref().is_none_or(|owners| owners.iter().any(|owner| token.is_owner_or_renewer(owner)))
+    };
     let tokens = metadata.read(|image| {
         let tokens = image.delegation_tokens().iter();
         let tokens = tokens.filter(|token| is_requested(token) && may_describe(context, image, token));

@@ -40,12 +40,12 @@ pub(super) async fn handle(
             continue;
         }
         let (error_code, message) = if times.get(user.as_str()).is_some_and(|times| *times > 1) {
-            let sentence =
+            let description =
                 format!("Cannot describe SCRAM credentials for the same user twice in a single request: {user}");
-            (ErrorCode::DUPLICATE_RESOURCE, Some(sentence))
+            (ErrorCode::DUPLICATE_RESOURCE, Some(description))
         } else if !known.contains_key(&user) {
-            let sentence = format!("Attempt to describe a user credential that does not exist: {user}");
-            (ErrorCode::RESOURCE_NOT_FOUND, Some(sentence))
+            let description = format!("Attempt to describe a user credential that does not exist: {user}");
+            (ErrorCode::RESOURCE_NOT_FOUND, Some(description))
         } else {
             (ErrorCode::NONE, None)
         };

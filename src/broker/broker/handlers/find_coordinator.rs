@@ -34,23 +34,23 @@ pub(super) async fn handle(
         Some(topic) if is_denied => Ok(topic),
         Some(topic) => to_controller.ensure_internal_topic(topic).await.map(|()| topic).map_err(with_message),
         None => {
-            let sentence = format!("there are no coordinators for key type {}", request.key_type);
-            Err((ErrorCode::INVALID_REQUEST, Str::from(sentence)))
+            let message = format!("there are no coordinators for key type {}", request.key_type);
+            Err((ErrorCode::INVALID_REQUEST, Str::from(message)))
         }
     };
     let coordinators = keys.into_iter().map(|(refusal, key)| {
-        if let Some((error_code, sentence)) = refusal {
-            return Coordinator { key, error_code, error_message: Some(sentence), ..Default::default() };
+        if let Some((error_code, message)) = refusal {
+            return Coordinator { key, error_code, error_message: Some(message), ..Default::default() };
         }
         if request.key_type == SHARE_STATE.key_type && SharePartitionKey::parse(&key).is_none() {
-            let sentence = Str::from_static("The key of a share partition must be GROUP:TOPIC_ID:PARTITION.");
+            let message = Str::from_static("The key of a share partition must be GROUP:TOPIC_ID:PARTITION.");
             let error_code = ErrorCode::INVALID_REQUEST;
             return Coordinator {
                 key,
                 node_id: -1,
                 port: -1,
                 error_code,
-                error_message: Some(sentence),
+                error_message: Some(message),
                 ..Default::default()
             };
         }
@@ -63,8 +63,8 @@ pub(super) async fn handle(
         };
         match topic.clone().and_then(find) {
             Ok((node_id, host, port)) => Coordinator { key, node_id, host, port, ..Default::default() },
-            Err((error_code, sentence)) => {
-                let error_message = Some(sentence);
+            Err((error_code, message)) => {
+                let error_message = Some(message);
                 Coordinator { key, node_id: -1, port: -1, error_code, error_message, ..Default::default() }
             }
         }

@@ -37,8 +37,8 @@ pub(super) async fn handle(
     for resource in &request.resources {
         let times = named.get(&(resource.resource_type, resource.resource_name.as_str()));
         let done = if times.is_some_and(|times| *times > 1) {
-            let sentence = format!("'{}' is named more than once in the request", resource.resource_name);
-            Err(ApiError::new(ErrorCode::INVALID_REQUEST, sentence))
+            let error_message = format!("'{}' is named more than once in the request", resource.resource_name);
+            Err(ApiError::new(ErrorCode::INVALID_REQUEST, error_message))
         } else {
             alter(metadata, context, resource, request.validate_only).await?
         };
@@ -83,29 +83,29 @@ fn levels(changes: Vec<(String, AlterConfigOp)>) -> Result<Vec<(String, Option<L
     let known = log_levels::all();
     let mut levels: Vec<(String, Option<LoggerLevel>)> = Vec::with_capacity(changes.len());
     for (logger, change) in changes {
-        let refuse = |code, sentence: String| Err(ApiError::new(code, sentence));
+        let refuse = |code, message: String| Err(ApiError::new(code, message));
         if levels.iter().any(|(other, _)| *other == logger) {
             return refuse(ErrorCode::INVALID_REQUEST, format!("logger {logger} is altered twice in one request"));
         }
         if matches!(change, AlterConfigOp::Append(_) | AlterConfigOp::Subtract(_)) {
-            let sentence = format!("the level of logger {logger} is not a list: it can only be set or deleted");
-            return refuse(ErrorCode::INVALID_REQUEST, sentence);
+            let message = format!("the level of logger {logger} is not a list: it can only be set or deleted");
+            return refuse(ErrorCode::INVALID_REQUEST, message);
         }
         if !known.contains_key(&logger) {
-            let sentence = match known.is_empty() {
+            let message = match known.is_empty() {
                 true => "the levels cannot change here, because the program that started this broker sets \
                          them"
                     .to_owned(),
                 false => format!("there is no logger {logger}: DescribeConfigs lists all of them"),
             };
-            return refuse(ErrorCode::INVALID_CONFIG, sentence);
+            return refuse(ErrorCode::INVALID_CONFIG, message);
         }
         let level = match change {
             AlterConfigOp::Set(level) => match LoggerLevel::named(&level) {
                 Ok(level) => Some(level),
                 Err(names) => {
-                    let sentence = format!("the level of logger {logger} is {level}: it must be one of {names}");
-                    return refuse(ErrorCode::INVALID_CONFIG, sentence);
+                    let message = format!("the level of logger {logger} is {level}: it must be one of {names}");
+                    return refuse(ErrorCode::INVALID_CONFIG, message);
                 }
             },
             _ if logger == log_levels::ROOT => {
@@ -129,12 +129,12 @@ fn changes(
     for config in &resource.configs {
         config_references::authorize_change(context, &config.name, config.value.as_deref())?;
         let value = || {
-            let sentence = || format!("{} of '{}' has no value", config.name, resource.resource_name);
+            let message = || format!("{} of '{}' has no value", config.name, resource.resource_name);
             config
                 .value
                 .as_ref()
                 .map(Str::to_string)
-                .ok_or_else(|| ApiError::new(ErrorCode::INVALID_REQUEST, sentence()))
+                .ok_or_else(|| ApiError::new(ErrorCode::INVALID_REQUEST, message()))
         };
         let change = match config.config_operation {
             0 => AlterConfigOp::Set(value()?),
@@ -142,8 +142,8 @@ fn changes(
             2 => AlterConfigOp::Append(value()?),
             3 => AlterConfigOp::Subtract(value()?),
             other => {
-                let sentence = format!("operation {other} on {}: it must be from 0 to 3", config.name);
-                return Err(ApiError::new(ErrorCode::INVALID_REQUEST, sentence));
+                let message = format!("operation {other} on {}: it must be from 0 to 3", config.name);
+                return Err(ApiError::new(ErrorCode::INVALID_REQUEST, message));
             }
         };
         changes.push((config.name.to_string(), change));

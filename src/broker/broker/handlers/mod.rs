@@ -302,8 +302,8 @@ fn check_cluster(node: &LocalNode, cluster_id: Option<&Str>) -> Result<(), ApiEr
     let ours = &node.cluster_id;
     match cluster_id.filter(|cluster_id| *cluster_id != ours) {
         Some(other) => {
-            let sentence = format!("the request is for cluster {other}, and this is cluster {ours}");
-            Err(ApiError::new(ErrorCode::INCONSISTENT_CLUSTER_ID, sentence))
+            let message = format!("the request is for cluster {other}, and this is cluster {ours}");
+            Err(ApiError::new(ErrorCode::INCONSISTENT_CLUSTER_ID, message))
         }
         None => Ok(()),
     }

@@ -24,8 +24,8 @@ pub(super) async fn handle(
         Some(login) => access.log_in(login, &context.connection, &request.auth_bytes).await,
         None => SaslLoginProgress::NoHandshake,
     };
-    let refused = |error_code, sentence: String, reason: String| {
-        let error_message = Some(Str::from(sentence));
+    let refused = |error_code, description: String, reason: String| {
+        let error_message = Some(Str::from(description));
         ApiHandlerOutcome::Last(SaslAuthenticateResponse { error_code, error_message, ..Default::default() }, reason)
     };
     match progress {
@@ -37,12 +37,12 @@ pub(super) async fn handle(
             session_lifetime_ms: i64::try_from(lifetime.as_millis()).unwrap_or(i64::MAX),
             ..Default::default()
         }),
-        SaslLoginProgress::Refused { sentence, cause } => {
-            refused(ErrorCode::SASL_AUTHENTICATION_FAILED, sentence, format!("authentication failed: {cause}"))
+        SaslLoginProgress::Refused { message: description, cause } => {
+            refused(ErrorCode::SASL_AUTHENTICATION_FAILED, description, format!("authentication failed: {cause}"))
         }
         SaslLoginProgress::NoHandshake => {
-            let sentence = "SaslAuthenticate request received without a SaslHandshake before it".to_owned();
-            refused(ErrorCode::ILLEGAL_SASL_STATE, sentence.clone(), sentence)
+            let description = "SaslAuthenticate request received without a SaslHandshake before it".to_owned();
+            refused(ErrorCode::ILLEGAL_SASL_STATE, description.clone(), description)
         }
     }
 }

@@ -51,7 +51,10 @@ async fn check_clock(channel: Arc<ControllerChannel>) {
 }
 
 /// Sends `request` to each controller-only voter, and returns the health of those that respond in time.
-pub(crate) async fn collect_controller_health(channel: &ControllerChannel, request: &DescribeClusterRequest) -> Vec<NodeHealth> {
+pub(crate) async fn collect_controller_health(
+    channel: &ControllerChannel,
+    request: &DescribeClusterRequest,
+) -> Vec<NodeHealth> {
     let mut voters = channel.metadata.controller.other_voters();
     channel.metadata.read(|image| voters.retain(|voter| image.broker(voter.id).is_none()));
 

@@ -25,7 +25,7 @@ impl ClusterMetadata {
     /// # Errors
     /// INVALID_TOPIC_EXCEPTION if the topic name is invalid, UNKNOWN_TOPIC_OR_PARTITION if there is no such topic.
     pub(crate) fn topic_values(&self, name: &str) -> Result<ConfigValues, ApiError> {
-        topic_name::validate(name).map_err(|sentence| ApiError::new(ErrorCode::INVALID_TOPIC_EXCEPTION, sentence))?;
+        topic_name::validate(name).map_err(|message| ApiError::new(ErrorCode::INVALID_TOPIC_EXCEPTION, message))?;
         self.read(|image| {
             if image.topic(name).is_none() {
                 return Err(ApiError::new(
@@ -123,7 +123,7 @@ impl ClusterMetadata {
         let current = self.read(|image| image.configs(ResourceType::Broker, name)?.get(key).cloned());
         let Some(changed) = wanted.get(key).filter(|value| current.as_ref() != Some(value)) else { return Ok(()) };
         rules::check_cordoned(changed, &self.node.properties)
-            .map_err(|sentence| ApiError::new(ErrorCode::INVALID_REQUEST, sentence))
+            .map_err(|message| ApiError::new(ErrorCode::INVALID_REQUEST, message))
     }
 
     /// Validates changed object store and catalog options, so that invalid options cannot replace working credentials.
@@ -148,7 +148,7 @@ impl ClusterMetadata {
             remote_store::offer_credentials(&self.node, &values);
             Ok(())
         });
-        checked.map_err(|sentence| ApiError::new(ErrorCode::INVALID_REQUEST, sentence))
+        checked.map_err(|message| ApiError::new(ErrorCode::INVALID_REQUEST, message))
     }
 
     /// Validates the certificate and key files that this broker's new configs specify for its listeners.
@@ -163,7 +163,7 @@ impl ClusterMetadata {
         {
             return Ok(());
         }
-        let invalid_request = |sentence: String| ApiError::new(ErrorCode::INVALID_REQUEST, sentence);
+        let invalid_request = |message: String| ApiError::new(ErrorCode::INVALID_REQUEST, message);
         let values = self.node.properties.with_dynamic(ConfigSource::DynamicBroker, wanted);
         let values = values.map_err(|error| invalid_request(error.to_string()))?;
         for role in [ListenerRole::Client, ListenerRole::Controller] {
@@ -193,8 +193,8 @@ impl ClusterMetadata {
         if name.parse() == Ok(self.node.id) {
             return Ok(());
         }
-        let sentence = format!("'{name}' is not this broker: its node.id is {}", self.node.id);
-        Err(ApiError::new(ErrorCode::INVALID_REQUEST, sentence))
+        let message = format!("'{name}' is not this broker: its node.id is {}", self.node.id);
+        Err(ApiError::new(ErrorCode::INVALID_REQUEST, message))
     }
 
     fn resource(&self, (kind, name): (i8, &str)) -> Result<(ResourceType, String), ApiError> {
@@ -208,8 +208,8 @@ impl ClusterMetadata {
             };
             let is_known = |id| self.read(|image| image.broker(id).is_some()) || is_controller(id);
             if !name.parse().is_ok_and(is_known) {
-                let sentence = format!("there is no broker or controller '{name}' in this cluster");
-                return Err(ApiError::new(ErrorCode::INVALID_REQUEST, sentence));
+                let message = format!("there is no broker or controller '{name}' in this cluster");
+                return Err(ApiError::new(ErrorCode::INVALID_REQUEST, message));
             }
         }
         match kind {

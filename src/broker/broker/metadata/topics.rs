@@ -54,19 +54,19 @@ impl ClusterMetadata {
             let mut taken: Vec<String> = INTERNAL_TOPICS.into_iter().chain([METADATA_TOPIC]).map(Into::into).collect();
             let made = new_topics.into_iter().map(|mut new_topic| {
                 if new_topic.name == METADATA_TOPIC {
-                    let sentence = format!(
+                    let message = format!(
                         "'{METADATA_TOPIC}' is reserved for the metadata of the cluster: choose \
                                             another name"
                     );
-                    return Err(ApiError::new(ErrorCode::INVALID_REQUEST, sentence));
+                    return Err(ApiError::new(ErrorCode::INVALID_REQUEST, message));
                 }
                 if let Some(internal) = InternalTopic::named(&new_topic.name) {
                     internal.complete(&mut new_topic, &values, registered_brokers(image));
                 }
                 let records = plan::create_topic(image, &new_topic, &values)?;
                 let others = image.topics().map(|topic| topic.name.as_str()).chain(taken.iter().map(String::as_str));
-                if let Some(sentence) = node.name_rules.refusal(&new_topic.name, others) {
-                    return Err(ApiError::new(ErrorCode::INVALID_TOPIC_EXCEPTION, sentence));
+                if let Some(message) = node.name_rules.refusal(&new_topic.name, others) {
+                    return Err(ApiError::new(ErrorCode::INVALID_TOPIC_EXCEPTION, message));
                 }
                 check_partition_dirs(&node, &new_topic.name, &records)?;
                 let made = CreatedTopic::from_records(&records, new_topic.configs, validate_only);
@@ -235,8 +235,8 @@ impl ControllerChannel {
                 Ok(())
             }
             Some(topic) => {
-                let sentence = topic.error_message.map(|message| message.to_string()).unwrap_or_default();
-                Err(ApiError::new(topic.error_code, sentence))
+                let error_message = topic.error_message.map(|message| message.to_string()).unwrap_or_default();
+                Err(ApiError::new(topic.error_code, error_message))
             }
             None => Err(ApiError::new(ErrorCode::UNKNOWN_SERVER_ERROR, "the controller's response lacks the topic")),
         }

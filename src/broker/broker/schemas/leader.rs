@@ -82,8 +82,8 @@ impl SchemaRegistry {
             if decision.records.is_empty() {
                 return Ok(Ok(decision.answer));
             }
-            if let Some(sentence) = refusal {
-                return Ok(Err(RegistryApiError::new(42205, sentence)));
+            if let Some(message) = refusal {
+                return Ok(Err(RegistryApiError::new(42205, message)));
             }
             if partition.leader_epoch() != epoch || partition.log_end_offset() != end {
                 // A concurrent write may have invalidated the decision.

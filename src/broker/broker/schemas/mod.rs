@@ -190,8 +190,8 @@ impl SchemaRegistry {
                         Ok(_) => {}
                         // Do not retry a deletion. If the first attempt succeeded, a retry would report "not found".
                         Err(reason) if is_deletion(operation) => {
-                            let sentence = format!("the leader of _schemas did not respond: {reason}");
-                            return Err(RegistryApiError::new(50003, sentence));
+                            let message = format!("the leader of _schemas did not respond: {reason}");
+                            return Err(RegistryApiError::new(50003, message));
                         }
                         Err(reason) => tracing::debug!(%reason, "the leader of _schemas did not respond"),
                     }

@@ -210,7 +210,8 @@ impl SegmentReader for RemoteSegmentCache {
                 return Ok(bytes);
             }
             let chunk = |at: u64| at..segment.bytes.min(at + CHUNK_BYTES);
-            let is_sequence = range.start - start > CHUNK_BYTES / 4 || (start > 0 && self.has(object, start - CHUNK_BYTES));
+            let is_sequence =
+                range.start - start > CHUNK_BYTES / 4 || (start > 0 && self.has(object, start - CHUNK_BYTES));
             let loading = self.load(object, chunk(start));
             if is_sequence {
                 let next =

@@ -114,5 +114,5 @@ pub fn check_topics<'a>(fs: &dyn FileSystem, root: &Path, topics: impl Iterator<
     let rules = FileNameRules::beside(fs, &probe);
     fs.remove_dir_all(&probe)?;
     let refusal = rules?.refusal(topic, [other].into_iter());
-    refusal.map_or(Ok(()), |sentence| Err(io::Error::new(io::ErrorKind::InvalidFilename, sentence)))
+    refusal.map_or(Ok(()), |message| Err(io::Error::new(io::ErrorKind::InvalidFilename, message)))
 }

@@ -40,7 +40,7 @@ pub fn delete_acls(image: &MetadataImage, filters: &[AclFilter]) -> (Vec<Vec<Acl
 /// # Errors
 /// INVALID_REQUEST for an invalid entry, as in Kafka. UNSUPPORTED_VERSION for an address range.
 pub fn check_acl(acl: &Acl) -> Result<(), ApiError> {
-    let reject = |sentence: String| Err(ApiError::new(ErrorCode::INVALID_REQUEST, sentence));
+    let reject = |message: String| Err(ApiError::new(ErrorCode::INVALID_REQUEST, message));
     if acl.name.is_empty() {
         return reject(format!("the entry for {} has no resource name: it must be a name or *", acl.principal));
     }
@@ -52,8 +52,8 @@ pub fn check_acl(acl: &Acl) -> Result<(), ApiError> {
         return reject(format!("the entry for {} has no host: it must be an address or *", acl.principal));
     }
     if acl.host.contains('/') {
-        let sentence = format!("host is {:?}: ranges of addresses need a later metadata.version", acl.host);
-        return Err(ApiError::new(ErrorCode::UNSUPPORTED_VERSION, sentence));
+        let message = format!("host is {:?}: ranges of addresses need a later metadata.version", acl.host);
+        return Err(ApiError::new(ErrorCode::UNSUPPORTED_VERSION, message));
     }
     Ok(())
 }

@@ -89,7 +89,7 @@ pub fn register_broker(
     registration: &NewBrokerRegistration,
     is_alive: bool,
 ) -> MetadataRecordsResult {
-    let reject = |code, sentence: String| Err(ApiError::new(code, sentence));
+    let reject = |code, message: String| Err(ApiError::new(code, message));
     let id = registration.id;
     let known = image.broker(id);
     if known.is_some_and(|known| known.incarnation_id == registration.incarnation_id) {
@@ -99,11 +99,11 @@ pub fn register_broker(
         && is_alive
         && !other.in_controlled_shutdown
     {
-        let sentence = format!(
+        let message = format!(
             "a broker with the node id {id} still has a session: wait until it expires, or if that broker is still \
              running, give this one another node.id"
         );
-        return reject(ErrorCode::DUPLICATE_BROKER_REGISTRATION, sentence);
+        return reject(ErrorCode::DUPLICATE_BROKER_REGISTRATION, message);
     }
     if registration.endpoints.is_empty() {
         return reject(ErrorCode::INVALID_REGISTRATION, format!("broker {id} has no listener"));
@@ -113,8 +113,8 @@ pub fn register_broker(
     }
     let others = || image.brokers().filter(|broker| broker.id != id);
     if let Some(other) = others().find(|other| registration.log_dirs.iter().any(|dir| other.log_dirs.contains(dir))) {
-        let sentence = format!("broker {id} has a log dir of broker {}: one of them was started on a copy", other.id);
-        return reject(ErrorCode::DUPLICATE_BROKER_REGISTRATION, sentence);
+        let message = format!("broker {id} has a log dir of broker {}: one of them was started on a copy", other.id);
+        return reject(ErrorCode::DUPLICATE_BROKER_REGISTRATION, message);
     }
     let is_alone = others().next().is_none();
     // Skip the check for a cluster's only broker, which may have taken over Apache Kafka metadata with features that it
@@ -122,11 +122,11 @@ pub fn register_broker(
     for (name, level) in image.features().iter().filter(|_| !is_alone) {
         let known = registration.features.iter().find(|known| *known.name == **name);
         if !known.is_some_and(|known| (known.min_supported_version..=known.max_supported_version).contains(level)) {
-            let sentence = format!(
+            let message = format!(
                 "broker {id} does not support feature {name} at level {level}, which the cluster \
                                     uses"
             );
-            return reject(ErrorCode::UNSUPPORTED_VERSION, sentence);
+            return reject(ErrorCode::UNSUPPORTED_VERSION, message);
         }
     }
     let is_unchanged = known.is_some_and(|known| {

@@ -21,7 +21,7 @@ use crate::records::{ConfigRecord, MetadataRecord, PartitionChangeRecord};
 impl From<ConfigError> for ApiError {
     fn from(error: ConfigError) -> ApiError {
         // Applications match on the prefixes of Apache Kafka's error messages.
-        let sentence = match &error {
+        let message = match &error {
             ConfigError::Unknown { owner, .. } if owner.scope == ConfigScope::Topic => {
                 format!("Unknown topic config name: {error}")
             }
@@ -30,7 +30,7 @@ impl From<ConfigError> for ApiError {
             }
             _ => error.to_string(),
         };
-        ApiError::new(ErrorCode::INVALID_CONFIG, sentence)
+        ApiError::new(ErrorCode::INVALID_CONFIG, message)
     }
 }
 
@@ -104,8 +104,8 @@ pub fn altered(
     let mut altered = HashSet::with_capacity(changes.len());
     for (key, change) in changes {
         if !altered.insert(key) {
-            let sentence = format!("{key} of {owner} is altered twice in one request");
-            return Err(ApiError::new(ErrorCode::INVALID_REQUEST, sentence));
+            let message = format!("{key} of {owner} is altered twice in one request");
+            return Err(ApiError::new(ErrorCode::INVALID_REQUEST, message));
         }
         apply(&owner, &mut wanted, &current, key, change.clone()).map_err(|error| to_api_error(kind, error))?;
     }
@@ -130,16 +130,16 @@ pub fn replace_configs(
         let (before, after) = (values(&current), values(&wanted));
         strandline_config::tiered::check_change(&before, &after)
             .and_then(|()| strandline_config::mirror::check_change(&before, &after))
-            .map_err(|sentence| ApiError::new(ErrorCode::INVALID_CONFIG, sentence))?;
+            .map_err(|message| ApiError::new(ErrorCode::INVALID_CONFIG, message))?;
         if strandline_config::mirror::is_stopping(&after) && !supported_by_all(image, MIRROR_FEATURE.0, KNOWS_STOPPING)
         {
-            let sentence = "mirror.state=stopping needs a newer release on some brokers, which would accept writes";
-            return Err(ApiError::new(ErrorCode::INVALID_CONFIG, sentence));
+            let message = "mirror.state=stopping needs a newer release on some brokers, which would accept writes";
+            return Err(ApiError::new(ErrorCode::INVALID_CONFIG, message));
         }
     }
     let min_changes = current.get(MIN_IN_SYNC) != wanted.get(MIN_IN_SYNC);
     if min_changes && is_elr_enabled(image) && kind == ResourceType::Broker {
-        let reject = |sentence: &str| Err(ApiError::new(ErrorCode::INVALID_CONFIG, sentence));
+        let reject = |message: &str| Err(ApiError::new(ErrorCode::INVALID_CONFIG, message));
         match (name.is_empty(), wanted.get(MIN_IN_SYNC)) {
             (false, _) => return reject("Broker-level min.insync.replicas cannot be altered while ELR is enabled."),
             (true, None) => return reject("Cluster level min.insync.replicas cannot be removed while ELR is enabled."),

@@ -50,9 +50,9 @@ pub struct NewDelegationToken {
 /// DELEGATION_TOKEN_REQUEST_NOT_ALLOWED
 pub fn may_use_tokens(client: &Principal, is_delegated: bool) -> Result<(), ApiError> {
     if is_delegated || *client == Principal::anonymous() {
-        let sentence = "the client must log in, or have a certificate: an anonymous client, or a login by delegation \
+        let message = "the client must log in, or have a certificate: an anonymous client, or a login by delegation \
                         token, may not do this";
-        return Err(ApiError::new(ErrorCode::DELEGATION_TOKEN_REQUEST_NOT_ALLOWED, sentence));
+        return Err(ApiError::new(ErrorCode::DELEGATION_TOKEN_REQUEST_NOT_ALLOWED, message));
     }
     Ok(())
 }
@@ -65,8 +65,8 @@ pub fn check_renewers(renewers: &[Principal]) -> Result<(), ApiError> {
     match renewers.iter().find(|renewer| renewer.kind != Principal::USER) {
         None => Ok(()),
         Some(other) => {
-            let sentence = format!("{other} cannot renew a delegation token: it must be a user, as in User:alice");
-            Err(ApiError::new(ErrorCode::INVALID_PRINCIPAL_TYPE, sentence))
+            let message = format!("{other} cannot renew a delegation token: it must be a user, as in User:alice");
+            Err(ApiError::new(ErrorCode::INVALID_PRINCIPAL_TYPE, message))
         }
     }
 }
@@ -145,8 +145,8 @@ fn find<'a>(
 ) -> Result<&'a DelegationToken, ApiError> {
     let found = image.delegation_tokens().iter().find(|token| rules.key.is_hmac(&token.id, hmac));
     found.ok_or_else(|| {
-        let sentence = "there is no delegation token with this HMAC: it may have expired, or it was deleted";
-        ApiError::new(ErrorCode::DELEGATION_TOKEN_NOT_FOUND, sentence)
+        let message = "there is no delegation token with this HMAC: it may have expired, or it was deleted";
+        ApiError::new(ErrorCode::DELEGATION_TOKEN_NOT_FOUND, message)
     })
 }
 
@@ -154,8 +154,8 @@ fn check_valid(token: &DelegationToken, now: Timestamp) -> Result<(), ApiError> 
     match token.is_expired(now) {
         false => Ok(()),
         true => {
-            let sentence = format!("the delegation token {} has expired", token.id);
-            Err(ApiError::new(ErrorCode::DELEGATION_TOKEN_EXPIRED, sentence))
+            let message = format!("the delegation token {} has expired", token.id);
+            Err(ApiError::new(ErrorCode::DELEGATION_TOKEN_EXPIRED, message))
         }
     }
 }
@@ -164,8 +164,8 @@ fn check_client(token: &DelegationToken, client: &Principal) -> Result<(), ApiEr
     match token.is_owner_or_renewer(client) {
         true => Ok(()),
         false => {
-            let sentence = format!("{client} is neither the owner nor a renewer of the delegation token {}", token.id);
-            Err(ApiError::new(ErrorCode::DELEGATION_TOKEN_OWNER_MISMATCH, sentence))
+            let message = format!("{client} is neither the owner nor a renewer of the delegation token {}", token.id);
+            Err(ApiError::new(ErrorCode::DELEGATION_TOKEN_OWNER_MISMATCH, message))
         }
     }
 }

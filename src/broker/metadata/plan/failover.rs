@@ -110,7 +110,7 @@ pub fn elect_unclean(
 /// a follower that is fenced or has restarted, INVALID_REQUEST.
 pub fn alter_isr(image: &MetadataImage, request: &AlterIsr) -> MetadataRecordsResult {
     let (leader, broker_epoch) = request.leader;
-    let reject = |code, sentence: String| Err(ApiError::new(code, sentence));
+    let reject = |code, message: String| Err(ApiError::new(code, message));
     match image.broker(leader) {
         Some(broker) if broker.epoch == broker_epoch => {}
         known => {
@@ -153,22 +153,22 @@ pub fn alter_isr(image: &MetadataImage, request: &AlterIsr) -> MetadataRecordsRe
     let isr: Vec<NodeId> = request.isr.iter().map(|(node, _)| *node).collect();
     let is_valid_member = |(at, node): (usize, &NodeId)| partition.replicas.contains(node) && !isr[..at].contains(node);
     if !isr.contains(&leader) || !isr.iter().enumerate().all(is_valid_member) {
-        let sentence = format!(
+        let message = format!(
             "the requested ISR of {name} is {isr:?}: it must have leader {leader}, and only replicas from \
                      {:?}, each once",
             partition.replicas
         );
-        return reject(ErrorCode::INVALID_REQUEST, sentence);
+        return reject(ErrorCode::INVALID_REQUEST, message);
     }
     let ready = |(node, epoch): &&(NodeId, i64)| {
         image.broker(*node).is_some_and(|broker| broker.is_active() && (*epoch == -1 || *epoch == broker.epoch))
     };
     if let Some((node, epoch)) = request.isr.iter().find(|one| !ready(one)) {
-        let sentence = format!(
+        let message = format!(
             "the requested ISR of {name} has broker {node} at epoch {epoch}, which is fenced, has \
                                 left or has restarted"
         );
-        return reject(ErrorCode::INELIGIBLE_REPLICA, sentence);
+        return reject(ErrorCode::INELIGIBLE_REPLICA, message);
     }
     let mut change = PartitionChangeBuilder::new(image, topic, index).ok_or_else(unknown)?;
     change.isr = isr;
@@ -200,14 +200,14 @@ pub fn elect_leader(
         ElectionType::Unclean => partition.leader != NO_LEADER,
     };
     if is_not_needed {
-        let sentence = format!("{name} is led by {} already", partition.leader);
-        return Err(ApiError::new(ErrorCode::ELECTION_NOT_NEEDED, sentence));
+        let message = format!("{name} is led by {} already", partition.leader);
+        return Err(ApiError::new(ErrorCode::ELECTION_NOT_NEEDED, message));
     }
     let record = match election_type {
         ElectionType::Preferred => {
             let leader = first_ready(image, &[preferred], &partition.isr).ok_or_else(|| {
-                let sentence = format!("{name}: the preferred leader {preferred} is fenced, full or not in sync");
-                ApiError::new(ErrorCode::PREFERRED_LEADER_NOT_AVAILABLE, sentence)
+                let message = format!("{name}: the preferred leader {preferred} is fenced, full or not in sync");
+                ApiError::new(ErrorCode::PREFERRED_LEADER_NOT_AVAILABLE, message)
             })?;
             PartitionChangeRecord { leader, ..change_of(topic, index) }
         }
@@ -219,12 +219,12 @@ pub fn elect_leader(
             });
             let record = changed.filter(|record| record.leader >= 0);
             record.ok_or_else(|| {
-                let sentence = format!(
+                let message = format!(
                     "{name} has no leader, because none of its replicas {:?} is \
                                         running",
                     partition.replicas
                 );
-                ApiError::new(ErrorCode::ELIGIBLE_LEADERS_NOT_AVAILABLE, sentence)
+                ApiError::new(ErrorCode::ELIGIBLE_LEADERS_NOT_AVAILABLE, message)
             })?
         }
     };

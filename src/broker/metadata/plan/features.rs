@@ -189,8 +189,8 @@ pub fn update_features(
     for update in updates {
         let FeatureUpdate { name, level, .. } = update;
         may_update(image, node, update).map_err(|reason| {
-            let sentence = format!("Invalid update version {level} for feature {name}. {reason}");
-            ApiError::new(ErrorCode::INVALID_UPDATE_VERSION, sentence)
+            let message = format!("Invalid update version {level} for feature {name}. {reason}");
+            ApiError::new(ErrorCode::INVALID_UPDATE_VERSION, message)
         })?;
         if level_of(image, name) != *level || unset(image).any(|(unset, _)| unset == name) {
             records.push(level_record(name, *level));

@@ -54,8 +54,8 @@ pub fn heartbeat(
         return Err(ApiError::new(ErrorCode::BROKER_ID_NOT_REGISTERED, format!("no broker {id} is registered")));
     };
     if broker.epoch != beat.epoch {
-        let sentence = format!("broker {id} is registered at epoch {}, not at {}", broker.epoch, beat.epoch);
-        return Err(ApiError::new(ErrorCode::STALE_BROKER_EPOCH, sentence));
+        let message = format!("broker {id} is registered at epoch {}, not at {}", broker.epoch, beat.epoch);
+        return Err(ApiError::new(ErrorCode::STALE_BROKER_EPOCH, message));
     }
     let status = |is_fenced, may_stop| BrokerStatus { is_fenced, may_stop };
     if broker.fenced {

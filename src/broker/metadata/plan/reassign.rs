@@ -76,19 +76,19 @@ fn begin(change: &mut PartitionChangeBuilder<'_>, partition: &PartitionImage, ta
 /// Reverts a reassignment: added replicas are removed, and the old ones stay.
 fn revert(change: &mut PartitionChangeBuilder<'_>, partition: &PartitionImage, name: &str) -> Result<(), ApiError> {
     if !partition.is_reassigning() {
-        let sentence = format!("{name} is not being reassigned");
-        return Err(ApiError::new(ErrorCode::NO_REASSIGNMENT_IN_PROGRESS, sentence));
+        let message = format!("{name} is not being reassigned");
+        return Err(ApiError::new(ErrorCode::NO_REASSIGNMENT_IN_PROGRESS, message));
     }
     let stays = |node: &NodeId| !partition.adding.contains(node);
     change.replicas.retain(stays);
     change.isr.retain(stays);
     if change.isr.is_empty() {
-        let sentence = format!(
+        let message = format!(
             "the reassignment of {name} cannot be cancelled: only the new replicas {:?} are in sync, so records would \
              be lost",
             partition.isr
         );
-        return Err(ApiError::new(ErrorCode::INVALID_REPLICA_ASSIGNMENT, sentence));
+        return Err(ApiError::new(ErrorCode::INVALID_REPLICA_ASSIGNMENT, message));
     }
     change.adding.clear();
     change.removing.clear();
@@ -101,11 +101,11 @@ fn check_factor(name: &str, partition: &PartitionImage, target: &[NodeId]) -> Re
     if factor == target.len() {
         return Ok(());
     }
-    let sentence = format!(
+    let message = format!(
         "the replication factor of {name} is {factor}, and this request may not change it: {target:?} has {} replicas",
         target.len()
     );
-    Err(ApiError::new(ErrorCode::INVALID_REPLICATION_FACTOR, sentence))
+    Err(ApiError::new(ErrorCode::INVALID_REPLICATION_FACTOR, message))
 }
 
 #[cfg(test)]

@@ -56,8 +56,8 @@ pub fn alter_scram(
             Some(0) => continue,
             Some(count) if *count > 1 => {
                 *count = 0;
-                let sentence = "A user credential cannot be altered twice in the same request";
-                Err(ApiError::new(ErrorCode::DUPLICATE_RESOURCE, sentence))
+                let message = "A user credential cannot be altered twice in the same request";
+                Err(ApiError::new(ErrorCode::DUPLICATE_RESOURCE, message))
             }
             _ => record(image, change).map(|record| records.push(record)),
         };
@@ -67,7 +67,7 @@ pub fn alter_scram(
 }
 
 fn record(image: &MetadataImage, change: ScramCredentialChange) -> Result<MetadataRecord, ApiError> {
-    let unacceptable = |sentence: &str| ApiError::new(ErrorCode::UNACCEPTABLE_CREDENTIAL, sentence);
+    let unacceptable = |message: &str| ApiError::new(ErrorCode::UNACCEPTABLE_CREDENTIAL, message);
     let ScramCredentialChange { user, mechanism, new } = change;
     if user.is_empty() {
         return Err(unacceptable("Username must not be empty"));
@@ -79,8 +79,8 @@ fn record(image: &MetadataImage, change: ScramCredentialChange) -> Result<Metada
         return match image.scram(hash, &user) {
             Some(_) => Ok(MetadataRecord::RemoveUserScram(RemoveUserScramCredentialRecord { name, mechanism })),
             None => {
-                let sentence = "Attempt to delete a user credential that does not exist";
-                Err(ApiError::new(ErrorCode::RESOURCE_NOT_FOUND, sentence))
+                let message = "Attempt to delete a user credential that does not exist";
+                Err(ApiError::new(ErrorCode::RESOURCE_NOT_FOUND, message))
             }
         };
     };

@@ -64,25 +64,25 @@ pub fn create_topic(image: &MetadataImage, request: &CreateTopic, broker: &Arc<C
     if request.name.contains(['.', '_'])
         && let Some(other) = image.topics().find(|topic| topic_name::collide(&topic.name, &request.name))
     {
-        let sentence = format!(
+        let message = format!(
             "topic '{}' collides with existing topic '{}': metric names replace '.' with '_'",
             request.name, other.name
         );
-        return Err(ApiError::new(ErrorCode::INVALID_TOPIC_EXCEPTION, sentence));
+        return Err(ApiError::new(ErrorCode::INVALID_TOPIC_EXCEPTION, message));
     }
     let assignments = assign(image, request, broker)?;
     let values = ConfigValues::topic(&request.name, broker.clone(), &request.configs)?;
     if mirror::mirrored_cluster(&values).is_some() && !supported_by_all(image, MIRROR_FEATURE.0, KNOWS_MIRRORING) {
-        let sentence =
+        let message =
             "mirror.state needs a newer release on some brokers, which would accept writes: upgrade them first";
-        return Err(ApiError::new(ErrorCode::INVALID_CONFIG, sentence));
+        return Err(ApiError::new(ErrorCode::INVALID_CONFIG, message));
     }
     // A restored topic's records keep their original leader epochs, so new records must use later epochs.
     let origin = values.get(topic::REMOTE_LOG_RESTORE_FROM).as_deref().and_then(tiered::TopicOrigin::parse);
     let first_epoch = origin.as_ref().map_or(0, |origin| origin.epoch);
     if let Some(origin) = &origin {
         tiered::check_new_origin(&request.name, origin)
-            .map_err(|sentence| ApiError::new(ErrorCode::INVALID_CONFIG, sentence))?;
+            .map_err(|message| ApiError::new(ErrorCode::INVALID_CONFIG, message))?;
     }
 
     let id = Uuid::random();
@@ -122,19 +122,19 @@ pub fn create_partitions(
             true => format!("Topic already has {current} partition(s)"),
             false => format!("The topic {name} currently has {current} partition(s); {count} would not be an increase"),
         };
-        let sentence = format!("{problem}: the new number of partitions of topic '{name}' must be more than {current}");
-        return Err(ApiError::new(ErrorCode::INVALID_PARTITIONS, sentence));
+        let message = format!("{problem}: the new number of partitions of topic '{name}' must be more than {current}");
+        return Err(ApiError::new(ErrorCode::INVALID_PARTITIONS, message));
     }
     let new = wanted - current;
     check_partition_limit(new)?;
     let replicas = match assignments {
         Some(assignments) if assignments.len() != new => {
-            let sentence = format!(
+            let message = format!(
                 "there are {} assignments for {new} new partitions of topic '{name}': each must \
                                     have one",
                 assignments.len()
             );
-            return Err(ApiError::new(ErrorCode::INVALID_REPLICA_ASSIGNMENT, sentence));
+            return Err(ApiError::new(ErrorCode::INVALID_REPLICA_ASSIGNMENT, message));
         }
         Some(assignments) => {
             check_assignments(image, assignments, topic.partitions.first().map(|first| first.replicas.len()))?;
@@ -156,11 +156,11 @@ pub(super) fn partition(
     let is_active = |id: &NodeId| image.broker(*id).is_some_and(BrokerImage::is_active);
     let isr: Vec<NodeId> = replicas.iter().copied().filter(is_active).collect();
     let Some(leader) = isr.first().copied() else {
-        let sentence = format!(
+        let message = format!(
             "partition {index} would have no leader, because none of its replicas {replicas:?} is \
                                 running"
         );
-        return Err(ApiError::new(ErrorCode::INVALID_REPLICA_ASSIGNMENT, sentence));
+        return Err(ApiError::new(ErrorCode::INVALID_REPLICA_ASSIGNMENT, message));
     };
     Ok(MetadataRecord::Partition(PartitionRecord {
         partition_id: i32::try_from(index).unwrap_or(i32::MAX),
@@ -181,18 +181,18 @@ const UNASSIGNED_DIRECTORY: Uuid = Uuid::ZERO;
 fn assign(image: &MetadataImage, request: &CreateTopic, broker: &ConfigValues) -> Result<Vec<Vec<NodeId>>, ApiError> {
     if !request.assignments.is_empty() {
         if request.partitions != -1 || request.replication_factor != -1 {
-            let sentence = "a topic with assignments must have -1 as its number of partitions and as its replication \
+            let message = "a topic with assignments must have -1 as its number of partitions and as its replication \
                             factor";
-            return Err(ApiError::new(ErrorCode::INVALID_REQUEST, sentence));
+            return Err(ApiError::new(ErrorCode::INVALID_REQUEST, message));
         }
         check_partition_limit(request.assignments.len())?;
         for (expected, index) in (0..).zip(request.assignments.keys()) {
             if *index != expected {
-                let sentence = format!(
+                let message = format!(
                     "partition {expected} has no assignment: the partitions must be numbered from 0 \
                                         without a gap"
                 );
-                return Err(ApiError::new(ErrorCode::INVALID_REPLICA_ASSIGNMENT, sentence));
+                return Err(ApiError::new(ErrorCode::INVALID_REPLICA_ASSIGNMENT, message));
             }
         }
         let assignments: Vec<Vec<NodeId>> = request.assignments.values().cloned().collect();
@@ -201,23 +201,23 @@ fn assign(image: &MetadataImage, request: &CreateTopic, broker: &ConfigValues) -
     }
     let partitions = if request.partitions == -1 { broker.get(broker_key::NUM_PARTITIONS) } else { request.partitions };
     let partitions = usize::try_from(partitions).ok().filter(|count| *count > 0).ok_or_else(|| {
-        let sentence = format!(
+        let message = format!(
             "Number of partitions was set to an invalid non-positive value: {} partitions were requested for topic \
              '{}', and it must have at least 1",
             request.partitions, request.name
         );
-        ApiError::new(ErrorCode::INVALID_PARTITIONS, sentence)
+        ApiError::new(ErrorCode::INVALID_PARTITIONS, message)
     })?;
     let factor = match request.replication_factor {
         -1 => broker.get(broker_key::DEFAULT_REPLICATION_FACTOR),
         factor => i32::from(factor),
     };
     let factor = usize::try_from(factor).ok().filter(|count| *count > 0).ok_or_else(|| {
-        let sentence = format!(
+        let message = format!(
             "Replication factor must be larger than 0: {} was requested for topic '{}'",
             request.replication_factor, request.name
         );
-        ApiError::new(ErrorCode::INVALID_REPLICATION_FACTOR, sentence)
+        ApiError::new(ErrorCode::INVALID_REPLICATION_FACTOR, message)
     })?;
     check_partition_limit(partitions)?;
     spread(image, partitions, factor)
@@ -247,11 +247,11 @@ fn spread(image: &MetadataImage, count: usize, factor: usize) -> Result<Vec<Vec<
             true => String::new(),
             false => format!(" besides {cordoned:?}, which are cordoned (cordoned.log.dirs)"),
         };
-        let sentence = format!(
+        let message = format!(
             "Unable to replicate the partition {factor} time(s): The target replication factor of {factor} cannot be \
              reached because {there}{besides}"
         );
-        return Err(ApiError::new(ErrorCode::INVALID_REPLICATION_FACTOR, sentence));
+        return Err(ApiError::new(ErrorCode::INVALID_REPLICATION_FACTOR, message));
     }
     let first = image.partitions();
     let mut placed = placement::place(&active, first, count, factor.min(active.len()));
@@ -274,8 +274,8 @@ fn check_assignments(
         check_replicas(image, assignment, &[])?;
         if assignment.len() != expected {
             let have = assignment.len();
-            let sentence = format!("an assignment has {have} replicas: the other partitions have {expected}");
-            return Err(ApiError::new(ErrorCode::INVALID_REPLICA_ASSIGNMENT, sentence));
+            let message = format!("an assignment has {have} replicas: the other partitions have {expected}");
+            return Err(ApiError::new(ErrorCode::INVALID_REPLICA_ASSIGNMENT, message));
         }
     }
     Ok(())
@@ -283,7 +283,7 @@ fn check_assignments(
 
 /// Validates one partition's replica list. A cordoned broker is allowed only if it is already in `current`.
 pub(super) fn check_replicas(image: &MetadataImage, replicas: &[NodeId], current: &[NodeId]) -> Result<(), ApiError> {
-    let reject = |sentence: String| Err(ApiError::new(ErrorCode::INVALID_REPLICA_ASSIGNMENT, sentence));
+    let reject = |message: String| Err(ApiError::new(ErrorCode::INVALID_REPLICA_ASSIGNMENT, message));
     if replicas.is_empty() {
         return reject("an assignment has no replicas: it must have at least one".to_owned());
     }
@@ -303,9 +303,9 @@ pub(super) fn check_replicas(image: &MetadataImage, replicas: &[NodeId], current
 
 fn check_partition_limit(partitions: usize) -> Result<(), ApiError> {
     if partitions > MAX_PARTITIONS_PER_REQUEST {
-        let sentence =
+        let message =
             format!("the request has {partitions} new partitions: it may have at most {MAX_PARTITIONS_PER_REQUEST}");
-        return Err(ApiError::new(ErrorCode::POLICY_VIOLATION, sentence));
+        return Err(ApiError::new(ErrorCode::POLICY_VIOLATION, message));
     }
     Ok(())
 }

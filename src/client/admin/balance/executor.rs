@@ -160,7 +160,7 @@ impl<'a> ReassignmentExecutor<'a> {
             });
             match mismatch {
                 None => return Ok(()),
-                Some(sentence) if clock.monotonic() > deadline => return Err(ClientError::invalid(sentence)),
+                Some(message) if clock.monotonic() > deadline => return Err(ClientError::invalid(message)),
                 Some(_) => clock.sleep(POLL_INTERVAL).await,
             }
         }

@@ -87,8 +87,8 @@ impl BalancerClusterModel {
             let has_replicas = survey.partitions.iter().any(|partition| partition.replicas.contains(id));
             if !has_replicas && admin.lists_fenced_brokers().await? && survey.misdirected.is_empty() {
                 let ids: Vec<NodeId> = survey.brokers.iter().map(|broker| broker.id).collect();
-                let (code, sentence) = (ErrorCode::BROKER_ID_NOT_REGISTERED, format!("the brokers are {ids:?}"));
-                return Err(ClientError::with_message(code, format!("drain broker {id}"), Some(&sentence)));
+                let (code, message) = (ErrorCode::BROKER_ID_NOT_REGISTERED, format!("the brokers are {ids:?}"));
+                return Err(ClientError::with_message(code, format!("drain broker {id}"), Some(&message)));
             }
             survey.brokers.push(BalancerBroker { id: *id, rack: None, role: ReplicaPlacementEligibility::Leaving });
         }
@@ -101,11 +101,11 @@ impl BalancerClusterModel {
         let Some(stored) = self.stored.get(&id) else { return admin.require_all_topics(&context).await };
         let hidden = stored.intersection(&self.hidden).cloned().collect();
         let Some(topic) = admin.first_forbidden(hidden).await? else { return Ok(()) };
-        let sentence = format!(
+        let message = format!(
             "it has replicas of topic {topic}, which this user is not authorized to describe: grant DESCRIBE on all \
              topics"
         );
-        Err(ClientError::with_message(ErrorCode::TOPIC_AUTHORIZATION_FAILED, context, Some(&sentence)))
+        Err(ClientError::with_message(ErrorCode::TOPIC_AUTHORIZATION_FAILED, context, Some(&message)))
     }
 
     /// Reads the brokers, and returns the size of each partition's largest replica.
@@ -161,14 +161,14 @@ impl BalancerClusterModel {
         let (leaving, open) =
             (with_role(ReplicaPlacementEligibility::Leaving), with_role(ReplicaPlacementEligibility::Open));
         let refused =
-            |code, sentence: String| ClientError::with_message(code, format!("drain {leaving:?}"), Some(&sentence));
+            |code, message: String| ClientError::with_message(code, format!("drain {leaving:?}"), Some(&message));
         let plan = plan::drain(&self.brokers, &self.partitions).map_err(|TooFewBrokers { partition }| {
             let (name, factor) = (&self.names[partition], self.partitions[partition].replicas.len());
-            let sentence = format!(
+            let message = format!(
                 "{name} has {factor} replicas, but only brokers {open:?} can accept new ones: add a broker, or \
                  reassign it to fewer replicas"
             );
-            refused(ErrorCode::INVALID_REPLICATION_FACTOR, sentence)
+            refused(ErrorCode::INVALID_REPLICATION_FACTOR, message)
         })?;
         let sources = |index: &usize| {
             let name = &self.names[*index];
@@ -185,10 +185,10 @@ impl BalancerClusterModel {
             .map(|replicas| (name, replicas))
         };
         if let Some((name, replicas)) = self.leaderless.iter().find_map(sources) {
-            let sentence = format!(
+            let message = format!(
                 "{name} has no leader to copy from: start one of its brokers {replicas:?}, or delete its topic"
             );
-            return Err(refused(ErrorCode::LEADER_NOT_AVAILABLE, sentence));
+            return Err(refused(ErrorCode::LEADER_NOT_AVAILABLE, message));
         }
         let mut report = self.report(&plan.moves);
         if plan.fewer_racks > 0 {

@@ -174,9 +174,9 @@ impl Admin {
                     break;
                 }
                 if round == MAX_DRAIN_ROUNDS {
-                    let sentence =
+                    let message =
                         format!("brokers {leaving:?} keep getting new replicas: stop creating topics, and drain again");
-                    return Err(ClientError::invalid(sentence));
+                    return Err(ClientError::invalid(message));
                 }
                 report.moves.extend(moves.iter().cloned());
             }
@@ -216,15 +216,15 @@ impl Admin {
             let is_known = |id: &NodeId| survey.brokers.iter().any(|broker| broker.id == *id);
             if target.is_empty() || distinct.len() < target.len() || !target.iter().all(is_known) {
                 let ids: Vec<NodeId> = survey.brokers.iter().map(|broker| broker.id).collect();
-                let sentence = format!("invalid replicas {target:?}: expected distinct brokers from {ids:?}");
+                let message = format!("invalid replicas {target:?}: expected distinct brokers from {ids:?}");
                 let code = ErrorCode::INVALID_REPLICA_ASSIGNMENT;
-                return Err(ClientError::with_message(code, format!("reassign {partition}"), Some(&sentence)));
+                return Err(ClientError::with_message(code, format!("reassign {partition}"), Some(&message)));
             }
             let is_new = |id: &&NodeId| !survey.partitions[index].replicas.contains(id);
             if let Some(id) = target.iter().filter(is_new).find(|id| survey.cordoned.contains(id)) {
-                let sentence = format!("broker {id} is cordoned: run `strandline cluster uncordon {id}` first");
+                let message = format!("broker {id} is cordoned: run `strandline cluster uncordon {id}` first");
                 let code = ErrorCode::INVALID_REPLICA_ASSIGNMENT;
-                return Err(ClientError::with_message(code, format!("reassign {partition}"), Some(&sentence)));
+                return Err(ClientError::with_message(code, format!("reassign {partition}"), Some(&message)));
             }
             if survey.partitions[index].replicas != *target {
                 planned.push((index, target.clone()));

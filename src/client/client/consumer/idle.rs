@@ -223,7 +223,7 @@ mod tests {
     async fn idle_consumer_logs_the_reason_once() {
         // With a single subscriber, `tracing` disables an event for all threads if a thread without one logs it first.
         let _second = tracing::Dispatch::new(WarningLogSubscriber(|_, _| ()));
-        let _logs = tracing::subscriber::set_default(WarningLogSubscriber(|_, sentence| LOGGED.lock().push(sentence)));
+        let _logs = tracing::subscriber::set_default(WarningLogSubscriber(|_, message| LOGGED.lock().push(message)));
         let (mut late, clock) = consumer(&[]);
         for _ in 0..2 {
             assert!(while_time_passes(&clock, late.poll(None, LONG)).await.unwrap().batches.is_empty());

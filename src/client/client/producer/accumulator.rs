@@ -184,8 +184,8 @@ impl RecordAccumulator {
             None => self.clock.now(),
             Some(timestamp) if timestamp >= 0 => timestamp,
             Some(timestamp) => {
-                let sentence = format!("timestamp is {timestamp}: it must be at least 0, milliseconds since 1970");
-                return Err(RecordAppendRejection::Never(ClientError::invalid(sentence)));
+                let message = format!("timestamp is {timestamp}: it must be at least 0, milliseconds since 1970");
+                return Err(RecordAppendRejection::Never(ClientError::invalid(message)));
             }
         };
         let mut inner = queue.inner.lock();
@@ -262,8 +262,8 @@ impl RecordAccumulator {
         } else {
             (self.memory.limit, "buffer.memory")
         };
-        let sentence = format!("the record takes up to {bound} bytes, and {key} allows {limit}");
-        ClientError::with_message(ErrorCode::MESSAGE_TOO_LARGE, "send", Some(&sentence))
+        let message = format!("the record takes up to {bound} bytes, and {key} allows {limit}");
+        ClientError::with_message(ErrorCode::MESSAGE_TOO_LARGE, "send", Some(&message))
     }
 
     /// Creates the queues of a topic's partitions, or adds queues for new partitions.

@@ -317,8 +317,8 @@ impl TxnStateMachine {
             TransactionPhase::Ending { committed: true, .. } | TransactionPhase::Ended { committed: true }
                 if !committed && !self.current.is_examined =>
             {
-                let sentence = "the commit was sent, so the transaction cannot be aborted: commit it again";
-                Err(ClientError::invalid(sentence))
+                let message = "the commit was sent, so the transaction cannot be aborted: commit it again";
+                Err(ClientError::invalid(message))
             }
             TransactionPhase::Ending { committed: false, .. } | TransactionPhase::Ended { committed: false }
                 if committed =>

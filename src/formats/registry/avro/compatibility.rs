@@ -260,13 +260,13 @@ mod tests {
         let (old, new) = (record(r#"{"name":"a","type":"int"}"#), record(r#"{"name":"b","type":"int"}"#));
         let backward = differences(&new, &old, SchemaPair { old: "version 3", new_reads: true });
         assert_eq!(
-            backward[0].sentence,
+            backward[0].message,
             "field \"b\" of R has no default in the new schema, and version 3 lacks the field: give it a default, as in \
              \"default\": null"
         );
         assert_eq!((backward.len(), backward[0].path.as_str()), (1, "/fields/0"));
         let forward = differences(&old, &new, SchemaPair { old: "version 3", new_reads: false });
-        assert!(forward[0].sentence.ends_with("and the new schema lacks the field: keep the field"));
+        assert!(forward[0].message.ends_with("and the new schema lacks the field: keep the field"));
     }
 
     #[test]

@@ -37,7 +37,7 @@ impl OAuthTokenSource for Issuer {
                 () = clock.sleep(self.timeout) => Err(format!("{} did not respond within {:?}", self.url.host, self.timeout)),
             };
             let temporary =
-                |reason| OAuthTokenError { sentence: format!("the token endpoint at {reason}"), retriable: true };
+                |reason| OAuthTokenError { message: format!("the token endpoint at {reason}"), retriable: true };
             token_of(&self.url.host, &response.map_err(temporary)?.0, clock.now())
         })
     }

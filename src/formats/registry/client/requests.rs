@@ -42,10 +42,10 @@ impl RegistryClient {
                 Some(tokens) => match tokens.current(&self.transport, &self.clock).await {
                     Ok(token) => Some(format!("Bearer {}", token.value.reveal())),
                     Err(error) if error.retriable => {
-                        problem = error.sentence;
+                        problem = error.message;
                         continue;
                     }
-                    Err(error) => return Err(RegistryError::Unreachable(error.sentence)),
+                    Err(error) => return Err(RegistryError::Unreachable(error.message)),
                 },
             };
             for url in &self.settings.urls {

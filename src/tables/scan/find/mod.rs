@@ -76,7 +76,7 @@ impl SearchResult {
         let more =
             format!("more records match: showing the oldest {count}; increase {option}, or choose a later start");
         let own = [(!topics.is_empty(), unreadable), (self.has_more, more)];
-        own.into_iter().filter(|(holds, _)| *holds).map(|(_, sentence)| sentence).chain(self.notes.clone()).collect()
+        own.into_iter().filter(|(holds, _)| *holds).map(|(_, message)| message).chain(self.notes.clone()).collect()
     }
 }
 

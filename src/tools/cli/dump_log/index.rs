@@ -43,7 +43,7 @@ fn segment_beside(path: &Path, base: Offset, findings: &mut Findings) -> Result<
 }
 
 fn io_failure(path: &Path, error: &io::Error) -> Failure {
-    Failure::Sentence(format!("{}: {error}", path.display()))
+    Failure::Message(format!("{}: {error}", path.display()))
 }
 
 /// Prints and checks an offset index.

@@ -103,9 +103,9 @@ impl Export {
     ) -> Result<(Reader, Option<i32>), Problem> {
         let plan = Plan::new(console, topic, search).await?;
         if let Some(partition) = plan.unavailable.first() {
-            let sentence =
+            let message =
                 format!("the leader of {}-{partition} is not responding: the export would be incomplete", topic.name);
-            return Err(Problem::failed(sentence));
+            return Err(Problem::failed(message));
         }
         Ok((
             Reader::new(

@@ -13,7 +13,7 @@ use strandline_record::batches;
 
 use super::record::{Record, TruncationLimits, decode};
 use crate::answer::{Params, Problem, content_disposition};
-use crate::{Console, PATIENCE, OPTIONAL_TIMEOUT, topics};
+use crate::{Console, OPTIONAL_TIMEOUT, PATIENCE, topics};
 
 /// The truncation limits for the JSON response. A larger value can be downloaded as a file.
 const DETAIL_LIMITS: TruncationLimits = TruncationLimits { bytes: 1 << 20, headers: 1_000, is_readable: false };

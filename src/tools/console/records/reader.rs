@@ -233,8 +233,9 @@ impl FetchContext {
             let filter = self.filter.clone();
             let limits = self.limits;
             // The filter may block on the registry, so it must not run on an async worker thread.
-            let reading =
-                tokio::task::spawn_blocking(move || Chunk::from_fetched(fetched?, &partition, start..end, &filter, limits));
+            let reading = tokio::task::spawn_blocking(move || {
+                Chunk::from_fetched(fetched?, &partition, start..end, &filter, limits)
+            });
             let chunk = reading.await.map_err(|_| ClientError::Closed("console"))??;
 
             loaded[index].items.extend(chunk.items);

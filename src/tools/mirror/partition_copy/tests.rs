@@ -6,7 +6,8 @@ use strandline_record::{Batch, BatchBuilder, BatchOptions, BatchProducerFields, 
 
 use super::*;
 
-const SPEC: TopicSpec = TopicSpec { source_id: Uuid([1; 16]), target_id: Uuid([2; 16]), tombstones_ms: None, synced: 0 };
+const SPEC: TopicSpec =
+    TopicSpec { source_id: Uuid([1; 16]), target_id: Uuid([2; 16]), tombstones_ms: None, synced: 0 };
 const LEADER: Leader = (1, 3);
 
 fn id() -> TopicPartition {

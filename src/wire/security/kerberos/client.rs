@@ -115,11 +115,11 @@ impl KerberosInitiator {
                 (begun, _) => begun,
             };
             begun.map_err(|problem| OAuthTokenError {
-                sentence: initiator.explain(&problem, &host),
+                message: initiator.explain(&problem, &host),
                 retriable: problem.reason == KerberosErrorKind::Unreachable,
             })
         });
-        beginning.await.unwrap_or_else(|error| Err(OAuthTokenError { sentence: error.to_string(), retriable: true }))
+        beginning.await.unwrap_or_else(|error| Err(OAuthTokenError { message: error.to_string(), retriable: true }))
     }
 
     fn first(

@@ -148,8 +148,8 @@ impl GssApiLibrary {
             return Ok(library);
         }
         if cfg!(windows) {
-            let sentence = "Kerberos (GSSAPI) does not work on Windows: use SCRAM or OAUTHBEARER, or run in WSL";
-            return Err(KerberosError::other(sentence.to_owned()));
+            let message = "Kerberos (GSSAPI) does not work on Windows: use SCRAM or OAUTHBEARER, or run in WSL";
+            return Err(KerberosError::other(message.to_owned()));
         }
         let name = std::env::var(VARIABLE).ok().filter(|name| !name.is_empty()).unwrap_or_else(|| FILE.to_owned());
         let library = open(&name).map_err(|cause| {

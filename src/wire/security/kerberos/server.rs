@@ -65,7 +65,7 @@ impl KerberosAcceptor {
             KerberosPrincipal::parse(principal).and_then(|principal| self.rules.apply(&principal, realm.as_deref()));
         user.ok_or_else(|| {
             let cause = format!("{NO_RULE} has a user for {principal}");
-            SaslResponse::Refused { sentence: format!("Authentication failed: {cause}"), cause }
+            SaslResponse::Refused { message: format!("Authentication failed: {cause}"), cause }
         })
     }
 }
@@ -93,7 +93,7 @@ impl KerberosSaslServer {
     fn answer(&mut self, message: &[u8], acceptor: &KerberosAcceptor) -> Result<SaslResponse, SaslResponse> {
         let (mut context, own) = match std::mem::take(&mut self.0) {
             KerberosServerStage::First => acceptor.begin().map_err(|problem| SaslResponse::Refused {
-                sentence: "Authentication failed: the broker cannot use its Kerberos library or its keytab".to_owned(),
+                message: "Authentication failed: the broker cannot use its Kerberos library or its keytab".to_owned(),
                 cause: problem.text,
             })?,
             KerberosServerStage::Ticket(context, own) => (context, own),
@@ -139,5 +139,5 @@ fn refused(KerberosError { reason, text }: KerberosError) -> SaslResponse {
         }
         _ => "the Kerberos ticket is invalid",
     };
-    SaslResponse::Refused { sentence: format!("Authentication failed: {what}"), cause: format!("{what} ({text})") }
+    SaslResponse::Refused { message: format!("Authentication failed: {what}"), cause: format!("{what} ({text})") }
 }

@@ -72,8 +72,8 @@ impl fmt::Display for SaslMechanism {
 pub struct SaslError(pub String);
 
 impl From<&str> for SaslError {
-    fn from(sentence: &str) -> SaslError {
-        SaslError(sentence.to_owned())
+    fn from(message: &str) -> SaslError {
+        SaslError(message.to_owned())
     }
 }
 

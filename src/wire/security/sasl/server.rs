@@ -65,7 +65,7 @@ pub enum SaslResponse {
     /// The login has failed.
     Refused {
         /// The error message to send to the client.
-        sentence: String,
+        message: String,
         /// The reason for the broker's log.
         cause: String,
     },
@@ -73,13 +73,13 @@ pub enum SaslResponse {
 
 impl SaslResponse {
     fn refused(mechanism: SaslMechanism, cause: impl Into<String>) -> SaslResponse {
-        let sentence = match mechanism {
+        let message = match mechanism {
             SaslMechanism::Plain => "Authentication failed: Invalid username or password".to_owned(),
             other => format!(
                 "Authentication failed during authentication due to invalid credentials with SASL mechanism {other}"
             ),
         };
-        SaslResponse::Refused { sentence, cause: cause.into() }
+        SaslResponse::Refused { message, cause: cause.into() }
     }
 }
 
@@ -184,8 +184,8 @@ impl SaslServerExchange {
 
     fn answer_token(&mut self, message: &[u8], accounts: &dyn SaslCredentialStore, now: Timestamp) -> SaslResponse {
         if let SaslExchangeState::TokenRefused(cause) = &self.state {
-            let sentence = String::from_utf8_lossy(&oauthbearer::refusal()).into_owned();
-            return SaslResponse::Refused { sentence, cause: cause.clone() };
+            let error_message = String::from_utf8_lossy(&oauthbearer::refusal()).into_owned();
+            return SaslResponse::Refused { message: error_message, cause: cause.clone() };
         }
         let presented = match oauthbearer::read(message) {
             Ok(presented) => presented,
@@ -388,11 +388,11 @@ mod tests {
     #[test]
     fn rejection_does_not_reveal_whether_the_user_exists() {
         for mechanism in [SaslMechanism::Plain, SaslMechanism::ScramSha256, SaslMechanism::ScramSha512] {
-            let sentence = |user: &str| match log_in(mechanism, user, "wrong").unwrap() {
-                SaslResponse::Refused { sentence, .. } => sentence,
+            let message = |user: &str| match log_in(mechanism, user, "wrong").unwrap() {
+                SaslResponse::Refused { message, .. } => message,
                 other => panic!("{other:?}"),
             };
-            assert_eq!(sentence("app"), sentence("ghost"));
+            assert_eq!(message("app"), message("ghost"));
         }
     }
 
