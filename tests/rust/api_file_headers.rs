@@ -14,7 +14,8 @@ fn api_file_headers_match_the_api_table() {
     let mut violations = Vec::new();
     for api in ApiKey::ALL {
         let spec = api.spec();
-        let (title, served) = (format!("//! {} (key {}): ", spec.name, spec.key), spec.served);
+        let title = format!("//! {} (key {}): ", spec.name, spec.key);
+        let served = spec.served;
         let range = if served.min == served.max { format!("Version {served}") } else { format!("Versions {served}") };
         let verb = if served.min == served.max { "is" } else { "are" };
         for (directory, prefix) in [

@@ -47,7 +47,8 @@ impl BrokerFixture {
     }
 
     fn on(fs: MemoryFs, now: i64, extra: &[(&'static str, &'static str)]) -> BrokerFixture {
-        let (runtime, clock) = (Runtime::new().unwrap(), ManualClock::new(now));
+        let runtime = Runtime::new().unwrap();
+        let clock = ManualClock::new(now);
         let mut fixture = BrokerFixture { runtime, fs, clock, extra: extra.to_vec(), broker: None };
         fixture.start();
         fixture
@@ -382,7 +383,8 @@ fn a_crash_during_compaction_loses_no_key() {
     let end = fixture.fs.operations();
     assert!(end > begin + 10);
     let now = fixture.clock.now();
-    let (mut early, mut late) = (0, 0);
+    let mut early = 0;
+    let mut late = 0;
     for at in begin..=end {
         let image = fixture.fs.crash(at, &mut choices(at as u64));
         let mut after = BrokerFixture::on(image, now, &[]);

@@ -155,7 +155,8 @@ fn index(entries: &[&[u32]]) -> Vec<u8> {
 fn dump_log_checks_indexes_against_their_segment() {
     let (dir, _) = dir_with_segment();
     let write = |name: &str, bytes: &[u8]| fs::write(dir.path().join(name), bytes).unwrap();
-    let (offsets, times) = ("00000000000000000000.index", "00000000000000000000.timeindex");
+    let offsets = "00000000000000000000.index";
+    let times = "00000000000000000000.timeindex";
     // An active segment's index is preallocated and padded with zeros.
     write(offsets, &[index(&[&[3, 88], &[7, 261]]), vec![0; 80]].concat());
     write(times, &[index(&[&[0, 2_000, 3], &[0, 5_000, 7]]), vec![0; 48]].concat());

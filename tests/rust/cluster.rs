@@ -129,7 +129,8 @@ impl ClusterFixture {
     /// Returns the record values in partition 0 of a topic on one broker, up to its high watermark.
     pub(crate) async fn values_at(&self, id: NodeId, topic: &str) -> Vec<String> {
         let partition = self.cluster.broker(id).unwrap().open_partition(topic, 0).await.unwrap();
-        let (reader, end) = (partition.log_reader(), partition.high_watermark());
+        let reader = partition.log_reader();
+        let end = partition.high_watermark();
         let mut values = Vec::new();
         let mut offset = 0;
         while offset < end {
@@ -339,7 +340,8 @@ fn create_topics_waits_for_every_reachable_broker() {
         let paused = fixture.cluster.ids().into_iter().find(|id| *id != fixture.controller()).unwrap();
         admin.network().connection(paused).await.unwrap();
         fixture.cluster.pause_broker(paused).unwrap();
-        let (cluster, topics) = (&fixture.cluster, [NewTopic::new("skuas", 1)]);
+        let cluster = &fixture.cluster;
+        let topics = [NewTopic::new("skuas", 1)];
         // The call must return before a request to the paused broker would time out.
         let made =
             tokio::time::timeout(PATIENCE * 9 / 10, cluster.create_topics(&admin, &topics)).await.unwrap().unwrap();

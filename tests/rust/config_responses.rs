@@ -113,7 +113,8 @@ fn brokers_and_dedicated_controller_keep_separate_configs() {
         node.start();
     }
     let connect = |port: u16| Wire::connect(SocketAddr::from(([127, 0, 0, 1], port)));
-    let (controller, broker) = (&mut connect(nodes[0].controller_port), &mut connect(nodes[2].port));
+    let controller = &mut connect(nodes[0].controller_port);
+    let broker = &mut connect(nodes[2].port);
 
     let rate = "leader.replication.throttled.rate";
     assert_eq!(set(controller, (BROKER, "9"), rate, "1000"), ErrorCode::NONE);

@@ -34,7 +34,8 @@ struct RestartableBroker {
 
 impl RestartableBroker {
     fn new() -> RestartableBroker {
-        let (runtime, dir) = (Runtime::new().unwrap(), tempfile::tempdir().unwrap());
+        let runtime = Runtime::new().unwrap();
+        let dir = tempfile::tempdir().unwrap();
         let mut started = RestartableBroker { runtime, dir, clock: ManualClock::new(1_700_000_000_000), broker: None };
         started.start();
         started
@@ -164,7 +165,8 @@ fn assign(wire: &mut Wire, group: &str, member_id: &str) -> ErrorCode {
 #[test]
 fn consecutive_joins_to_a_new_group_rebalance_immediately() {
     let started = RestartableBroker::new();
-    let (mut first, mut second) = (started.wire(), started.wire());
+    let mut first = started.wire();
+    let mut second = started.wire();
     for wire in [&mut first, &mut second] {
         let request = FindCoordinatorRequest { key: "pilots".into(), ..Default::default() };
         assert_eq!(wire.call(&request, 2).unwrap().error_code, ErrorCode::NONE);

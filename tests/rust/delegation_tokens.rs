@@ -106,7 +106,8 @@ async fn forwarded_request_from_token_authenticated_client_is_rejected() {
 #[tokio::test]
 async fn creating_a_token_for_another_user_requires_permission() {
     let server = server().await;
-    let (alice, scheduler) = (server.client("alice"), server.client("scheduler"));
+    let alice = server.client("alice");
+    let scheduler = server.client("scheduler");
     assert_eq!(create(&alice, None).await.error_code, ErrorCode::NONE);
     let denied = create(&scheduler, Some("alice")).await;
     assert_eq!(denied.error_code, ErrorCode::DELEGATION_TOKEN_AUTHORIZATION_FAILED);
@@ -117,7 +118,8 @@ async fn creating_a_token_for_another_user_requires_permission() {
     // The scheduler created the token, but does not own it.
     assert_eq!(owners(&scheduler, None).await, [""; 0]);
     assert_eq!(owners(&alice, None).await, ["alice", "alice"]);
-    let (token, user) = (format!("DESCRIBE DELEGATION_TOKEN {}", created.token_id), "DESCRIBE_TOKENS USER User:alice");
+    let token = format!("DESCRIBE DELEGATION_TOKEN {}", created.token_id);
+    let user = "DESCRIBE_TOKENS USER User:alice";
     server.allow("scheduler", &token).await;
     assert_eq!(owners(&scheduler, None).await, ["alice"]);
     server.allow("scheduler", user).await;
@@ -127,7 +129,8 @@ async fn creating_a_token_for_another_user_requires_permission() {
 #[tokio::test]
 async fn describe_filters_tokens_by_owner() {
     let server = server().await;
-    let (alice, bob) = (server.client("alice"), server.client("bob"));
+    let alice = server.client("alice");
+    let bob = server.client("bob");
     create(&alice, None).await;
     let renewer = CreatableRenewers { principal_type: Principal::USER.into(), principal_name: "alice".into() };
     bob.call(&CreateDelegationTokenRequest { renewers: vec![renewer], ..Default::default() }, 2).await;

@@ -98,7 +98,8 @@ fn doctor_reports_an_unreachable_advertised_address() {
     assert!(text.contains(&format!("advertises {nowhere}")) && text.contains("nothing is listening"), "{text}");
     assert!(text.contains(&format!("such as {}", patient.address())), "{text}");
     let done = Command::new(env!("CARGO_BIN_EXE_strandline")).args(["doctor", &patient.address()]).output().unwrap();
-    let (stdout, stderr) = (String::from_utf8(done.stdout).unwrap(), String::from_utf8(done.stderr).unwrap());
+    let stdout = String::from_utf8(done.stdout).unwrap();
+    let stderr = String::from_utf8(done.stderr).unwrap();
     assert_eq!((done.status.code(), stderr.as_str()), (Some(1), ""));
     assert!(stdout.starts_with(&format!("problem: {text}\n")), "{stdout}");
 }

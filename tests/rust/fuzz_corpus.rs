@@ -296,7 +296,8 @@ fn every_stored_seed_still_parses() {
     if std::env::var("STRANDLINE_CORPUS").is_ok_and(|word| word == "write") {
         write();
     }
-    let (mut files, mut total) = (0, 0);
+    let mut files = 0;
+    let mut total = 0;
     for target in seeds().keys() {
         let dir = root().join(target);
         let mut kept = 0;

@@ -52,7 +52,8 @@ fn assert_no_leaks(mut settings: impl FnMut() -> (BrokerSettings, Option<tempfil
         start_use_and_stop(&runtime, settings);
         drop(dir);
     }
-    let (before, after) = (before.unwrap(), ResourceUsage::now());
+    let before = before.unwrap();
+    let after = ResourceUsage::now();
     println!("after {WARM_UP}: {before:?}\nafter {BROKERS}: {after:?}");
     // The number of blocking threads varies a little. 900 brokers that leak a thread each would exceed this limit.
     assert!(after.threads <= before.threads + 8, "threads: {before:?}, {after:?}");

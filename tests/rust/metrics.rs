@@ -53,7 +53,8 @@ struct Served {
 
 impl Served {
     fn new(overrides: &[(&str, &str)]) -> Served {
-        let (runtime, dir) = (Runtime::new().unwrap(), tempfile::tempdir().unwrap());
+        let runtime = Runtime::new().unwrap();
+        let dir = tempfile::tempdir().unwrap();
         let mut settings = BrokerSettings::new().with_http("127.0.0.1:0");
         settings.set("listeners", "PLAINTEXT://127.0.0.1:0");
         settings.set("log.dirs", dir.path().to_str().unwrap());
@@ -249,7 +250,8 @@ fn console_is_served_only_without_access_control() {
 
 #[test]
 fn http_bind_error_names_the_address() {
-    let (runtime, dir) = (Runtime::new().unwrap(), tempfile::tempdir().unwrap());
+    let runtime = Runtime::new().unwrap();
+    let dir = tempfile::tempdir().unwrap();
     let taken = TcpListener::bind("127.0.0.1:0").unwrap();
     let port = taken.local_addr().unwrap().port();
     let start = |address: &str| {

@@ -50,7 +50,8 @@ pub(crate) struct Node {
 impl Node {
     /// Creates a node with the given roles, and with its own data directory and ports.
     pub(crate) fn new(directory: &TempDir, id: i32, roles: &str, overrides: &[(&str, &str)]) -> Node {
-        let (port, controller_port) = (free_port(), free_port());
+        let port = free_port();
+        let controller_port = free_port();
         let mut node = Node {
             id,
             dir: directory.path().join(format!("node-{id}")),
@@ -185,7 +186,8 @@ pub(crate) fn until(what: &str, mut condition: impl FnMut() -> bool) {
 }
 
 fn output_of(output: &Output) -> (Option<i32>, String) {
-    let (out, err) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
+    let out = String::from_utf8_lossy(&output.stdout);
+    let err = String::from_utf8_lossy(&output.stderr);
     (output.status.code(), format!("{out}{err}"))
 }
 
@@ -394,7 +396,8 @@ fn voter_that_lost_its_data_can_be_removed_and_added_again() {
         }
         output_of(&command.output().unwrap())
     };
-    let (id_text, old_text) = (id.to_string(), old.to_string());
+    let id_text = id.to_string();
+    let old_text = old.to_string();
     let remove = ["remove-voter", "-i", &id_text, "-d", &old_text, "-b", &server];
     assert_eq!(tool(&remove, None), (Some(0), format!("Removed KRaft controller {id} with directory id {old}\n")));
     assert!(tool(&remove, None).1.contains("VOTER_NOT_FOUND"));

@@ -68,7 +68,9 @@ struct Opening {
 
 impl Opening {
     async fn begin() -> Opening {
-        let ((reached, is_reached), (release, released), fs) = (oneshot::channel(), mpsc::channel(), MemoryFs::new());
+        let (reached, is_reached) = oneshot::channel();
+        let (release, released) = mpsc::channel();
+        let fs = MemoryFs::new();
         let held = HeldFs { under: fs.clone(), hold: Mutex::new(Some((reached, released))) };
         let mut settings = BrokerSettings::new().with_file_system(Arc::new(held));
         settings.set("listeners", "PLAINTEXT://127.0.0.1:0");
@@ -118,13 +120,16 @@ fn deletion(topic_id: Uuid) -> Vec<MetadataRecord> {
 }
 
 fn assignment(replicas: &[i32], leader: i32) -> Vec<MetadataRecord> {
-    let (replicas, isr) = (Some(replicas.to_vec()), Some(vec![leader]));
+    let replicas = Some(replicas.to_vec());
+    let isr = Some(vec![leader]);
     let change = PartitionChangeRecord { topic_id: OLD, partition_id: 0, replicas, isr, leader, ..Default::default() };
     vec![MetadataRecord::PartitionChange(change)]
 }
 
 fn config(kind: ResourceType, resource: &str, name: &str, value: &str) -> Vec<MetadataRecord> {
-    let (resource_name, name, value) = (resource.into(), name.into(), Some(value.into()));
+    let resource_name = resource.into();
+    let name = name.into();
+    let value = Some(value.into());
     vec![MetadataRecord::Config(ConfigRecord { resource_type: kind as i8, resource_name, name, value })]
 }
 

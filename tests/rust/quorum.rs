@@ -20,7 +20,8 @@ use crate::wire::Wire;
 /// Starts a broker with ID 3. Returns the runtime, the broker, its controller listener's address and its data
 /// directory.
 fn start() -> (Runtime, RunningBroker, SocketAddr, TempDir) {
-    let (runtime, dir) = (Runtime::new().unwrap(), tempfile::tempdir().unwrap());
+    let runtime = Runtime::new().unwrap();
+    let dir = tempfile::tempdir().unwrap();
     let mut settings = BrokerSettings::new().without_sync();
     settings.set("listeners", "PLAINTEXT://127.0.0.1:0,CONTROLLER://127.0.0.1:0");
     settings.set("controller.listener.names", "CONTROLLER");

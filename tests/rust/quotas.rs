@@ -101,7 +101,8 @@ fn forwarding_broker_mutes_a_client_throttled_by_the_controller() {
     run(async {
         let fixture = ClusterFixture::new().await;
         let controller = fixture.controller();
-        let (ids, servers) = (fixture.cluster.ids(), fixture.cluster.bootstrap_servers());
+        let ids = fixture.cluster.ids();
+        let servers = fixture.cluster.bootstrap_servers();
         let (_, other) = ids.into_iter().zip(servers.split(',')).find(|(id, _)| *id != controller).unwrap();
         let address = other.parse().unwrap();
         tokio::task::block_in_place(|| {

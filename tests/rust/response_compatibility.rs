@@ -75,7 +75,8 @@ fn api_versions_requires_rebootstrap_for_wrong_node_or_cluster() {
             (Some(cluster_id), -1, ErrorCode::INVALID_REQUEST),
             (None, 1, ErrorCode::INVALID_REQUEST),
         ] {
-            let (client_software_name, client_software_version) = ("tests".into(), "1".into());
+            let client_software_name = "tests".into();
+            let client_software_version = "1".into();
             let request = ApiVersionsRequest { client_software_name, client_software_version, cluster_id, node_id };
             assert_eq!(wire.call(&request, 5).unwrap().error_code, expected, "{request:?}");
         }

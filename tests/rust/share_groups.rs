@@ -49,7 +49,8 @@ struct Server {
 
 impl Server {
     fn new() -> Server {
-        let (runtime, dir) = (Runtime::new().unwrap(), tempfile::tempdir().unwrap());
+        let runtime = Runtime::new().unwrap();
+        let dir = tempfile::tempdir().unwrap();
         let mut server = Server { runtime, dir, clock: ManualClock::new(1_700_000_000_000), broker: None };
         server.start();
         server

@@ -49,7 +49,8 @@ fn paths(tokens: &[Token], in_tests: bool) -> Vec<UsedPath> {
     let text = |at: usize| tokens.get(at).map_or("", |token| token.text.as_str());
     let mut found = Vec::new();
     let mut modules: Vec<(String, usize)> = Vec::new();
-    let (mut depth, mut at) = (0, 0);
+    let mut depth = 0;
+    let mut at = 0;
     while at < tokens.len() {
         match text(at) {
             "mod" if text(at + 2) == "{" => {
@@ -119,7 +120,8 @@ fn tokens(text: &str) -> Vec<Token> {
     let chars: Vec<char> = text.chars().collect();
     let at_is = |at: usize, what: char| chars.get(at) == Some(&what);
     let mut found = Vec::new();
-    let (mut at, mut line) = (0, 1);
+    let mut at = 0;
+    let mut line = 1;
     while at < chars.len() {
         let start = at;
         match chars[at] {
@@ -150,7 +152,8 @@ fn tokens(text: &str) -> Vec<Token> {
 }
 
 fn end_of_comment(chars: &[char], start: usize) -> usize {
-    let (mut at, mut depth) = (start + 2, 1);
+    let mut at = start + 2;
+    let mut depth = 1;
     while at < chars.len() && depth > 0 {
         match (chars[at], chars.get(at + 1)) {
             ('/', Some('*')) => (at, depth) = (at + 2, depth + 1),

@@ -150,7 +150,8 @@ fn check_rules(source: &Source, violations: &mut Vec<String>) {
         }
         for path in source.paths.iter().filter(|path| !(rule.open_to_tests && path.in_tests)) {
             if rule.uses.iter().any(|used| path.parts.windows(used.len()).any(|part| part == *used)) {
-                let (line, shown) = (path.line, path.parts.join("::"));
+                let line = path.line;
+                let shown = path.parts.join("::");
                 violations.push(format!("{file}:{line}: `{shown}` is not allowed here: {}", rule.instead));
             }
         }
@@ -195,8 +196,10 @@ fn assert_no_violations(violations: Vec<String>) {
 
 #[test]
 fn crate_table_lists_every_crate_in_its_group() {
-    let (lib, crates) = (lib(), crates());
-    let (mut group, mut listed) = (None, BTreeMap::new());
+    let lib = lib();
+    let crates = crates();
+    let mut group = None;
+    let mut listed = BTreeMap::new();
     for row in lib.lines().filter_map(|line| line.strip_prefix("//! |")) {
         let cells: Vec<&str> = row.split('|').map(|cell| cell.trim().trim_matches(['`', '*'])).collect();
         if !cells[0].is_empty() {
@@ -240,7 +243,8 @@ fn test_features_lists_the_dependencies_of_the_other_crates() {
     let names = names.iter().filter(|name| !["#", "half", "proptest", "tokio"].contains(&name.as_str()));
     let expected: String = names.map(|name| format!("{name}.workspace = true\n")).collect();
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("src/dev/test-features/Cargo.toml");
-    let (text, mark) = (fs::read_to_string(&path).unwrap(), "# Generated from the other manifests.\n");
+    let text = fs::read_to_string(&path).unwrap();
+    let mark = "# Generated from the other manifests.\n";
     let (before, rest) = text.split_once(mark).unwrap();
     let (found, after) = rest.split_once("\n[").unwrap();
     if std::env::var_os("UPDATE_DOCS").is_some() {

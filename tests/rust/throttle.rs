@@ -49,7 +49,8 @@ impl Throttled {
     async fn send(&self, records: usize) {
         let value = vec![b'v'; RECORD];
         for _ in 0..records {
-            let (value, timestamp) = (Some(&value[..]), Some(self.clock.now()));
+            let value = Some(&value[..]);
+            let timestamp = Some(self.clock.now());
             let record =
                 ProducerRecord { topic: "t", partition: Some(0), value, timestamp, ..ProducerRecord::default() };
             self.producer.send_async(&record).await.unwrap().await.unwrap();

@@ -239,7 +239,8 @@ fn transactions_are_listed_and_described() {
         assert_eq!(wire.create("t"), ErrorCode::NONE);
         let mut producer = RawTxnProducer::new(wire);
         assert_eq!(producer.write("t", "a", 12), ErrorCode::NONE);
-        let (id, epoch) = (producer.id, producer.epoch);
+        let id = producer.id;
+        let epoch = producer.epoch;
         let mut list = |state: &str| {
             let request = ListTransactionsRequest { state_filters: vec![state.into()], ..Default::default() };
             let listed = producer.wire.call(&request, 1).unwrap();
@@ -362,7 +363,8 @@ fn transactional_producer_errors_explain_the_fix() {
         let fixture = ClusterFixture::new().await;
         fixture.create("t", 3).await;
         let own = [("transactional.id", ID), ("linger.ms", "0")];
-        let (first, second) = (fixture.producer_with(&own), fixture.producer_with(&own));
+        let first = fixture.producer_with(&own);
+        let second = fixture.producer_with(&own);
         let record = ProducerRecord { topic: "t", partition: Some(0), value: Some(b"v"), ..ProducerRecord::default() };
         let refused = first.send_async(&record).await.err().unwrap();
         assert!(refused.to_string().contains("no transaction is open"), "{refused}");

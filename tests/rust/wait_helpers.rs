@@ -14,13 +14,16 @@ fn wait_methods_block_until_the_partition_applies_a_change() {
     run(async {
         let fixture = ClusterFixture::with(&[("replica.lag.time.max.ms", "600000")]).await;
         fixture.create("t", 1).await;
-        let (cluster, leader) = (&fixture.cluster, fixture.leader("t"));
+        let cluster = &fixture.cluster;
+        let leader = fixture.leader("t");
         let broker = cluster.broker(leader).unwrap();
         let partition = broker.open_partition("t", 0).await.unwrap();
-        let (topic_id, epoch) = (partition.topic_id(), partition.leader_epoch());
+        let topic_id = partition.topic_id();
+        let epoch = partition.leader_epoch();
 
         // While its log is locked, the partition cannot apply the new leader epoch.
-        let ((locked, is_locked), (unlock, is_unlocked)) = (oneshot::channel(), oneshot::channel::<()>());
+        let (locked, is_locked) = oneshot::channel();
+        let (unlock, is_unlocked) = oneshot::channel::<()>();
         let held = partition.clone();
         std::thread::spawn(move || held.with_log(|_| (locked.send(()), is_unlocked.blocking_recv())));
         is_locked.await.unwrap();

@@ -84,7 +84,8 @@ mod tests {
     #[test]
     fn other_tasks_run_while_the_only_thread_waits_for_the_lock() {
         let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).build().unwrap();
-        let (mutex, (sender, events)) = (Arc::new(DiskMutex::new(())), mpsc::channel());
+        let mutex = Arc::new(DiskMutex::new(()));
+        let (sender, events) = mpsc::channel();
         let (held, shared, other) = (mutex.lock(), mutex.clone(), sender.clone());
         runtime.spawn(async move {
             tokio::spawn(async move { other.send("other task") });

@@ -256,10 +256,12 @@ mod tests {
         let clock = ManualClock::new(0);
         // No guards exist yet.
         clock.settled().await;
-        let (first, second) = (clock.turn(Duration::from_secs(1)), clock.turn(Duration::from_secs(2)));
+        let first = clock.turn(Duration::from_secs(1));
+        let second = clock.turn(Duration::from_secs(2));
         drop(clock.turn(Duration::from_secs(1)));
         clock.advance(Duration::from_secs(5));
-        let (first, second) = (first.await, second.await);
+        let first = first.await;
+        let second = second.await;
         let waits = |clock: &Arc<ManualClock>| {
             let clock = clock.clone();
             tokio::spawn(async move { clock.settled().await })
@@ -282,7 +284,8 @@ mod tests {
     async fn advancing_manual_clock_waits_for_guarded_work() {
         let clock = ManualClock::new(0);
         let done = Arc::new(std::sync::atomic::AtomicUsize::new(0));
-        let (worker, counter) = (clock.clone(), done.clone());
+        let worker = clock.clone();
+        let counter = done.clone();
         let mut turn = clock.busy();
         let job = tokio::spawn(async move {
             loop {
@@ -334,7 +337,8 @@ mod tests {
 
     #[tokio::test]
     async fn wall_clock_override_takes_time_and_timers_from_different_clocks() {
-        let (day, waits) = (ManualClock::new(5), ManualClock::new(0));
+        let day = ManualClock::new(5);
+        let waits = ManualClock::new(0);
         let clock = WallClockOverride { day: day.clone(), waits: waits.clone() };
         let sleep = clock.sleep(Duration::from_secs(1));
         day.advance(Duration::from_secs(9));

@@ -61,7 +61,9 @@ fn parse_iso(text: &str) -> Option<(i128, bool)> {
 
 /// Returns the seconds since midnight UTC, and the fractional digits.
 fn parse_time(text: &str) -> Option<(i64, &str)> {
-    let (mut parts, mut count, mut rest) = ([0; 3], 0, text);
+    let mut parts = [0; 3];
+    let mut count = 0;
+    let mut rest = text;
     while count < parts.len() && rest.starts_with(|letter: char| letter.is_ascii_digit() || letter == ':') {
         let (part, after) = rest.strip_prefix(':').filter(|_| count > 0).unwrap_or(rest).split_at_checked(2)?;
         parts[count] = digits(part, 2).filter(|part| *part < if count == 0 { 24 } else { 60 })?;
@@ -94,7 +96,10 @@ fn parse_time(text: &str) -> Option<(i64, &str)> {
 /// years away is formatted as a plain number.
 pub fn show(millis: Timestamp) -> String {
     let Some(at) = DateTime::from_timestamp_millis(millis) else { return millis.to_string() };
-    let (year, month, day, milli) = (at.year(), at.month(), at.day(), at.timestamp_subsec_millis());
+    let year = at.year();
+    let month = at.month();
+    let day = at.day();
+    let milli = at.timestamp_subsec_millis();
     format!("{year:04}-{month:02}-{day:02}T{:02}:{:02}:{:02}.{milli:03}Z", at.hour(), at.minute(), at.second())
 }
 

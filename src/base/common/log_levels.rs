@@ -157,7 +157,8 @@ where
     N: for<'a> FormatFields<'a> + 'static,
 {
     fn format_event(&self, context: &FmtContext<'_, S, N>, mut line: Writer<'_>, event: &Event<'_>) -> fmt::Result {
-        let (level, logger) = (*event.metadata().level(), logger_of(event.metadata().target()));
+        let level = *event.metadata().level();
+        let logger = logger_of(event.metadata().target());
         let colour = match level {
             tracing::Level::ERROR => "\x1b[31m",
             tracing::Level::WARN => "\x1b[33m",

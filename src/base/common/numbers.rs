@@ -15,7 +15,8 @@ pub fn grouped(number: i64) -> String {
 
 /// Formats a size with a decimal unit.
 pub fn bytes(size: i64) -> String {
-    let (mut value, mut unit) = (size as f64 / 1000.0, "kB");
+    let mut value = size as f64 / 1000.0;
+    let mut unit = "kB";
     if size < 1000 {
         return format!("{size} bytes");
     }

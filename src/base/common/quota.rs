@@ -214,7 +214,8 @@ mod tests {
     #[test]
     fn long_run_throughput_matches_limit() {
         let mut quota = limited_to(10_000);
-        let (mut now, mut sent) = (START, 0u64);
+        let mut now = START;
+        let mut sent = 0u64;
         while now < START + Duration::from_secs(600) {
             match quota.free_at(now) {
                 Some(at) => {

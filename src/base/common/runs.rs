@@ -121,7 +121,8 @@ impl<T: Clone + PartialEq> OffsetRangeMap<T> {
         while let (Some((end, value)), Some((next, (next_end, next_value)))) =
             (self.runs.get(&at), self.runs.range(at + 1..).next())
         {
-            let (next, next_end) = (*next, *next_end);
+            let next = *next;
+            let next_end = *next_end;
             if next == end + 1 && next_value == value {
                 self.runs.remove(&next);
                 if let Some((end, _)) = self.runs.get_mut(&at) {
@@ -171,7 +172,8 @@ mod tests {
         fn range_map_matches_per_offset_model(
             steps in proptest::collection::vec((0..40_i64, 0..12_i64, 0..3_u8, 0..4_u8), 1..40),
         ) {
-            let (mut runs, mut model) = (OffsetRangeMap::default(), BTreeMap::new());
+            let mut runs = OffsetRangeMap::default();
+            let mut model = BTreeMap::new();
             for (first, length, value, kind) in steps {
                 let last = first + length;
                 match kind {

@@ -103,7 +103,8 @@ mod tests {
     #[test]
     fn long_run_spending_matches_rate() {
         let mut bucket = TokenBucket::new(1000.0, 10.0, START);
-        let (mut now, mut spent) = (START, 0.0);
+        let mut now = START;
+        let mut spent = 0.0;
         while now < START + Duration::from_secs(600) {
             now += bucket.spend(700.0, now) + Duration::from_millis(1);
             spent += 700.0;

@@ -186,7 +186,8 @@ where
     };
     for (name, text) in pairs {
         // Python clients use underscores instead of dots.
-        let (name, text) = (&*name.as_ref().replace('_', "."), text.as_ref());
+        let name = &*name.as_ref().replace('_', ".");
+        let text = text.as_ref();
         let kinds = || KINDS.iter().filter_map(|kind| find(*kind, name));
         if let Some(def) = find(scope, name).or_else(|| kinds().next().filter(|_| scope == ConfigScope::Client)) {
             adopted.pairs.push((def.name, translate_value(name, def, text).into_owned()));

@@ -34,7 +34,9 @@ pub fn markdown(scope: ConfigScope) -> String {
         let changes = if has_changes { format!("{} | ", update_mode_label(def)) } else { String::new() };
         let range =
             if def.range == ValidRange::Any { String::new() } else { def.range.text(def.unit, def.config_type) };
-        let (name, kind, text) = (def.name, kind(def), def.text.trim());
+        let name = def.name;
+        let kind = kind(def);
+        let text = def.text.trim();
         // Writing to a String cannot fail.
         let _ = writeln!(page, "| `{name}` | {kind} | {} | {range} | {changes}{text} |", default(def));
     }

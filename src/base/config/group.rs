@@ -50,7 +50,9 @@ pub const LIMITS: [(Key<IntMs>, Key<IntMs>, Key<IntMs>); 3] = [
 /// timeout must exceed the heartbeat interval.
 pub(super) fn rules(values: &ConfigValues, broker: &ConfigValues) -> Option<String> {
     for (key, min_key, max_key) in LIMITS {
-        let (value, low, high) = (values.get(key), broker.get(min_key), broker.get(max_key));
+        let value = values.get(key);
+        let low = broker.get(min_key);
+        let high = broker.get(max_key);
         if values.is_set(key) && !(low..=high).contains(&value) {
             return Some(format!(
                 "{} is {value}: it must be from {low} ({}) to {high} ({})",
@@ -60,7 +62,8 @@ pub(super) fn rules(values: &ConfigValues, broker: &ConfigValues) -> Option<Stri
             ));
         }
     }
-    let (session, interval) = (values.get(CONSUMER_SESSION_TIMEOUT_MS), values.get(CONSUMER_HEARTBEAT_INTERVAL_MS));
+    let session = values.get(CONSUMER_SESSION_TIMEOUT_MS);
+    let interval = values.get(CONSUMER_HEARTBEAT_INTERVAL_MS);
     (session <= interval).then(|| {
         format!(
             "consumer.session.timeout.ms is {session} and consumer.heartbeat.interval.ms is {interval}: the first must be \

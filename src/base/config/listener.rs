@@ -370,7 +370,8 @@ fn try_check(values: &ConfigValues) -> Result<(), String> {
             ));
         }
     }
-    let (among, advertised) = (inter_broker(values)?, advertised(values)?);
+    let among = inter_broker(values)?;
+    let advertised = advertised(values)?;
     if !advertised.iter().any(|endpoint| endpoint.name == among) {
         let names: Vec<&str> = advertised.iter().map(|endpoint| endpoint.name.as_str()).collect();
         let advertised = names.join(", ");

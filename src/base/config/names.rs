@@ -113,7 +113,9 @@ pub fn markdown() -> String {
     };
     for names in NAMES {
         let own = names.key.replace('.', "_");
-        let (java, librdkafka, python) = (code(names.java), code(names.librdkafka), code(names.python));
+        let java = code(names.java);
+        let librdkafka = code(names.librdkafka);
+        let python = code(names.python);
         // Writing to a String cannot fail.
         let _ = writeln!(page, "| {} | `{own}` | {java} | {librdkafka} | {python} |", names.what);
     }

@@ -155,7 +155,8 @@ fn parse_unversioned(text: &str) -> Option<TopicOrigin> {
         Some(ends) => Some(ends.split(',').map(end).collect::<Option<_>>()?),
         None => None,
     };
-    let (folder, undone) = (folder.to_owned(), RolledBackRecords::default());
+    let folder = folder.to_owned();
+    let undone = RolledBackRecords::default();
     let mut origin = TopicOrigin { folder, epoch, ends, is_fork: false, is_complete: false, undone, earlier: None };
     for flag in parts {
         match flag.split_once('=') {

@@ -192,7 +192,8 @@ mod tests {
         let text = "# Größe\r\nlog.dirs=/tmp/größe\r\nnode.id=1\r\n";
         let expected = [pair("log.dirs", "/tmp/größe"), pair("node.id", "1")];
         let units = |order: fn(u16) -> [u8; 2]| text.encode_utf16().flat_map(order).collect::<Vec<u8>>();
-        let (little, big) = (units(u16::to_le_bytes), units(u16::to_be_bytes));
+        let little = units(u16::to_le_bytes);
+        let big = units(u16::to_be_bytes);
         let marked = |mark: &[u8], bytes: &[u8]| [mark, bytes].concat();
         let forms = [
             text.as_bytes().to_vec(),

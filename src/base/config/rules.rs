@@ -43,7 +43,8 @@ fn topic_rules(values: &ConfigValues) -> Option<String> {
              each node"
         ));
     }
-    let (min_lag, max_lag) = (values.get(topic::MIN_COMPACTION_LAG_MS), values.get(topic::MAX_COMPACTION_LAG_MS));
+    let min_lag = values.get(topic::MIN_COMPACTION_LAG_MS);
+    let max_lag = values.get(topic::MAX_COMPACTION_LAG_MS);
     if min_lag > max_lag {
         return Some(format!(
             "min.compaction.lag.ms is {min_lag} and max.compaction.lag.ms is {max_lag}: the first must not be larger"
@@ -53,30 +54,31 @@ fn topic_rules(values: &ConfigValues) -> Option<String> {
 }
 
 fn broker_rules(values: &ConfigValues) -> Option<String> {
-    let (id, old_id) = (values.get(broker::NODE_ID), values.get(broker::BROKER_ID));
+    let id = values.get(broker::NODE_ID);
+    let old_id = values.get(broker::BROKER_ID);
     if old_id != -1 && values.is_set(broker::NODE_ID) && old_id != id {
         return Some(format!("node.id is {id} and broker.id is {old_id}: make them equal, or remove broker.id"));
     }
     if let Some(message) = quorum_rules(values) {
         return Some(message);
     }
-    let (min, max) =
-        (values.get(broker::GROUP_MIN_SESSION_TIMEOUT_MS), values.get(broker::GROUP_MAX_SESSION_TIMEOUT_MS));
+    let min = values.get(broker::GROUP_MIN_SESSION_TIMEOUT_MS);
+    let max = values.get(broker::GROUP_MAX_SESSION_TIMEOUT_MS);
     if min > max {
         return Some(format!(
             "group.min.session.timeout.ms is {min} and group.max.session.timeout.ms is {max}: the first must not be larger"
         ));
     }
-    let (min, max) =
-        (values.get(broker::LOG_CLEANER_MIN_COMPACTION_LAG_MS), values.get(broker::LOG_CLEANER_MAX_COMPACTION_LAG_MS));
+    let min = values.get(broker::LOG_CLEANER_MIN_COMPACTION_LAG_MS);
+    let max = values.get(broker::LOG_CLEANER_MAX_COMPACTION_LAG_MS);
     if min > max {
         return Some(format!(
             "log.cleaner.min.compaction.lag.ms is {min} and log.cleaner.max.compaction.lag.ms is {max}: the first must \
              not be larger"
         ));
     }
-    let (queued_limit, request_limit) =
-        (values.get(broker::QUEUED_MAX_REQUEST_BYTES), values.get(broker::SOCKET_REQUEST_MAX_BYTES));
+    let queued_limit = values.get(broker::QUEUED_MAX_REQUEST_BYTES);
+    let request_limit = values.get(broker::SOCKET_REQUEST_MAX_BYTES);
     if queued_limit > 0 && queued_limit < request_limit {
         return Some(format!(
             "queued.max.request.bytes is {queued_limit} and socket.request.max.bytes is {request_limit}: the first must not be smaller"
@@ -221,7 +223,8 @@ fn scheme(text: &str) -> Option<&str> {
 /// # Errors
 /// Returns a message that quotes the invalid value.
 pub fn check_cordoned(cordoned: &str, values: &ConfigValues) -> Result<(), String> {
-    let (named, dirs) = (split_list(cordoned), data_dirs(values));
+    let named = split_list(cordoned);
+    let dirs = data_dirs(values);
     // Also match by suffix: an embedded cluster has resolved the relative path that the user passed.
     let is_data_dir =
         |name: &String| dirs.iter().any(|dir| dir == name || Path::new(dir).ends_with(name.trim_start_matches("./")));
@@ -233,7 +236,8 @@ pub fn check_cordoned(cordoned: &str, values: &ConfigValues) -> Result<(), Strin
 
 /// Copies the node id between `node.id` and `broker.id`, as Kafka does. If both are set, neither is changed.
 pub(super) fn sync_node_id_keys(layer: &mut ConfigLayer) {
-    let (id, old_id) = (broker::NODE_ID.def(), broker::BROKER_ID.def());
+    let id = broker::NODE_ID.def();
+    let old_id = broker::BROKER_ID.def();
     match (layer.get(id.name).cloned(), layer.get(old_id.name).cloned()) {
         (Some(_), Some(_)) => {}
         (None, Some(given)) if given != old_id.default_value() => drop(layer.insert(id.name, given)),
@@ -294,7 +298,8 @@ fn producer_rules(values: &ConfigValues) -> Option<String> {
         return Some(format!("enable.idempotence is true by default and {against}"));
     }
     let timeout = delivery_timeout_ms(values);
-    let (linger, request) = (values.get(client::producer::LINGER_MS), values.get(client::REQUEST_TIMEOUT_MS));
+    let linger = values.get(client::producer::LINGER_MS);
+    let request = values.get(client::REQUEST_TIMEOUT_MS);
     (timeout < linger.saturating_add(request)).then(|| {
         format!(
             "delivery.timeout.ms is {timeout}: it must be at least linger.ms ({linger}) plus request.timeout.ms ({request})"
@@ -319,8 +324,8 @@ pub(super) fn unused_security(values: &ConfigValues) -> Option<String> {
 }
 
 fn consumer_rules(values: &ConfigValues) -> Option<String> {
-    let (beat, session) =
-        (values.get(client::consumer::HEARTBEAT_INTERVAL_MS), values.get(client::consumer::SESSION_TIMEOUT_MS));
+    let beat = values.get(client::consumer::HEARTBEAT_INTERVAL_MS);
+    let session = values.get(client::consumer::SESSION_TIMEOUT_MS);
     (beat >= session).then(|| {
         format!("heartbeat.interval.ms is {beat} and session.timeout.ms is {session}: the first must be smaller")
     })

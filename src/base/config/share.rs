@@ -173,7 +173,8 @@ pub(super) fn rules(values: &ConfigValues, broker: &ConfigValues) -> Option<Stri
             return Some(format!("{name} is {value}: it must be from {low} ({min_key}) to {high} ({max_key})"));
         }
     }
-    let (session, interval) = (values.get(GROUP_SESSION_TIMEOUT_MS), values.get(GROUP_HEARTBEAT_INTERVAL_MS));
+    let session = values.get(GROUP_SESSION_TIMEOUT_MS);
+    let interval = values.get(GROUP_HEARTBEAT_INTERVAL_MS);
     if session <= interval {
         return Some(format!(
             "share.session.timeout.ms is {session} and share.heartbeat.interval.ms is {interval}: the first must be larger"

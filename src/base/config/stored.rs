@@ -33,7 +33,8 @@ impl ConfigValues {
         broker: Arc<ConfigValues>,
         pairs: impl IntoIterator<Item = (K, V)>,
     ) -> (ConfigValues, Vec<ConfigError>) {
-        let (mut layer, mut rejected) = (ConfigLayer::new(), Vec::new());
+        let mut layer = ConfigLayer::new();
+        let mut rejected = Vec::new();
         for (key, text) in pairs {
             match check(&owner, key.as_ref(), text.as_ref()) {
                 Ok((def, value)) => drop(layer.insert(def.name, value)),
@@ -68,7 +69,8 @@ impl ConfigValues {
         if let Ok(values) = self.with_dynamic(source, pairs.iter().map(|(key, text)| (key, text))) {
             return (values, Vec::new());
         }
-        let (mut values, mut rejected) = (self.clone(), Vec::new());
+        let mut values = self.clone();
+        let mut rejected = Vec::new();
         let mut accepted: Vec<(&str, &str)> = Vec::new();
         for (key, text) in &pairs {
             accepted.push((key.as_ref(), text.as_ref()));

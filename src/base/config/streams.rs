@@ -114,27 +114,34 @@ pub const GROUP_TIMES: [GroupTimeoutConfigKeys; 3] = [
 /// Validates a group's streams configs, and returns the error message for the first violated rule.
 pub(super) fn rules(values: &ConfigValues, broker: &ConfigValues) -> Option<String> {
     for (_, least, most, key) in GROUP_TIMES {
-        let (value, low, high) = (values.get(key), broker.get(least), broker.get(most));
+        let value = values.get(key);
+        let low = broker.get(least);
+        let high = broker.get(most);
         if values.is_set(key) && !(low..=high).contains(&value) {
-            let (name, least, most) = (key.name(), least.name(), most.name());
+            let name = key.name();
+            let least = least.name();
+            let most = most.name();
             return Some(format!("{name} is {value}: it must be from {low} ({least}) to {high} ({most})"));
         }
     }
-    let (standbys, most) = (values.get(GROUP_NUM_STANDBY_REPLICAS), broker.get(MAX_STANDBY_REPLICAS));
+    let standbys = values.get(GROUP_NUM_STANDBY_REPLICAS);
+    let most = broker.get(MAX_STANDBY_REPLICAS);
     if values.is_set(GROUP_NUM_STANDBY_REPLICAS) && standbys > most {
         return Some(format!(
             "streams.num.standby.replicas is {standbys}: it must be at most {most} ({})",
             MAX_STANDBY_REPLICAS.name()
         ));
     }
-    let (interval, least) = (values.get(GROUP_TASK_OFFSET_INTERVAL_MS), broker.get(MIN_TASK_OFFSET_INTERVAL_MS));
+    let interval = values.get(GROUP_TASK_OFFSET_INTERVAL_MS);
+    let least = broker.get(MIN_TASK_OFFSET_INTERVAL_MS);
     if values.is_set(GROUP_TASK_OFFSET_INTERVAL_MS) && interval < least {
         return Some(format!(
             "streams.task.offset.interval.ms is {interval}: it must be at least {least} ({})",
             MIN_TASK_OFFSET_INTERVAL_MS.name()
         ));
     }
-    let (session, interval) = (values.get(GROUP_SESSION_TIMEOUT_MS), values.get(GROUP_HEARTBEAT_INTERVAL_MS));
+    let session = values.get(GROUP_SESSION_TIMEOUT_MS);
+    let interval = values.get(GROUP_HEARTBEAT_INTERVAL_MS);
     (session <= interval).then(|| {
         format!(
             "streams.session.timeout.ms is {session} and streams.heartbeat.interval.ms is {interval}: the first must be \

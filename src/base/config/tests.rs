@@ -351,7 +351,8 @@ fn dynamic_only_key_is_described_only_if_set() {
 
 #[test]
 fn a_list_is_appended_to_and_subtracted_from() {
-    let (owner, current) = (ConfigOwner::topic("t"), topic_with(&[]).unwrap());
+    let owner = ConfigOwner::topic("t");
+    let current = topic_with(&[]).unwrap();
     let mut given = BTreeMap::new();
     let mut change = |name: &str, change| apply(&owner, &mut given, &current, name, change).map(|()| given.clone());
     let policy = |given: &BTreeMap<String, String>| given["cleanup.policy"].clone();

@@ -159,7 +159,8 @@ impl ConfigValues {
             ConfigScope::ClientMetrics => ConfigSource::ClientMetrics,
             _ => ConfigSource::DynamicTopic,
         };
-        let (layers, base) = (vec![(source, layer)], Some(broker));
+        let layers = vec![(source, layer)];
+        let base = Some(broker);
         ConfigValues { owner, layers, foreign: BTreeMap::new(), of_listeners: ListenerOverrides::new(), base }
     }
 

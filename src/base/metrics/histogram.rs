@@ -93,7 +93,8 @@ impl HistogramSnapshot {
         for (bucket, count) in self.recent.iter().enumerate().filter(|(_, count)| **count > 0) {
             let count = *count as f64;
             if left <= count {
-                let (start, end) = (start_of(bucket) as f64, start_of(bucket + 1) as f64);
+                let start = start_of(bucket) as f64;
+                let end = start_of(bucket + 1) as f64;
                 return Some(Duration::from_secs_f64((start + (end - start) * left / count) / 1e6));
             }
             left -= count;
@@ -161,7 +162,8 @@ mod tests {
     #[test]
     fn quantiles_cover_recent_window_but_count_is_cumulative() {
         let histogram = Histogram::default();
-        let (short, long) = (Duration::from_micros(100), Duration::from_secs(1));
+        let short = Duration::from_micros(100);
+        let long = Duration::from_secs(1);
         let median = |at| histogram.read(Duration::from_secs(at)).quantile(0.5);
         assert_eq!(median(100), None);
         histogram.record(long);

@@ -124,7 +124,8 @@ mod tests {
     #[test]
     fn the_sum_still_includes_a_topic_without_open_partitions() {
         let topics = TopicMetrics::default();
-        let (kept, deleted) = (topics.of("kept"), topics.of("deleted"));
+        let kept = topics.of("kept");
+        let deleted = topics.of("deleted");
         assert!(Arc::ptr_eq(&kept, &topics.of("kept")));
         kept.add(TopicCounterKind::BytesIn, 5);
         deleted.add(TopicCounterKind::BytesIn, 7);

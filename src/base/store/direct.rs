@@ -47,7 +47,8 @@ pub(super) fn write_at(file: &File, bytes: &[u8], position: u64) -> io::Result<(
 
 /// Fills a buffer with the bytes at a position.
 pub(super) fn read_at(file: &File, buffer: &mut [u8], position: u64) -> io::Result<()> {
-    let (address, len) = (buffer.as_ptr().addr(), buffer.len());
+    let address = buffer.as_ptr().addr();
+    let len = buffer.len();
     let done = transfer_direct(file, address, len, position, |len| file.read_exact_at(&mut buffer[..len], position))?;
     file.read_exact_at(&mut buffer[done..], position + done as u64)
 }
@@ -95,13 +96,14 @@ mod tests {
 
     #[test]
     fn aligned_and_unaligned_writes_round_trip() {
-        let (dir, buffers) = (tempfile::tempdir().unwrap(), BufferPool::new(0));
+        let dir = tempfile::tempdir().unwrap();
+        let buffers = BufferPool::new(0);
         let mut aligned = buffers.take(100_000).unwrap();
         aligned.bytes_mut().iter_mut().enumerate().for_each(|(at, byte)| *byte = (at % 251) as u8);
         let aligned = aligned.freeze();
         for (skipped, len, position) in [(0, 100_000, 0), (0, 8192, 4096), (1, 99_999, 0), (0, 100_000, 7), (0, 5, 0)] {
-            let (path, bytes) =
-                (dir.path().join(format!("a/b/{skipped}-{len}-{position}")), &aligned[skipped..][..len]);
+            let path = dir.path().join(format!("a/b/{skipped}-{len}-{position}"));
+            let bytes = &aligned[skipped..][..len];
             let file = create(&path).unwrap();
             write_at(&file, bytes, position).unwrap();
             sync(&file, &path).unwrap();

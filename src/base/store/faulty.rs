@@ -171,7 +171,8 @@ impl ObjectStore for FaultyStore {
     }
 
     fn list(&self, prefix: Option<&Path>) -> BoxStream<'static, Result<ObjectMeta>> {
-        let (fate, objects) = (self.fault_for("list", prefix.unwrap_or(&Path::default())), self.under.list(prefix));
+        let fate = self.fault_for("list", prefix.unwrap_or(&Path::default()));
+        let objects = self.under.list(prefix);
         futures_util::stream::once(self.clone().run_with_fault(fate, async { Ok(objects) })).try_flatten().boxed()
     }
 

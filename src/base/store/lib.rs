@@ -341,7 +341,8 @@ mod tests {
     fn set_options_updates_all_clones_only_if_valid() {
         let keys = |id: &str| parse(&format!("aws_access_key_id={id},aws_secret_access_key=s")).unwrap().alone();
         let store = Store::open("s3://bucket", &keys("first")).unwrap();
-        let (clone, first) = (store.clone(), store.objects());
+        let clone = store.clone();
+        let first = store.objects();
         store.set_options(&keys("first")).unwrap();
         store.set_options(&ObjectStoreOptions::default().alone()).unwrap_err();
         assert!(Arc::ptr_eq(&clone.objects(), &first));

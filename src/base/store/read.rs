@@ -65,7 +65,8 @@ mod tests {
     async fn range_reads_match_for_local_and_in_memory_stores() {
         let dir = tempfile::tempdir().unwrap();
         let whole: Vec<u8> = (0..300_000).map(|at| (at % 251) as u8).collect();
-        let (path, buffers) = (Path::from("a/b"), BufferPool::new(1 << 20));
+        let path = Path::from("a/b");
+        let buffers = BufferPool::new(1 << 20);
         for url in [&*dir.path().to_string_lossy(), "memory://"] {
             let store = Store::open(url, &Default::default()).unwrap();
             store.objects().put(&path, PutPayload::from(whole.clone())).await.unwrap();

@@ -185,7 +185,8 @@ mod tests {
 
     #[test]
     fn explicit_options_override_their_whole_environment_group() {
-        let (keys, session) = ("access_key_id secret_access_key", "AWS_SECRET_ACCESS_KEY AWS_SESSION_TOKEN");
+        let keys = "access_key_id secret_access_key";
+        let session = "AWS_SECRET_ACCESS_KEY AWS_SESSION_TOKEN";
         for (environment, given, expected) in [
             (session, keys, 0),
             (session, "aws_access_key_id", 2),

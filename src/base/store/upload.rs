@@ -68,7 +68,8 @@ impl Store {
                 Some(file) => {
                     let buffers = buffers.clone();
                     blocking(move || {
-                        let (file, mut buffer) = (File::open(file)?, buffers.take(FILE_CHUNK_BYTES)?);
+                        let file = File::open(file)?;
+                        let mut buffer = buffers.take(FILE_CHUNK_BYTES)?;
                         range.clone().step_by(FILE_CHUNK_BYTES).try_fold(crc, |crc, at| {
                             let bytes = &mut buffer.bytes_mut()[..FILE_CHUNK_BYTES.min((range.end - at) as usize)];
                             direct::read_at(&file, bytes, at).map(|()| crc32c::crc32c_append(crc, bytes))
@@ -92,11 +93,13 @@ async fn write_file<F: Future<Output = ()>>(
     pace: impl Fn(usize) -> F,
 ) -> Result<()> {
     let created = path.clone();
-    let (file, mut position) = (Arc::new(blocking(move || direct::create(&created)).await?), 0);
+    let file = Arc::new(blocking(move || direct::create(&created)).await?);
+    let mut position = 0;
     for part in parts {
         pace(part.content_length()).await;
         for bytes in part {
-            let (file, len) = (file.clone(), bytes.len() as u64);
+            let file = file.clone();
+            let len = bytes.len() as u64;
             blocking(move || direct::write_at(&file, &bytes, position)).await?;
             position += len;
         }
@@ -116,12 +119,14 @@ mod tests {
 
     #[tokio::test]
     async fn upload_and_checksum_work_for_local_and_in_memory_stores() {
-        let (dir, buffers) = (tempfile::tempdir().unwrap(), BufferPool::new(0));
+        let dir = tempfile::tempdir().unwrap();
+        let buffers = BufferPool::new(0);
         let whole: Bytes = (0..=250).collect::<Vec<u8>>().repeat(70_000).into();
         for url in [&*dir.path().to_string_lossy(), "memory://"] {
             let store = Store::open(url, &Default::default()).unwrap();
             for size in [6 << 20, whole.len()] {
-                let (path, paced) = (Path::from(format!("a/{size}")), AtomicUsize::new(0));
+                let path = Path::from(format!("a/{size}"));
+                let paced = AtomicUsize::new(0);
                 let parts = whole.chunks(size).map(|part| whole.slice_ref(part).into()).collect();
                 store.upload(&path, parts, |len| ready(_ = paced.fetch_add(len, Ordering::Relaxed))).await.unwrap();
                 assert_eq!(paced.into_inner(), whole.len());
@@ -138,7 +143,8 @@ mod tests {
     async fn interrupted_local_upload_is_visible_to_list() {
         let dir = tempfile::tempdir().unwrap();
         let store = Store::open(&dir.path().to_string_lossy(), &Default::default()).unwrap();
-        let (path, interrupted) = (Path::from("a/b"), tokio::sync::Notify::new());
+        let path = Path::from("a/b");
+        let interrupted = tokio::sync::Notify::new();
         let pace = |len| if len == 1 { ready(()).boxed() } else { (interrupted.notify_one(), pending().boxed()).1 };
         tokio::select! {
             _ = store.upload(&path, vec!["1".into(), "22".into()], pace) => panic!("the second part was not paced"),

@@ -33,7 +33,8 @@ fn value<'py>(
     Some(match json.peek().filter(|_| depth <= MAX_DEPTH)? {
         b'"' => PyString::from_bytes(py, &json.string()?).ok()?.into_any(),
         b'{' => {
-            let (fields, mut has_more) = (PyDict::new(py), json.open(b'}')?);
+            let fields = PyDict::new(py);
+            let mut has_more = json.open(b'}')?;
             while has_more {
                 let name = name(py, &json.name()?, names)?;
                 fields.set_item(name, value(py, json, names, depth + 1)?).ok()?;
@@ -42,7 +43,8 @@ fn value<'py>(
             fields.into_any()
         }
         b'[' => {
-            let (items, mut has_more) = (PyList::empty(py), json.open(b']')?);
+            let items = PyList::empty(py);
+            let mut has_more = json.open(b']')?;
             while has_more {
                 items.append(value(py, json, names, depth + 1)?).ok()?;
                 has_more = json.more(b']')?;

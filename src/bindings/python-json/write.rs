@@ -31,8 +31,8 @@ pub fn _json_texts<'py>(cells: &Bound<'py, PyList>, style: &str, allow_nan: bool
         "key" => Style::Python,
         other => return Err(PyValueError::new_err(format!("style is {other:?}: it must be 'value' or 'key'"))),
     };
-    let (mut writer, texts) =
-        (Writer { out: Vec::new(), options: Options { style, allow_nan } }, PyList::empty(cells.py()));
+    let mut writer = Writer { out: Vec::new(), options: Options { style, allow_nan } };
+    let texts = PyList::empty(cells.py());
     for cell in cells {
         writer.out.clear();
         writer.value(&cell, 0)?;
@@ -235,7 +235,8 @@ impl Writer {
 
     #[inline(never)]
     fn other(&mut self, value: &Bound<'_, PyAny>, depth: usize) -> PyResult<()> {
-        let (py, style) = (value.py(), self.options.style);
+        let py = value.py();
+        let style = self.options.style;
         if let Ok(items) = value.cast_exact::<PyTuple>() {
             return self.parts(*b"[]", items.iter(), |writer, item| writer.value(&item, depth + 1));
         }

@@ -166,7 +166,8 @@ impl AsyncDelivery {
 
     /// Runs the callbacks in the event loop's thread.
     fn settle(slf: &Bound<'_, Self>) -> PyResult<()> {
-        let (py, this) = (slf.py(), slf.get());
+        let py = slf.py();
+        let this = slf.get();
         // Reading the result here would mark an error as observed, even if the wait was cancelled.
         if !this.sent.get()?.get().is_some_and(Sent::is_done) {
             // The delivery joined while its batch was being split, and the new batch with its record is still pending.
@@ -279,7 +280,8 @@ impl AsyncDelivery {
     ///     Context to run the callback in.
     #[pyo3(signature = (r#fn, *, context=None))]
     fn add_done_callback(slf: &Bound<'_, Self>, r#fn: Py<PyAny>, context: Option<Py<PyAny>>) -> PyResult<()> {
-        let (py, this) = (slf.py(), slf.get());
+        let py = slf.py();
+        let this = slf.get();
         let callback = Callback::new(r#fn, context, py)?;
         if this.cancelled() {
             return AsyncDelivery::call_soon(slf, &callback);
@@ -313,7 +315,8 @@ impl AsyncDelivery {
         let py = r#fn.py();
         // Comparing callbacks may run Python code, so do it outside the lock.
         let callbacks = std::mem::take(&mut self.state.lock().callbacks);
-        let (mut kept, before) = (Vec::with_capacity(callbacks.len()), callbacks.len());
+        let mut kept = Vec::with_capacity(callbacks.len());
+        let before = callbacks.len();
         for callback in callbacks {
             if !callback.call.bind(py).eq(r#fn)? {
                 kept.push(callback);

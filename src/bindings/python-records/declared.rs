@@ -109,8 +109,8 @@ impl Schemas {
     }
 
     fn keep(&self, topic: &str, encoding: Encoding<'_, '_>, declared: &Arc<DeclaredSchema>) {
-        let (format, schema) =
-            (encoding.format.map(str::to_owned), encoding.schema.map(|object| object.clone().unbind()));
+        let format = encoding.format.map(str::to_owned);
+        let schema = encoding.schema.map(|object| object.clone().unbind());
         let mut all = self.by_topic.lock();
         let entries = all.entry(topic.to_owned()).or_default();
         entries.push(Entry { is_key: encoding.is_key, format, schema, declared: declared.clone() });
@@ -229,7 +229,8 @@ impl Schemas {
         encoding: Encoding<'_, '_>,
         value: &Bound<'_, PyAny>,
     ) -> PyResult<Vec<u8>> {
-        let (py, what) = (value.py(), if encoding.is_key { "key" } else { "value" });
+        let py = value.py();
+        let what = if encoding.is_key { "key" } else { "value" };
         let write = |declared: &DeclaredSchema| write_object(declared, value, what);
         let registry = || cluster.registry().ok_or_else(source::no_registry);
         if let Some(declared) = self.declared(cluster, topic, encoding)? {

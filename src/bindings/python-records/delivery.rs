@@ -213,7 +213,8 @@ impl Delivery {
 
 /// Describes a record's destination and result, for `__repr__`.
 pub fn shown(sent: &Sent) -> String {
-    let (topic, partition) = (sent.topic(), sent.partition());
+    let topic = sent.topic();
+    let partition = sent.partition();
     let state = match sent.peek() {
         None => "waiting".to_owned(),
         Some(Ok(delivered)) => match delivered.offset {

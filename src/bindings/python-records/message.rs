@@ -256,7 +256,8 @@ impl Message {
 
     /// A pickled copy has only its own bytes, not those of the whole batch. A copy of a job is a plain message.
     fn __reduce__<'py>(slf: &Bound<'py, Self>) -> PyResult<Bound<'py, PyTuple>> {
-        let (py, this) = (slf.py(), slf.get());
+        let py = slf.py();
+        let this = slf.get();
         let (topic, partition, offset) = this.parts();
         let fields = (
             topic,
@@ -399,7 +400,8 @@ impl Message {
     /// {'carrier': 'UA', 'delay': 11}
     #[pyo3(signature = (part="value"))]
     fn decode<'py>(&self, py: Python<'py>, part: &str) -> PyResult<Bound<'py, PyAny>> {
-        let (body, place) = (self.batch.body.anywhere(), self.place());
+        let body = self.batch.body.anywhere();
+        let place = self.place();
         let (data, name) = match part {
             "value" => (place.value, VALUE_HEADER),
             "key" => (place.key, KEY_HEADER),
@@ -470,7 +472,8 @@ impl Message {
 
     fn __eq__(&self, other: &Message) -> bool {
         let bytes = |message: &Message, span: Span| span.in_body(message.batch.body.anywhere()).map(<[u8]>::to_vec);
-        let (own, others) = (self.place(), other.place());
+        let own = self.place();
+        let others = other.place();
         self.parts() == other.parts()
             && own.timestamp == others.timestamp
             && bytes(self, own.key) == bytes(other, others.key)

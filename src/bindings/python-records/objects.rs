@@ -178,7 +178,8 @@ impl Object<'_, '_> {
 
     #[inline(never)]
     fn other(&self, take: Take<'_>) -> PyResult<Written> {
-        let (value, py) = (self.0, self.0.py());
+        let value = self.0;
+        let py = self.0.py();
         let class = DATETIME.import(py, "datetime", "datetime")?;
         if value.is_exact_instance(class) {
             let epochs = EPOCHS.get_or_try_init(py, || {
@@ -197,7 +198,8 @@ impl Object<'_, '_> {
         }
         let (form, name, simple): (Bound<'_, PyString>, Bound<'_, PyString>, Bound<'_, PyAny>) =
             names::declared::reduced.call(py, (value,))?.extract()?;
-        let (name, inner) = (name.to_str()?, Object(&simple, self.1));
+        let name = name.to_str()?;
+        let inner = Object(&simple, self.1);
         Ok(match form.to_str()? {
             "value" => inner.visit(take),
             "record" => take(Datum::Map(&inner, name)),

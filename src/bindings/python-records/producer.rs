@@ -118,8 +118,10 @@ impl Shared {
     ) -> PyResult<Shared> {
         let values = source.values(py, ConfigScope::Producer, config, keywords, &[])?;
         let sender = Sender::new(source.connector()?, &values).map_err(errors::client)?;
-        let (closed, closing) = (AtomicBool::new(false), tokio::sync::Mutex::default());
-        let (line, retention) = (ProducerBacklog::new(sender), Retention::default());
+        let closed = AtomicBool::new(false);
+        let closing = tokio::sync::Mutex::default();
+        let line = ProducerBacklog::new(sender);
+        let retention = Retention::default();
         let reporter = SendFailureReporter::new(line.clone(), source.failure().clone());
         let inner = Arc::new(ProducerState { line, closed, closing, source: source.clone(), retention, reporter });
         source.register(&inner)?;
@@ -201,7 +203,8 @@ faces! {
         /// True
         #[pyo3(signature = (timeout=None))]
         fn flush(&self, py, #[pyo3(from_py_with = arg::timeout)] timeout: Option<f64>) -> Call {
-            let (inner, timeout) = (self.inner()?.clone(), convert::timeout(timeout)?);
+            let inner = self.inner()?.clone();
+            let timeout = convert::timeout(timeout)?;
             let flushed = inner.clone();
             let flushing = async move {
                 // `Duration::MAX` is effectively no timeout.

@@ -50,7 +50,8 @@ impl ProducerState {
     /// Like `warn_if_old`, but checks and logs in the background, so that it does not block an event loop.
     pub(crate) fn log_if_old(self: &Arc<Self>, topic: &str, timestamp: Option<Timestamp>) -> PyResult<()> {
         let Some(age) = self.retention.claim(&self.source, topic, timestamp) else { return Ok(()) };
-        let (inner, topic) = (self.clone(), topic.to_owned());
+        let inner = self.clone();
+        let topic = topic.to_owned();
         runtime::handle()?.spawn(async move {
             // Wait for the topic's metadata first, because this record may be about to auto-create the topic.
             if inner.sender().partitions(&topic, inner.sender().config().max_block).await.is_ok()

@@ -162,7 +162,8 @@ impl Table {
         arguments: Arguments<'_, '_>,
         waits: bool,
     ) -> PyResult<Table> {
-        let (py, Arguments { topic, mut options, keep_key, mut key, value, pace }) = (data.py(), arguments);
+        let py = data.py();
+        let Arguments { topic, mut options, keep_key, mut key, value, pace } = arguments;
         let names_columns = !options.used().is_empty() || options.keeps_timestamp;
         let array_arguments = (data, value.format, value.schema.is_some() || names_columns, options.allow_nan, !waits);
         let array_table: Option<Bound<'_, PyAny>> = names::arrays::as_table.call(py, array_arguments)?.extract()?;
@@ -182,7 +183,8 @@ impl Table {
         let key_format = key.format.take_if(|_| !is_framed).unwrap_or("binary");
         let mut spec = TableSpec::new(options, key_format, keep_key, value.format.unwrap_or("json"))?.at_pace(pace)?;
         let schema = |encoding: Encoding<'_, '_>| {
-            let (declared, language) = (schemas.declared(&inner.source, &topic, encoding)?, encoding.language()?);
+            let declared = schemas.declared(&inner.source, &topic, encoding)?;
+            let language = encoding.language()?;
             if declared.as_ref().map_or(language.is_some(), |schema| schema.needs_id())
                 && inner.source.registry().is_none()
             {
@@ -291,7 +293,8 @@ impl Table {
                 })?
             }
         };
-        let (producer, columns) = (inner.sender(), batches.schema());
+        let producer = inner.sender();
+        let columns = batches.schema();
         let mut batches = thread.interruptible(batches).peekable();
         let mut declared = [None, None];
         for (at, schema) in schemas.iter().enumerate() {
@@ -450,7 +453,8 @@ impl Thread<'_> {
         if let Thread::Caller(py, ..) = self {
             return Ok(runtime::wait(*py, future)?);
         }
-        let (handle, mut output) = (tokio::runtime::Handle::current(), None);
+        let handle = tokio::runtime::Handle::current();
+        let mut output = None;
         self.steps(&mut |within| {
             output = handle.block_on(async { tokio::time::timeout(within, &mut future).await.ok() });
             output.as_ref().map(|_| Ok(()))
@@ -484,14 +488,16 @@ fn encode_object_rows(
     declared: &Arc<DeclaredSchema>,
     coercion: TypeCoercion,
 ) -> PyResult<Option<Read>> {
-    let (py, given) = (rows.py(), &spec.options);
+    let py = rows.py();
+    let given = &spec.options;
     let mut others = spec.clone();
     others.options.value = KeyOrValueColumnMapping::Null;
     others.options.keeps_timestamp = false;
-    let (used, left_out) = (Vec::from_iter(others.options.used()), Vec::from_iter(given.used()));
+    let used = Vec::from_iter(others.options.used());
+    let left_out = Vec::from_iter(given.used());
     let kept = declared.fields().filter(|_| coercion == TypeCoercion::Exact).unwrap_or_default();
-    let (is_alone, is_declared) =
-        (matches!(given.value, KeyOrValueColumnMapping::Column(_)), coercion == TypeCoercion::Exact);
+    let is_alone = matches!(given.value, KeyOrValueColumnMapping::Column(_));
+    let is_declared = coercion == TypeCoercion::Exact;
     let split = names::declared::split
         .call(py, (rows, &used, (given.value.names(), is_alone), (left_out, &kept), is_declared))?;
     let Some((values, rest)) = split.extract::<Option<(Bound<'_, PyList>, Bound<'_, PyAny>)>>()? else {
@@ -528,10 +534,8 @@ pub(crate) fn _first_misfit(
     format: Option<&str>,
 ) -> PyResult<Option<(u64, String)>> {
     let declared = Encoding::value(format, None).compile(schema, "result")?;
-    let (mut batches, options) = (
-        arrow_input::read(table)?,
-        ArrowProduceOptions { value: KeyOrValueColumnMapping::Rest, ..ArrowProduceOptions::default() },
-    );
+    let mut batches = arrow_input::read(table)?;
+    let options = ArrowProduceOptions { value: KeyOrValueColumnMapping::Rest, ..ArrowProduceOptions::default() };
     let plan = ArrowProducePlan::declared(&batches.schema(), &options, [None, Some(declared)]).map_err(error)?;
     plan.first_misfit(&mut batches).map_err(error)
 }

@@ -72,7 +72,8 @@ impl Shared {
     }
 
     fn begin(&self, transaction: Py<PyAny>) -> PyResult<Call> {
-        let (inner, is_open) = (self.inner.get()?.clone(), self.is_open.clone());
+        let inner = self.inner.get()?.clone();
+        let is_open = self.is_open.clone();
         let beginning = async move {
             inner.sender().begin_transaction().await?;
             is_open.store(true, Ordering::Release);
@@ -84,7 +85,8 @@ impl Shared {
     /// Commits the transaction when its block exits, or aborts it if the block raised an exception.
     fn end(&self, exception: &Bound<'_, PyTuple>) -> PyResult<Call> {
         let has_failed = exception.get_item(0).is_ok_and(|kind| !kind.is_none());
-        let (inner, is_open) = (self.inner.get()?.clone(), self.is_open.clone());
+        let inner = self.inner.get()?.clone();
+        let is_open = self.is_open.clone();
         let ending = async move {
             if !is_open.swap(false, Ordering::AcqRel) {
                 return Ok(());
@@ -202,7 +204,8 @@ faces! {
         /// [1]
         #[pyo3(signature = (consumer, offsets=None))]
         fn send_offsets(&self, py, consumer: &Bound<'_, PyAny>, offsets: Option<&Bound<'_, PyAny>>) -> Call {
-            let (inner, is_open) = (self.inner.get()?.clone(), self.is_open.clone());
+            let inner = self.inner.get()?.clone();
+            let is_open = self.is_open.clone();
             let group_offsets = match stream::offsets_to_send(consumer)? {
                 Some(_) if offsets.is_some() => {
                     return Err(errors::invalid("a stream commits the offsets of its returned rows: omit the offsets argument"));
@@ -225,7 +228,8 @@ faces! {
 
         /// Abort the transaction immediately. No more records can be sent inside its block.
         fn abort(&self, py) -> Call {
-            let (inner, is_open) = (self.inner.get()?.clone(), self.is_open.clone());
+            let inner = self.inner.get()?.clone();
+            let is_open = self.is_open.clone();
             let aborting = async move {
                 if !is_open.swap(false, Ordering::AcqRel) {
                     return Err(not_open());

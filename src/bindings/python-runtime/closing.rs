@@ -93,7 +93,8 @@ impl MessageRecipient {
         if messages.is_empty()? {
             return Ok(messages.unbind());
         }
-        let (polled, loops) = (names::closing::Polled.call(py, (messages,))?, PyList::empty(py));
+        let polled = names::closing::Polled.call(py, (messages,))?;
+        let loops = PyList::empty(py);
         polled.setattr(pyo3::intern!(py, "_loops"), (&loops, self.watch.clone()))?;
         // Drop the previous object only after the lock is released.
         let _former = self.loops.lock().replace(loops.unbind());
@@ -152,7 +153,8 @@ pub fn watch_exit(py: Python<'_>) -> PyResult<()> {
 /// collection while holding the thread list lock, which deadlocks if a thread starts concurrently (CPython's
 /// gh-106883). No bytecode runs here, so no other thread can observe the paused collector.
 fn current_frames(py: Python<'_>) -> PyResult<Bound<'_, PyAny>> {
-    let (gc, sys) = (py.import("gc")?, py.import("sys")?);
+    let gc = py.import("gc")?;
+    let sys = py.import("sys")?;
     let was_enabled = gc.call_method0("isenabled")?.is_truthy()?;
     gc.call_method0("disable")?;
     let frames = sys.call_method0("_current_frames");

@@ -49,7 +49,8 @@ pub fn config_resource(
 /// Converts a NumPy or Arrow scalar to the equivalent built-in Python value. Any other object is returned unchanged.
 pub fn plain<'py>(value: &Bound<'py, PyAny>) -> PyResult<Bound<'py, PyAny>> {
     let kind = value.get_type();
-    let (module, name) = (kind.module()?, kind.name()?);
+    let module = kind.module()?;
+    let name = kind.name()?;
     if module == "pyarrow.lib" && value.hasattr("as_py")? {
         return value.call_method0("as_py");
     }
@@ -384,7 +385,8 @@ pub fn datetime(py: Python<'_>, timestamp: Timestamp) -> PyResult<Option<Bound<'
     let utc = module.getattr("timezone")?.getattr("utc")?;
     let class = module.getattr("datetime")?;
     // Convert whole seconds and the remainder separately, which is exact and also works before 1970.
-    let (seconds, millis) = (timestamp.div_euclid(1000), timestamp.rem_euclid(1000));
+    let seconds = timestamp.div_euclid(1000);
+    let millis = timestamp.rem_euclid(1000);
     let moment = class.call_method1("fromtimestamp", (seconds, utc))?;
     let rest = PyDict::new(py);
     rest.set_item("microsecond", millis * 1000)?;

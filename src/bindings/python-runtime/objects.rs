@@ -67,7 +67,8 @@ pub fn object<'py>(py: Python<'py>, array: &ArrayRef, row: usize) -> PyResult<Bo
                 }
                 _ => array.as_primitive::<Time64MicrosecondType>().value(row),
             };
-            let (seconds, micros) = (micros / 1_000_000, micros % 1_000_000);
+            let seconds = micros / 1_000_000;
+            let micros = micros % 1_000_000;
             datetime()?.call_method1("time", (seconds / 3600, seconds / 60 % 60, seconds % 60, micros))
         }
         DataType::Duration(unit) => {
@@ -96,7 +97,8 @@ pub fn object<'py>(py: Python<'py>, array: &ArrayRef, row: usize) -> PyResult<Bo
                     .call_method1("Timestamp", (number,))?
                     .call_method1("tz_localize", (zone.as_ref().map(|_| "UTC"),));
             }
-            let (seconds, rest) = (number.div_euclid(per_second), number.rem_euclid(per_second));
+            let seconds = number.div_euclid(per_second);
+            let rest = number.rem_euclid(per_second);
             let micros = rest * 1_000_000 / per_second;
             let datetime = datetime()?;
             let zone = if zone.is_some() { Some(datetime.getattr("timezone")?.getattr("utc")?) } else { None };
@@ -130,7 +132,8 @@ pub fn object<'py>(py: Python<'py>, array: &ArrayRef, row: usize) -> PyResult<Bo
 /// Parses JSON whose schema has the Arrow type `kind`. A number with a decimal point or an exponent becomes a `Decimal`
 /// if its type is decimal or a float cannot represent it, and a `float` otherwise.
 pub fn json<'py>(py: Python<'py>, data: &[u8], kind: &DataType) -> PyResult<Bound<'py, PyAny>> {
-    let (decimal, options) = (py.import("decimal")?.getattr("Decimal")?, PyDict::new(py));
+    let decimal = py.import("decimal")?.getattr("Decimal")?;
+    let options = PyDict::new(py);
     options.set_item("parse_float", &decimal)?;
     let whole = PyList::new(py, [py.import("json")?.call_method("loads", (PyBytes::new(py, data),), Some(&options))?])?;
     // A stack of `(container, index or key, value, type)` entries that remain to be visited.

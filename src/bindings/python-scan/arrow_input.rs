@@ -38,8 +38,10 @@ pub fn import(data: &Bound<'_, PyAny>, spec: &TableSpec) -> PyResult<InputBatche
     if let PartitioningStrategy::Column(name) = &options.partition {
         whole.push(name);
     }
-    let (keys, values) = (options.key.names(), options.value.names());
-    let (timestamp, is_json) = (options.timestamp.as_deref(), spec.format.starts_with("json"));
+    let keys = options.key.names();
+    let values = options.value.names();
+    let timestamp = options.timestamp.as_deref();
+    let is_json = spec.format.starts_with("json");
     let arguments = (data, whole, timestamp, keys, values, is_json, &spec.format, options.allow_nan, &options.headers);
     let exported = names::frames::exported.call(data.py(), arguments)?;
     let (data, json): (Bound<'_, PyAny>, Vec<String>) = exported.extract()?;

@@ -133,7 +133,8 @@ pub struct NativeBatches {
 impl NativeBatches {
     pub(crate) fn new(scan: &TopicScan, reader: ScanReader, receipt: Option<Receipt>) -> NativeBatches {
         receipt.iter().for_each(Receipt::begin);
-        let (progress, topic) = (reader.progress(), scan.topic().to_owned());
+        let progress = reader.progress();
+        let topic = scan.topic().to_owned();
         let inner = ProcessLocal::new("scan", Batches::new(reader));
         NativeBatches {
             inner,

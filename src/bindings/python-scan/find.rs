@@ -46,7 +46,8 @@ impl NativeSearch {
         };
         let positions =
             [parse(&self.start, "start", ScanBound::Earliest)?, parse(&self.end, "end", ScanBound::Latest)?];
-        let (source, catalog) = (scan::open(py, origin, topic)?, origin.catalog()?);
+        let source = scan::open(py, origin, topic)?;
+        let catalog = origin.catalog()?;
         self.added.lock().push((source, catalog, positions));
         Ok(())
     }

@@ -46,7 +46,8 @@ impl TopicOrigin<'_> {
     pub(crate) fn catalog(&self) -> PyResult<SchemaLookup> {
         Ok(match self {
             TopicOrigin::Cluster(source) => {
-                let (registry, runtime) = (source.registry().cloned(), runtime::handle()?.clone());
+                let registry = source.registry().cloned();
+                let runtime = runtime::handle()?.clone();
                 Arc::new(move |form| Ok(registry.clone().map(|it| ValueSchemas::new(it, runtime.clone(), form))))
             }
             TopicOrigin::Logs(_, dir, _) => {
@@ -110,7 +111,9 @@ pub(crate) fn dir_topic(
         TopicLocation::Store(store) => store.options.clone().into_iter().collect(),
         TopicLocation::Cluster { .. } | TopicLocation::DataDir(_) => strandline_store::ObjectStoreOptions::default(),
     };
-    let (dir, name, handle) = (dir.clone(), name.to_owned(), runtime::handle()?.clone());
+    let dir = dir.clone();
+    let name = name.to_owned();
+    let handle = runtime::handle()?.clone();
     let opening = move || DataDirTopicSource::open(&dir, &name, &options, &handle);
     runtime::join(py, &mut runtime::apart(opening)?)?.map_err(errors::storage)
 }

@@ -190,7 +190,8 @@ fn open<'py>(py: Python<'py>, dict: &Bound<'_, PyDict>, parts: &TopicScanSpec) -
         return open_in_dir(py, dir, TopicLocation::DataDir(path), &parts.topic);
     }
     if let Some(url) = dict.get_item("object_store")? {
-        let (options, cluster_id) = (item(dict, "options")?, item(dict, "cluster_id")?);
+        let options = item(dict, "options")?;
+        let cluster_id = item(dict, "cluster_id")?;
         let place = StoreLocation { url: url.extract()?, options, cluster_id };
         if let Some(dir) = place.data_dir(py)? {
             return open_in_dir(py, dir, TopicLocation::Store(place), &parts.topic);

@@ -37,7 +37,8 @@ pub fn parse(
     given: &Bound<'_, PyAny>,
     what: &str,
 ) -> PyResult<ScanBound> {
-    let (py, given) = (given.py(), &convert::plain(given)?);
+    let py = given.py();
+    let given = &convert::plain(given)?;
     if convert::is_integer(given)? {
         return offset(given, what).map(ScanBound::Offset);
     }

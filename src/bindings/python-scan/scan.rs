@@ -433,7 +433,8 @@ impl NativeScan {
 
     /// Return the serialized schema of all JSON values, in which the lists and objects of `kept` stay.
     fn infer_keeping(&self, py: Python<'_>, kept: &Bound<'_, PyAny>) -> PyResult<Vec<u8>> {
-        let (scan, kept) = (self.readable()?.clone(), parse_schema(kept)?);
+        let scan = self.readable()?.clone();
+        let kept = parse_schema(kept)?;
         let found = work::run(py, move || scan.infer_keeping(kept.fields()))?;
         pickling::schema_bytes(&found).map_err(ScanError::Arrow).map_err(errors::scan)
     }
@@ -487,7 +488,8 @@ impl NativeScan {
 
     /// Return the same scan without the records before this time.
     fn since(&self, py: Python<'_>, timestamp: &Bound<'_, PyAny>) -> PyResult<NativeScan> {
-        let (scan, timestamp) = (self.readable()?.clone(), convert::timestamp(timestamp)?);
+        let scan = self.readable()?.clone();
+        let timestamp = convert::timestamp(timestamp)?;
         let since = work::run(py, move || scan.since(timestamp))?;
         Ok(self.with(since))
     }

@@ -556,8 +556,8 @@ pub fn read<'py>(
     argument: Option<&Bound<'py, PyAny>>,
     options: Option<&Bound<'py, PyDict>>,
 ) -> PyResult<Bound<'py, PyAny>> {
-    let (options, own) =
-        (options.map_or_else(|| Ok(PyDict::new(topic.py())), PyDictMethods::copy)?, PyDict::new(topic.py()));
+    let options = options.map_or_else(|| Ok(PyDict::new(topic.py())), PyDictMethods::copy)?;
+    let own = PyDict::new(topic.py());
     let arguments = PyTuple::new(topic.py(), argument)?;
     let progress = options.get_item("progress")?;
     let display =

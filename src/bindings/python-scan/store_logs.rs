@@ -53,7 +53,8 @@ impl StoreLocation {
 
 /// Opens a topic.
 pub(crate) fn topic(py: Python<'_>, topics: &RemoteTopicCatalog, name: &str) -> PyResult<ObjectStoreSource> {
-    let (looking, wanted) = (topics.clone(), name.to_owned());
+    let looking = topics.clone();
+    let wanted = name.to_owned();
     let found = runtime::wait(py, async move { looking.topic(&wanted).await })?.map_err(error)?;
     let found = found.ok_or_else(|| {
         let known = topics.topics.keys().map(String::as_str).collect::<Vec<_>>().join(", ");

@@ -165,7 +165,8 @@ impl Close for Inner {
         let partitions: Vec<_> = std::mem::take(&mut *self.announced.lock()).into_iter().collect();
         let is_due = !partitions.is_empty() && !self.is_ending.load(Ordering::Acquire);
         let Some(on_revoke) = self.on_revoke.as_ref().filter(|_| is_due) else { return Ok(None) };
-        let (partitions, inner) = (types::partitions(py, &partitions)?.into_any().unbind(), self.clone());
+        let partitions = types::partitions(py, &partitions)?.into_any().unbind();
+        let inner = self.clone();
         self.is_revoking.send_replace(true);
         let callback = LastCallback::new(on_revoke.clone_ref(py), partitions, move |_| {
             inner.is_revoking.send_replace(false);
@@ -384,7 +385,8 @@ impl NativeStream {
         }
         let read = |inner: &Arc<Inner>| -> PyResult<_> {
             inner.taker.note_thread();
-            let (mut follow, inner) = (inner.follow(py)?, inner.clone());
+            let mut follow = inner.follow(py)?;
+            let inner = inner.clone();
             Ok(Box::pin(async move { (inner.next(&mut follow, timeout).await, follow) }))
         };
         let ((next, follow), index) = loop {

@@ -75,7 +75,8 @@ impl TableSpec {
 
     /// Returns the batches to send and the use of their columns: a key as text is a column of its own.
     pub fn apply(&self, batches: InputBatches) -> PyResult<(InputBatches, ArrowProduceOptions)> {
-        let (schema, mut options) = (batches.schema(), self.options.clone());
+        let schema = batches.schema();
+        let mut options = self.options.clone();
         let (true, KeyOrValueColumnMapping::Column(name)) = (self.has_text_key, &self.options.key) else {
             return Ok((batches, options));
         };

@@ -49,7 +49,8 @@ impl LocalBrokers {
         time: ClusterTime,
     ) -> PyResult<Arc<LocalBrokers>> {
         let temporary = temporary.map(|dir| TemporaryData { dir, is_fork: false });
-        let (temporary, closed) = (Mutex::new(temporary), AtomicBool::new(false));
+        let temporary = Mutex::new(temporary);
+        let closed = AtomicBool::new(false);
         let brokers =
             Arc::new(LocalBrokers { local, temporary, data_dir, access, time, refusals: Mutex::default(), closed });
         runtime::close_at_exit(&brokers)?;

@@ -129,7 +129,9 @@ impl ClusterSource {
             Settings::from_config([], &config).map_err(|error| errors::coded(ErrorCode::INVALID_CONFIG, error.0))?;
         warn(py, settings.as_ref().map_or(&[][..], |settings| &settings.notices))?;
         let registry = settings.map(|settings| registries::open(settings, transport.clone()));
-        let (clients, consoles, store) = (CloseRegistry::default(), Mutex::default(), store_keys::open_store(&config)?);
+        let clients = CloseRegistry::default();
+        let consoles = Mutex::default();
+        let store = store_keys::open_store(&config)?;
         let source = Arc::new(ClusterSource {
             bootstrap,
             config,

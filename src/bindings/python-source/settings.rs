@@ -18,7 +18,8 @@ pub(crate) fn adopted(
     config: Option<&Bound<'_, PyDict>>,
     keywords: Option<&Bound<'_, PyDict>>,
 ) -> PyResult<NormalizedClientSettings> {
-    let (mut shared, mut own) = (Vec::new(), Vec::new());
+    let mut shared = Vec::new();
+    let mut own = Vec::new();
     for (name, value) in config.into_iter().flatten() {
         push(&mut shared, &name, &value)?;
     }
@@ -28,7 +29,8 @@ pub(crate) fn adopted(
         push(if is_shared { &mut shared } else { &mut own }, &name, &value)?;
     }
     let adopt = |origin, pairs| adopt(scope, origin, pairs).map_err(|error| errors::config(&error));
-    let (mut adopted, own) = (adopt(ClientSettingOrigin::Shared, shared)?, adopt(ClientSettingOrigin::Own, own)?);
+    let mut adopted = adopt(ClientSettingOrigin::Shared, shared)?;
+    let own = adopt(ClientSettingOrigin::Own, own)?;
     adopted.pairs.extend(own.pairs);
     adopted.registry.extend(own.registry);
     adopted.notices.extend(own.notices);

@@ -184,7 +184,8 @@ impl ActiveController {
     /// Records the log ends from a broker's heartbeat, and elects the replica with the longest log for each partition
     /// that needs recovery. `ends` is `None` if the broker runs an older release.
     pub(super) async fn recover_partitions(&self, broker: (NodeId, i64), ends: Option<Vec<ReportedReplicaLogEnd>>) {
-        let (now, log_ends) = (self.node.socket_clock.monotonic(), self.log_ends.clone());
+        let now = self.node.socket_clock.monotonic();
+        let log_ends = self.log_ends.clone();
         self.metadata.read(|image| log_ends.lock().report(image, broker, ends.as_deref().unwrap_or_default(), now));
         let session_timeout =
             Duration::from_millis(self.node.values().get(key::BROKER_SESSION_TIMEOUT_MS).unsigned_abs());

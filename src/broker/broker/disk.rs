@@ -58,10 +58,12 @@ pub(super) async fn monitor_disk_space(
     lifecycle: Arc<BrokerLifecycle>,
     failures: LogDirFailureChannel,
 ) {
-    let (node, room) = (&partitions.node, &partitions.room);
+    let node = &partitions.node;
+    let room = &partitions.room;
     let pause = |time| node.shutdown.unless_begun(node.socket_clock.sleep(time));
     while pause(MEASUREMENT_INTERVAL).await.is_some() {
-        let (working, failures) = (partitions.clone(), failures.clone());
+        let working = partitions.clone();
+        let failures = failures.clone();
         let measuring = node.shutdown.blocking(move || {
             working.room.measure();
             if working.room.was_full() && working.metadata.has_joined() {
@@ -153,7 +155,9 @@ impl Broker {
     /// the failure, or `None` if this broker stops first.
     pub fn disk_failed(&self) -> impl Future<Output = Option<String>> + Send + use<> {
         let mut failures = self.disk_failures.0.subscribe();
-        let (shutdown, controller, id) = (self.node.shutdown.clone(), self.metadata.controller.clone(), self.node.id);
+        let shutdown = self.node.shutdown.clone();
+        let controller = self.metadata.controller.clone();
+        let id = self.node.id;
         async move {
             loop {
                 // This includes a failure from before the broker joined its cluster.

@@ -29,7 +29,8 @@ impl Broker {
 
 async fn remove(groups: &GroupCoordinator, id: &str, member_id: &str) -> Result<(), ErrorCode> {
     let kind = |shard: &GroupCoordinatorShard| (shard.share_group(id).is_some(), shard.streams_group(id).is_some());
-    let (group_id, member_id) = (id.to_owned(), member_id.to_owned());
+    let group_id = id.to_owned();
+    let member_id = member_id.to_owned();
     match groups.look(id, kind).await? {
         (true, _) => {
             let leave = ShareHeartbeat { group_id, member_id, epoch: LEAVE_GROUP_EPOCH, ..Default::default() };

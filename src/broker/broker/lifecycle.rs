@@ -249,7 +249,8 @@ impl BrokerLifecycle {
     /// Sends one heartbeat to the active controller. Registers again if the response requires it.
     async fn heartbeat(&self) -> Result<BrokerHeartbeatResponse, ApiError> {
         let want_shut_down = self.is_leaving.load(Ordering::Acquire);
-        let (id, epoch) = (self.node.id, self.node.epoch());
+        let id = self.node.id;
+        let epoch = self.node.epoch();
         let has_own_registration =
             self.metadata.read(|image| image.broker(id).is_some_and(|broker| broker.epoch == epoch));
         if has_own_registration {

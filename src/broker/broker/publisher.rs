@@ -346,7 +346,8 @@ impl MetadataPublisher {
                 if let Some(remote_segments) = &self.partitions.remote_segments {
                     remote_segments.configure(&values);
                 }
-                let (room, reserve) = (self.partitions.room.clone(), disk::reserve(&values));
+                let room = self.partitions.room.clone();
+                let reserve = disk::reserve(&values);
                 self.node.shutdown.blocking(move || room.set_reserve(reserve)).await;
                 self.node.values.send_replace(Arc::new(values));
                 self.partitions.replicas.set_throttle_rates(throttle_rates(&self.node.values()));
@@ -368,7 +369,8 @@ impl MetadataPublisher {
         for topic_partitions in partitions.chunk_by(|a, b| a.id().topic == b.id().topic) {
             let topic = &topic_partitions[0].id().topic;
             let (values, _) = self.metadata.read(|image| plan::topic_values(image, &self.node.values(), topic));
-            let (config, min) = (log_config(&values, &self.node.values()), values.get(topic::MIN_INSYNC_REPLICAS));
+            let config = log_config(&values, &self.node.values());
+            let min = values.get(topic::MIN_INSYNC_REPLICAS);
             let throttled = ThrottledReplicaLists::from_config(&values);
             for partition in topic_partitions {
                 let throttled = throttled.at(self.node.id, partition.id().partition);

@@ -281,7 +281,9 @@ mod tests {
         faults.add(RequestFault { topic: Some("t".into()), ..interruption(1, TransportFault::HoldRequest, selection) });
         assert_eq!((faults.take(ApiKey::Produce, ""), faults.topics(ApiKey::Produce, "")), (None, Vec::new()));
         let taken = |topic: &str, partition, offset| {
-            let (topic, partition, offset) = (Some(topic.to_owned()), Some(partition), Some(offset));
+            let topic = Some(topic.to_owned());
+            let partition = Some(partition);
+            let offset = Some(offset);
             faults.interrupt(
                 ApiKey::Produce,
                 "",

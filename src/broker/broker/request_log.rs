@@ -100,7 +100,9 @@ impl RequestLogEntry {
         names: TopicNameLookup<'_>,
     ) {
         let is_topic = list.contains("topic") || list == "responses";
-        let (mut part, mut lists, mut last) = (outer.clone(), Vec::new(), None);
+        let mut part = outer.clone();
+        let mut lists = Vec::new();
+        let mut last = None;
         fields.each_field(self.version, &mut |field| {
             let text = match &field.value {
                 FieldValueMut::Text(text) => Some(text.to_string()),
@@ -238,7 +240,8 @@ impl RequestLog {
     /// Marks a request as done, and merges in its response.
     pub(crate) fn finish(&self, (count, number): RequestLogEntryId, response: Option<RequestLogEntry>) {
         let mut recording = self.recording.lock();
-        let (is_current, at) = (recording.count == count, recording.position(number));
+        let is_current = recording.count == count;
+        let at = recording.position(number);
         if let Some(request) = recording.requests.get_mut(at).filter(|found| is_current && found.number == number) {
             request.is_done = true;
             request.complete(response.unwrap_or_default());

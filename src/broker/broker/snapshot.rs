@@ -127,7 +127,8 @@ impl Broker {
 
     /// Prepares for a snapshot: opens the partitions not used since startup, and rolls large active segments.
     pub async fn prepare_cut(&self) {
-        let (partitions, now) = (self.partitions.clone(), self.node.clock.now());
+        let partitions = self.partitions.clone();
+        let now = self.node.clock.now();
         let preparing = self.node.shutdown.blocking(move || {
             let spec =
                 |id: &TopicPartition| partitions.metadata.read(|image| partitions.spec(image, &id.topic, id.partition));

@@ -157,7 +157,8 @@ impl Broker {
             let root = PathBuf::from(rules::data_dirs(&properties).first().cloned().unwrap_or_default());
             let has_file = durable && bucket.is_none();
             let room = Arc::new(DiskSpace::new(file_system.clone(), root, disk::reserve(&properties), has_file));
-            let (unwatched, file_system) = (file_system.clone(), disk_failures.watch(file_system, room.clone()));
+            let unwatched = file_system.clone();
+            let file_system = disk_failures.watch(file_system, room.clone());
             let servers = listener::bootstrap_servers(&properties).map_err(BrokerStartError::Unsupported)?;
             let cordoned = properties.get(key::CORDONED_LOG_DIRS).join(",");
             rules::check_cordoned(&cordoned, &properties).map_err(BrokerStartError::Unsupported)?;
@@ -180,7 +181,8 @@ impl Broker {
             let repair_timeout_ms =
                 if itself.is_some() { 0 } else { properties.get(key::INITIAL_BROKER_REGISTRATION_TIMEOUT_MS) };
             let opening = {
-                let (dirs, cluster_id) = (rules::data_dirs(&properties), options.cluster_id);
+                let dirs = rules::data_dirs(&properties);
+                let cluster_id = options.cluster_id;
                 let opening = DataDirOpenParams {
                     node_id,
                     cluster_id,
@@ -271,7 +273,9 @@ impl Broker {
             });
             let metadata = Arc::new(ClusterMetadata::new(node.clone(), controller));
             let opening = {
-                let (clock, metrics, room) = (node.clock.clone(), node.metrics.clone(), room.clone());
+                let clock = node.clock.clone();
+                let metrics = node.metrics.clone();
+                let room = room.clone();
                 let socket_clock = node.socket_clock.clone();
                 blocking(move || {
                     room.measure();
@@ -418,7 +422,8 @@ impl Broker {
             let draining = async {
                 if let (_, Some(())) = futures_util::future::join(tables, segments).await {
                     // The first retention check runs before the broker knows which segments are uploaded.
-                    let (replicas, now) = (self.partitions.replicas.clone(), self.node.clock.now());
+                    let replicas = self.partitions.replicas.clone();
+                    let now = self.node.clock.now();
                     self.node.shutdown.blocking(move || replicas.drop_tiered_copies_of_earlier_runs(now)).await;
                 }
             };
@@ -474,7 +479,8 @@ impl Broker {
         deadline: Duration,
         step: impl Future<Output = T>,
     ) -> Result<T, BrokerStartError> {
-        let (node, clock) = (self.node.id, &self.node.socket_clock);
+        let node = self.node.id;
+        let clock = &self.node.socket_clock;
         tokio::pin!(step);
         loop {
             tokio::select! {

@@ -88,7 +88,8 @@ impl ObjectStoreCheckpoint {
         store: Store,
         metadata: Arc<ClusterMetadata>,
     ) -> ObjectStoreCheckpoint {
-        let (path, mut seen) = (root.join(STORE_CHECKPOINT), RemoteDirChangeTracker::default());
+        let path = root.join(STORE_CHECKPOINT);
+        let mut seen = RemoteDirChangeTracker::default();
         let text = read_file(fs.as_ref(), &path, MAX_LEN).unwrap_or_else(|error| {
             tracing::warn!(path = %path.display(), %error, "could not read what this broker has seen in the object store");
             None
@@ -98,7 +99,8 @@ impl ObjectStoreCheckpoint {
         {
             seen.note(topic_id, directory, number);
         }
-        let (saved, seen) = (Mutex::new(seen.changes), Mutex::new(seen));
+        let saved = Mutex::new(seen.changes);
+        let seen = Mutex::new(seen);
         ObjectStoreCheckpoint {
             fs,
             path,

@@ -242,7 +242,8 @@ impl ObjectStoreFs {
 
     /// Waits until uploads have stopped permanently. Returns `Ok` only after a clean close.
     fn ended(&self) -> impl Future<Output = Result<(), BucketError>> + Send + use<> {
-        let (shared, mut progress) = (self.shared.clone(), self.shared.progress.subscribe());
+        let shared = self.shared.clone();
+        let mut progress = self.shared.progress.subscribe();
         async move {
             let ended = progress.wait_for(|progress| progress.ended.is_some()).await.map(|latest| latest.ended.clone());
             ended.ok().flatten().unwrap_or(Err(BucketErrorKind::Closed)).map_err(|cause| shared.error(cause))

@@ -227,7 +227,8 @@ mod tests {
 
     #[test]
     fn abandoned_caches_are_removed_on_a_background_thread() {
-        let (faults, (sender, removals)) = (DiskFaults::default(), std::sync::mpsc::channel());
+        let faults = DiskFaults::default();
+        let (sender, removals) = std::sync::mpsc::channel();
         let note_thread = move |_: &Path, _: &io::Error| sender.send(std::thread::current().id()).unwrap();
         let fs = ErrorReportingFs::of(faults.of(Arc::new(MemoryFs::new())), note_thread);
         let names = abandoned(&fs).file_name().map(|name| name.to_string_lossy().into_owned());

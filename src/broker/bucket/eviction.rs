@@ -64,7 +64,9 @@ impl ObjectStoreFsState {
             budget = left;
             // Smaller files are stored inline in the manifest, so they need no download.
             if inode.len() >= LIMITS.resting_tail && !inode.is_cached.swap(true, Relaxed) {
-                let (shared, inode, other) = (self.clone(), inode.clone(), other.clone());
+                let shared = self.clone();
+                let inode = inode.clone();
+                let other = other.clone();
                 self.tasks.supervisor().spawn_blocking(&self.runtime, move || shared.prefetch(&inode, &other));
             }
         }

@@ -69,7 +69,8 @@ impl ObjectStoreFsState {
                 let mut files = self.files.lock();
                 (files.pending.has_changes(), files.begin_round(), files.rounds)
             };
-            let (is_last, files) = (change_set.is_last, change_set.files.clone());
+            let is_last = change_set.is_last;
+            let files = change_set.files.clone();
             if has_changes || is_last {
                 scheduler.begin(self.clock.monotonic());
                 let read = |id: FileId, range| {

@@ -170,7 +170,8 @@ mod tests {
 
     #[test]
     fn round_after_a_full_round_waits_briefly_for_new_requests() {
-        let (scheduler, end) = (UploadScheduler::new(INTERVAL), Duration::from_secs(1));
+        let scheduler = UploadScheduler::new(INTERVAL);
+        let end = Duration::from_secs(1);
         let waiting = |confirmed_bytes| {
             let mut pending = PendingUploadChanges::default();
             pending.change(1_000_000, Duration::ZERO);

@@ -193,7 +193,8 @@ fn voter_record(voter: &QuorumNode) -> VoterRecord {
 
 fn voter(record: VoterRecord) -> (NodeId, QuorumNode) {
     let endpoint = record.endpoints.into_iter().next().unwrap_or_default();
-    let (id, directory_id) = (record.voter_id, record.voter_directory_id);
+    let id = record.voter_id;
+    let directory_id = record.voter_directory_id;
     (id, QuorumNode { id, directory_id, host: endpoint.host.to_string(), port: endpoint.port })
 }
 

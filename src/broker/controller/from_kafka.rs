@@ -31,7 +31,8 @@ pub(super) fn own_dir(fs: &dyn FileSystem, dir: &Path) -> Result<PathBuf, Storag
 /// Returns this node's metadata log: the continuation of `found` if one exists and Kafka has not run since, otherwise
 /// `found` itself.
 pub(super) fn own_log(dir: &LogDir, found: Log, now: Timestamp) -> Result<Log, StorageError> {
-    let (fs, own) = (dir.file_cache().fs(), found.dir().join(OWN_DIR));
+    let fs = dir.file_cache().fs();
+    let own = found.dir().join(OWN_DIR);
     let path = own.join(KAFKA_END);
     let Some(text) = read_file(fs.as_ref(), &path, 64).map_err(StorageError::io("reading", &path))? else {
         return Ok(found);
@@ -53,7 +54,8 @@ pub(super) fn continue_beside(
     end: Offset,
     now: Timestamp,
 ) -> Result<Log, StorageError> {
-    let (fs, own) = (dir.file_cache().fs(), kafka_log.dir().join(OWN_DIR));
+    let fs = dir.file_cache().fs();
+    let own = kafka_log.dir().join(OWN_DIR);
     kafka_log.close(now)?;
     if fs.stat(&own).map_err(StorageError::io("reading", &own))?.is_some() {
         ownership::remove_log(fs.as_ref(), &own).map_err(StorageError::io("removing", &own))?;
@@ -83,7 +85,8 @@ pub(super) fn first_producer_id(now: Timestamp) -> ProducerId {
 }
 
 fn open(dir: &LogDir, kafka_log: &Log, now: Timestamp) -> Result<Log, StorageError> {
-    let (id, own) = (kafka_log.partition().clone(), kafka_log.dir().join(OWN_DIR));
+    let id = kafka_log.partition().clone();
+    let own = kafka_log.dir().join(OWN_DIR);
     kafka_log.release();
     let (log, report) = dir.open_log_in(own, id.clone(), kafka_log.config().clone(), now)?;
     report.notes.iter().for_each(|note| tracing::warn!(partition = %id, "{note}"));

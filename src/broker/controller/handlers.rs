@@ -22,7 +22,8 @@ impl Controller {
     /// Checks that the request is meant for this node, and records the sender's address.
     fn validate_route(&self, way: &QuorumWay) -> Result<(), ErrorCode> {
         let us = &self.core.node;
-        let (target_dir, own_dir) = (way.target_directory_id, us.directory_id);
+        let target_dir = way.target_directory_id;
+        let own_dir = us.directory_id;
         if way.target_id != us.id || !(target_dir == own_dir || target_dir.is_zero() || own_dir.is_zero()) {
             return self.reject(way, ErrorCode::INVALID_VOTER_KEY, "it is meant for another controller or log dir");
         }

@@ -173,7 +173,8 @@ pub(super) async fn watch(core: Arc<ControllerCore>) {
         core.set_in_doubt(false);
     }
     // The rival seen in the previous check and the rival last logged, each as (node, rival's term, this node's term).
-    let (mut last, mut logged) = (None, None);
+    let mut last = None;
+    let mut logged = None;
     loop {
         let term = core.leading_term().filter(|_| core.leadership.borrow().is_us || core.identity.is_in_doubt());
         let rival = if term.is_some() { core.find_rival().await } else { None };

@@ -166,8 +166,10 @@ impl ControllerCore {
 pub(super) async fn join(core: Arc<ControllerCore>) {
     let mut raft_restarted = core.raft_restarted.subscribe();
     let mut metrics = core.raft().server_metrics();
-    let (mut has_joined, mut next, mut backoff, mut logged) =
-        (false, QuorumJoinTarget::Leader, JOIN_BACKOFF.0, String::new());
+    let mut has_joined = false;
+    let mut next = QuorumJoinTarget::Leader;
+    let mut backoff = JOIN_BACKOFF.0;
+    let mut logged = String::new();
     let mut wants_vote = core.joining.wants_vote || core.joining.wants_first_vote;
     loop {
         metrics.mark_unchanged();
@@ -289,7 +291,8 @@ impl Controller {
                     if core.is_voter(way.sender_id, way.sender_directory_id) {
                         core.peers.learn(way.sender_id, &way.sender_host, way.sender_port);
                     }
-                    let (id, directory_id) = (way.sender_id, way.sender_directory_id);
+                    let id = way.sender_id;
+                    let directory_id = way.sender_directory_id;
                     let sender =
                         QuorumNode { id, directory_id, host: way.sender_host.to_string(), port: way.sender_port };
                     core.admit_node(sender, request.wants_vote).await
@@ -329,7 +332,8 @@ impl ControllerCore {
         // Do not promote a drained node: the drain removed it from the voters on purpose.
         let wants_vote = wants_vote && (self.voter(id).is_some() || !self.state.image.read().is_drained(id));
         if let Some(known) = self.voter(id) {
-            let (old, new) = (known.directory_id, sender.directory_id);
+            let old = known.directory_id;
+            let new = sender.directory_id;
             if old == new || old.is_zero() {
                 return self.add_observer(sender).await;
             }

@@ -392,7 +392,8 @@ impl MetadataLog {
     fn read_entries(&self, range: Range<u64>, bytes: usize) -> Result<Vec<LogEntry>, ControllerError> {
         let range = range.start.max(self.first)..range.end.min(self.next_index());
         let mut found = Vec::new();
-        let (mut index, mut remaining_bytes) = (range.start, bytes);
+        let mut index = range.start;
+        let mut remaining_bytes = bytes;
         let recent_from = self.next_index() - self.recent.len() as u64;
         let reader = self.log.reader();
         while index < range.end && (found.is_empty() || remaining_bytes > 0) {
@@ -433,7 +434,9 @@ impl MetadataLog {
             }
             let entry = batches::stamped(entry, offset, (self.node, &self.voters), now)?;
             let batch = parse(&entry.batch, offset)?;
-            let (base_offset, term, next) = (batch.base_offset(), batch.partition_leader_epoch(), batch.next_offset());
+            let base_offset = batch.base_offset();
+            let term = batch.partition_leader_epoch();
+            let next = batch.next_offset();
             if (base_offset, term) != (offset, entry.epoch()) || next <= offset {
                 let problem = format!("the batch of entry {} is at offset {base_offset}, epoch {term}", entry.log_id);
                 return Err(ControllerError::Mismatch { offset, problem });

@@ -291,7 +291,8 @@ impl QuorumPeers {
 
     fn record_append_response(&self, id: NodeId, is_caught_up: bool) {
         self.note_response(id);
-        let (at, since) = (self.clock.now(), self.clock.monotonic());
+        let at = self.clock.now();
+        let since = self.clock.monotonic();
         let mut answered = self.answered.write();
         let known = answered.entry(id).or_insert(FollowerContactTimes { at, caught_up: -1, since });
         (known.at, known.since) = (at, since);
@@ -475,7 +476,8 @@ impl RaftNetwork<RaftTypeConfig> for PeerConnection {
         _: RPCOption,
     ) -> RpcResult<InstallSnapshotResponse<NodeId>, InstallSnapshotError> {
         self.peers.check_leads()?;
-        let (id, offset) = (request.meta.snapshot_id.clone(), request.offset);
+        let id = request.meta.snapshot_id.clone();
+        let offset = request.offset;
         let message = wire::encode_snapshot(self.peers.route_to(&self.target), request).map_err(unreachable)?;
         let to = self.peers.located(&self.target);
         let sending: QuorumResponseFuture<'_, QuorumSnapshotResponse> = match to.host.is_empty() {
@@ -486,7 +488,8 @@ impl RaftNetwork<RaftTypeConfig> for PeerConnection {
         accepted(response.error_code)?;
         self.peers.note_response(to.id);
         if response.mismatch {
-            let (expect, got) = (SnapshotSegmentId { id: id.clone(), offset: 0 }, SnapshotSegmentId { id, offset });
+            let expect = SnapshotSegmentId { id: id.clone(), offset: 0 };
+            let got = SnapshotSegmentId { id, offset };
             let mismatch = InstallSnapshotError::SnapshotMismatch(SnapshotMismatch { expect, got });
             return Err(RemoteError::new(self.target.id, RaftError::APIError(mismatch)).into());
         }

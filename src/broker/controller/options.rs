@@ -146,7 +146,8 @@ mod tests {
             QuorumTimeouts::from_config(&ConfigValues::broker(given.iter().copied()).unwrap().0)
         };
         assert_eq!(timing(&[]), QuorumTimeouts::default());
-        let (fetch, election) = ("controller.quorum.fetch.timeout.ms", "controller.quorum.election.timeout.ms");
+        let fetch = "controller.quorum.fetch.timeout.ms";
+        let election = "controller.quorum.election.timeout.ms";
         let slow = timing(&[(fetch, "2000"), (election, "1000")]);
         assert_eq!(slow.election, (Duration::from_secs(1), Duration::from_secs(2)));
         assert_eq!((slow.heartbeat, slow.answer), (Duration::from_millis(75), Duration::from_secs(4) / 3));

@@ -87,7 +87,8 @@ impl ControllerCore {
         if self.peers.staleness.is_stale() {
             return Ok(());
         }
-        let (raft, us) = (self.raft(), self.node.id);
+        let raft = self.raft();
+        let us = self.node.id;
         let sole_voter_elected = raft.with_raft_state(move |state| {
             let voters = state.membership_state.effective();
             let is_elected =
@@ -100,7 +101,8 @@ impl ControllerCore {
             Some(true) => {}
             Some(false) => raft.trigger().elect().await.map_err(|error| quorum_stopped_error(&self.store, &error))?,
         }
-        let (mut applied, mut metrics) = (self.state.applied.subscribe(), raft.metrics());
+        let mut applied = self.state.applied.subscribe();
+        let mut metrics = raft.metrics();
         while self.active_term().is_none() {
             if metrics.borrow_and_update().running_state.is_err() {
                 return Err(quorum_stopped_error(

@@ -134,7 +134,8 @@ struct SnapshotBatchWriter {
 
 impl SnapshotBatchWriter {
     fn begin(&self, control: bool) -> BatchBuilder {
-        let (base_offset, leader_epoch) = (self.next, self.id.epoch);
+        let base_offset = self.next;
+        let leader_epoch = self.id.epoch;
         BatchBuilder::new(BatchOptions { base_offset, leader_epoch, control, ..BatchOptions::default() })
     }
 

@@ -102,7 +102,8 @@ impl AppliedMetadataState {
 
     fn apply(&self, entry: &LogEntry) -> Result<RaftApplyOutcome, ControllerError> {
         let batch = super::batches::parse(&entry.batch, -1)?;
-        let (offset, end) = (batch.base_offset(), batch.next_offset());
+        let offset = batch.base_offset();
+        let end = batch.next_offset();
         let mut outcome = RaftApplyOutcome::Nothing;
         match &entry.content {
             EntryPayload::Blank => {}
@@ -198,7 +199,8 @@ impl RaftStateMachine<RaftTypeConfig> for MetadataStateMachine {
         let bytes = snapshot.into_bytes();
         let meta = meta.clone();
         let read = {
-            let (meta, bytes) = (meta.clone(), bytes.clone());
+            let meta = meta.clone();
+            let bytes = bytes.clone();
             move |store: &SharedMetadataLog| {
                 let (id, image, last, membership) = validate_snapshot(&meta, &bytes)?;
                 store.journal.lock().install(id, last, membership.clone(), &bytes, store.clock.now())?;
@@ -269,7 +271,8 @@ pub(super) struct SnapshotBuilder {
 impl RaftSnapshotBuilder<RaftTypeConfig> for SnapshotBuilder {
     async fn build_snapshot(&mut self) -> Result<Snapshot<RaftTypeConfig>, RaftStorageError> {
         let RaftApplyProgress { last, membership, end } = self.progress.clone();
-        let (records, now) = (std::mem::take(&mut self.records), self.now);
+        let records = std::mem::take(&mut self.records);
+        let now = self.now;
         let build = move |store: &SharedMetadataLog| {
             // openraft only requests a snapshot after an entry was applied.
             let last = last.unwrap_or_default();

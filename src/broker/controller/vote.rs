@@ -35,7 +35,8 @@ pub(super) fn read(fs: &dyn FileSystem, dir: &Path, us: NodeId) -> Result<Option
     let number = |name: &str| state.get(name).and_then(Value::as_i64).and_then(|number| i32::try_from(number).ok());
     let term = number("leaderEpoch").and_then(|epoch| u64::try_from(epoch).ok());
     let term = term.ok_or_else(|| damaged("leaderEpoch must be a number of at least 0".to_owned()))?;
-    let (leader, voted) = (number("leaderId").unwrap_or(-1), number("votedId").unwrap_or(-1));
+    let leader = number("leaderId").unwrap_or(-1);
+    let voted = number("votedId").unwrap_or(-1);
     Ok(Some(match (leader, voted) {
         (leader, _) if leader >= 0 && leader != us => Vote::new_committed(term, leader),
         (leader, _) if leader >= 0 => Vote::new(term, leader),
@@ -91,7 +92,8 @@ mod tests {
 
     #[test]
     fn stored_vote_round_trips_except_for_own_leadership() {
-        let (fs, dir) = (MemoryFs::new(), Path::new("/data"));
+        let fs = MemoryFs::new();
+        let dir = Path::new("/data");
         fs.create_dir_all(dir).unwrap();
         assert_eq!(read(&fs, dir, 1).unwrap(), None);
         for (vote, found) in [
@@ -107,7 +109,8 @@ mod tests {
 
     #[test]
     fn reads_quorum_state_files_written_by_kafka() {
-        let (fs, dir) = (MemoryFs::new(), Path::new("/data"));
+        let fs = MemoryFs::new();
+        let dir = Path::new("/data");
         fs.create_dir_all(dir).unwrap();
         let old = r#"{"clusterId":"","leaderId":1,"leaderEpoch":3,"votedId":-1,"appliedOffset":0,"currentVoters":[{"voterId":1}],"data_version":0}"#;
         let new = r#"{"leaderId":-1,"leaderEpoch":4,"votedId":2,"votedDirectoryId":"AAAAAAAAAAAAAAAAAAAAAQ","data_version":1}"#;

@@ -127,7 +127,8 @@ pub(super) fn read_append(
     let previous = read_ids(&message.previous)?;
     let mut index = previous.map_or(0, |id| id.index + 1);
     let bytes = &message.entries.0;
-    let (mut entries, mut at) = (Vec::new(), 0);
+    let mut entries = Vec::new();
+    let mut at = 0;
     while at < bytes.len() {
         let size = batches::parse(&bytes[at..], -1)?.size_in_bytes();
         entries.push(read_entry(bytes.slice(at..at + size), index)?);
@@ -145,7 +146,8 @@ fn read_entry(bytes: bytes::Bytes, index: u64) -> Result<LogEntry, ControllerErr
         .validate(batches::MAX_BATCH, &mut scratch)
         .map_err(|source| ControllerError::Batch { offset: batch.base_offset(), source })?;
     if batch.base_offset() < 0 || batch.partition_leader_epoch() < 0 {
-        let (offset, epoch) = (batch.base_offset(), batch.partition_leader_epoch());
+        let offset = batch.base_offset();
+        let epoch = batch.partition_leader_epoch();
         return Err(invalid(format!("a batch has offset {offset} and epoch {epoch}: both must be at least 0")));
     }
     let mut entry = batches::entry(bytes, index)?;

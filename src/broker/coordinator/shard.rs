@@ -209,7 +209,9 @@ impl GroupCoordinatorShard {
         transition: impl FnOnce(&mut ClassicGroup, &mut ClassicGroupContext<'_>),
     ) {
         if let Some(Group::Classic(group)) = self.groups.get_mut(group_id) {
-            let (config, timers, writes) = (&self.config, &mut self.timers, &mut self.writes);
+            let config = &self.config;
+            let timers = &mut self.timers;
+            let writes = &mut self.writes;
             transition(group, &mut ClassicGroupContext { config, timers, writes, step, now });
         }
     }
@@ -556,7 +558,8 @@ impl GroupCoordinatorShard {
         group_ids: &[String],
     ) -> GroupCoordinatorResult {
         let mut step = GroupCoordinatorResult::default();
-        let (mut records, mut reply) = (Vec::new(), Vec::new());
+        let mut records = Vec::new();
+        let mut reply = Vec::new();
         for group_id in group_ids {
             let group = self.groups.get(group_id).map(Group::kind).ok_or(ErrorCode::GROUP_ID_NOT_FOUND);
             let deleted = group.and_then(|group| group.check_delete().map(|()| group.tombstones()));

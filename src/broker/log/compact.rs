@@ -133,9 +133,13 @@ impl Log {
         let dirty_start = self.cleaned_to.max(self.local_log_start);
         let last_stable_offset = self.shared.view.read().last_stable_below(high_watermark);
         let cleanable = self.segments.windows(2).take_while(|pair| pair[1].base_offset() <= last_stable_offset);
-        let (mut end, mut clean, mut dirty, mut overdue) = (0, 0u64, 0u64, false);
+        let mut end = 0;
+        let mut clean = 0u64;
+        let mut dirty = 0u64;
+        let mut overdue = false;
         for pair in cleanable {
-            let (segment, next) = (&pair[0], pair[1].base_offset());
+            let segment = &pair[0];
+            let next = pair[1].base_offset();
             if next <= dirty_start {
                 clean += segment.size();
             } else if self.is_too_young(segment, now)? {
@@ -236,7 +240,8 @@ impl Log {
     }
 
     fn swap(&self, cleaned: &CleanedSegments) -> Result<Segment, StorageError> {
-        let (fs, base) = (self.file_cache.fs(), cleaned.old[0].base_offset());
+        let fs = self.file_cache.fs();
+        let base = cleaned.old[0].base_offset();
         let path = segment::path(&self.dir, base, LOG);
         let swap = with_suffix(&path, ".swap");
         let end = self.segments.iter().map(|segment| segment.base_offset());

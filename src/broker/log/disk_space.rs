@@ -195,7 +195,8 @@ impl DiskSpace {
     /// Halves the reserve file. Returns whether any space was freed.
     fn halve_file(&self) -> bool {
         let _locked = self.reserve.lock();
-        let (held, path) = (self.reserve_file_len(), self.root.join(RESERVE_FILE));
+        let held = self.reserve_file_len();
+        let path = self.root.join(RESERVE_FILE);
         held > 0 && self.fs.open(&path, OpenMode::Create).and_then(|file| file.set_len(held / 2)).is_ok()
     }
 

@@ -336,7 +336,8 @@ impl Log {
 
     /// Publishes the current offsets and size to readers.
     pub(super) fn publish(&self) {
-        let (last_stable, ended) = (self.last_stable_offset(), self.ended());
+        let last_stable = self.last_stable_offset();
+        let ended = self.ended();
         let mut view = self.shared.view.write();
         view.ended = ended;
         view.active_size = self.active_segment().size();

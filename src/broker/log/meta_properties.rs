@@ -49,7 +49,8 @@ impl MetaProperties {
             lines.map(|(key, value)| (key.trim(), value.trim())).find(|pair| pair.0 == key).map(|pair| pair.1)
         };
         let needed = |key: &str| value(key).ok_or_else(|| FileCorruption(format!("{key} is missing")));
-        let (version, node_id) = (needed("version")?, needed("node.id")?);
+        let version = needed("version")?;
+        let node_id = needed("node.id")?;
         if version != "1" {
             return Err(FileCorruption(format!("its version is {version}: it must be 1")));
         }

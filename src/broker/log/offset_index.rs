@@ -87,7 +87,8 @@ impl<'a> OffsetIndex<'a> {
     /// Returns whether all entries are complete, ascending, and within a segment of `segment_len` bytes.
     pub(crate) fn is_sound(&self, segment_len: u64) -> bool {
         let ascending = self.entries.windows(2).all(|pair| {
-            let (before, after) = (self.decode(&pair[0]), self.decode(&pair[1]));
+            let before = self.decode(&pair[0]);
+            let after = self.decode(&pair[1]);
             before.offset < after.offset && before.position < after.position
         });
         self.whole

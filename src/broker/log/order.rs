@@ -36,7 +36,8 @@ impl OffsetOrderValidator {
     /// # Errors
     /// Returns an error message, without advancing, if the batch's offsets are invalid.
     pub(super) fn take(&mut self, batch: &Batch<'_>) -> Result<(), String> {
-        let (first, last) = (batch.base_offset(), batch.last_offset());
+        let first = batch.base_offset();
+        let last = batch.last_offset();
         if first < self.next {
             return Err(format!("the batch begins at offset {first}: it must be at least {}", self.next));
         }

@@ -220,7 +220,9 @@ mod tests {
 
     #[test]
     fn caught_up_reader_does_not_prevent_eviction() {
-        let (mut budget, mut log, mut dropped) = (limited(), Writer::default(), Vec::new());
+        let mut budget = limited();
+        let mut log = Writer::default();
+        let mut dropped = Vec::new();
         for _ in 0..1000 {
             log.readers.read_at(log.end);
             dropped.extend(log.write(&mut budget));
@@ -231,7 +233,9 @@ mod tests {
 
     #[test]
     fn eviction_waits_until_a_slow_reader_passes_or_goes_idle() {
-        let (mut budget, mut log, mut dropped) = (limited(), Writer::default(), Vec::new());
+        let mut budget = limited();
+        let mut log = Writer::default();
+        let mut dropped = Vec::new();
         for step in 0..1000 {
             log.readers.read_at(step / 2);
             dropped.extend(log.write(&mut budget));
@@ -244,7 +248,9 @@ mod tests {
 
     #[test]
     fn slow_reader_does_not_use_the_budget_of_other_logs() {
-        let (mut budget, mut read, mut other) = (limited(), Writer::default(), Writer::default());
+        let mut budget = limited();
+        let mut read = Writer::default();
+        let mut other = Writer::default();
         for _ in 0..500 {
             read.readers.read_at(0);
             let dropped = [read.write(&mut budget), other.write(&mut budget)].concat();
@@ -255,7 +261,9 @@ mod tests {
 
     #[test]
     fn follower_caches_only_its_window() {
-        let (mut budget, mut follower, mut leader) = (limited(), Writer::default(), Writer::default());
+        let mut budget = limited();
+        let mut follower = Writer::default();
+        let mut leader = Writer::default();
         assert!((0..50).all(|_| leader.write(&mut budget).is_empty()));
         let dropped: Vec<_> = (0..1000).flat_map(|_| follower.follow(&mut budget)).collect();
         assert_eq!(dropped, (0..1000 - 8).collect::<Vec<_>>());
@@ -264,7 +272,8 @@ mod tests {
 
     #[test]
     fn follower_uses_the_full_budget_until_its_consumer_goes_idle() {
-        let (mut budget, mut log) = (limited(), Writer::default());
+        let mut budget = limited();
+        let mut log = Writer::default();
         for _ in 0..200 {
             log.readers.read_at(log.end);
             log.follow(&mut budget);
@@ -282,7 +291,8 @@ mod tests {
             options.file_cache = options.file_cache.with_cache_budget(Some(LIMIT));
             Log::open(options).unwrap().0
         };
-        let (mut leader, mut follower) = (open("/1/flights-0"), open("/2/flights-0"));
+        let mut leader = open("/1/flights-0");
+        let mut follower = open("/2/flights-0");
         let batch = crate::tests::batch(&[&"x".repeat(1_000_000)]);
         for offset in 0..43 {
             leader.append_as_leader(batch.clone(), 0, crate::tests::NOW).unwrap();
@@ -297,7 +307,8 @@ mod tests {
 
     #[test]
     fn unlimited_budget_evicts_and_tracks_nothing() {
-        let (mut budget, mut log) = (PageCacheBudget::default(), Writer::default());
+        let mut budget = PageCacheBudget::default();
+        let mut log = Writer::default();
         assert!((0..1000).all(|_| log.follow(&mut budget).is_empty()));
         assert!(budget.fresh.is_empty());
     }

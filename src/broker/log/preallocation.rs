@@ -35,7 +35,8 @@ impl Log {
     /// This runs inline because the call blocks appends to the file anyway, and a background thread might outlive the
     /// segment.
     pub(super) fn reserve_active_segment(&self, start: u64, now: Timestamp) {
-        let (segment, limit) = (self.active_segment(), self.config.segment_bytes);
+        let segment = self.active_segment();
+        let limit = self.config.segment_bytes;
         let is_filled =
             limit >= MIN_SEGMENT_BYTES && (start + 1..=segment.size()).contains(&(limit / THRESHOLD_DIVISOR));
         if is_filled && now.saturating_sub(self.active.created) < 2 * FAST_MS / THRESHOLD_DIVISOR as i64 {
@@ -45,7 +46,8 @@ impl Log {
 
     /// Preallocates the next segment if the active segment is filling quickly.
     pub(super) fn reserve_next_segment(&mut self, now: Timestamp) {
-        let (size, limit) = (self.active_segment().size(), self.config.segment_bytes);
+        let size = self.active_segment().size();
+        let limit = self.config.segment_bytes;
         let is_half_full = limit >= MIN_SEGMENT_BYTES && size >= limit / 2;
         if is_half_full && !self.active.reserved && now.saturating_sub(self.active.created) < FAST_MS {
             self.active.reserved = true;
@@ -115,7 +117,8 @@ mod tests {
             let config = LogConfig { segment_bytes: MIN_SEGMENT_BYTES, ..LogConfig::default() };
             let fs = ErrorReportingFs::of(DiskFaults::default().of(RealFs::shared()), |_, error| panic!("{error}"));
             let (mut log, _) = Log::open(options(&fs, dir.path().join("flights-0").to_str().unwrap(), config)).unwrap();
-            let (value, active) = ("x".repeat(1_000_000), log.active_segment().path());
+            let value = "x".repeat(1_000_000);
+            let active = log.active_segment().path();
             for n in 0..6 {
                 assert!(n > 4 || space(&active) < 8 << 20, "reserved after {n} MB");
                 log.append_as_leader(batch(&[&value]), 0, NOW + n * ms_for_a_batch).unwrap();
@@ -135,7 +138,8 @@ mod tests {
         let config = LogConfig { segment_bytes: MIN_SEGMENT_BYTES, ..LogConfig::default() };
         // Brokers started from Python use this wrapper.
         let fs = DiskFaults::default().of(RealFs::shared());
-        let (options, progress) = (options(&fs, path.to_str().unwrap(), config), fs.progress());
+        let options = options(&fs, path.to_str().unwrap(), config);
+        let progress = fs.progress();
         let (mut log, _) = Log::open(options.clone()).unwrap();
         let value = "x".repeat((1 << 20) - 1000);
         let reserved = path.join(NAME);

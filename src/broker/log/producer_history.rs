@@ -64,8 +64,9 @@ pub(super) fn encode(states: &ProducerStates) -> Option<Vec<u8>> {
 pub fn decode(bytes: &[u8]) -> Result<ProducerStates, FileCorruption> {
     let mut states = ProducerStates::new();
     for entry in producer_snapshot::entries::<ENTRY_LEN>(bytes)? {
-        let (last_sequence, last_offset, delta) =
-            (u32_at(entry, 10) as i32, i64_at(entry, 14), u32_at(entry, 22) as i32);
+        let last_sequence = u32_at(entry, 10) as i32;
+        let last_offset = i64_at(entry, 14);
+        let delta = u32_at(entry, 22) as i32;
         if !(0..=last_offset).contains(&i64::from(delta)) {
             return Err(FileCorruption(format!(
                 "producer history: a batch of {delta} + 1 records ends at {last_offset}"
@@ -102,7 +103,8 @@ mod tests {
         fn snapshot_and_history_restore_the_full_state(
             appends in proptest::collection::vec((0i64..4, 1i32..9, any::<bool>()), 0..40),
         ) {
-            let (mut states, mut end) = (ProducerStates::new(), 0);
+            let mut states = ProducerStates::new();
+            let mut end = 0;
             for (producer_id, len, is_old) in appends {
                 let first_sequence = states.get(producer_id).map_or(0, |entry| entry.last_sequence() + 1);
                 let batch = ProducerBatch {

@@ -234,10 +234,13 @@ fn add_history(
 /// Rebuilds producer state from the last [`READ_BACK`] bytes before offset `end`.
 fn read_back(segments: &[Arc<Segment>], end: Offset) -> Result<ProducerStates, StorageError> {
     let before = &segments[..segments.partition_point(|segment| segment.base_offset() < end)];
-    let (mut first, mut from, mut left) = (before.len(), end, READ_BACK);
+    let mut first = before.len();
+    let mut from = end;
+    let mut left = READ_BACK;
     while first > 0 && left > 0 {
         first -= 1;
-        let (base, size) = (before[first].base_offset(), before[first].size());
+        let base = before[first].base_offset();
+        let size = before[first].size();
         // The records of a segment are assumed to have similar sizes.
         let records = i128::from(from - base) * i128::from(left.min(size)) / i128::from(size.max(1));
         from = if size <= left { base } else { from - Offset::try_from(records).unwrap_or(0) };
@@ -272,7 +275,9 @@ fn replay(
         let marker = producer.filter(|_| batch.is_control()).and_then(|_| EndTxnMarker::read(batch).ok().flatten());
         match (producer, marker) {
             (Some(producer), Some(marker)) => {
-                let (id, epoch, offset) = (producer.producer_id, producer.epoch, producer.last_offset);
+                let id = producer.producer_id;
+                let epoch = producer.epoch;
+                let offset = producer.last_offset;
                 let abort = !marker.committed;
                 let done = states.end_txn(id, epoch, marker.coordinator_epoch, offset, producer.timestamp, abort);
                 if let Some(done) = done.filter(|done| done.aborted) {

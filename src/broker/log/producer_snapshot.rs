@@ -94,7 +94,8 @@ pub(super) fn entries<const LEN: usize>(bytes: &[u8]) -> Result<&[[u8; LEN]], Fi
     if version != VERSION {
         return Err(damage(format!("its version is {version}: it must be {VERSION}")));
     }
-    let (stored, computed) = (u32_at(header, 2), crc32c::crc32c(&bytes[CRC_FROM..]));
+    let stored = u32_at(header, 2);
+    let computed = crc32c::crc32c(&bytes[CRC_FROM..]);
     if stored != computed {
         return Err(damage(format!("CRC {stored:#010x} does not match {computed:#010x}")));
     }
@@ -119,7 +120,8 @@ pub fn decode(bytes: &[u8]) -> Result<ProducerStates, FileCorruption> {
         if let Some(batch) = entry.batches.back()
             && !(0..=batch.last_offset).contains(&i64::from(batch.offset_delta))
         {
-            let (last, delta) = (batch.last_offset, batch.offset_delta);
+            let last = batch.last_offset;
+            let delta = batch.offset_delta;
             return Err(damage(format!(
                 "producer {producer_id} has a batch of {delta} + 1 records that ends at {last}"
             )));
@@ -130,7 +132,8 @@ pub fn decode(bytes: &[u8]) -> Result<ProducerStates, FileCorruption> {
 }
 
 fn decode_entry(bytes: &[u8; ENTRY_LEN]) -> (ProducerId, ProducerStateEntry) {
-    let (last_offset, timestamp) = (i64_at(bytes, 14), i64_at(bytes, 26));
+    let last_offset = i64_at(bytes, 14);
+    let timestamp = i64_at(bytes, 26);
     let batch = BatchMetadata {
         last_sequence: u32_at(bytes, 10) as i32,
         last_offset,

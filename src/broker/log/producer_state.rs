@@ -322,7 +322,8 @@ impl ProducerStates {
             last => last + 1,
         };
         if batch.first_sequence != expected {
-            let (producer_id, sequence) = (batch.producer_id, batch.first_sequence);
+            let producer_id = batch.producer_id;
+            let sequence = batch.first_sequence;
             return Err(SequenceError::OutOfOrderSequence { producer_id, sequence, expected });
         }
         Ok(SequenceCheckResult::Append)
@@ -356,14 +357,17 @@ impl ProducerStates {
         transaction_version: i16,
     ) -> Result<(), SequenceError> {
         let Some(entry) = self.producers.get(&marker.producer_id) else { return Ok(()) };
-        let (producer_id, epoch, current) = (marker.producer_id, marker.epoch, entry.epoch);
+        let producer_id = marker.producer_id;
+        let epoch = marker.epoch;
+        let current = entry.epoch;
         let is_open = entry.current_txn_first_offset.is_some();
         let is_late = epoch == current && is_open && transaction_version >= 2 && epoch != ProducerEpoch::MAX;
         if epoch < current || is_late {
             return Err(SequenceError::InvalidProducerEpoch { producer_id, epoch, current });
         }
         if coordinator_epoch < entry.coordinator_epoch {
-            let (epoch, current) = (coordinator_epoch, entry.coordinator_epoch);
+            let epoch = coordinator_epoch;
+            let current = entry.coordinator_epoch;
             return Err(SequenceError::CoordinatorFenced { producer_id, epoch, current });
         }
         Ok(())

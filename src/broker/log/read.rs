@@ -120,7 +120,8 @@ impl LogReader {
     ) -> Result<LogReadResult, ReadError> {
         let view = self.view();
         if offset < view.local_log_start || offset > view.log_end {
-            let (log_start_offset, log_end_offset) = (view.log_start, view.log_end);
+            let log_start_offset = view.log_start;
+            let log_end_offset = view.log_end;
             return Err(ReadError::OffsetOutOfRange { offset, log_start_offset, log_end_offset });
         }
         self.shared.readers.read_at(offset);

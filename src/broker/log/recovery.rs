@@ -407,7 +407,8 @@ impl LogLoader {
         checkpoint: Option<SegmentCheckpoint>,
         epochs: &mut LeaderEpochs,
     ) -> Result<(Segment, Offset, bool), StorageError> {
-        let (dir, segment_config) = (self.options.dir.clone(), segment_config(&self.options.config));
+        let dir = self.options.dir.clone();
+        let segment_config = segment_config(&self.options.config);
         let segment = Segment::open_unindexed(&self.options.file_cache, &dir, base, size, segment_config);
         let path = segment.path();
 

@@ -24,7 +24,8 @@ const MAX_OPEN_FILES: usize = 16;
 /// # Errors
 /// File system errors.
 pub fn shared_offsets(fs: &SharedFs, here: &Path, there: &Path) -> Result<Vec<Range<Offset>>, StorageError> {
-    let (ours, theirs) = (closed_segments(fs.as_ref(), here)?, closed_segments(fs.as_ref(), there)?);
+    let ours = closed_segments(fs.as_ref(), here)?;
+    let theirs = closed_segments(fs.as_ref(), there)?;
     let mut shared: Vec<Range<Offset>> = Vec::new();
     for (base, end) in &ours {
         let Some(their_end) = theirs.get(base) else { continue };
@@ -33,7 +34,8 @@ pub fn shared_offsets(fs: &SharedFs, here: &Path, there: &Path) -> Result<Vec<Ra
         }
     }
     if !shared.is_empty() {
-        let (ours, theirs) = (aborted(fs, here)?, aborted(fs, there)?);
+        let ours = aborted(fs, here)?;
+        let theirs = aborted(fs, there)?;
         let overlapping = |aborted: &[AbortedTxn], range: &Range<Offset>| -> BTreeSet<_> {
             let inside = aborted.iter().filter(|txn| txn.first_offset < range.end && txn.last_offset >= range.start);
             inside.map(|txn| (txn.producer_id, txn.first_offset)).collect()

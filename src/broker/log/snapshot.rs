@@ -171,7 +171,8 @@ pub fn copy_log(fs: &dyn FileSystem, from: &Path, to: &Path) -> Result<u64, Stor
     let active = names.iter().rfind(|name| name.ends_with(LOG)).map(|name| name.trim_end_matches(LOG).to_owned());
     let mut copied = 0;
     for name in &names {
-        let (source, target) = (from.join(name), to.join(name));
+        let source = from.join(name);
+        let target = to.join(name);
         let is_segment = SUFFIXES.iter().any(|suffix| name.ends_with(suffix));
         let done = if is_segment && active.as_ref().is_none_or(|active| !name.starts_with(active)) {
             share_or_copy(fs, &source, &target, None)
@@ -189,7 +190,8 @@ fn write_closed(fs: &dyn FileSystem, segment: &Arc<Segment>, dir: &Path, earlier
     let targets = [LOG, INDEX, TIME_INDEX].map(|suffix| segment::path(dir, segment.base_offset(), suffix));
     for _ in 0..ATTEMPTS {
         let sources = segment.paths();
-        let (mut copied, mut is_missing) = (0, false);
+        let mut copied = 0;
+        let mut is_missing = false;
         for (source, target) in sources.iter().zip(&targets) {
             let existing_copy = earlier.zip(target.file_name()).map(|(earlier, name)| earlier.join(name));
             match share_or_copy(fs, source, target, existing_copy.as_deref()) {

@@ -149,7 +149,8 @@ impl Log {
     /// Returns the oldest segment's end offset if local retention would delete that segment, but it is not known to be
     /// uploaded.
     pub fn needs_copied_to(&self, now: Timestamp) -> Option<Offset> {
-        let (first, next) = (&self.segments[0], self.segments.get(1)?);
+        let first = &self.segments[0];
+        let next = self.segments.get(1)?;
         let (bytes, ms) = self.config.local_retention();
         let is_large = bytes.is_some_and(|limit| self.size().saturating_sub(limit) >= first.size());
         let is_old =

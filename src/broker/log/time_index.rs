@@ -76,7 +76,8 @@ impl<'a> TimeIndex<'a> {
     /// Returns whether all entries are complete, ascending, and refer to offsets before `next_offset`.
     pub(crate) fn is_sound(&self, next_offset: Offset) -> bool {
         let ascending = self.entries.windows(2).all(|pair| {
-            let (before, after) = (self.decode(&pair[0]), self.decode(&pair[1]));
+            let before = self.decode(&pair[0]);
+            let after = self.decode(&pair[1]);
             before.timestamp < after.timestamp && before.offset < after.offset
         });
         let is_valid = self.entries.first().is_none_or(|first| self.decode(first).timestamp >= -1);

@@ -70,7 +70,10 @@ pub fn decode(bytes: &[u8]) -> Result<Vec<AbortedTxn>, FileCorruption> {
         let version = i16::from_be_bytes([*v0, *v1]);
         let mut fields = fields.as_chunks::<8>().0.iter().map(|field| i64::from_be_bytes(*field));
         let mut field = || fields.next().unwrap_or(-1);
-        let (producer_id, first_offset, last_offset, last_stable_offset) = (field(), field(), field(), field());
+        let producer_id = field();
+        let first_offset = field();
+        let last_offset = field();
+        let last_stable_offset = field();
         if version != VERSION || all.last().is_some_and(|last| last.last_offset >= last_offset) {
             return Err(FileCorruption(format!(
                 "an entry has version {version} and last offset {last_offset}: the version must \
@@ -105,7 +108,8 @@ pub(crate) fn replace(
     base: Offset,
     entries: &[AbortedTxn],
 ) -> Result<(), StorageError> {
-    let (fs, path) = (file_cache.fs().as_ref(), segment::path(dir, base, TXN_INDEX));
+    let fs = file_cache.fs().as_ref();
+    let path = segment::path(dir, base, TXN_INDEX);
     let bytes: Vec<u8> = entries.iter().flat_map(AbortedTxn::encode).collect();
     match bytes.is_empty() {
         true => remove_if_exists(fs, &path).map_err(StorageError::io("removing", &path)),

@@ -70,8 +70,8 @@ impl Log {
     /// and length.
     fn copy_before(&self, offset: Offset) -> Result<(PathBuf, u64), StorageError> {
         let old = &self.segments[self.segments.partition_point(|segment| segment.base_offset() < offset).max(1) - 1];
-        let (fs, copy_path) =
-            (self.file_cache.fs(), with_suffix(&segment::path(&self.dir, old.base_offset(), LOG), ".cleaned"));
+        let fs = self.file_cache.fs();
+        let copy_path = with_suffix(&segment::path(&self.dir, old.base_offset(), LOG), ".cleaned");
         let copy = || {
             // Verify first, because the copy gets a new digest that would hide existing corruption.
             old.verify(Offset::MAX)?;
@@ -80,7 +80,8 @@ impl Log {
             }
 
             let keep = old.find(offset)?.map_or(old.size(), |info| info.position.into());
-            let (bytes, file) = (old.slice(0, keep)?, fs.open(&copy_path, OpenMode::Fresh)?);
+            let bytes = old.slice(0, keep)?;
+            let file = fs.open(&copy_path, OpenMode::Fresh)?;
             file.write_at(0, &mut [IoSlice::new(&bytes)])?;
             file.sync().map(|()| keep)
         };
@@ -197,7 +198,8 @@ impl Log {
     /// Reloads the producer state at the log end offset from disk, and publishes the result to readers.
     pub(super) fn reload_producers(&mut self, now: Timestamp) -> Result<(), StorageError> {
         self.snapshot_at = -1;
-        let (mut notes, end) = (Vec::new(), self.log_end);
+        let mut notes = Vec::new();
+        let end = self.log_end;
         let (mut producers, _, _) =
             load_producers(&self.file_cache, &self.dir, &self.segments, end, false, None, &mut notes)?;
         producers.expire(now, self.config.producer_id_expiration_ms);

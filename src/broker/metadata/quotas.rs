@@ -249,7 +249,8 @@ mod tests {
     fn an_address_has_its_own_limit_or_the_default() {
         let mut quotas = ClientQuotasImage::default();
         let mut set = |name: Option<&str>, rate| {
-            let (entity, key) = (vec![(IP.to_owned(), name.map(str::to_owned))], CONNECTION_CREATION_RATE.to_owned());
+            let entity = vec![(IP.to_owned(), name.map(str::to_owned))];
+            let key = CONNECTION_CREATION_RATE.to_owned();
             for record in alter_quotas(&QuotaChange { entity, values: vec![(key, Some(rate))] }).unwrap() {
                 let MetadataRecord::ClientQuota(record) = record else { panic!() };
                 quotas.apply(&record);

@@ -249,7 +249,8 @@ macro_rules! records {
                     return Err(RecordError::Frame(frame));
                 }
                 let mut number = || decoder.uvarint().map_err(RecordError::from).and_then(to_i16);
-                let (key, version) = (number()?, number()?);
+                let key = number()?;
+                let version = number()?;
                 Ok(match key {
                     $($key => MetadataRecord::$name($record::decode(&mut decoder, version)?),)+
                     _ => MetadataRecord::Other { key, value },

@@ -72,7 +72,8 @@ impl ReplicaManager {
         &self,
         LeaderlessPartition { id, topic_id, leader_epoch, .. }: &LeaderlessPartition,
     ) -> ReportedReplicaLogEnd {
-        let (topic_id, leader_epoch) = (*topic_id, *leader_epoch);
+        let topic_id = *topic_id;
+        let leader_epoch = *leader_epoch;
         let empty = ReportedReplicaLogEnd {
             topic_id,
             partition: id.partition,

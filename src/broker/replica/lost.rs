@@ -56,7 +56,8 @@ mod tests {
 
     #[test]
     fn a_lost_leader_is_forgotten_after_a_fixed_time() {
-        let (lost, start) = (UnreachableLeaders::default(), Duration::from_secs(9));
+        let lost = UnreachableLeaders::default();
+        let start = Duration::from_secs(9);
         assert!(lost.lost(1, start) && !lost.lost(1, start));
         assert!(!lost.lost(1, start + PRESUMED_GONE_PERIOD / 2));
         assert!(lost.is_lost(1, start + PRESUMED_GONE_PERIOD / 2) && !lost.is_lost(2, start));

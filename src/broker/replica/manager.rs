@@ -154,7 +154,8 @@ impl ReplicaManager {
         let mut lost_logs = kept.high_watermarks.clone();
         lost_logs.retain(|id, high_watermark| *high_watermark > 0 && !closed.contains(id));
         let has_lost_logs = log_ends::are_logs_lost(&closed, &lost_logs, dir.was_clean());
-        let (dir, kept) = (Arc::new(dir), Arc::new(Mutex::new(kept)));
+        let dir = Arc::new(dir);
+        let kept = Arc::new(Mutex::new(kept));
         let shared_state = SharedReplicaState::new(clock.clone(), socket_clock, metrics);
         shared_state.set_truncation_hook(truncation_hook(&dir, kept.clone()));
         if dir.is_remote() {
@@ -377,7 +378,9 @@ impl ReplicaManager {
             match removed {
                 Ok((removed, ..)) if removed.is_empty() => {}
                 Ok((removed, delay, retention_ms, is_tiered)) => {
-                    let (segments, bytes, partition) = (removed.len(), removed.bytes(), partition.id());
+                    let segments = removed.len();
+                    let bytes = removed.bytes();
+                    let partition = partition.id();
                     if is_tiered {
                         tracing::info!(%partition, segments, bytes, "deleted the local copies of tiered segments");
                     } else if removed.expired() > 0 {
@@ -594,7 +597,8 @@ mod tests {
         append(&manager).with_log(|log| log.flush(0)).unwrap();
         manager.checkpoint().unwrap();
         // Let the directory rename succeed, and fail every operation after it.
-        let (at, kind) = (fs.operations() + 1, std::io::ErrorKind::StorageFull);
+        let at = fs.operations() + 1;
+        let kind = std::io::ErrorKind::StorageFull;
         fs.fail_at(Some(MemoryFsFault { at, kind, stays: true, written: 0 }));
         assert!(manager.remove(vec![spec()]).is_err());
         fs.fail_at(None);
@@ -645,7 +649,8 @@ mod tests {
     fn deleted_topic_state_is_not_applied_to_a_recreated_topic() {
         let manager = start(&Arc::new(MemoryFs::new()));
         let partition = manager.open_blocking(spec()).unwrap();
-        let (topic_id, replicas) = (Uuid([6; 16]), vec![1, 2]);
+        let topic_id = Uuid([6; 16]);
+        let replicas = vec![1, 2];
         manager.apply(vec![PartitionSpec { topic_id, replicas, leader: 2, leader_epoch: 5, ..spec() }]);
         assert_eq!((partition.leader_id(), partition.leader_epoch()), (1, 0));
     }

@@ -29,7 +29,8 @@ impl Partition {
                 log.config().mirror_of.as_deref().unwrap_or_default(),
             )));
         }
-        let (end, log_start_offset) = (log.log_end_offset(), log.log_start_offset());
+        let end = log.log_end_offset();
+        let log_start_offset = log.log_start_offset();
         Ok(AppendInfo {
             first_offset: end,
             last_offset: end - 1,
@@ -59,11 +60,13 @@ impl Partition {
         let ReplicaRole::Leading(leadership) = &mut inner.role else {
             return Err(PartitionAppendError::NotLeader(self.leader_hint()));
         };
-        let (log, epoch) = (&mut inner.log, self.leader_epoch());
+        let log = &mut inner.log;
+        let epoch = self.leader_epoch();
         if log.config().mirror_of.is_none() {
             return Err(PartitionAppendError::Mirror(format!("topic {:?} is not mirroring", self.id.topic)));
         }
-        let (start, end) = (log.log_start_offset(), log.log_end_offset());
+        let start = log.log_start_offset();
+        let end = log.log_end_offset();
         if log.config().is_mirror_stopping {
             // The end is not final until it is committed, because a new leader may be missing records above the high
             // watermark.

@@ -107,7 +107,8 @@ impl ReplicaManager {
         let high_watermark = self.kept.lock().high_watermarks.get(id).copied().unwrap_or(0);
         // Records in the object store are committed.
         let high_watermark = high_watermark.max(start.map_or(0, |start| start.offset));
-        let (shared_state, now) = (self.shared_state.clone(), self.clock.monotonic());
+        let shared_state = self.shared_state.clone();
+        let now = self.clock.monotonic();
         let partition = Arc::new(Partition::new(spec, log, high_watermark, shared_state, now));
         self.open.write().entry(id.topic.clone()).or_default().insert(id.partition, partition.clone());
         self.closed.lock().remove(id);
@@ -135,7 +136,8 @@ impl ReplicaManager {
             self.forget(&BTreeSet::from([spec.id.clone()]))?;
             let mut log = self.dir.create_log(spec.id.clone(), spec.topic_id, spec.config.clone(), now)?;
             if let Some(start) = start {
-                let (partition, offset) = (&spec.id, start.offset);
+                let partition = &spec.id;
+                let offset = start.offset;
                 tracing::warn!(%partition, offset, "this disk has no log: continuing after the records in the object store");
                 log.begin_behind(start, now)?;
             }

@@ -130,7 +130,8 @@ impl Partition {
         {
             return Ok(FetchResult { diverging_epoch: Some(end), ..self.empty_result() });
         }
-        let (log_start_offset, log_end_offset) = (inner.log.log_start_offset(), inner.log.log_end_offset());
+        let log_start_offset = inner.log.log_start_offset();
+        let log_end_offset = inner.log.log_end_offset();
         if from.offset < log_start_offset || from.offset > log_end_offset {
             let offset = from.offset;
             return Err(ReadError::OffsetOutOfRange { offset, log_start_offset, log_end_offset }.into());
@@ -256,7 +257,8 @@ impl Partition {
         log: &Log,
         from: &PartitionReadParams,
     ) -> Result<Option<(LeaderEpoch, Offset)>, FetchError> {
-        let (log_start_offset, log_end_offset) = (log.log_start_offset(), log.log_end_offset());
+        let log_start_offset = log.log_start_offset();
+        let log_end_offset = log.log_end_offset();
         let (epoch, end) = log.leader_epochs().end_offset_for(from.last_fetched_epoch, log_end_offset);
         if epoch < 0 || end < 0 {
             return Err(FetchError::UnknownEpoch(from.last_fetched_epoch));

@@ -160,7 +160,8 @@ impl SharedReplicaState {
         to: Offset,
         cut: impl FnOnce() -> Result<FetchPosition, FollowerAppendError>,
     ) -> Result<FetchPosition, FollowerAppendError> {
-        let (mut cut, mut done) = (Some(cut), None);
+        let mut cut = Some(cut);
+        let mut done = None;
         let mut once = || {
             done = cut.take().map(|cut| cut());
             Some(done.as_ref()?.as_ref().ok()?.offset)

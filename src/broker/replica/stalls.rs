@@ -80,8 +80,8 @@ impl DiskStallMonitor {
             if let Some(counters) = self.metrics.counters() {
                 counters.append_stalls.add(1);
             }
-            let (ms, waited_for) =
-                ((lock_wait + took).as_millis(), stall_cause(lock_wait > took, before, progress_markers(log)));
+            let ms = (lock_wait + took).as_millis();
+            let waited_for = stall_cause(lock_wait > took, before, progress_markers(log));
             tracing::info!(partition = %log.partition(), ms, waited_for, "an append stalled");
         }
         result
@@ -207,7 +207,9 @@ mod tests {
 
     #[test]
     fn append_stall_includes_lock_wait_time() {
-        let (clock, metrics, mut log) = (ManualClock::new(0), Metrics::counting(), log());
+        let clock = ManualClock::new(0);
+        let metrics = Metrics::counting();
+        let mut log = log();
         let stalls = DiskStallMonitor::new(clock.clone(), metrics.clone());
         for (lock_wait, took, count) in [(0, 50, 0), (0, 51, 1), (30, 30, 2), (10, 10, 2)] {
             stalls.append(&mut log, Duration::from_millis(lock_wait), |_| clock.advance(Duration::from_millis(took)));
@@ -217,7 +219,8 @@ mod tests {
 
     #[test]
     fn slow_sync_is_counted_as_a_stall() {
-        let (clock, metrics) = (ManualClock::new(0), Metrics::counting());
+        let clock = ManualClock::new(0);
+        let metrics = Metrics::counting();
         let stalls = DiskStallMonitor::new(clock.clone(), metrics.clone());
         for (took, count) in [(50, 0), (51, 1), (10, 1)] {
             stalls.sync(&TopicPartition::new("flights", 0), || clock.advance(Duration::from_millis(took)));
@@ -243,7 +246,8 @@ mod tests {
     #[test]
     fn timers_fire_while_a_worker_is_blocked_in_an_append() {
         let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_time().build().unwrap();
-        let (mut log, (fired, has_fired)) = (log(), mpsc::channel());
+        let mut log = log();
+        let (fired, has_fired) = mpsc::channel();
         let appending = runtime.spawn(async move {
             let clock = SystemClock::shared();
             let stalls = DiskStallMonitor::new(clock.clone(), Metrics::default());
@@ -262,7 +266,8 @@ mod tests {
     #[test]
     fn watchdog_thread_exits_when_the_monitor_is_dropped() {
         let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).build().unwrap();
-        let (_entered, clock) = (runtime.enter(), SystemClock::shared());
+        let _entered = runtime.enter();
+        let clock = SystemClock::shared();
         let stalls = DiskStallMonitor::new(clock.clone(), Metrics::default());
         drop(stalls.begin());
         let appends = Arc::downgrade(&stalls.appends);

@@ -166,7 +166,8 @@ mod tests {
 
     #[tokio::test]
     async fn wake_between_check_and_sleep_is_not_lost() {
-        let (waiters, waiter) = (PartitionWaiters::default(), PartitionWaiter::new());
+        let waiters = PartitionWaiters::default();
+        let waiter = PartitionWaiter::new();
         waiters.add(&waiter, 1);
         waiters.wake(1);
         waiter.woken().await;
@@ -175,7 +176,8 @@ mod tests {
     #[tokio::test]
     async fn only_waiters_whose_offset_is_reached_are_woken() {
         let waiters = PartitionWaiters::default();
-        let (early, late) = (PartitionWaiter::new(), PartitionWaiter::new());
+        let early = PartitionWaiter::new();
+        let late = PartitionWaiter::new();
         waiters.add(&early, 5);
         waiters.add(&late, 6);
         waiters.wake(5);
@@ -187,8 +189,10 @@ mod tests {
 
     #[tokio::test]
     async fn a_watch_is_marked_once_until_it_is_checked() {
-        let (watches, marks) = (FetchSessionPartitionWatches::default(), ChangedSessionPartitions::new());
-        let (first, second) = (FetchSessionPartitionWatch::new(&marks, 1), FetchSessionPartitionWatch::new(&marks, 2));
+        let watches = FetchSessionPartitionWatches::default();
+        let marks = ChangedSessionPartitions::new();
+        let first = FetchSessionPartitionWatch::new(&marks, 1);
+        let second = FetchSessionPartitionWatch::new(&marks, 2);
         watches.add(&first);
         watches.add(&second);
         watches.mark();

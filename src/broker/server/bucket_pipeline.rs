@@ -237,7 +237,8 @@ mod tests {
     impl Harness {
         fn send(&mut self, overlap: RequestConcurrencyClass, bytes: usize) {
             let (sender, mut receiver) = oneshot::channel();
-            let (number, polls) = (self.pending.len(), self.polls.clone());
+            let number = self.pending.len();
+            let polls = self.polls.clone();
             self.pending.push(sender);
             let reply = poll_fn(move |context| {
                 polls.lock().push(number);

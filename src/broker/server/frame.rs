@@ -381,9 +381,11 @@ mod tests {
     #[tokio::test]
     async fn frame_read_includes_available_bytes_of_next_length_prefix() {
         let bodies = [vec![1; SCRATCH_BYTES], vec![], vec![3; 2 * SCRATCH_BYTES], vec![4; LARGE_FRAME_BYTES]];
-        let (bytes, end) = (framed(&bodies), PREFIX + SCRATCH_BYTES);
+        let bytes = framed(&bodies);
+        let end = PREFIX + SCRATCH_BYTES;
         for arrived in 0..=2 * PREFIX {
-            let (mut reader, (mut first, rest)) = (reader(), bytes.split_at(end + arrived));
+            let mut reader = reader();
+            let (mut first, rest) = bytes.split_at(end + arrived);
             assert_eq!(reader.next(&mut first).await.unwrap().unwrap(), bodies[0]);
             assert_eq!(reader.stash.len(), arrived.min(PREFIX));
             assert_eq!(all(&mut reader, &[first, rest].concat()).await.unwrap(), bodies[1..]);

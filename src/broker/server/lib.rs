@@ -144,7 +144,8 @@ impl Server {
         let shutdown = broker.node().shutdown.clone();
         broker.watch_certificates(&self.spec.endpoint.name, &self.security);
         if let Some(issuer) = self.security.logins.as_ref().and_then(|logins| logins.issuer.clone()) {
-            let (keeping, stopping) = (issuer.keep_current(self.transport.clone(), clock.clone()), shutdown.clone());
+            let keeping = issuer.keep_current(self.transport.clone(), clock.clone());
+            let stopping = shutdown.clone();
             shutdown.spawn(async move {
                 tokio::select! {
                     () = keeping => {}

@@ -63,14 +63,16 @@ mod tests {
 
     #[test]
     fn request_is_polled_again_only_after_wakeup() {
-        let (polls, (wake, mut woken)) = (Arc::new(AtomicUsize::new(0)), oneshot::channel::<()>());
+        let polls = Arc::new(AtomicUsize::new(0));
+        let (wake, mut woken) = oneshot::channel::<()>();
         let counted = polls.clone();
         let mut reply: ResponseActionFuture = Box::pin(poll_fn(move |context| {
             counted.fetch_add(1, Ordering::Relaxed);
             pin!(&mut woken).poll(context).map(|_| ResponseAction::Nothing)
         }));
         let task = Arc::new(RequestWakeFlag { is_woken: AtomicBool::new(false), task: Waker::noop().clone() });
-        let (mut alarm, waker) = (RequestWakeTracker::default(), Waker::from(task.clone()));
+        let mut alarm = RequestWakeTracker::default();
+        let waker = Waker::from(task.clone());
         let context = Context::from_waker(&waker);
         assert!((0..10).all(|_| alarm.poll(&mut reply, &context).is_pending()));
         assert_eq!(polls.load(Ordering::Relaxed), 1);
@@ -91,7 +93,8 @@ mod tests {
         }
         let waker =
             Waker::from(Arc::new(RequestWakeFlag { is_woken: AtomicBool::new(false), task: Waker::noop().clone() }));
-        let (mut alarm, context) = (RequestWakeTracker::default(), Context::from_waker(&waker));
+        let mut alarm = RequestWakeTracker::default();
+        let context = Context::from_waker(&waker);
         assert!(alarm.poll(&mut reply, &context).is_pending());
         assert!(coop::unconstrained(async { alarm.poll(&mut reply, &context) }).await.is_ready());
     }

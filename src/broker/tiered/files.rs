@@ -415,7 +415,9 @@ impl RemoteSegmentStore {
 /// Splits an object into parts of exactly `size` bytes, except that the last may be smaller. Cloudflare R2 requires
 /// this.
 fn parts(pieces: [Bytes; 2], size: usize) -> Vec<PutPayload> {
-    let (mut parts, mut part, mut free) = (Vec::new(), Vec::new(), size);
+    let mut parts = Vec::new();
+    let mut part = Vec::new();
+    let mut free = size;
     for mut piece in pieces {
         while !piece.is_empty() {
             if free == 0 {

@@ -158,7 +158,8 @@ impl RemoteSegmentStore {
             let Some(from) = RemotePartitionDir::in_folder(&origin.folder, name.partition) else {
                 return Ok(RemoteLogState::none());
             };
-            let (end, own) = (origin.end_of(name.partition), self.newest_state(&from).await?);
+            let end = origin.end_of(name.partition);
+            let own = self.newest_state(&from).await?;
             let ancestor = ParentTopicIncarnation {
                 folder: origin.folder.clone(),
                 state: own.as_ref().map(|(number, _)| *number),

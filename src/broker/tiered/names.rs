@@ -110,7 +110,10 @@ fn segment_of(object: &str) -> Option<(Offset, LeaderEpoch)> {
     let name = object.rsplit('/').next()?;
     // The random id may contain the separator.
     let mut fields = name.splitn(4, '-');
-    let (first, last, epoch, id) = (fields.next()?, fields.next()?, fields.next()?, fields.next()?);
+    let first = fields.next()?;
+    let last = fields.next()?;
+    let epoch = fields.next()?;
+    let id = fields.next()?;
     let is_segment = first.len() == 20 && first.parse::<Offset>().is_ok() && id.len() == 22;
     Some((last.parse().ok()?, epoch.parse().ok()?)).filter(|_| is_segment)
 }

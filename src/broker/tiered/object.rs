@@ -53,10 +53,13 @@ impl SegmentUploadPayload {
     /// # Errors
     /// A batch is damaged.
     pub fn new(object: String, closed: &ClosedSegment) -> Result<SegmentUploadPayload, CorruptSegment> {
-        let (mut offsets, mut times) = (Vec::new(), Vec::new());
-        let (mut position, mut indexed) = (0u64, 0u64);
+        let mut offsets = Vec::new();
+        let mut times = Vec::new();
+        let mut position = 0u64;
+        let mut indexed = 0u64;
         let mut max = time_index::TimeIndexEntry { timestamp: -1, offset: closed.start };
-        let (mut last_time, mut crc) = (-1, 0);
+        let mut last_time = -1;
+        let mut crc = 0;
         for batch in batches(&closed.batches) {
             let corrupt = |what: String| CorruptSegment(format!("the segment is damaged at byte {position}: {what}"));
             let batch = batch.map_err(|error| corrupt(error.to_string()))?;

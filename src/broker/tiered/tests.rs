@@ -78,7 +78,8 @@ impl Simulation {
         let mut segments: Vec<SegmentInfo> = Vec::new();
         for end in broker.ends.iter().chain([&self.end]).filter(|end| **end > broker.start) {
             if *end > start {
-                let (bytes, is_closed) = ((end - start) as u64, *end < self.end);
+                let bytes = (end - start) as u64;
+                let is_closed = *end < self.end;
                 segments.push(SegmentInfo { start, end: *end, bytes, max_timestamp: NOW, is_closed });
                 start = *end;
             }
@@ -275,7 +276,8 @@ fn gap_between_remote_and_local_logs_stops_all_tasks() {
     while sim.step(0, 0) {}
     sim.brokers[0].ends.push(12);
     for (found, lacking) in [(None, 0..8), (older, 4..8)] {
-        let (mut manager, local) = (RemoteLogManager::new(2), sim.local(0));
+        let mut manager = RemoteLogManager::new(2);
+        let local = sim.local(0);
         manager.done(&TieringTask::Load, TieringTaskOutcome::Loaded(found));
         assert_eq!((manager.lacking(&local), manager.next(&local, NOW)), (Some(lacking), None));
         assert!(manager.next(&LocalLogState { log_start: 8, ..local }, NOW).is_some(), "DeleteRecords gives them up");

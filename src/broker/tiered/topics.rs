@@ -121,11 +121,13 @@ fn find_missing_records(
     origin: &TopicIncarnation,
     shared: &BTreeMap<i32, Offset>,
 ) -> Option<(String, bool)> {
-    let (topic, mut later) = (&origin.name.topic, None);
+    let topic = &origin.name.topic;
+    let mut later = None;
     for (index, (_, state)) in &origin.states {
         let Some(end) = state.end() else { continue };
         let diverged_at = shared.get(index).copied().unwrap_or(Offset::MAX);
-        let (from, to) = (own.get(index).map_or(0, RemoteLogState::reach).max(state.log_start), end.min(diverged_at));
+        let from = own.get(index).map_or(0, RemoteLogState::reach).max(state.log_start);
+        let to = end.min(diverged_at);
         if from < to {
             let last = to - 1;
             return Some((format!("has not uploaded the offsets {from} to {last} of {topic}-{index}"), false));
@@ -330,8 +332,10 @@ impl RemoteTopicCatalog {
         partitions: &BTreeMap<i32, RemoteLogState>,
         incarnations: &[TopicIncarnation],
     ) -> Result<Vec<String>, RemoteTopicLookupError> {
-        let (own, mut later) = (&incarnation.name.cluster_id, incarnation);
-        let (mut shared, mut notes) = (BTreeMap::new(), Vec::new());
+        let own = &incarnation.name.cluster_id;
+        let mut later = incarnation;
+        let mut shared = BTreeMap::new();
+        let mut notes = Vec::new();
         // Bound the loop, because a corrupt store may contain a cycle.
         for _ in 0..incarnations.len() {
             let Some(origin) = incarnations.iter().find(|origin| origin.is_continued_by(later)) else { break };

@@ -96,7 +96,8 @@ impl ConfigEntry {
 /// Returns the source cluster id and the mirror state, if `configs` belong to a mirror topic.
 pub fn mirror_state(configs: &[ConfigEntry]) -> Option<(String, String)> {
     let value = |name: &str| configs.iter().find(|config| config.name == name)?.value.as_deref();
-    let (source, state) = (value(topic::MIRROR_SOURCE.name())?, value(topic::MIRROR_STATE.name())?);
+    let source = value(topic::MIRROR_SOURCE.name())?;
+    let state = value(topic::MIRROR_STATE.name())?;
     Some((mirror::cluster_of(source).to_owned(), state.to_owned()))
 }
 

@@ -158,7 +158,8 @@ impl Admin {
         let Some((first, controllers)) = response.health.split_first() else { return Ok(ClusterHealth::default()) };
         let mut asking = Vec::new();
         for broker in &response.brokers {
-            let (id, address) = (broker.broker_id, (broker.host.to_string(), u16::try_from(broker.port).unwrap_or(0)));
+            let id = broker.broker_id;
+            let address = (broker.host.to_string(), u16::try_from(broker.port).unwrap_or(0));
             asking.push(async move {
                 let answer =
                     if id == first.node_id { Ok(Some(first.clone())) } else { self.health_at(id, &address).await };
@@ -186,7 +187,8 @@ impl Admin {
         self.network.connector().clock.sleep(HEDGE_DELAY).await;
         let request =
             &DescribeClusterRequest { include_fenced_brokers: true, include_health: true, ..Default::default() };
-        let (connector, config) = (self.network.connector(), self.network.config());
+        let connector = self.network.connector();
+        let config = self.network.config();
         let ask = |id: NodeId| async move { self.network.connection(id).await?.call(request).await }.boxed();
         let mut asking: Vec<_> = self.network.view().brokers.keys().copied().map(ask).collect();
         if asking.is_empty() {
@@ -202,7 +204,8 @@ impl Admin {
     }
 
     async fn health_at(&self, id: NodeId, (host, port): &(String, u16)) -> Result<Option<NodeHealth>> {
-        let (connector, options) = (self.network.connector(), self.network.config().connections());
+        let connector = self.network.connector();
+        let options = self.network.config().connections();
         let asking = async {
             // Fenced brokers are not in the client's metadata, so dial them directly.
             let connection = match self.network.view().brokers.contains_key(&id) {

@@ -179,7 +179,8 @@ impl Admin {
     ) -> Result<R::Response> {
         let error_code = &error_code;
         let last = parking_lot::Mutex::new(None);
-        let (network, kept) = (&self.network, &last);
+        let network = &self.network;
+        let kept = &last;
         let result = offsets::retrying(network, self.timeout, || async move {
             let response = self.route(request).await?;
             match error_code(&response).filter(|code| code.retriable()) {

@@ -78,7 +78,8 @@ impl Admin {
         outcome(ApiKey::DescribeQuorum, response.error_code, response.error_message.as_ref(), context, ())?;
         let partition = response.topics.into_iter().flat_map(|topic| topic.partitions).next();
         let partition = partition.ok_or_else(|| unanswered(context()))?;
-        let (code, message) = (partition.error_code, partition.error_message.clone());
+        let code = partition.error_code;
+        let message = partition.error_message.clone();
         outcome(ApiKey::DescribeQuorum, code, message.as_ref(), context, quorum(partition))
     }
 

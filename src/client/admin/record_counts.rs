@@ -75,7 +75,8 @@ impl RecordCounter {
         if batch.is_control() {
             return Ok(());
         }
-        let (first, count) = (batch.base_offset(), i64::from(batch.record_count()));
+        let first = batch.base_offset();
+        let count = i64::from(batch.record_count());
         let count = match batch.next_offset() - first {
             _ if first >= start => count,
             all if all == count => batch.next_offset() - start,

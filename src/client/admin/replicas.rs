@@ -40,7 +40,8 @@ impl Admin {
             tokio::join!(self.ends(topic, EARLIEST), self.ends(topic, LATEST), self.log_ends(topic));
         let mut all: Vec<ReplicaOffsets> = Vec::new();
         for index in 0..i32::try_from(topic.partitions.len()).unwrap_or(i32::MAX) {
-            let (earliest, latest) = (earliest.get(&index).copied(), latest.get(&index).copied());
+            let earliest = earliest.get(&index).copied();
+            let latest = latest.get(&index).copied();
             all.push(ReplicaOffsets { earliest, latest, log_ends: BTreeMap::new() });
         }
         for ((index, node), end) in log_ends {

@@ -143,7 +143,8 @@ impl Admin {
         let Ok(view) = self.network.refresh(MetadataRequestScope::Topics(&names), false).await else { return };
         let mut leaders: BTreeMap<NodeId, BTreeMap<String, Vec<i32>>> = BTreeMap::new();
         for name in jobs.keys() {
-            let (topic, index) = (view.topics.get(name.topic.as_str()), usize::try_from(name.partition).ok());
+            let topic = view.topics.get(name.topic.as_str());
+            let index = usize::try_from(name.partition).ok();
             if let Some(leader) = topic.zip(index).and_then(|(topic, index)| topic.partitions.get(index)?.leader) {
                 leaders.entry(leader).or_default().entry(name.topic.clone()).or_default().push(name.partition);
             }

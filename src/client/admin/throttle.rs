@@ -179,7 +179,8 @@ mod tests {
             removing: vec![1],
         };
         let movements = movements(&[moving(0), moving(1)], &[(id(1), vec![4, 2])], |_| panic!("it moves already"));
-        let (leaders, followers) = ("0:1,0:2,1:1,1:2".to_owned(), "0:3,1:4".to_owned());
+        let leaders = "0:1,0:2,1:1,1:2".to_owned();
+        let followers = "0:3,1:4".to_owned();
         assert_eq!(
             lists(&movements),
             [(LEADER_REPLICAS.to_owned(), leaders), (FOLLOWER_REPLICAS.to_owned(), followers)]

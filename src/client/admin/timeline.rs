@@ -53,7 +53,8 @@ impl Admin {
         let counts = (0..edges.len() - 1).map(|span| -> i64 {
             let at = |name: &TopicPartition, edge: usize| -> Offset {
                 let offset_in = |found: &ListedOffsets| found.get(name).map_or(-1, |listed| listed.offset);
-                let (start, end) = (offset_in(&starts).max(0), offset_in(&ends).max(0));
+                let start = offset_in(&starts).max(0);
+                let end = offset_in(&ends).max(0);
                 match edge {
                     0 => start,
                     edge if edge + 1 == edges.len() => end,

@@ -59,7 +59,8 @@ pub struct Backoff {
 impl Backoff {
     /// Reads `retry.backoff.ms` and `retry.backoff.max.ms`.
     fn from_retry_config(values: &ConfigValues) -> Backoff {
-        let (first, longest) = (values.get(client::RETRY_BACKOFF_MS), values.get(client::RETRY_BACKOFF_MAX_MS));
+        let first = values.get(client::RETRY_BACKOFF_MS);
+        let longest = values.get(client::RETRY_BACKOFF_MAX_MS);
         Backoff { first: ms(first), longest: ms(longest) }
     }
 
@@ -118,7 +119,8 @@ impl NetworkConfig {
         // Config validation has already rejected unknown names.
         let protocol = SecurityProtocol::named(&values.get(client::SECURITY_PROTOCOL));
         let protocol = protocol.unwrap_or(SecurityProtocol::Plaintext);
-        let (mechanism, keys) = (values.get(security::SASL_MECHANISM), SecurityConfigReader::of_client(values));
+        let mechanism = values.get(security::SASL_MECHANISM);
+        let keys = SecurityConfigReader::of_client(values);
         let security = ClientSecurity::from_config(protocol, &mechanism, &keys, connector.tokens.clone());
         let client_id = values.get(client::CLIENT_ID);
         Ok(NetworkConfig {

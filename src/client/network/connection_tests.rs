@@ -22,7 +22,8 @@ use crate::config::NetworkConfig;
 use crate::network::{MetadataRequestScope, NetworkClient};
 
 fn options() -> ConnectionOptions {
-    let (connect_timeout, request_timeout) = (Duration::from_secs(10), Duration::from_secs(30));
+    let connect_timeout = Duration::from_secs(10);
+    let request_timeout = Duration::from_secs(30);
     ConnectionOptions { client_id: "test".into(), connect_timeout, request_timeout, max_idle: None }
 }
 
@@ -190,7 +191,8 @@ async fn reconnect_uses_exponential_backoff() {
 
 #[tokio::test]
 async fn unresponsive_broker_is_tried_last() {
-    let (broker, other) = (FakeBroker::new(1), FakeBroker::new(1));
+    let broker = FakeBroker::new(1);
+    let other = FakeBroker::new(1);
     broker.join("other", &other);
     broker.on(|_: HeartbeatRequest, _| ScriptedResponse::Silence);
     other.on(|_: HeartbeatRequest, _| ScriptedResponse::Reply(HeartbeatResponse::default()));

@@ -151,7 +151,8 @@ pub fn list_offsets<'a>(
         retrying(network, within, || {
             let known =
                 std::mem::take(&mut first) && topics.iter().all(|topic| network.view().topics.contains_key(topic));
-            let (found, topics) = (&found, &topics);
+            let found = &found;
+            let topics = &topics;
             async move {
                 if !known {
                     network.refresh(MetadataRequestScope::Topics(topics), false).await?;

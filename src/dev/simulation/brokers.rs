@@ -180,7 +180,8 @@ impl World {
             return;
         }
         let Some(up) = self.nodes[&id].up.as_ref() else { return };
-        let (incarnation, previous_epoch) = (up.incarnation, up.previous_epoch);
+        let incarnation = up.incarnation;
+        let previous_epoch = up.previous_epoch;
         if let Some(epoch) = up.epoch {
             let is_caught_up = up.image.broker(id).is_some_and(|known| known.epoch == epoch);
             let beat = BrokerHeartbeatState { id, epoch, is_caught_up, want_fence: false, want_shut_down: up.leaving };
@@ -227,14 +228,16 @@ impl World {
 
     /// Reports where the broker's log ends if the partition has no leader. The controller may then elect one.
     fn report_log_end(&mut self, id: NodeId, epoch: i64) {
-        let (now, up) = (self.controllers.now, self.nodes[&id].up.as_ref().unwrap());
+        let now = self.controllers.now;
+        let up = self.nodes[&id].up.as_ref().unwrap();
         if up.image.broker(id).is_none_or(|known| known.epoch != epoch) {
             return;
         }
         let ends: Vec<_> =
             plan::leaderless(&up.image, id).iter().map(|partition| up.manager.log_end(partition)).collect();
         self.controllers.log_ends.report(&self.controllers.image, (id, epoch), &ends, now);
-        let (image, patience) = (&self.controllers.image, self.patience());
+        let image = &self.controllers.image;
+        let patience = self.patience();
         let records = match self.wrong {
             InjectedBug::ElectsTheLastLeader => plan::elect_last_leader(image, id),
             _ => self.controllers.log_ends.elect(image, id, patience, now),
@@ -267,7 +270,8 @@ impl World {
     fn apply_metadata(&mut self, id: NodeId) {
         let now = self.monotonic(id);
         let min_in_sync = if self.wrong == InjectedBug::AcknowledgesAlone { 1 } else { MIN_IN_SYNC };
-        let (log, forgets) = (self.log.clone(), self.wrong == InjectedBug::ForgetsBatchesInFlight);
+        let log = self.log.clone();
+        let forgets = self.wrong == InjectedBug::ForgetsBatchesInFlight;
         let up = self.up(id).unwrap();
         let Some(spec) = spec(&up.image, id, min_in_sync, log) else { return };
         let caught_up = up.image.broker(id).is_some_and(|known| Some(known.epoch) == up.epoch);
@@ -300,7 +304,8 @@ impl World {
             up.position = None;
             up.patience = 0;
         }
-        let (leader, epoch) = (spec.leader, spec.leader_epoch);
+        let leader = spec.leader;
+        let epoch = spec.leader_epoch;
         let end = partition.log_end_offset();
         self.resign(id);
         self.trace(|| format!("{id} learns that {leader} leads in {epoch}, and ends at {end}"));
@@ -309,7 +314,8 @@ impl World {
     /// Sends a fetch to the broker's leader, if it is a follower.
     pub(super) fn fetch(&mut self, id: NodeId) {
         let Some(partition) = self.partition(id) else { return };
-        let (leader, now) = (partition.leader_id(), self.wall(id));
+        let leader = partition.leader_id();
+        let now = self.wall(id);
         if leader < 0 || leader == id {
             return;
         }
@@ -413,7 +419,8 @@ impl World {
                 if self.reaches(from, CONTROLLER) {
                     self.decide_isr(from, epoch, request);
                 } else {
-                    let (to, id) = (from, request.id);
+                    let to = from;
+                    let id = request.id;
                     self.messages.push_back(Message::Granted { to, id, answer: Err(ErrorCode::REQUEST_TIMED_OUT) });
                 }
             }

@@ -17,7 +17,8 @@ impl World {
     pub(super) fn check(&mut self) {
         for id in NODES {
             let Some(partition) = self.partition(id).filter(|partition| partition.is_leader()) else { continue };
-            let (epoch, shown) = (partition.leader_epoch(), partition.high_watermark());
+            let epoch = partition.leader_epoch();
+            let shown = partition.high_watermark();
             let known = *self.led.entry(epoch).or_insert(id);
             assert_eq!(known, id, "{id} leads in epoch {epoch}, which is {known}'s");
             let up = self.up(id).unwrap();
@@ -48,7 +49,8 @@ impl World {
         for one in &logs {
             for other in &logs {
                 let both = one.start.max(other.start)..one.mark.min(other.mark);
-                let (ours, theirs) = (one.records(&both), other.records(&both));
+                let ours = one.records(&both);
+                let theirs = other.records(&both);
                 let differ = || (both.start..).zip(ours.iter().zip(theirs)).find(|(_, (one, other))| one != other);
                 assert!(ours == theirs, "{} and {} differ in {both:?}: {:?}", one.id, other.id, differ());
             }
@@ -64,7 +66,8 @@ impl World {
         let may_lead = |id: &NodeId| partition.isr.contains(id) || partition.eligible.contains(id);
         let must_have = |id: &NodeId| self.truly_leads(*id) || may_lead(id) && !self.damaged.contains_key(id);
         for log in logs.iter().filter(|log| must_have(&log.id)) {
-            let (id, all) = (log.id, log.start..offset(self.readable.len()));
+            let id = log.id;
+            let all = log.start..offset(self.readable.len());
             assert!(
                 log.end >= all.end && log.records(&all) == &self.readable[index_range(&all)],
                 "{id} lacks records that readers were shown"
@@ -128,7 +131,9 @@ struct LogSnapshot {
 
 impl LogSnapshot {
     fn new(id: NodeId, partition: &Partition, committed: &[String]) -> LogSnapshot {
-        let (start, end, mark) = (partition.log_start_offset(), partition.log_end_offset(), partition.high_watermark());
+        let start = partition.log_start_offset();
+        let end = partition.log_end_offset();
+        let mark = partition.high_watermark();
         LogSnapshot { id, start, end, mark, values: values(partition, committed) }
     }
 
@@ -143,7 +148,8 @@ impl LogSnapshot {
 /// `committed`.
 fn values(partition: &Partition, committed: &[String]) -> Vec<String> {
     let reader = partition.log_reader();
-    let (mut offset, mut values) = (reader.log_start_offset(), Vec::new());
+    let mut offset = reader.log_start_offset();
+    let mut values = Vec::new();
     loop {
         let Ok(read) = reader.read(offset, 1 << 20, Offset::MAX, true) else {
             let Some(damage) = reader.damage().into_iter().find(|damage| damage.offsets.contains(&offset)) else {

@@ -131,7 +131,8 @@ impl World {
     fn send(&mut self, which: usize, place: usize, node: NodeId) {
         let partition = self.partition(node).unwrap();
         let producer = &self.producers[which];
-        let (id, sequence) = (producer.id, producer.queue[place].sequence);
+        let id = producer.id;
+        let sequence = producer.queue[place].sequence;
         let batch = producer.batch(sequence, super::NOW);
         let answer = partition.append_acks_all(batch, self.wall(node));
         let producer = &mut self.producers[which];
@@ -180,7 +181,8 @@ impl World {
         let back = 1 + self.one_of(2 * IN_FLIGHT) as i32;
         let sequence = (first - back).max(0);
         let batch = self.producers[which].batch(sequence, super::NOW);
-        let (partition, now) = (self.partition(node).unwrap(), self.wall(node));
+        let partition = self.partition(node).unwrap();
+        let now = self.wall(node);
         // Whatever the broker responds, it must not append the batch again. The log checks verify this.
         if let Err(PartitionAppendError::Log(AppendError::Storage(error))) = partition.append_acks_all(batch, now) {
             self.stop_on(node, &error);
@@ -191,7 +193,9 @@ impl World {
     pub(super) fn settle(&mut self) {
         for which in 0..self.producers.len() {
             let producer = &mut self.producers[which];
-            let (id, mut refused, mut done) = (producer.id, false, Vec::new());
+            let id = producer.id;
+            let mut refused = false;
+            let mut done = Vec::new();
             producer.queue.retain(|sent| {
                 let Some(way) = &sent.under_way else { return true };
                 match way.partition.replication_result(way.append) {

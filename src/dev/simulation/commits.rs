@@ -84,7 +84,8 @@ impl World {
             return;
         }
         let node = leaders[self.one_of(leaders.len())];
-        let (offset, now) = (self.committer.next, self.wall(node));
+        let offset = self.committer.next;
+        let now = self.wall(node);
         self.committer.next += 1;
         self.committer.waits = Some((offset, node));
         let token = PendingRequestId(u64::try_from(offset).unwrap());
@@ -96,7 +97,9 @@ impl World {
     /// Returns the coordinator on a broker that considers itself the leader. Loads it if necessary, which fails if
     /// the log is damaged.
     fn coordinate(&mut self, node: NodeId) -> Option<&mut Coordinator> {
-        let (partition, now, wrong) = (self.partition(node).unwrap(), self.wall(node), self.wrong);
+        let partition = self.partition(node).unwrap();
+        let now = self.wall(node);
+        let wrong = self.wrong;
         let epoch = partition.leader_epoch();
         let coordinator = &mut self.up(node).unwrap().coordinator;
         if coordinator.is_none() {
@@ -154,7 +157,8 @@ impl World {
 
     fn commit_answered(&mut self, node: NodeId, token: PendingRequestId, reply: &Reply) {
         let Reply::Commit(reply) = reply else { panic!("a commit is answered with {reply:?}") };
-        let (error, offset) = (reply.topics[0].1[0].1, Offset::try_from(token.0).unwrap());
+        let error = reply.topics[0].1[0].1;
+        let offset = Offset::try_from(token.0).unwrap();
         if self.committer.waits != Some((offset, node)) {
             return;
         }

@@ -138,7 +138,8 @@ impl World {
         records.iter().for_each(|record| self.controllers.image.apply(record).unwrap());
         self.controllers.log.push(records);
         let Some(now) = self.controllers.image.partition(TOPIC, 0).cloned() else { return };
-        let (leader, epoch) = (now.leader, now.leader_epoch);
+        let leader = now.leader;
+        let epoch = now.leader_epoch;
         let PartitionImage { replicas, isr, eligible, last_known_eligible, .. } = &now;
         self.trace(|| {
             let last = last_known_eligible;

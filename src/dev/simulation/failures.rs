@@ -65,7 +65,8 @@ impl World {
         if !self.damaged.is_empty() {
             return;
         }
-        let (how, victim) = (self.one_of(4), NODES[self.one_of(NODES.len())]);
+        let how = self.one_of(4);
+        let victim = NODES[self.one_of(NODES.len())];
         let loses = how >= 2 && self.may_lose_one_of_all();
         self.seen.ended_all += 1;
         self.trace(|| format!("all brokers end, in way {how}"));
@@ -109,7 +110,8 @@ impl World {
         }
         let may_lose = self.may_fall(id, true);
         let Some(up) = self.nodes.get_mut(&id).and_then(|node| node.up.take()) else { return };
-        let (now, from) = (self.wall(id), self.nodes[&id].fs.operations());
+        let now = self.wall(id);
+        let from = self.nodes[&id].fs.operations();
         let end = up.manager.get(TOPIC, 0).map(|partition| partition.log_end_offset());
         let closed = up.manager.close(now);
         let epoch = up.epoch.or(up.previous_epoch).unwrap_or(-1);
@@ -118,7 +120,8 @@ impl World {
         let node = self.nodes.get_mut(&id).unwrap();
         let is_marked = node.fs.stat(&Path::new(DATA).join(CLEAN_SHUTDOWN)).unwrap().is_some();
         node.stopped = closed.is_ok().then_some(epoch).filter(|_| is_marked);
-        let (stopped, to) = (node.stopped, node.fs.operations());
+        let stopped = node.stopped;
+        let to = node.fs.operations();
         self.seen.stopped += usize::from(stopped.is_some());
         self.trace(|| format!("{id} is stopped, cleanly at {stopped:?}, and ended at {end:?}"));
         if may_lose && self.chance(20) {
@@ -152,7 +155,8 @@ impl World {
         if !self.may_fall(id, false) {
             return;
         }
-        let (soon, written) = (self.one_of(10), self.one_of(200));
+        let soon = self.one_of(10);
+        let written = self.one_of(200);
         let node = self.nodes.get_mut(&id).unwrap();
         let at = node.fs.operations() + soon;
         node.fs.fail_at(Some(MemoryFsFault { at, kind: io::ErrorKind::StorageFull, stays: true, written }));

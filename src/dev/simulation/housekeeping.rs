@@ -27,7 +27,9 @@ impl World {
 
     /// Runs one of the broker's periodic jobs.
     pub(super) fn run_maintenance(&mut self, id: NodeId) {
-        let (now, which, wrong) = (self.wall(id), self.one_of(5), self.wrong);
+        let now = self.wall(id);
+        let which = self.one_of(5);
+        let wrong = self.wrong;
         let Some(partition) = self.partition(id) else { return };
         let manager = &self.up(id).unwrap().manager;
         let (what, done) = match which {
@@ -64,7 +66,8 @@ impl World {
         }
         let id = leaders[self.one_of(leaders.len())];
         let partition = self.partition(id).unwrap();
-        let (from, to) = (partition.log_start_offset(), self.deletable_offset().min(partition.high_watermark()));
+        let from = partition.log_start_offset();
+        let to = self.deletable_offset().min(partition.high_watermark());
         if to <= from {
             return;
         }

@@ -36,7 +36,8 @@ impl World {
 
     /// Returns a random subset of the brokers, in random order.
     fn some_nodes(&mut self) -> Vec<NodeId> {
-        let (mut left, count) = (NODES.to_vec(), FACTORS[self.one_of(FACTORS.len())]);
+        let mut left = NODES.to_vec();
+        let count = FACTORS[self.one_of(FACTORS.len())];
         (0..count).map(|_| left.remove(self.one_of(left.len()))).collect()
     }
 

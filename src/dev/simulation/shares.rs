@@ -355,7 +355,8 @@ impl Simulation {
             range: 10,
             dead_letter_delivery: 0,
         };
-        let (now, read) = (self.clock.now(), 1 + self.one_of(6));
+        let now = self.clock.now();
+        let read = 1 + self.one_of(6);
         let Some(leader) = &mut self.leader else { return };
         let Some(offset) = leader.machine.next_offset() else { return };
         let from = self.log.partition_point(|batch| batch.last < offset);
@@ -383,13 +384,16 @@ impl Simulation {
         if own.is_empty() {
             return;
         }
-        let (at, max_records) = (self.one_of(own.len()), 1 + self.one_of(8));
+        let at = self.one_of(own.len());
+        let max_records = 1 + self.one_of(8);
         let first = own[at];
         let neighbours =
             (first..).zip(&own[at..]).take_while(|(expected, offset)| expected == *offset).take(max_records);
         let last = first + neighbours.count() as Offset - 1;
         self.next_token += 1;
-        let (token, now, offsets) = (PendingRequestId(self.next_token), self.clock.now(), first..=last);
+        let token = PendingRequestId(self.next_token);
+        let now = self.clock.now();
+        let offsets = first..=last;
         for (_, record) in self.records.range_mut(offsets.clone()) {
             record.was_accepted |= decision == AcknowledgeType::Accept;
             record.was_rejected |= decision == AcknowledgeType::Reject;

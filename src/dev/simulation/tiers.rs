@@ -212,8 +212,11 @@ impl Simulation {
     /// Chooses the faults for the next task's store requests.
     fn choose_store_faults(&mut self) {
         let faults = [InjectedStoreFault::Refused, InjectedStoreFault::AnswerLost, InjectedStoreFault::Hangs];
-        let (fault, at, ends) = (faults[self.one_of(faults.len())], self.one_of(8), self.one_of(2) == 0);
-        let (store_health, mut count) = (self.store_health, 0);
+        let fault = faults[self.one_of(faults.len())];
+        let at = self.one_of(8);
+        let ends = self.one_of(2) == 0;
+        let store_health = self.store_health;
+        let mut count = 0;
         self.store.set(move |_, _| {
             count += 1;
             match store_health {
@@ -229,7 +232,8 @@ impl Simulation {
 
     /// Executes the leader's next tiering task. Returns whether there was one.
     fn work(&mut self) -> bool {
-        let (partition, now) = (self.partition(), self.clock.now());
+        let partition = self.partition();
+        let now = self.clock.now();
         let local = examined(&partition, RemoteTopicMetadata::default(), self.manager.stored_end(), now).unwrap();
         assert_eq!(self.manager.lacking(&local), None, "{:#?}", self.event_log);
         let Some(task) = self.manager.next(&local, now) else { return false };
@@ -278,7 +282,8 @@ impl Simulation {
             170..185 => self.broker.manager().unwrap().enforce_retention(self.clock.now()),
             185..190 => self.replace(),
             190..192 => {
-                let (start, end) = (self.partition().log_start_offset(), self.partition().high_watermark());
+                let start = self.partition().log_start_offset();
+                let end = self.partition().high_watermark();
                 let to = start + self.one_of(usize::try_from(end - start).unwrap_or(0) / 8 + 1) as Offset;
                 self.partition().delete_records(to).unwrap();
                 self.deleted_to = self.deleted_to.max(to);
@@ -303,11 +308,14 @@ impl Simulation {
     /// Reads all records like a consumer, and compares them with the acknowledged records. A killed leader may have
     /// lost a deletion, so some deleted records may reappear.
     fn read(&self) {
-        let (partition, state) = (self.partition(), self.state());
+        let partition = self.partition();
+        let state = self.state();
         let log = RemoteLog { state: &state, reader: &self.files };
         // A leader that has just started only learns the remote log start offset later, from the store.
-        let (start, end) = (partition.log_start_offset().max(state.log_start), partition.log_end_offset());
-        let (mut at, mut seen) = (start, BTreeMap::new());
+        let start = partition.log_start_offset().max(state.log_start);
+        let end = partition.log_end_offset();
+        let mut at = start;
+        let mut seen = BTreeMap::new();
         while at < end {
             let bytes = match partition.is_remote(at) {
                 true => log.read(at, 500, true).now_or_never().unwrap().unwrap().unwrap_or_default(),

@@ -38,7 +38,8 @@ pub fn single(schema: &ParsedSchema, framed: FramedPayload<'_>) -> Result<Option
     // The key form puts the whole value in a single column.
     let mut fields = columns::columns(schema, indexes, ColumnForm::Key).ok_or(NO_MESSAGE)?;
     loop {
-        let (mut cells, mut overflows) = (new_cells(&fields), HashSet::new());
+        let mut cells = new_cells(&fields);
+        let mut overflows = HashSet::new();
         let read = Read::compile(schema, ColumnForm::Key, indexes, &fields, &mut cells, &mut Vec::new())?;
         match (read.decode(schema, data, &mut cells, 0), cells.pop()) {
             (Err(OVERFLOW), Some(mut cells)) => cells.overflows(&mut vec![0], &mut overflows),
@@ -97,7 +98,8 @@ pub fn by_schema<'a>(
     depth: usize,
     lists: usize,
 ) -> Result<Vec<Group<'a>>, Error> {
-    let (mut groups, mut nulls) = (Vec::new(), Vec::new());
+    let mut groups = Vec::new();
+    let mut nulls = Vec::new();
     let mut by_key: BTreeMap<SchemaKey, Vec<(u32, FramedPayload<'a>)>> = BTreeMap::new();
     let header = |row: u32| infer::header(headers, row as usize, ColumnForm::Value.header());
     for (row, value) in (0..).zip(values) {
@@ -158,7 +160,8 @@ pub fn by_schema<'a>(
                     pending.push((rows.split_off(count), fields.clone()));
                 }
                 let finished = builder.finish()?;
-                let (mut is_good, mut overflowed) = (vec![true; rows.len()], Vec::new());
+                let mut is_good = vec![true; rows.len()];
+                let mut overflowed = Vec::new();
                 for bad in finished.bad {
                     is_good[bad.row] = false;
                     match bad.reason.to_string() {

@@ -271,7 +271,9 @@ impl SchemaBuilder {
             return *known;
         }
         let form = self.schemas.form();
-        let (fields, mut left_out, mut spare) = (self.wanted.fields(), Vec::new(), Vec::new());
+        let fields = self.wanted.fields();
+        let mut left_out = Vec::new();
+        let mut spare = Vec::new();
         let cells = match &mut self.part {
             Part::Cells(cells) => cells,
             // Compile against temporary cells. The plan is recompiled for the next part, which has its own
@@ -316,7 +318,8 @@ impl SchemaBuilder {
         self.end_part(part)?;
         // Recompile the plans, which still refer to the finished part's dictionaries.
         if let Part::Cells(cells) = &mut self.part {
-            let (form, fields) = (self.schemas.form(), self.wanted.fields());
+            let form = self.schemas.form();
+            let fields = self.wanted.fields();
             for plan in &mut self.plans {
                 if plan.read.as_ref().is_ok_and(|read| !matches!(read, Read::Json(_))) {
                     let read = Read::compile(&plan.schema, form, &plan.indexes, fields, cells, &mut Vec::new());

@@ -146,7 +146,8 @@ impl ValueSchemas {
                 if let Some(known) = client.known_of(key, self.subject()) {
                     return Ok(known);
                 }
-                let (client, subject) = (client.clone(), self.subject().to_owned());
+                let client = client.clone();
+                let subject = self.subject().to_owned();
                 blocking(runtime, async move { client.schema_of(&wanted, &subject).await })
             }
             Catalog::Topic(image) => image
@@ -165,7 +166,8 @@ impl ValueSchemas {
     pub(crate) fn latest(&self, subject: &str) -> Result<Option<RegisteredSchema>, RegistryError> {
         match &self.catalog {
             Catalog::Registry(client, runtime) => {
-                let (client, subject) = (client.clone(), subject.to_owned());
+                let client = client.clone();
+                let subject = subject.to_owned();
                 match blocking(runtime, async move { client.latest(&subject).await }) {
                     // The client may only be authorized to read schemas by ID.
                     Err(RegistryError::Refused { .. }) => Ok(None),

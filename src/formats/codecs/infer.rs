@@ -65,7 +65,8 @@ impl<'a> Sample<'a> {
     /// # Errors
     /// Fails if the registry is unavailable.
     pub fn add(&mut self, data: &[u8], header: Option<&[u8]>) -> Result<(), Error> {
-        let (form, before) = (self.schemas.form(), Arc::as_ptr(&self.changes.row));
+        let form = self.schemas.form();
+        let before = Arc::as_ptr(&self.changes.row);
         let object = match framing::split(data, header) {
             Err(_) if form == ColumnForm::Debezium => {
                 self.changes.flattened(data, None).map(|flattened| flattened.map(Into::into)).map_err(str::to_owned)
@@ -199,7 +200,8 @@ fn widen_to_fit<E: From<Error>>(
     let mut refines = true;
     loop {
         let new = || SchemaBuilder::new(schemas, Arc::new(Schema::new(fields.clone())), SchemaOrigin::Types);
-        let (mut builder, mut overflows) = (new(), HashSet::new());
+        let mut builder = new();
+        let mut overflows = HashSet::new();
         each(&mut |data, header| {
             builder.push_with(Some(data), header);
             if builder.size() >= PIECE {
@@ -236,7 +238,9 @@ impl Sample<'_> {
         (topic, rows): (&str, u64),
         each: impl Fn(SampleVisitor<'_>) -> Result<(), E>,
     ) -> Result<Schema, E> {
-        let (schemas, form, latest) = (self.schemas, self.schemas.form(), self.latest.take());
+        let schemas = self.schemas;
+        let form = self.schemas.form();
+        let latest = self.latest.take();
         let declared = self.columns(latest.as_ref().map(|latest| (SchemaKey::Id(latest.id), &*latest.parsed)));
         // Among JSON change events, a value that starts with a zero byte is just a corrupt record. Only report the
         // missing registry if no columns were found.
@@ -288,8 +292,10 @@ pub fn header<'a>(headers: &'a ListArray, row: usize, name: &[u8]) -> Option<&'a
     if headers.value_length(row) == 0 {
         return None;
     }
-    let (pairs, ends) = (headers.values().as_struct(), headers.value_offsets());
-    let (keys, values) = (pairs.column(0).as_string::<i32>(), pairs.column(1).as_binary::<i32>());
+    let pairs = headers.values().as_struct();
+    let ends = headers.value_offsets();
+    let keys = pairs.column(0).as_string::<i32>();
+    let values = pairs.column(1).as_binary::<i32>();
     let at = (ends[row] as usize..ends[row + 1] as usize).find(|at| keys.value(*at).as_bytes() == name)?;
     values.is_valid(at).then(|| values.value(at))
 }

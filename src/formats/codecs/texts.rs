@@ -86,7 +86,8 @@ pub(crate) fn moment(nanos: i128) -> Decoded<String> {
 
 /// Formats a time of day. MySQL times may be negative or longer than a day.
 pub(crate) fn time_of_day(nanos: i128) -> String {
-    let (sign, seconds) = (if nanos < 0 { "-" } else { "" }, nanos.unsigned_abs() / 1_000_000_000);
+    let sign = if nanos < 0 { "-" } else { "" };
+    let seconds = nanos.unsigned_abs() / 1_000_000_000;
     let fraction = fraction((nanos.unsigned_abs() % 1_000_000_000) as u64);
     format!("{sign}{:02}:{:02}:{:02}.{fraction}", seconds / 3600, seconds / 60 % 60, seconds % 60)
 }

@@ -54,8 +54,10 @@ pub fn map_array(entry: FieldRef, sorted: bool, ends: Vec<i32>, pair: [ArrayRef;
         return Ok(Arc::new(maps));
     }
     let keys = cast(maps.keys(), &DataType::Utf8)?;
-    let (keys, mut later) = (keys.as_string::<i32>(), HashSet::new());
-    let (mut is_kept, mut lengths) = (vec![true; keys.len()], Vec::with_capacity(maps.len()));
+    let keys = keys.as_string::<i32>();
+    let mut later = HashSet::new();
+    let mut is_kept = vec![true; keys.len()];
+    let mut lengths = Vec::with_capacity(maps.len());
     for (start, length) in maps.offsets().iter().zip(maps.offsets().lengths()) {
         let (start, end) = (*start as usize, *start as usize + length);
         for at in (start..end).rev().filter(|at| keys.is_valid(*at)) {

@@ -110,7 +110,8 @@ pub(crate) struct Object {
 impl Column {
     fn new(field: &FieldRef, path: &str, rules: Rules) -> Column {
         use DataType::*;
-        let (kind, inner) = (flat(field.data_type()), |field: &FieldRef| Column::new(field, path, rules));
+        let kind = flat(field.data_type());
+        let inner = |field: &FieldRef| Column::new(field, path, rules);
         let cells = match (&kind, scalars::parser(&kind, rules)) {
             (Null, _) => Cells::Nothing,
             (Boolean, _) => Cells::Booleans(BooleanBufferBuilder::new(0)),
@@ -132,7 +133,9 @@ impl Column {
             _ => item_of(&kind).map_or(Cells::Unsupported, |item| Cells::Lists(Box::new(inner(item)), vec![0])),
         };
         let checks_unit = matches!(kind, Timestamp(..) | Date64) && !rules.has_schema;
-        let (nulls, field, path) = (NullBufferBuilder::new(0), field.clone(), path.to_owned());
+        let nulls = NullBufferBuilder::new(0);
+        let field = field.clone();
+        let path = path.to_owned();
         Column { cells, rows: 0, nulls, field, kind, path, checks_unit, rank: 0 }
     }
 
@@ -203,7 +206,8 @@ impl Column {
     /// Reads the items of a list, or the entries of a map.
     #[inline(never)]
     fn read_parts(&mut self, json: &mut Reader<'_>, notes: &mut Notes) -> Option<()> {
-        let (start, noted) = (json.position(), notes.misfits.len());
+        let start = json.position();
+        let noted = notes.misfits.len();
         let (mut keys, items, ends, close) = match &mut self.cells {
             Cells::Lists(items, ends) => (None, &mut **items, ends, b']'),
             Cells::Maps(pair, ends) => {
@@ -212,7 +216,8 @@ impl Column {
             }
             _ => return None,
         };
-        let (before, mut has_more) = (items.rows, json.open(close)?);
+        let before = items.rows;
+        let mut has_more = json.open(close)?;
         while has_more {
             if let Some(keys) = &mut keys {
                 json.before_name()?;
@@ -282,7 +287,9 @@ impl Column {
             kind if kind.is_nested() => "a list".to_owned(),
             kind => kind.to_string().to_lowercase(),
         };
-        let (field, value, problem) = (self.path.clone(), shown(value), format!("which is not {problem}"));
+        let field = self.path.clone();
+        let value = shown(value);
+        let problem = format!("which is not {problem}");
         notes.misfits.push((json.position(), TypeMismatch { field, value, problem, is_unreadable }));
         self.truncate(self.rows);
         self.null(notes)
@@ -372,7 +379,8 @@ impl Object {
     pub(crate) fn read(&mut self, json: &mut Reader<'_>, row: usize, notes: &mut Notes) -> Option<()> {
         let start = json.position();
         json.closes(b'{')?;
-        let (mut filled, mut guess) = (0, 0);
+        let mut filled = 0;
+        let mut guess = 0;
         for position in 0.. {
             let before = json.position();
             let column = match self.expected.get(position) {
@@ -428,7 +436,8 @@ impl Object {
         let name = json.name()?;
         let mut column = self.find(&name, guess);
         if column.is_none() && (self.notes_others || !name.is_ascii() || name.contains(&0)) {
-            let (is_utf8, name) = (str::from_utf8(&name).is_ok(), raw::lossy(name));
+            let is_utf8 = str::from_utf8(&name).is_ok();
+            let name = raw::lossy(name);
             column = self.find(column_name(&name).as_bytes(), guess);
             if column.is_some() && !is_utf8 {
                 notes.warnings.insert(format!(

@@ -86,7 +86,8 @@ impl Encoder {
             }
             DataType::RunEndEncoded(..) => downcast_run_array! {
                 column => {
-                    let (runs, values) = (column.clone(), Encoder::new(field, column.values(), format)?);
+                    let runs = column.clone();
+                    let values = Encoder::new(field, column.values(), format)?;
                     each(move |row, out| values.write(runs.get_physical_index(row), out))
                 },
                 _ => return None,
@@ -233,7 +234,8 @@ fn single(extension: Option<&str>, column: &ArrayRef, format: Format) -> Option<
 }
 
 fn times(column: &ArrayRef, style: write::Style) -> Option<Cells> {
-    let (kind, data) = (column.data_type().clone(), column.to_data());
+    let kind = column.data_type().clone();
+    let data = column.to_data();
     let unit = match kind {
         DataType::Timestamp(unit, _) | DataType::Time32(unit) | DataType::Time64(unit) | DataType::Duration(unit) => {
             unit
@@ -245,7 +247,8 @@ fn times(column: &ArrayRef, style: write::Style) -> Option<Cells> {
         }
         _ => TimeUnit::Millisecond,
     };
-    let (is_short, per_second) = (kind.primitive_width()? == 4, per_second(unit));
+    let is_short = kind.primitive_width()? == 4;
+    let per_second = per_second(unit);
     Some(each(move |row, out| {
         let number = if is_short { data.buffer::<i32>(0)[row].into() } else { data.buffer::<i64>(0)[row] };
         let nanos = 1_000_000_000 / per_second;
@@ -267,7 +270,8 @@ fn nested(column: &ArrayRef, format: Format) -> Option<Cells> {
     let inner = |field: &FieldRef, column: &ArrayRef| Encoder::new(field, column, format);
     macro_rules! lists {
         ($item:expr, $typed:expr, $length:ident) => {{
-            let (lists, items) = ($typed.clone(), inner($item, $typed.values())?);
+            let lists = $typed.clone();
+            let items = inner($item, $typed.values())?;
             each(move |row, out| {
                 let start = lists.value_offsets()[row].as_usize();
                 separated(*b"[]", start..start + lists.$length(row).as_usize(), out, |at, out| items.write(at, out))
@@ -280,7 +284,8 @@ fn nested(column: &ArrayRef, format: Format) -> Option<Cells> {
         DataType::ListView(item) => lists!(item, column.as_list_view::<i32>(), value_size),
         DataType::LargeListView(item) => lists!(item, column.as_list_view::<i64>(), value_size),
         DataType::FixedSizeList(item, size) => {
-            let (items, size) = (inner(item, column.as_fixed_size_list().values())?, size.as_usize());
+            let items = inner(item, column.as_fixed_size_list().values())?;
+            let size = size.as_usize();
             each(move |row, out| separated(*b"[]", row * size..(row + 1) * size, out, |at, out| items.write(at, out)))
         }
         DataType::Struct(fields) if fields.iter().any(|field| absent_id(field.data_type()).is_some()) => {
@@ -306,9 +311,11 @@ fn nested(column: &ArrayRef, format: Format) -> Option<Cells> {
             each(move |row, out| objects.write(row, out))
         }
         DataType::Map(..) => {
-            let (map, ends) = (column.as_map(), column.as_map().offsets().clone());
+            let map = column.as_map();
+            let ends = column.as_map().offsets().clone();
             let pair = map.entries().fields();
-            let (keys, values) = (inner(pair.first()?, map.keys())?, inner(pair.get(1)?, map.values())?);
+            let keys = inner(pair.first()?, map.keys())?;
+            let values = inner(pair.get(1)?, map.values())?;
             each(move |row, out| {
                 separated(*b"{}", ends[row].as_usize()..ends[row + 1].as_usize(), out, |at, out| {
                     let start = out.len();
@@ -319,7 +326,8 @@ fn nested(column: &ArrayRef, format: Format) -> Option<Cells> {
             })
         }
         DataType::Union(fields, _) => {
-            let (union, mut children) = (column.as_union().clone(), Vec::new());
+            let union = column.as_union().clone();
+            let mut children = Vec::new();
             for (id, field) in fields.iter() {
                 children.resize_with(children.len().max(id.as_usize() + 1), || None);
                 children[id.as_usize()] = Some(inner(field, union.child(id))?);

@@ -188,7 +188,8 @@ impl Kind {
                 self.dates.see(value);
             }
             Type::List => {
-                let (items, kind) = (raw::items(value).unwrap_or_default(), self.item.get_or_insert_default());
+                let items = raw::items(value).unwrap_or_default();
+                let kind = self.item.get_or_insert_default();
                 self.items += items.len() as u64;
                 items.into_iter().for_each(|item| kind.see(item, level + 1, parses_dates));
             }

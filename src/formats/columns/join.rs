@@ -127,7 +127,8 @@ pub fn joined_messages(one: &Fields, other: &Fields) -> Fields {
 
 /// Returns the fields of both, those of `one` first. `merge` returns the type of a field that both have.
 pub fn merge_fields(one: &Fields, other: &Fields, merge: impl Fn(&DataType, &DataType) -> DataType) -> Fields {
-    let (mut fields, known) = (one.to_vec(), by_name(one));
+    let mut fields = one.to_vec();
+    let known = by_name(one);
     for new in other {
         match known.get(new.name().as_str()) {
             Some(at) => fields[*at] = retyped(&one[*at], merge(one[*at].data_type(), new.data_type())),

@@ -58,7 +58,8 @@ impl Parse {
 /// Returns the parser for a column of numbers, dates or times; `None` for another type.
 pub(crate) fn parser(kind: &DataType, rules: Rules) -> Option<Parse> {
     use DataType::*;
-    let (bits, utc) = (8 * kind.primitive_width()?.min(8), "+00:00".parse::<Tz>().ok()?);
+    let bits = 8 * kind.primitive_width()?.min(8);
+    let utc = "+00:00".parse::<Tz>().ok()?;
     let (mut first, mut last) = match kind.is_unsigned_integer() {
         true => (0, (1i128 << bits) - 1),
         false => (-(1i128 << (bits - 1)), (1i128 << (bits - 1)) - 1),
@@ -102,7 +103,8 @@ pub(crate) fn parser(kind: &DataType, rules: Rules) -> Option<Parse> {
 fn floats(narrow: fn(f64) -> (f64, i64)) -> Parse {
     let number = move |text: &[u8]| {
         let value = number::nearest(text)?;
-        let ((nearest, bits), is_integer) = (narrow(value), !text.iter().any(|byte| b".eE".contains(byte)));
+        let (nearest, bits) = narrow(value);
+        let is_integer = !text.iter().any(|byte| b".eE".contains(byte));
         (!value.is_finite() || nearest.is_finite() && (!is_integer || nearest == value)).then_some(bits)
     };
     Parse::new(number, move |text| Some(narrow(float_of_text(text)?).1))

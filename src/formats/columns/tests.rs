@@ -84,7 +84,8 @@ fn results(schema: &Schema, inferred: SchemaOrigin, values: &[String]) -> Vec<St
     let format = encoder::Format::from(strandline_json::write::Style::Value);
     let objects = encoder::ObjectEncoder::new(schema.fields(), &decoded.columns, format).unwrap();
     let shown = |row| {
-        let (mut out, bad) = (Vec::new(), decoded.bad.iter().filter(|bad| bad.row == row));
+        let mut out = Vec::new();
+        let bad = decoded.bad.iter().filter(|bad| bad.row == row);
         objects.write(row, &mut out).unwrap();
         format!("{} {:?}", String::from_utf8(out).unwrap(), bad.map(|bad| described(&bad.reason)).collect::<Vec<_>>())
     };

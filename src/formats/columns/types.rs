@@ -272,7 +272,9 @@ pub fn laid_out(kind: &DataType, binary: Binary) -> DataType {
 /// Returns the path and the type of the column with a name such as `order.price`. A list is passed for its items, and a
 /// map is returned for everything within it.
 pub fn find(fields: &Fields, name: &str) -> Option<(Path, DataType)> {
-    let (mut kind, mut rest, mut path) = (DataType::Struct(fields.clone()), format!(".{name}"), Path::new());
+    let mut kind = DataType::Struct(fields.clone());
+    let mut rest = format!(".{name}");
+    let mut path = Path::new();
     loop {
         let (index, inner) = match &kind {
             DataType::List(item) => (0, item),

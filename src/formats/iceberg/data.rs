@@ -72,7 +72,9 @@ impl DataWriter {
             }
         }
         let options = ArrowWriterOptions::new().with_properties(properties.build()).with_skip_arrow_metadata(true);
-        let (open, done, sources) = (Vec::new(), Vec::new(), BTreeMap::new());
+        let open = Vec::new();
+        let done = Vec::new();
+        let sources = BTreeMap::new();
         DataWriter { arrow: schema.to_arrow(), schema, by, full, options, open, done, sources }
     }
 
@@ -197,7 +199,8 @@ fn conform(array: &ArrayRef, kind: &DataType, sources: &BTreeMap<i32, String>) -
                 Some(column) => conform(column, field.data_type()),
                 None => Ok(new_null_array(field.data_type(), own.len())),
             });
-            let (columns, nulls) = (columns.collect::<Result<_, _>>()?, own.nulls().cloned());
+            let columns = columns.collect::<Result<_, _>>()?;
+            let nulls = own.nulls().cloned();
             Ok(Arc::new(StructArray::try_new_with_length(fields.clone(), columns, nulls, own.len())?))
         }
         (DataType::List(item), DataType::List(_)) => {
@@ -211,7 +214,8 @@ fn conform(array: &ArrayRef, kind: &DataType, sources: &BTreeMap<i32, String>) -
             let columns = own.entries().columns().iter().zip(fields);
             let columns = columns.map(|(column, field)| conform(column, field.data_type()));
             let pairs = StructArray::try_new(fields.clone(), columns.collect::<Result<_, _>>()?, None)?;
-            let (ends, nulls) = (own.offsets().clone(), own.nulls().cloned());
+            let ends = own.offsets().clone();
+            let nulls = own.nulls().cloned();
             Ok(Arc::new(MapArray::try_new(pair.clone(), ends, pairs, nulls, *sorted)?))
         }
         (DataType::Utf8, own) if own.is_nested() && is_untyped(own) => {

@@ -187,7 +187,8 @@ fn write_map<'a, T>(
 pub fn write_manifest(entries: &[Entry], schema: &Schema, spec: &PartitionSpec, mark: [u8; 16]) -> (Vec<u8>, Manifest) {
     let mut out = Encoder::default();
     let mut manifest = Manifest { spec: spec.spec_id, ..Manifest::default() };
-    let (mut has_null, mut limits) = (false, None::<(i32, i32)>);
+    let mut has_null = false;
+    let mut limits = None::<(i32, i32)>;
     for entry in entries {
         let file = &entry.file;
         out.long(entry.status as i64);
@@ -252,7 +253,8 @@ pub fn read_manifest(bytes: &[u8]) -> Result<Vec<Entry>> {
             2 => Status::Deleted,
             other => return Err(IcebergError::File(format!("a data file has the status {other}"))),
         };
-        let (snapshot, sequence) = (input.optional(Decoder::long)?, input.optional(Decoder::long)?);
+        let snapshot = input.optional(Decoder::long)?;
+        let sequence = input.optional(Decoder::long)?;
         input.optional(Decoder::long)?;
         input.long()?;
         let path = input.text()?;
@@ -272,7 +274,8 @@ pub fn read_manifest(bytes: &[u8]) -> Result<Vec<Entry>> {
             let pairs = input.optional(|input| input.list(|input| Ok((input.int()?, input.bytes()?.to_vec()))))?;
             Ok::<_, IcebergError>(pairs.unwrap_or_default())
         };
-        let (lower, upper) = (bounds(input)?, bounds(input)?);
+        let lower = bounds(input)?;
+        let upper = bounds(input)?;
         for ((id, low), (_, high)) in lower.into_iter().zip(upper) {
             file.columns.entry(id).or_default().bounds = Some((low, high));
         }
@@ -327,7 +330,9 @@ pub fn read_list(bytes: &[u8]) -> Result<Vec<Manifest>> {
         Ok::<_, IcebergError>(bytes.and_then(|bytes| Some(i32::from_le_bytes(bytes.try_into().ok()?))))
     };
     ContainerFile::new(bytes)?.records(|input| {
-        let (path, length, spec) = (input.text()?, input.long()?, input.int()?);
+        let path = input.text()?;
+        let length = input.long()?;
+        let spec = input.int()?;
         input.long()?;
         Ok(Manifest {
             path,
@@ -343,7 +348,8 @@ pub fn read_list(bytes: &[u8]) -> Result<Vec<Manifest>> {
                     input.list(|input| {
                         let has_null = input.boolean()?;
                         input.optional(Decoder::boolean)?;
-                        let (low, high) = (limit(input)?, limit(input)?);
+                        let low = limit(input)?;
+                        let high = limit(input)?;
                         Ok((has_null, low.zip(high)))
                     })
                 })?

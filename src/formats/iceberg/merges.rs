@@ -24,7 +24,8 @@ pub fn plan<'a>(files: impl Iterator<Item = &'a DataFile>, full: i64) -> Vec<Vec
     }
     let mut groups = Vec::new();
     for files in alike.into_values().filter(|files| files.len() >= MIN_FILES_TO_MERGE) {
-        let (mut group, mut size) = (Vec::new(), 0);
+        let mut group = Vec::new();
+        let mut size = 0;
         for (index, bytes) in files {
             if size + bytes > full {
                 groups.push(std::mem::take(&mut group));
@@ -58,7 +59,8 @@ mod tests {
 
     #[test]
     fn write_amplification_stays_below_four_for_small_commits() {
-        let (mut files, mut written) = (Vec::new(), 0);
+        let mut files = Vec::new();
+        let mut written = 0;
         for _ in 0..1000 {
             files.push(file(1, 1000));
             while let Some(group) = plan(files.iter(), 64 << 20).first() {

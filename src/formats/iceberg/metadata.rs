@@ -343,7 +343,8 @@ impl TableMetadata {
     /// Renames columns whose names make the table unreadable. Applies to every schema version, because engines parse
     /// them all.
     pub fn settle_names(&mut self) {
-        let (mut fields, before) = (FieldColumns::from_properties(&self.properties), self.schemas.clone());
+        let mut fields = FieldColumns::from_properties(&self.properties);
+        let before = self.schemas.clone();
         self.schemas.iter_mut().for_each(|schema| fields.notes.settle_names(schema, i32::MAX));
         if self.schemas != before {
             fields.store(&mut self.properties);

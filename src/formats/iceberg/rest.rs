@@ -62,7 +62,8 @@ pub fn origin<'a>(own: &TableMetadata, copy: &'a TableMetadata, replaced: Option
     /// Splits a location into the cluster, the topic name with a dead-letter flag, and the topic ID.
     fn parts(location: &str) -> Option<(&str, (&str, bool), &str)> {
         let mut segments = location.rsplit('/');
-        let (directory, cluster) = (segments.next()?, segments.next()?);
+        let directory = segments.next()?;
+        let cluster = segments.next()?;
         let name = directory.strip_suffix("-dlq").unwrap_or(directory);
         let (topic, id) = name.split_at_checked(name.len().checked_sub(ID)?)?;
         Some((cluster, (topic, name != directory), id))
@@ -140,7 +141,8 @@ mod tests {
         let at = |location: &str| {
             TableMetadata::new([0; 16], location.to_owned(), Schema::default(), 0, Partitioning::Day, 0)
         };
-        let (id, other) = (strandline_common::ids::Uuid::random(), strandline_common::ids::Uuid::random());
+        let id = strandline_common::ids::Uuid::random();
+        let other = strandline_common::ids::Uuid::random();
         for (location, expected) in [
             (format!("s3://a/c/o.v1-{id}"), TableOwner::Other),
             (format!("s3://a/c/o.v1-{other}"), TableOwner::EarlierTopic),

@@ -216,7 +216,8 @@ impl Type {
             DataType::Map(entries, _) => {
                 let DataType::Struct(entries) = entries.data_type() else { return Type::Plain(PrimitiveType::String) };
                 let [key, value] = &entries[..] else { return Type::Plain(PrimitiveType::String) };
-                let (key_id, value_id) = (ids.take(), ids.take());
+                let key_id = ids.take();
+                let value_id = ids.take();
                 let key = Field { required: true, ..ids.field(key_id, "key", key) };
                 return Type::Map(Box::new(key), Box::new(ids.field(value_id, "value", value)));
             }

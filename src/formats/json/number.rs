@@ -115,7 +115,8 @@ fn short_decimal(text: &[u8]) -> Option<(i64, usize)> {
     if digits.len() > 16 || matches!(digits, [b'0', b'0'..=b'9', ..] | [b'.', ..] | [.., b'.'] | []) {
         return None;
     }
-    let (mut number, mut point) = (0i64, None);
+    let mut number = 0i64;
+    let mut point = None;
     for (at, byte) in digits.iter().enumerate() {
         let digit = byte.wrapping_sub(b'0');
         if digit <= 9 {

@@ -199,7 +199,8 @@ impl<'a> Reader<'a> {
     /// Reads a number, and returns its text.
     #[inline(always)]
     pub fn number(&mut self) -> Option<&'a [u8]> {
-        let (start, allows_words) = (self.at, self.strictness != Strictness::Standard);
+        let start = self.at;
+        let allows_words = self.strictness != Strictness::Standard;
         match self.rest() {
             [b'N', ..] if allows_words => self.literal(b"NaN")?,
             [b'I', ..] if allows_words => self.literal(b"Infinity")?,
@@ -222,7 +223,8 @@ impl<'a> Reader<'a> {
         let rest = self.rest();
         let sign = usize::from(rest.first() == Some(&b'-'));
         let digits = Digits::scan(&rest[sign..]);
-        let (mut end, mut number) = (sign + digits.count, digits.number());
+        let mut end = sign + digits.count;
+        let mut number = digits.number();
         while let Some(digit @ 0..=9) = rest.get(end).map(|byte| byte.wrapping_sub(b'0')) {
             number = number.wrapping_mul(10).wrapping_add(i64::from(digit));
             end += 1;
@@ -336,7 +338,8 @@ impl<'a> Reader<'a> {
     /// Validates and skips a value, and returns its raw text.
     #[inline(always)]
     pub fn skip(&mut self) -> Option<&'a [u8]> {
-        let (first, start) = (self.peek()?, self.at);
+        let first = self.peek()?;
+        let start = self.at;
         match first {
             b'{' | b'[' => self.skip_nested()?,
             _ => self.skip_single(first)?,
@@ -375,7 +378,9 @@ impl<'a> Reader<'a> {
     #[inline(never)]
     fn skip_nested(&mut self) -> Option<()> {
         // The stack of open brackets uses one bit per level, set for an object. The first 64 levels need no allocation.
-        let (mut open, mut depth, mut outer) = (0u64, 0usize, Vec::new());
+        let mut open = 0u64;
+        let mut depth = 0usize;
+        let mut outer = Vec::new();
         let close = |open: u64| if open & 1 == 1 { b'}' } else { b']' };
         loop {
             let mut has_more = match self.peek()? {

@@ -76,7 +76,8 @@ pub fn duration(nanos: i128, style: Style, out: &mut Vec<u8>) {
 fn put_date(days: i64, out: &mut Vec<u8>) -> Option<()> {
     // The calendar repeats every 400 years. Years are counted from March, so that the leap day comes last.
     let days = DAYS.contains(&days).then_some(days + 719_468)?;
-    let (cycle, day) = (days.div_euclid(146_097), days.rem_euclid(146_097));
+    let cycle = days.div_euclid(146_097);
+    let day = days.rem_euclid(146_097);
     let year = (day - day / 1_460 + day / 36_524 - day / 146_096) / 365;
     let day = day - (365 * year + year / 4 - year / 100);
     let month = (5 * day + 2) / 153;
@@ -137,7 +138,8 @@ mod tests {
             ],
             (nanos, unit) in (0..1_000_000_000u32, 0..10u32),
         ) {
-            let (nanos, mut out) = (nanos - nanos % 10u32.pow(unit), Vec::new());
+            let nanos = nanos - nanos % 10u32.pow(unit);
+            let mut out = Vec::new();
             let own = moment((seconds, nanos), true, Style::Arrow, &mut out).map(|()| String::from_utf8(out).unwrap());
             let theirs = DateTime::from_timestamp(seconds, nanos)
                 .map(|time| time.to_rfc3339_opts(SecondsFormat::AutoSi, true));

@@ -239,7 +239,8 @@ mod tests {
 
     #[test]
     fn an_ambiguous_decimal_sign_is_not_guessed() {
-        let (point, comma) = (Some(Type::Number(DecimalSeparator::Point)), Some(Type::Number(DecimalSeparator::Comma)));
+        let point = Some(Type::Number(DecimalSeparator::Point));
+        let comma = Some(Type::Number(DecimalSeparator::Comma));
         assert_eq!(kind(&["1.234", "5.5"], None), point);
         assert_eq!(kind(&["1.234", "5,5"], None), comma);
         assert_eq!(kind(&["1.234"], None), None);

@@ -187,7 +187,9 @@ fn only_entry(archive: &mut ZipArchive<File>) -> Result<(usize, String), String>
 
 /// Counts the files in the list of a zip archive, which begins at `start`. The library keeps only the last one of each name.
 fn listed(file: &File, start: u64) -> io::Result<usize> {
-    let (mut list, mut header, mut count) = (BufReader::new(file), [0; 46], 0);
+    let mut list = BufReader::new(file);
+    let mut header = [0; 46];
+    let mut count = 0;
     list.seek(io::SeekFrom::Start(start))?;
     while list.read_exact(&mut header).is_ok() && header.starts_with(b"PK\x01\x02") {
         // The lengths of the name, the extra fields and the comment.
@@ -264,7 +266,8 @@ mod tests {
 
     /// Returns a zip archive of files with their names, flags and compression methods.
     fn zip(files: &[(&str, u16, u16, &[u8])]) -> Vec<u8> {
-        let (mut archive, mut list) = (Vec::new(), Vec::new());
+        let mut archive = Vec::new();
+        let mut list = Vec::new();
         for (name, flags, method, content) in files {
             let mut crc = Crc::new();
             crc.update(content);
@@ -288,7 +291,9 @@ mod tests {
             archive.extend_from_slice(name.as_bytes());
             archive.extend_from_slice(&packed);
         }
-        let (start, len, count) = (archive.len() as u32, list.len() as u32, files.len() as u16);
+        let start = archive.len() as u32;
+        let len = list.len() as u32;
+        let count = files.len() as u16;
         archive.extend_from_slice(&list);
         archive.extend_from_slice(b"PK\x05\x06\0\0\0\0");
         archive.extend_from_slice(&[count.to_le_bytes(), count.to_le_bytes()].concat());

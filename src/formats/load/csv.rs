@@ -105,7 +105,8 @@ struct Rows<R> {
 
 impl<R: Read> Rows<R> {
     fn new(source: R, separator: Option<u8>) -> Result<Rows<R>, String> {
-        let (mut source, mut beginning) = (source, Vec::new());
+        let mut source = source;
+        let mut beginning = Vec::new();
         source.by_ref().take(BEGINNING).read_to_end(&mut beginning).map_err(|error| error.to_string())?;
         // Excel reads and writes this line.
         let declared = match &beginning[..] {
@@ -275,7 +276,8 @@ impl Csv {
         let mut count = 0;
         rows.columns = names.len();
         // A row is looked at only when it is known to be above the footer, which may have any cells.
-        let (footer, mut held) = (options.skip_footer.unwrap_or(0), VecDeque::new());
+        let footer = options.skip_footer.unwrap_or(0);
+        let mut held = VecDeque::new();
         let mut closing_fence = None;
         while rows.next()? {
             if footer > 0 {
@@ -299,7 +301,8 @@ impl Csv {
             let mut is_odd = false;
             for (index, cell) in rows.cells().enumerate().filter(|(_, cell)| !cell.is_empty()) {
                 if names[index].is_empty() {
-                    let (number, line) = (index + 1, rows.line);
+                    let number = index + 1;
+                    let line = rows.line;
                     return Err(format!(
                         "column {number} has a value ({cell:?} in line {line}) but no name: name it, or set --header \
                          to the header line"
@@ -340,7 +343,9 @@ impl Csv {
         if let Some((row, column)) =
             sent.first().filter(|(_, it)| words(&skipped, *it) + words(&sent, *it) == seen[*it].words())
         {
-            let (line, cell, name) = (row.line, &row.cells[*column], &names[*column]);
+            let line = row.line;
+            let cell = &row.cells[*column];
+            let name = &names[*column];
             let first =
                 skipped.iter().map(|(it, _)| it.row).filter(|it| *it >= 2).chain([row.row]).min().unwrap_or_default();
             notices.push(format!(
@@ -350,7 +355,9 @@ impl Csv {
             ));
         }
         for (row, column) in &skipped {
-            let (line, cell, name) = (row.line, &row.cells[*column], &names[*column]);
+            let line = row.line;
+            let cell = &row.cells[*column];
+            let name = &names[*column];
             notices.push(format!(
                 "line {line} is not sent: it has {cell:?} in column {name:?}, whose other cells begin with digits; \
                  use --text {name:?} to send it"
@@ -370,7 +377,8 @@ impl Csv {
             let unclear = || {
                 let cell = seen.unclear.as_deref().unwrap_or_default();
                 let read = |decimal: DecimalSeparator| decimal.number(cell).unwrap_or_default();
-                let (point, comma) = (read(DecimalSeparator::Point), read(DecimalSeparator::Comma));
+                let point = read(DecimalSeparator::Point);
+                let comma = read(DecimalSeparator::Comma);
                 notices.push(format!(
                     "column {name:?} is sent as text: {cell} may be {point} or {comma}; use --decimal to parse it as \
                      a number"
@@ -409,7 +417,8 @@ impl Csv {
             })
         });
         let skipped = skipped.into_iter().map(|(row, _)| row.row).collect();
-        let (key, mut columns) = (key.transpose()?, columns);
+        let key = key.transpose()?;
+        let mut columns = columns;
         if let Some(key) = key.filter(|_| options.drops_key) {
             columns[key] = None;
         }
@@ -432,7 +441,8 @@ impl Csv {
         }
         rows.columns = self.columns.len();
         let fields = self.json_fields();
-        let (mut row, mut json) = (0, Vec::new());
+        let mut row = 0;
+        let mut json = Vec::new();
         Ok(batches(move |pairs| {
             let has_row = row < self.count && rows.next().map_err(ArrowError::CsvError)?;
             if has_row && !self.skipped.contains(&row) {
@@ -517,7 +527,8 @@ fn header<R: Read>(
             return Ok((names, above));
         }
         above += 1;
-        let (line, mut cells) = (rows.line, rows.cells());
+        let line = rows.line;
+        let mut cells = rows.cells();
         if given.is_some_and(|given| line < given) {
             continue;
         }

@@ -86,7 +86,8 @@ fn batches<'a>(mut read: impl FnMut(&mut Pairs) -> Result<bool, ArrowError> + 'a
             }
         }
         previous_bytes = pairs.values.values_slice().len();
-        let (keys, values) = (pairs.keys.finish(), pairs.values.finish());
+        let keys = pairs.keys.finish();
+        let values = pairs.values.finish();
         (!values.is_empty()).then(|| RecordBatch::try_new(schema(), vec![Arc::new(keys), Arc::new(values)]))
     }))
 }

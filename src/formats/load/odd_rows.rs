@@ -131,7 +131,8 @@ impl OddRows {
                 _ => break,
             }
         }
-        let (mut totals, mut sent) = (Vec::new(), Vec::new());
+        let mut totals = Vec::new();
+        let mut sent = Vec::new();
         for (row, after) in last.into_iter().rev().zip(0..) {
             let Some(column) = label(&row).filter(|_| row.row + after + 1 == count) else { break };
             let mut words = row.cells[column].split(|letter: char| !letter.is_alphabetic());

@@ -85,7 +85,8 @@ impl<'a> Utf8Reader<'a> {
                 DecoderResult::InputEmpty => return Ok(()),
                 DecoderResult::OutputFull => {}
                 DecoderResult::Malformed(..) => {
-                    let (line, name) = (self.line, decoder.encoding().name());
+                    let line = self.line;
+                    let name = decoder.encoding().name();
                     let hint = match decoder.encoding() == UTF_8 {
                         true => {
                             ": the file uses a different encoding; for files from older Windows programs, try \

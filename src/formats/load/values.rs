@@ -58,7 +58,8 @@ impl<R: Read> Values<R> {
 
     /// Returns the value that is next. If the block ends before it, this reads more and returns `None`.
     fn value(&mut self) -> Result<Option<Found>, String> {
-        let (rest, line) = (&self.block[self.used..], self.line);
+        let rest = &self.block[self.used..];
+        let line = self.line;
         // The value is sent as it is, so other programs must be able to read it.
         let mut json = Reader::with(rest, Strictness::Python);
         match (json.skip(), json.error()) {
@@ -119,7 +120,8 @@ mod tests {
             let texts = [r#"{"a": "x, \"}[\"", "b":[1.50,{}]}"#, r#"{"a":2}"#];
             Ok(lines.into_iter().zip(texts.map(str::to_owned)).collect::<Vec<_>>())
         };
-        let (one, two) = (r#"{"a": "x, \"}[\"", "b":[1.50,{}]}"#, r#"{"a":2}"#);
+        let one = r#"{"a": "x, \"}[\"", "b":[1.50,{}]}"#;
+        let two = r#"{"a":2}"#;
         assert_eq!(values(&format!("{one}\n\n {two} \n")), expected([1, 3]));
         assert_eq!(values(&format!("{one},\r\n{two},\r\n")), expected([1, 2]));
         assert_eq!(values(&format!("{one}\r{two}\r")), expected([1, 2]));

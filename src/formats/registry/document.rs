@@ -41,7 +41,8 @@ impl Document {
     /// Fails if the text is not valid JSON or is nested too deeply.
     pub fn parse(text: &[u8]) -> Result<Document, String> {
         let mut parser = Parser::default();
-        let (root, mut digits) = (Arc::new(parser.whole(text)?), HashMap::new());
+        let root = Arc::new(parser.whole(text)?);
+        let mut digits = HashMap::new();
         if parser.has_rounded {
             find_digits(&root, &Parser { quotes: true, ..Parser::default() }.whole(text)?, &mut digits);
         }
@@ -159,7 +160,8 @@ impl Parser {
         let utf8 = |bytes: Cow<'_, [u8]>| String::from_utf8(bytes.into_owned()).ok();
         Some(match json.peek().filter(|_| !self.is_deep)? {
             b'[' => {
-                let (mut items, mut has_more) = (Vec::new(), json.open(b']')?);
+                let mut items = Vec::new();
+                let mut has_more = json.open(b']')?;
                 while has_more {
                     items.push(self.value(json, depth + 1)?);
                     has_more = json.more(b']')?;
@@ -167,7 +169,8 @@ impl Parser {
                 Value::Array(items)
             }
             b'{' => {
-                let (mut members, mut has_more) = (Map::new(), json.open(b'}')?);
+                let mut members = Map::new();
+                let mut has_more = json.open(b'}')?;
                 while has_more {
                     members.insert(utf8(json.name()?)?, self.value(json, depth + 1)?);
                     has_more = json.more(b'}')?;

@@ -15,7 +15,10 @@ fn schema(kind: SchemaType, text: &str) -> ParsedSchema {
 
 #[test]
 fn compatibility_results_match_other_registries() {
-    let (mut kind, mut source, mut count, mut wrong) = (SchemaType::Avro, "", 0, Vec::new());
+    let mut kind = SchemaType::Avro;
+    let mut source = "";
+    let mut count = 0;
+    let mut wrong = Vec::new();
     for line in include_str!("pairs.txt").lines().skip_while(|line| !line.is_empty()) {
         let [backward, forward, old, new] = line.split('\t').collect::<Vec<_>>()[..] else {
             if let Some((name, text)) = line.split_once('\t') {
@@ -24,7 +27,8 @@ fn compatibility_results_match_other_registries() {
             continue;
         };
         count += 1;
-        let (old, new) = (schema(kind, old), schema(kind, new));
+        let old = schema(kind, old);
+        let new = schema(kind, new);
         let found = [
             (backward, new.differences(&old, SchemaPair { old: "version 1", new_reads: true }, false)),
             (forward, old.differences(&new, SchemaPair { old: "version 1", new_reads: false }, false)),

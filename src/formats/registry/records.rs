@@ -97,7 +97,8 @@ impl Record {
     /// # Errors
     /// Fails if the record is malformed.
     pub fn decode(key: &[u8], value: Option<&[u8]>) -> Result<Option<Record>, String> {
-        let (key, value) = (Object::parse(key)?, value.map(Object::parse).transpose()?);
+        let key = Object::parse(key)?;
+        let value = value.map(Object::parse).transpose()?;
         let subject = key.text("subject");
         let named = || subject.clone().ok_or_else(|| "its key has no subject".to_owned());
         Ok(match key.text("keytype").as_deref().unwrap_or_default() {

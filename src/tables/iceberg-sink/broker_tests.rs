@@ -64,7 +64,8 @@ async fn with_a_table(clock: &Arc<ManualClock>, store: &FaultyStore) -> Arc<Brok
 #[tokio::test]
 async fn broker_shuts_down_while_a_table_upload_hangs() {
     for (file, is_killed) in [(".parquet", true), (".parquet", false), (".avro", false), (".metadata.json", false)] {
-        let (clock, store) = (ManualClock::new(1_700_000_000_000), FaultyStore::over(Arc::new(InMemory::new())));
+        let clock = ManualClock::new(1_700_000_000_000);
+        let store = FaultyStore::over(Arc::new(InMemory::new()));
         let broker = with_a_table(&clock, &store).await;
         let (requested, mut requests) = mpsc::unbounded_channel();
         store.set(move |_, path| match path.as_ref().ends_with(file) {

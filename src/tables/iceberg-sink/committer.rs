@@ -235,8 +235,9 @@ impl TopicTables {
         dead_letters: &TableMetadata,
         partitions: &[ReadablePartition],
     ) -> BTreeMap<i32, Offset> {
-        let (mut next, epochs, main_epochs) =
-            (dead_letters.offsets(), dead_letters.epochs(), self.table.metadata.epochs());
+        let mut next = dead_letters.offsets();
+        let epochs = dead_letters.epochs();
+        let main_epochs = self.table.metadata.epochs();
         for ReadablePartition { range, lost_from, .. } in partitions {
             // Rewind to where the log lost records, unless the dead-letter table has a newer epoch: then a failed
             // attempt has already added some of the replacement records.

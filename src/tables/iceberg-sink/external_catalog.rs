@@ -101,7 +101,8 @@ impl ExternalCatalog {
         let prefix = self.prefix.get_or_try_init(|| self.prepare(token.as_deref())).await?;
         let token = token.as_deref();
         let tables = format!("{prefix}/namespaces/{}/tables", percent::encode(self.namespace()));
-        let (mut catalog_name, replaced) = (normalized, self.option("replaces").map(tables_folder));
+        let mut catalog_name = normalized;
+        let replaced = self.option("replaces").map(tables_folder);
         let mut copy = self.copy(&tables, &catalog_name, own, token).await?;
         if rest::origin(own, &copy, replaced.as_deref()) == TableOwner::OtherTopic {
             catalog_name = format!("{catalog_name}_{:08x}", crc32c::crc32c(name.as_bytes()));

@@ -91,7 +91,8 @@ impl DataFileSet {
             // The schema has changed, so close the files written with the old schema.
             self.finish(uploads)?;
         }
-        let (Columns { schema, fields, .. }, by) = (&self.columns, self.by);
+        let Columns { schema, fields, .. } = &self.columns;
+        let by = self.by;
         let new = || DataWriter::new(schema.clone(), by, FULL).with_sources(fields.notes.sources.clone());
         let (_, writer) = self.writer.get_or_insert_with(|| (schema.clone(), new()));
         writer.write(&BTreeMap::from_iter(columns), rows)?;
@@ -197,14 +198,16 @@ impl RecordConverter {
             return Ok(());
         };
         // Skip rows that an earlier attempt has already committed.
-        let (partitions, offsets) = (partitions.as_primitive::<Int32Type>(), offsets.as_primitive::<Int64Type>());
+        let partitions = partitions.as_primitive::<Int32Type>();
+        let offsets = offsets.as_primitive::<Int64Type>();
         let is_new = |row: usize| next.get(&partitions.value(row)).is_none_or(|next| offsets.value(row) >= *next);
         bad.retain(|(row, _)| is_new(*row as usize));
         if bad.is_empty() {
             return Ok(());
         }
         let (rows, reasons): (Vec<u32>, Vec<String>) = bad.into_iter().unzip();
-        let (rows, reasons) = (UInt32Array::from(rows), Arc::new(StringArray::from(reasons)) as ArrayRef);
+        let rows = UInt32Array::from(rows);
+        let reasons = Arc::new(StringArray::from(reasons)) as ArrayRef;
         let mut columns = Vec::from_iter(files.own(ScanColumn::Error.name()).map(|id| (id, reasons)));
         for name in ScanColumn::ALL.map(|column| column.name()) {
             if let (Some(id), Some(column)) = (files.own(name), batch.column_by_name(name)) {

@@ -90,7 +90,8 @@ pub(super) fn stored_name<'a>(store: &Store, name: &'a str) -> &'a str {
 impl TableDir {
     /// Returns the table directory `name` in the given cluster.
     pub(super) fn new(store: &Store, cluster_id: &str, name: &str) -> TableDir {
-        let (cluster, name) = (tables_folder(cluster_id), stored_name(store, name));
+        let cluster = tables_folder(cluster_id);
+        let name = stored_name(store, name);
         TableDir {
             store: store.clone(),
             root: store.root.clone().join(TABLES).join(cluster.as_str()).join(name),
@@ -135,7 +136,8 @@ impl TableDir {
 
     /// Stores an object.
     pub(super) async fn put(&self, name: &str, bytes: Vec<u8>) -> Result<()> {
-        let (path, bytes) = (self.path(name), Bytes::from(bytes));
+        let path = self.path(name);
+        let bytes = Bytes::from(bytes);
         if bytes.len() <= PART_BYTES {
             self.store.objects().put(&path, bytes.into()).await?;
             return Ok(());
@@ -214,7 +216,8 @@ impl TableDir {
     /// may have succeeded. That error is also returned if the previous version is missing, as when the store's volume
     /// has disappeared.
     pub(super) async fn commit(&self, version: u64, metadata: &TableMetadata) -> Result<()> {
-        let (name, bytes) = (metadata_name(version), metadata.to_bytes());
+        let name = metadata_name(version);
+        let bytes = metadata.to_bytes();
         if version > 1 {
             self.store.objects().head(&self.path(&metadata_name(version - 1))).await?;
         }

@@ -77,9 +77,12 @@ impl IcebergTables {
 
     /// Returns the offset below which records of a partition may be compacted, or deleted by their age.
     fn removable(&self, partition: &Partition) -> Offset {
-        let (id, name) = (partition.topic_id(), partition.id());
+        let id = partition.topic_id();
+        let name = partition.id();
         let Some(values) = self.broker.read(|image| self.values(image, &name.topic)) else { return Offset::MAX };
-        let (now, start, end) = (self.node.clock.now(), partition.log_start_offset(), partition.last_stable_offset());
+        let now = self.node.clock.now();
+        let start = partition.log_start_offset();
+        let end = partition.last_stable_offset();
         let mut progress = self.progress.lock();
         let next = progress.offsets.get(&id).and_then(|offsets| offsets.get(&name.partition)).copied().unwrap_or(0);
         if next.max(start) >= end {

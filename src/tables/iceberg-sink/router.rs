@@ -99,7 +99,8 @@ impl Router {
         let FieldColumns { top, notes } = &columns.fields;
         let names: HashMap<i32, &str> =
             top.iter().flat_map(|(name, ids)| ids.iter().map(|id| (*id, name.as_str()))).collect();
-        let (ids, first_new) = (FieldIdAllocator { last: columns.ids }, columns.ids + 1);
+        let ids = FieldIdAllocator { last: columns.ids };
+        let first_new = columns.ids + 1;
         let lists_left = list_depth_limit(&columns.schema.fields);
         let mut state = State { ids, first_new, count: 0, stamp: 0, cells: 0, lists_left };
         let mut root = Object::from_fields(&columns.schema.fields, notes, Some(&names), &mut state.count);
@@ -161,7 +162,8 @@ impl Object {
                 continue;
             };
             *count += 1;
-            let (slot, inner) = (object.slot(name), Object::from_fields(inner, notes, None, count));
+            let slot = object.slot(name);
+            let inner = Object::from_fields(inner, notes, None, count);
             object.slots[slot].columns.push(Column::new(field.id, class, inner));
         }
         object
@@ -205,7 +207,10 @@ impl Object {
         out: &mut Vec<u8>,
     ) -> Result<(), RouteError> {
         state.stamp += 1;
-        let (start, stamp, mut guess, mut others) = (out.len(), state.stamp, 0, Vec::new());
+        let start = out.len();
+        let stamp = state.stamp;
+        let mut guess = 0;
+        let mut others = Vec::new();
         out.push(b'{');
         for (name, value) in &members {
             let slot = self.find(name, guess);
@@ -387,7 +392,8 @@ impl Slot {
         if self.write(value, class, depth, false, state, &mut Vec::new()).is_ok() {
             return;
         }
-        let (first_new, lists_left) = (state.first_new, state.lists_left);
+        let first_new = state.first_new;
+        let lists_left = state.lists_left;
         let wider = self.columns.iter_mut().enumerate().find_map(|(index, column)| {
             let wider = column.class.join(class)?;
             // A column created for empty lists is stored as a list of strings, so it can take strings without a schema

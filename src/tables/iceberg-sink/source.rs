@@ -121,7 +121,8 @@ impl IcebergTables {
         if others.is_empty() {
             return Ok(readable);
         }
-        let (network, within) = (self.network(), self.node.request_timeout());
+        let network = self.network();
+        let within = self.node.request_timeout();
         let remote: SharedScanSource =
             Arc::new(KafkaFetchSource::new(network.clone(), topic, within).with_id(id).until(stop));
         let ends = async {
@@ -132,7 +133,9 @@ impl IcebergTables {
         let (starts, ends) = ends.await.map_err(ScanError::from)?;
         for name in &others {
             if let (Some(start), Some(end)) = (starts.get(name), ends.get(name)) {
-                let (partition, epoch, end) = (name.partition, end.leader_epoch, end.offset);
+                let partition = name.partition;
+                let epoch = end.leader_epoch;
+                let end = end.offset;
                 let range = PartitionOffsetRange { partition, start: start.offset.min(end), end };
                 let mut lost_from = None;
                 // Records can only be lost in a leader change, so check only if the epoch differs.

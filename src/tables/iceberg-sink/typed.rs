@@ -27,13 +27,17 @@ impl Columns {
         if kind.is_null() {
             return None;
         }
-        let (schema, notes, first_new) = (&mut self.schema, &mut self.fields.notes, self.ids + 1);
-        let (known, mut free_name) = (self.fields.top.entry(name.to_owned()).or_default(), None);
+        let schema = &mut self.schema;
+        let notes = &mut self.fields.notes;
+        let first_new = self.ids + 1;
+        let known = self.fields.top.entry(name.to_owned()).or_default();
+        let mut free_name = None;
         for id in known.iter().rev().copied() {
             let column = schema.fields.iter_mut().find(|field| field.id == id && takes_values(field, notes));
             let Some(column) = column else { continue };
-            let (mut wider, mut changed, mut ids) =
-                (column.clone(), Cow::Borrowed(&*notes), FieldIdAllocator { last: self.ids });
+            let mut wider = column.clone();
+            let mut changed = Cow::Borrowed(&*notes);
+            let mut ids = FieldIdAllocator { last: self.ids };
             if widen_field(&mut wider, kind, &mut changed, &mut ids).is_some() {
                 if let Cow::Owned(changed) = changed {
                     *notes = changed;
@@ -146,7 +150,8 @@ fn widen(
         }
         (Type::List(item), DataType::List(new)) => widen(&mut item.kind, new.data_type(), notes, ids)?,
         (Type::Map(key, value), DataType::Map(..)) => {
-            let ((new_key, new_value), old_key) = (pair_of(kind)?, key.kind.clone());
+            let (new_key, new_value) = pair_of(kind)?;
+            let old_key = key.kind.clone();
             // Map keys cannot change type.
             widen(&mut key.kind, new_key, notes, ids).filter(|()| key.kind == old_key)?;
             widen(&mut value.kind, new_value, notes, ids)?;
@@ -154,7 +159,8 @@ fn widen(
         (Type::Plain(_), kind) => {
             // Primitive types need no field ids.
             let new = Type::of_arrow(kind, &mut FieldIdAllocator { last: 0 });
-            let (own, other) = (known.to_arrow(), new.to_arrow());
+            let own = known.to_arrow();
+            let other = new.to_arrow();
             if join(&own, &other).filter(|_| may_promote(&own, &other))? != own {
                 *known = new;
             }

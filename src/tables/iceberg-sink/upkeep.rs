@@ -83,7 +83,8 @@ impl Table {
         }
         let mut entries = self.entries(&open).await?;
         let name = commit_name(self.next_version());
-        let (mut added, mut removed) = (Vec::new(), Vec::new());
+        let mut added = Vec::new();
+        let mut removed = Vec::new();
         for group in plan(entries.iter().map(|entry| &entry.file), FULL as i64) {
             added.extend(
                 self.merged(group.iter().map(|index| &entries[*index].file), shutdown, (&name, added.len())).await?,
@@ -106,7 +107,8 @@ impl Table {
         for file in files {
             contents.push(self.folder().get(&file.path).await?);
         }
-        let (schema, partitioning) = (self.metadata.schema(), self.metadata.partitioning());
+        let schema = self.metadata.schema();
+        let partitioning = self.metadata.partitioning();
         let merging = shutdown.blocking(move || merge(contents, schema, partitioning, FULL));
         let mut merged = Vec::new();
         for (index, written) in (number..).zip(merging.await.ok_or(TableError::Stopping)??) {

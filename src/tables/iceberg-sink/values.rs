@@ -39,7 +39,8 @@ impl BatchWriter<'_> {
         let (Some(values), Some(headers)) = (column(ScanColumn::Value), column(ScanColumn::Headers)) else {
             return Err(ScanError::Invalid("the scan of a table lacks the values".to_owned()).into());
         };
-        let (bytes, mut bad) = (values.as_binary::<i32>(), InvalidRows::new());
+        let bytes = values.as_binary::<i32>();
+        let mut bad = InvalidRows::new();
         match kind {
             ValueColumns::Bytes => {
                 let field = Field::new(ScanColumn::Value.name(), DataType::Binary, true);
@@ -88,11 +89,13 @@ impl BatchWriter<'_> {
     }
 
     fn objects(&mut self, objects: &[(u32, &[u8])], bad: &mut InvalidRows) -> Result<()> {
-        let (mut router, mut out) = (Router::new(&self.files.columns), Vec::new());
+        let mut router = Router::new(&self.files.columns);
+        let mut out = Vec::new();
         let mut write_all = |router: &mut Router, is_last: bool| -> Vec<_> {
             out.clear();
             let write = |(_, json): &(u32, &[u8])| {
-                let (start, json) = (out.len(), if json.trim_ascii() == b"null" { b"{}" } else { *json });
+                let start = out.len();
+                let json = if json.trim_ascii() == b"null" { b"{}" } else { *json };
                 router.write(json, is_last, &mut out).map(|cells| (start..out.len(), cells))
             };
             objects.iter().map(write).collect()
@@ -110,7 +113,8 @@ impl BatchWriter<'_> {
         }
         let schema = Arc::new(Schema::new(router.fields()));
         router.store(&mut self.files.columns);
-        let (mut piece, mut cells) = (Vec::new(), 0);
+        let mut piece = Vec::new();
+        let mut cells = 0;
         for (index, ((row, json), written)) in objects.iter().zip(written).enumerate() {
             match written {
                 Ok((place, own)) => {

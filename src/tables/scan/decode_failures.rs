@@ -80,7 +80,9 @@ impl DecodeFailures {
 
     /// Returns the error column: null for rows without a problem.
     pub(super) fn column(&self) -> Result<ArrayRef, ArrowError> {
-        let (mut columns, mut bytes, mut reasons) = (StringBuilder::new(), BinaryBuilder::new(), StringBuilder::new());
+        let mut columns = StringBuilder::new();
+        let mut bytes = BinaryBuilder::new();
+        let mut reasons = StringBuilder::new();
         for row in 0..self.rows {
             let problem = self.by_row.get(&row);
             columns.append_value(problem.map_or("", |problem| problem.column));

@@ -312,7 +312,8 @@ impl HeaderColumnValues {
             }
         };
         // If the column is a slice, only its own part is cast.
-        let (from, to) = (ends[0], ends[ends.len() - 1]);
+        let from = ends[0];
+        let to = ends[ends.len() - 1];
         let pairs = pairs.slice(from as usize, (to - from) as usize);
         let ends = OffsetBuffer::new(ends.iter().map(|end| end - from).collect());
         let Some(fields) = pairs.as_struct_opt() else {
@@ -409,7 +410,8 @@ fn millis(column: &ArrayRef, plan: &ArrowProducePlan) -> Result<Int64Array, Arro
         kind if kind.is_string() => return parse_millis(&flat, plan),
         _ => 1_000,
     };
-    let (numbers, divisor) = (recast(&flat, &DataType::Int64)?, per_second / 1_000);
+    let numbers = recast(&flat, &DataType::Int64)?;
+    let divisor = per_second / 1_000;
     let numbers = numbers.as_primitive::<Int64Type>();
     match (divisor, &plan.only_timestamp) {
         (1, _) => return Ok(numbers.clone()),

@@ -33,7 +33,8 @@ mod tests {
 
     #[test]
     fn a_row_is_due_by_its_distance_from_the_first() {
-        let (mut pace, hour) = (ReplayRate::new(3600.0).unwrap(), 3_600_000);
+        let mut pace = ReplayRate::new(3600.0).unwrap();
+        let hour = 3_600_000;
         let mut wait = |hours: i64, now| pace.wait(hours * hour, Duration::from_secs(now)).as_secs();
         assert_eq!([wait(5, 100), wait(8, 100), wait(8, 102), wait(8, 104), wait(1, 104)], [0, 3, 1, 0, 0]);
         assert!([0.0, -1.0, f64::NAN].into_iter().all(|speed| ReplayRate::new(speed).is_none()));

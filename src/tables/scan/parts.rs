@@ -123,7 +123,9 @@ impl TopicScan {
         let count = (count as u64).min(total).max(1);
         // The end of the current part, as a position in all ranges one after the other.
         let end_of = |part: u64| (u128::from(total) * u128::from(part) / u128::from(count)) as u64;
-        let (mut parts, mut part, mut at) = (Vec::new(), Vec::new(), 0u64);
+        let mut parts = Vec::new();
+        let mut part = Vec::new();
+        let mut at = 0u64;
         for range in &self.ranges {
             let mut start = range.start;
             while start < range.end {

@@ -243,7 +243,8 @@ impl ArrowProducePlan {
                 _ => Err(refused("tombstones", field, "it must contain booleans")),
             }
         });
-        let (key, mut value) = (make("key", &options.key)?, make("value", &options.value)?);
+        let key = make("key", &options.key)?;
+        let mut value = make("value", &options.value)?;
         if let (KeyOrValueEncodingPlan::Object(object), true) = (&mut value, options.allow_nan) {
             object.format.options.allow_nan = true;
         }
@@ -283,7 +284,8 @@ impl ArrowProducePlan {
 /// Adds the column at `index` as a last column `key`, cast to its type; a UUID becomes text. The original is kept if it `stays`.
 pub fn with_key(batches: impl RecordBatchReader, (index, stays): (usize, bool), key: Field) -> impl RecordBatchReader {
     let schema = batches.schema();
-    let (kind, has_uuids) = (key.data_type().clone(), is_uuid(schema.field(index)));
+    let kind = key.data_type().clone();
+    let has_uuids = is_uuid(schema.field(index));
     let convert = move |keys: &ArrayRef| match keys.as_fixed_size_binary_opt().filter(|_| has_uuids) {
         Some(uuids) => Ok(with_dashes(uuids)),
         None => match flat(keys.data_type()) {
@@ -333,7 +335,8 @@ fn object(
     what: &str,
     names: &[String],
 ) -> Result<KeyOrValueEncodingPlan, ArrowProduceError> {
-    let (mut found, mut seen) = (Vec::with_capacity(names.len()), HashSet::new());
+    let mut found = Vec::with_capacity(names.len());
+    let mut seen = HashSet::new();
     for name in names {
         found.push(columns.find(what, name)?);
         if !seen.insert(name) {

@@ -79,7 +79,8 @@ impl ArrowProducePlan {
         &self,
         batches: &mut dyn Iterator<Item = Result<RecordBatch, ArrowError>>,
     ) -> Result<Option<(u64, String)>, ArrowProduceError> {
-        let (mut before, mut found) = (0, None);
+        let mut before = 0;
+        let mut found = None;
         while found.is_none()
             && let Some(batch) = batches.next()
         {
@@ -140,8 +141,8 @@ impl ArrowProducePlan {
                     fields[at] = column_hints::with_first_cells(&fields[at], cells);
                 }
             }
-            let (untyped, declaration) =
-                (fields.iter().find_map(annotations::warning), column_hints::declaration(&fields, kind));
+            let untyped = fields.iter().find_map(annotations::warning);
+            let declaration = column_hints::declaration(&fields, kind);
             let recipe = async {
                 let written =
                     written_columns(registry, (topic, kind), indexes.into_iter().zip(fields).collect()).await?;

@@ -80,7 +80,8 @@ impl TopicScan {
         }
         let own = scan_schema.schema();
         for (own, wanted) in own.fields().iter().zip(wanted.fields()) {
-            let (from, to) = (own.data_type(), wanted.data_type());
+            let from = own.data_type();
+            let to = wanted.data_type();
             if !(from.equals_datatype(to) || can_cast_types(from, to)) {
                 let name = own.name();
                 return Err(ScanError::Invalid(format!("column {name:?} is {from}: it cannot be read as {to}")));
@@ -414,7 +415,8 @@ impl ScanReader {
 
     /// Converts the next chunks on this thread; returns `None` if they have no rows.
     fn collect(&mut self) -> Result<Option<DecodedArrowRows>, ScanError> {
-        let (scan_schema, selection) = (self.scan_schema.clone(), self.selection.clone());
+        let scan_schema = self.scan_schema.clone();
+        let selection = self.selection.clone();
         let most = usize::try_from(self.left).unwrap_or(usize::MAX);
         let mut rows = ArrowRowsBuilder::new(&scan_schema, self.own.clone(), most, self.may_outgrow);
         (rows.times, rows.selection) = (self.times, selection.as_ref());
@@ -450,7 +452,8 @@ impl ScanReader {
 
     /// Collects parts for all threads, and decodes them. An error of the source follows the parts before it.
     fn decode_parts(&mut self) {
-        let (mut parts, mut error) = (Vec::new(), None);
+        let mut parts = Vec::new();
+        let mut error = None;
         let mut sizes = BatchSizeEstimator::default();
         let mut bytes = 0;
         let max_bytes = if self.source.is_local() { usize::MAX } else { REMOTE_BYTES - PART_BYTES };
@@ -466,7 +469,10 @@ impl ScanReader {
         if let Some(schemas) = &self.scan_schema.schemas {
             prefetch_schemas(schemas, parts.iter().flatten());
         }
-        let (scan_schema, schema, times, may_outgrow) = (&self.scan_schema, &self.own, self.times, self.may_outgrow);
+        let scan_schema = &self.scan_schema;
+        let schema = &self.own;
+        let times = self.times;
+        let may_outgrow = self.may_outgrow;
         let selection = self.selection.as_ref();
         self.decoded.extend(parallel::map(parts, |part| {
             let mut rows = ArrowRowsBuilder::new(scan_schema, schema.clone(), usize::MAX, may_outgrow);
@@ -555,7 +561,8 @@ impl ScanReader {
                 self.current = None;
                 continue;
             };
-            let (mut end, mut has_gaps) = (open.at, false);
+            let mut end = open.at;
+            let mut has_gaps = false;
             // A cached chunk may begin with batches that have already been read.
             let unread = open.at..open.range.end;
             for batch in

@@ -360,7 +360,8 @@ impl ScanSchema {
     /// # Errors
     /// [`ScanError::Invalid`].
     pub fn check(&self) -> Result<(), ScanError> {
-        let (mut names, mut shown) = (HashSet::new(), HashMap::new());
+        let mut names = HashSet::new();
+        let mut shown = HashMap::new();
         for (name, column) in &self.columns {
             if !names.insert(name) {
                 let message = format!("two columns are named {name:?}: rename one of them");

@@ -53,7 +53,8 @@ impl TopicScan {
         rows: usize,
     ) -> Option<Vec<PartitionOffsetRange>> {
         let offsets = self.selection.as_ref()?.within(range.partition, &(range.start..range.end));
-        let (third, count) = (rows / 3, offsets.len());
+        let third = rows / 3;
+        let count = offsets.len();
         let parts = match count <= rows {
             true => vec![offsets],
             false => [0, (count - third) / 2, count - third].map(|at| &offsets[at..at + third]).into(),

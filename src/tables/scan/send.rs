@@ -51,7 +51,8 @@ impl<'a> ArrowTableProducer<'a> {
     /// [`ArrowProduceError::Invalid`] for a partition that the topic lacks.
     pub fn new(plan: ArrowProducePlan, bulk: BulkProducer<'a>) -> Result<ArrowTableProducer<'a>, ArrowProduceError> {
         if let Some(partition) = plan.fixed_partition() {
-            let (topic, known) = (bulk.topic(), bulk.partition_count());
+            let topic = bulk.topic();
+            let known = bulk.partition_count();
             if usize::try_from(partition).is_err() {
                 return Err(ArrowProduceError::Invalid(format!("partition is {partition}: it must be at least 0")));
             }
@@ -172,11 +173,14 @@ impl<'a> ArrowTableProducer<'a> {
     /// Sends rows of the slice, and removes it after its last row.
     fn send(&mut self, deadline: Duration) -> Result<(), ArrowProduceError> {
         let Some((rows, next)) = &mut self.slice else { return Ok(()) };
-        let (bulk, clock, first) = (&mut self.bulk, &self.clock, self.sent);
+        let bulk = &mut self.bulk;
+        let clock = &self.clock;
+        let first = self.sent;
         let topic = bulk.topic().clone();
         let mut now: Timestamp = clock.now();
         let mut failed: Option<ClientError> = None;
-        let (start, mut wait) = (*next, Duration::ZERO);
+        let start = *next;
+        let mut wait = Duration::ZERO;
         let stopped = rows.each(&self.plan, &topic, start, |row, made| {
             if row % LOOK_UP == LOOK_UP - 1 {
                 if row > start && clock.monotonic() >= deadline {

@@ -28,7 +28,8 @@ pub fn stored_schemas(source: SharedScanSource, form: ColumnForm) -> Result<Arc<
     let mut image = RegistryImage::default();
     let mut reader = TopicScan::new(source, ScanOptions { scan_schema, ..ScanOptions::default() })?.reader();
     while let Some(batch) = reader.next_batch()? {
-        let (keys, values) = (batch.column(0).as_binary_view(), batch.column(1).as_binary_view());
+        let keys = batch.column(0).as_binary_view();
+        let values = batch.column(1).as_binary_view();
         for row in (0..batch.num_rows()).filter(|row| keys.is_valid(*row)) {
             let value = values.is_valid(row).then(|| values.value(row));
             // A damaged record is that of one schema, which is then missing.

@@ -95,12 +95,14 @@ fn rows(scan: &TopicScan) -> Vec<Row> {
         let partitions = batch.column_by_name("partition").unwrap().as_primitive::<Int32Type>();
         let offsets = batch.column_by_name("offset").unwrap().as_primitive::<Int64Type>();
         let times = batch.column_by_name("timestamp").unwrap().as_primitive::<TimestampMillisecondType>();
-        let (keys, values) = (cells(&batch, "key"), cells(&batch, "value"));
+        let keys = cells(&batch, "key");
+        let values = cells(&batch, "value");
         let headers = batch.column_by_name("headers").unwrap().as_list::<i32>();
         for index in 0..batch.num_rows() {
             let list = headers.value(index);
             let pairs = list.as_struct();
-            let (names, bytes) = (pairs.column(0).as_string::<i32>(), pairs.column(1).as_binary::<i32>());
+            let names = pairs.column(0).as_string::<i32>();
+            let bytes = pairs.column(1).as_binary::<i32>();
             let pair = |at: usize| (names.value(at).to_owned(), bytes.is_valid(at).then(|| bytes.value(at).to_vec()));
             rows.push(Row {
                 partition: partitions.value(index),
@@ -135,7 +137,8 @@ proptest! {
         ),
         start in 0i64..40, end in 0i64..60, batch_rows in 1usize..50, parts in 1usize..5,
     ) {
-        let (mut made, mut expected) = (Vec::new(), Vec::new());
+        let mut made = Vec::new();
+        let mut expected = Vec::new();
         for (partition, appends) in logs.into_iter().enumerate() {
             let mut log = new_log(partition as i32);
             for (mut rows, codec) in appends {
@@ -150,7 +153,8 @@ proptest! {
         }
         for binary in [Binary::View, Binary::Large, Binary::Small] {
             let scan_schema = ScanSchema { binary, ..ScanSchema::default() };
-            let (start, end) = (ScanBound::Offset(start), ScanBound::Offset(end));
+            let start = ScanBound::Offset(start);
+            let end = ScanBound::Offset(end);
             let scan = scan(&made, ScanOptions { start, end, scan_schema, batch_rows, ..ScanOptions::default() });
             prop_assert_eq!(&rows(&scan), &expected);
             prop_assert_eq!(scan.count().unwrap(), expected.len() as u64);

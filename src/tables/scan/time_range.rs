@@ -54,7 +54,8 @@ impl TimeRange {
 
     /// Returns the number of records of a batch in these times and offsets, and the offset of the last one.
     pub(super) fn find(&self, batch: &Batch<'_>, range: &Range<Offset>) -> Result<(u64, Option<Offset>), BatchError> {
-        let (mut count, mut last) = (0, None);
+        let mut count = 0;
+        let mut last = None;
         if batch.is_control() || self.excludes(batch) {
             return Ok((count, last));
         }

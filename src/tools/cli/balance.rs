@@ -52,7 +52,8 @@ impl Balance {
     fn write(&self, report: &BalanceReport, output: &mut Output, as_json: bool) -> Result<(), Failure> {
         let bytes = report.moves.iter().fold(0, |sum: u64, partition_move| sum.saturating_add(partition_move.bytes));
         let moves = report.moves.iter().map(|partition_move| {
-            let (topic, partition) = (&partition_move.partition.topic, partition_move.partition.partition);
+            let topic = &partition_move.partition.topic;
+            let partition = partition_move.partition.partition;
             [
                 json!(topic),
                 json!(partition),
@@ -90,7 +91,8 @@ impl Balance {
                 (before, after) if before == after => json!(before.to_string()),
                 (before, after) => json!(format!("{before} -> {after}")),
             };
-            let (replicas, leaders) = (change(|load| load.replicas as u64), change(|load| load.leaders as u64));
+            let replicas = change(|load| load.replicas as u64);
+            let leaders = change(|load| load.leaders as u64);
             table.row([json!(id), change(|load| load.bytes), replicas, leaders]);
         }
         table.write(output, false)?;
@@ -126,7 +128,8 @@ async fn with_progress(
     options: &ReassignmentOptions,
     moving: impl Future<Output = strandline_client::Result<BalanceReport>>,
 ) -> Result<BalanceReport, Failure> {
-    let (mut changes, mut moving) = (options.progress.subscribe(), Box::pin(moving));
+    let mut changes = options.progress.subscribe();
+    let mut moving = Box::pin(moving);
     let mut pause = Duration::ZERO;
     loop {
         let next = async {

@@ -411,7 +411,8 @@ impl Status {
             match partitions[..] {
                 [only] => rows.extend(trouble_row(only)),
                 _ => {
-                    let (count, min_isr) = (format!("{} of them", partitions.len()), partitions[0].min_isr);
+                    let count = format!("{} of them", partitions.len());
+                    let min_isr = partitions[0].min_isr;
                     let none = || Value::Null;
                     rows.push(vec![
                         json!(topic),
@@ -442,7 +443,8 @@ fn optional<T>(result: Result<T, ClientError>, omissions: &mut Vec<ClientError>)
 
 /// Returns the row of a partition, if it has a problem.
 fn trouble_row(partition: &Partition) -> Option<Vec<Value>> {
-    let (Partition { id, view, min_isr, .. }, troubles) = (partition, partition.troubles());
+    let Partition { id, view, min_isr, .. } = partition;
+    let troubles = partition.troubles();
     if troubles.is_empty() {
         return None;
     }

@@ -104,7 +104,8 @@ impl Connect {
     pub(super) fn catalog(&self, url: Option<&str>, connector: &ConnectionFactory) -> Result<SchemaLookup, Failure> {
         let client =
             |settings| Arc::new(RegistryClient::new(settings, connector.transport.clone(), connector.clock.clone()));
-        let (registry, runtime) = (self.registry(url)?.map(client), connector.runtime.clone());
+        let registry = self.registry(url)?.map(client);
+        let runtime = connector.runtime.clone();
         Ok(Arc::new(move |form| Ok(registry.clone().map(|client| ValueSchemas::new(client, runtime.clone(), form)))))
     }
 
@@ -183,7 +184,8 @@ fn runtime() -> std::io::Result<Runtime> {
 /// Returns a future that completes on Ctrl-C or SIGTERM. After this call, neither signal terminates the process
 /// automatically.
 pub(super) fn stop_signal() -> std::io::Result<impl Future<Output = ()> + Send> {
-    let (mut interrupts, mut terminations) = (super::os::interrupts()?, super::os::terminations()?);
+    let mut interrupts = super::os::interrupts()?;
+    let mut terminations = super::os::terminations()?;
     Ok(async move {
         tokio::select! {
             _ = interrupts.recv() => {}

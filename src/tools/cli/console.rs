@@ -75,7 +75,8 @@ impl Console {
 
 /// Opens the page in the user's browser.
 fn open(url: &str) {
-    let (null, ignored) = (std::process::Stdio::null, std::process::Stdio::null());
+    let null = std::process::Stdio::null;
+    let ignored = std::process::Stdio::null();
     let (program, arguments) = os::BROWSER;
     let opened = std::process::Command::new(program).args(arguments).arg(url).stdout(null()).stderr(ignored).spawn();
     if let Err(error) = opened {

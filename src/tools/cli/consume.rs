@@ -180,7 +180,8 @@ impl Consume {
         connect::run(async |connector: ConnectionFactory| {
             // A write to a blocked stdout cannot be interrupted, so force an exit if shutdown takes too long after a
             // signal.
-            let (stopped, clock) = (connect::stop_signal()?, connector.clock.clone());
+            let stopped = connect::stop_signal()?;
+            let clock = connector.clock.clone();
             connector.spawn(async move {
                 stopped.await;
                 clock.sleep(2 * CLOSE_TIMEOUT).await;
@@ -356,7 +357,8 @@ impl Reading<'_> {
         };
         let starts = partitions.iter().map(|partition| {
             let at = |offsets: &HashMap<_, Offset>| offsets.get(partition).copied().filter(|offset| *offset >= 0);
-            let (first, last) = (at(&first).unwrap_or(0), at(&last).unwrap_or(0));
+            let first = at(&first).unwrap_or(0);
+            let last = at(&last).unwrap_or(0);
             let offset = match start {
                 Start::Beginning | Start::Stored => first,
                 Start::End => last,

@@ -171,7 +171,8 @@ impl Find {
 /// Returns a `Shutdown` that is triggered by Ctrl-C or SIGTERM.
 fn stop_signal(connector: &ConnectionFactory) -> Result<Shutdown, Failure> {
     let _entered = connector.runtime.enter();
-    let (signal, stop) = (connect::stop_signal()?, Shutdown::new());
+    let signal = connect::stop_signal()?;
+    let stop = Shutdown::new();
     let begun = stop.clone();
     connector.runtime.spawn(async move {
         signal.await;

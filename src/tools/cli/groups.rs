@@ -166,7 +166,8 @@ impl Groups {
     }
 
     async fn redrive(&self, admin: &Admin, group: &str, topic: &str, output: &mut Output) -> Result<(), Failure> {
-        let (connector, id) = (admin.network().connector(), redrive::progress_group(group));
+        let connector = admin.network().connector();
+        let id = redrive::progress_group(group);
         let own = [&redrive::CONSUMER[..], &[("group.id", id.as_str())]].concat();
         let mut consumer = Consumer::new(connector.clone(), &self.connect.values(ConfigScope::Consumer, &own)?)?;
         let producer =
@@ -299,7 +300,8 @@ impl Groups {
         if let Some(group) = &found
             && !group.members.is_empty()
         {
-            let (id, count) = (&reset.group, group.members.len());
+            let id = &reset.group;
+            let count = group.members.len();
             return Err(Failure::Message(format!(
                 "group {id} has {count} members: stop them before changing the group's offsets"
             )));
@@ -318,7 +320,8 @@ impl Groups {
         let mut moved = HashMap::new();
         for partition in &partitions {
             let at = |offsets: &HashMap<_, Offset>| offsets.get(partition).copied().filter(|offset| *offset >= 0);
-            let (first, last) = (at(&first).unwrap_or(0), at(&last).unwrap_or(0));
+            let first = at(&first).unwrap_or(0);
+            let last = at(&last).unwrap_or(0);
             let new = match target {
                 Target::Time(_) => at(&timed).unwrap_or(last),
                 Target::At(offset) => offset.clamp(first, last),

@@ -58,12 +58,14 @@ impl Init {
     }
 
     fn change(&self) -> Result<(), Failure> {
-        let (fs, shown) = (RealFs::shared(), self.folder.display());
-        let (cluster, validity) =
-            (WrittenCluster::read(fs.as_ref(), &self.folder)?, (SystemClock::shared().now(), self.days));
+        let fs = RealFs::shared();
+        let shown = self.folder.display();
+        let cluster = WrittenCluster::read(fs.as_ref(), &self.folder)?;
+        let validity = (SystemClock::shared().now(), self.days);
         let (files, next) = if let Some(host) = &self.add {
             let node = cluster.add(host, self.port, validity)?;
-            let (id, properties) = (node.id, format!("{}/server.properties", node.path));
+            let id = node.id;
+            let properties = format!("{}/server.properties", node.path);
             let folder = self.folder.join(format!("node-{id}"));
             let made = os::create_private_folder(&folder).and_then(|()| std::fs::create_dir(folder.join("data")));
             made.map_err(|cause| format!("{}: {cause}", folder.display()))?;
@@ -136,7 +138,8 @@ impl Init {
             match &self.target {
                 None => println!("  strandline serve {shown}/{}/server.properties", node.folder),
                 Some(target) => {
-                    let (target, folder) = (target.display(), &node.folder);
+                    let target = target.display();
+                    let folder = &node.folder;
                     println!(
                         "  strandline serve {target}/{folder}/server.properties    # copy {shown}/{folder} to {host}"
                     );

@@ -373,7 +373,8 @@ impl Load {
             match report.first_cause() {
                 None => Ok(()),
                 Some((row, error)) => {
-                    let (row, failed) = (row + 1, report.failed.len());
+                    let row = row + 1;
+                    let failed = report.failed.len();
                     Err(Failure::Message(format!(
                         "{failed} records were not written; the first is number {row}: {error}"
                     )))

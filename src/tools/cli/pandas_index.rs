@@ -33,7 +33,9 @@ fn named_range(schema: &Schema, rows: usize) -> Option<(String, i64, i64)> {
     let metadata: Value = serde_json::from_str(schema.metadata().get("pandas")?).ok()?;
     let range = &metadata["index_columns"][0];
     let name = range["name"].as_str().filter(|name| schema.column_with_name(name).is_none())?;
-    let (start, stop, step) = (range["start"].as_i64()?, range["stop"].as_i64()?, range["step"].as_i64()?);
+    let start = range["start"].as_i64()?;
+    let stop = range["stop"].as_i64()?;
+    let step = range["step"].as_i64()?;
     let fits = step != 0 && stop.abs_diff(start).div_ceil(step.unsigned_abs()) == rows as u64;
     fits.then(|| (name.to_owned(), start, step))
 }

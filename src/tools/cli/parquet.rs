@@ -41,8 +41,8 @@ pub(super) fn read(file: File) -> Result<Box<dyn RecordBatchReader>, String> {
         let stored = ParquetMetaDataReader::new().parse_and_finish(&file)?.file_metadata().schema_descr_ptr();
         let columns = Arc::new(SchemaDescriptor::new(with_raw_times(&stored.root_schema_ptr())?));
         let options = ArrowReaderOptions::new().with_parquet_schema(columns);
-        let (reader, mut leaves) =
-            (ParquetRecordBatchReaderBuilder::try_new_with_options(file, options)?, stored.columns().iter());
+        let reader = ParquetRecordBatchReaderBuilder::try_new_with_options(file, options)?;
+        let mut leaves = stored.columns().iter();
         let fields: Fields = reader.schema().fields().iter().map(|field| loaded_field(field, &mut leaves)).collect();
         // Keep the schema metadata, where pandas describes its index.
         let schema = Arc::new(Schema::new_with_metadata(fields, reader.schema().metadata().clone()));
@@ -188,7 +188,8 @@ fn converted(column: &ArrayRef, kind: &DataType) -> Result<ArrayRef, ArrowError>
 /// Formats an INT96 timestamp (nanoseconds within the day, then the Julian day number) as it would appear in JSON.
 fn timestamp([low, high, day]: &[[u8; 4]; 3]) -> Result<String, ArrowError> {
     let nanos = i64::from(i32::from_le_bytes(*high)) << 32 | i64::from(u32::from_le_bytes(*low));
-    let (day, mut json) = (i64::from(i32::from_le_bytes(*day)), Vec::new());
+    let day = i64::from(i32::from_le_bytes(*day));
+    let mut json = Vec::new();
     let parts =
         ((day - JULIAN_1970) * 86_400 + nanos.div_euclid(1_000_000_000), nanos.rem_euclid(1_000_000_000) as u32);
     time::moment(parts, false, Style::Value, &mut json)

@@ -203,7 +203,8 @@ struct RecordSender<'a> {
 impl RecordSender<'_> {
     async fn all(&mut self, files: &[PathBuf]) -> Result<(), Failure> {
         let (sender, mut blocks) = mpsc::channel(MAX_QUEUED_BLOCKS);
-        let (files, text) = (files.to_vec(), self.lines.is_some());
+        let files = files.to_vec();
+        let text = self.lines.is_some();
         std::thread::Builder::new().name("strandline-read".to_owned()).spawn(move || {
             if let Err(failure) = read(files, text, &sender) {
                 // The receiver is closed only if the command has ended already.

@@ -129,9 +129,11 @@ impl Reassign {
 fn table_of(moving: &[Reassignment]) -> Table {
     let mut table = Table::new(&["topic", "partition", "replicas", "adding", "removing", "target"]);
     for reassignment in moving {
-        let (topic, partition) = (&reassignment.partition.topic, reassignment.partition.partition);
-        let (replicas, adding, removing) =
-            (json!(reassignment.replicas), json!(reassignment.adding), json!(reassignment.removing));
+        let topic = &reassignment.partition.topic;
+        let partition = reassignment.partition.partition;
+        let replicas = json!(reassignment.replicas);
+        let adding = json!(reassignment.adding);
+        let removing = json!(reassignment.removing);
         table.row([json!(topic), json!(partition), replicas, adding, removing, json!(reassignment.target())]);
     }
     table

@@ -161,7 +161,9 @@ fn put_json(out: &mut Vec<u8>, message: &Message<'_>) {
         TimestampType::CreateTime => "create",
         TimestampType::LogAppendTime => "logappend",
     };
-    let (partition, offset, timestamp) = (message.partition, record.offset, record.timestamp);
+    let partition = message.partition;
+    let offset = record.offset;
+    let timestamp = record.timestamp;
     put!(out, ",\"partition\":{partition},\"offset\":{offset},\"tstype\":\"{kind}\",\"ts\":{timestamp},\"headers\":[");
     for (index, header) in record.headers.enumerate() {
         if index > 0 {

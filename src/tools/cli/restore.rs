@@ -86,7 +86,8 @@ impl Restore {
 
     /// Returns the manual steps needed for the restored cluster to match the original.
     fn next_steps(&self, RestoreResult { manifest, nodes, tables, .. }: &RestoreResult) -> Vec<String> {
-        let (dir, ids) = (self.data_dir.display(), joined(nodes));
+        let dir = self.data_dir.display();
+        let ids = joined(nodes);
         let mut steps = vec![match nodes.len() {
             1 => format!(
                 "start node {ids} with the original cluster's properties (not included in snapshots) and --data-dir \
@@ -191,7 +192,8 @@ impl Verify {
             (_, true) => "is complete",
             (Some(_), false) => "is complete together with the store",
         };
-        let ((files, bytes), partitions) = (manifest.size(), manifest.partitions());
+        let (files, bytes) = manifest.size();
+        let partitions = manifest.partitions();
         let partitions = counted(partitions as u64, "partition", "partitions");
         let files = counted(files as u64, "file", "files");
         println!("{} {state}: {partitions}, {files}, {bytes} bytes", self.snapshot.display());

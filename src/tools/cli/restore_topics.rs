@@ -145,8 +145,10 @@ impl Restore {
     pub(super) async fn act(&self, admin: &Admin, output: &mut Output, json: bool) -> Result<(), Failure> {
         let stored = self.args.list(&self.store).await?;
         let names = if self.names.is_empty() { stored.topics.keys().cloned().collect() } else { self.names.clone() };
-        let (mut topics, mut found) = (Vec::new(), BTreeMap::new());
-        let (defaults, mut notes) = (default_retention(admin).await.unwrap_or_default(), BTreeMap::new());
+        let mut topics = Vec::new();
+        let mut found = BTreeMap::new();
+        let defaults = default_retention(admin).await.unwrap_or_default();
+        let mut notes = BTreeMap::new();
         for name in names {
             let Some(topic) = stored.topic(&name).await? else {
                 let known = stored.topics.keys().map(String::as_str).collect::<Vec<_>>().join(", ");
@@ -169,7 +171,8 @@ impl Restore {
             for (partition, state) in found.get(&name).into_iter().flat_map(|topic| &topic.partitions) {
                 let newest = state.segments.iter().map(|segment| segment.max_timestamp).max();
                 let newest = if json { json!(newest) } else { json!(newest.map(datetime::show)) };
-                let (start, end) = (state.log_start, state.end().unwrap_or(state.log_start));
+                let start = state.log_start;
+                let end = state.end().unwrap_or(state.log_start);
                 table.row([json!(name), json!(partition), json!(start), json!(end), newest, json!(state.bytes())]);
             }
         });

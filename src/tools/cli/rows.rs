@@ -126,8 +126,8 @@ fn lines(batch: &RecordBatch) -> Result<Vec<u8>, ArrowError> {
     let columns: Vec<ArrayRef> = batch.columns().iter().map(readable).collect::<Result<_, _>>()?;
     let fields = batch.schema().fields().iter().zip(&columns).map(retyped).collect::<Fields>();
     let objects = ObjectEncoder::new(&fields, &columns, Style::Arrow.into());
-    let (objects, mut lines) =
-        (objects.ok_or_else(|| ArrowError::JsonError("a column type is missing".into()))?, Vec::new());
+    let objects = objects.ok_or_else(|| ArrowError::JsonError("a column type is missing".into()))?;
+    let mut lines = Vec::new();
     for row in 0..batch.num_rows() {
         objects.write(row, &mut lines).map_err(ArrowError::JsonError)?;
         lines.push(b'\n');
@@ -210,7 +210,8 @@ mod tests {
     }
 
     fn written(format: Format) -> (Vec<u8>, bool) {
-        let (shared, batch) = (Shared::default(), batch());
+        let shared = Shared::default();
+        let batch = batch();
         let mut output = Output::to(shared.clone());
         let mut rows = RowWriter::new(format, &batch.schema(), Some(1));
         rows.write(&mut output, &batch).unwrap();
@@ -284,7 +285,8 @@ mod tests {
 
     #[test]
     fn csv_without_rows_has_a_header() {
-        let (shared, schema) = (Shared::default(), batch().schema());
+        let shared = Shared::default();
+        let schema = batch().schema();
         let mut output = Output::to(shared.clone());
         RowWriter::new(Format::Csv, &schema, None).finish(&mut output).unwrap();
         output.flush().unwrap();

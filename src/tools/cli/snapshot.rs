@@ -38,11 +38,13 @@ impl Snapshot {
         connect::run_outside(|connector| {
             let admin = Admin::new(connector, &values)?;
             let (broker, _) = ConfigValues::broker(std::iter::empty::<(&str, &str)>())?;
-            let (mask, now) = (self.mask.map(Mask::fields), SystemClock::shared().now());
+            let mask = self.mask.map(Mask::fields);
+            let now = SystemClock::shared().now();
             let written =
                 fetch_snapshot(&RealFs::shared(), &admin, &self.path, self.topics.as_deref(), mask, &broker, now)?;
             written.notes.iter().for_each(|note| eprintln!("strandline: {note}"));
-            let ((_, bytes), partitions) = (written.size(), written.partitions());
+            let (_, bytes) = written.size();
+            let partitions = written.partitions();
             let partitions = counted(partitions as u64, "partition", "partitions");
             eprintln!("strandline: wrote {partitions}, {bytes} bytes, to {}", self.path.display());
             Ok(())

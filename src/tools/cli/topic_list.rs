@@ -65,7 +65,8 @@ pub(super) async fn long(
             _ => [None; 2],
         };
         let id = (!topic.id.is_zero()).then(|| topic.id.to_string());
-        let (name, replicas) = (json!(&*topic.name), json!(replication(topic)));
+        let name = json!(&*topic.name);
+        let replicas = json!(replication(topic));
         table.row([name, json!(own.len()), replicas, json!(sum(&counts)), size, json!(key), json!(value), json!(id)]);
     }
     Ok(table)
@@ -86,7 +87,8 @@ async fn sizes(admin: &Admin) -> HashMap<TopicPartition, i64> {
 
 /// Returns the formats that `auto` chooses for the keys and the values of a topic.
 async fn formats(admin: &Admin, topic: &str, catalog: &SchemaLookup) -> [Option<&'static str>; 2] {
-    let (source, catalog) = (KafkaFetchSource::new(admin.network().clone(), topic, admin.timeout()), catalog.clone());
+    let source = KafkaFetchSource::new(admin.network().clone(), topic, admin.timeout());
+    let catalog = catalog.clone();
     let reading = tokio::task::spawn_blocking(move || {
         let scan = TopicScan::new(Arc::new(source), ScanOptions::default())?;
         let name = |form| scan.format(form, &catalog, Some(INFERRED_FROM)).map(|format| Some(format.name()));

@@ -202,7 +202,8 @@ impl Topics {
             let set: Vec<_> = set.map(|config| (config.name, config.value.unwrap_or_default())).collect();
             let columns = &["partition", "leader", "leader_epoch", "replicas", "isr"];
             let rows = topic.partitions.iter().enumerate().map(|(index, partition)| {
-                let (leader, epoch) = (partition.leader, partition.leader_epoch);
+                let leader = partition.leader;
+                let epoch = partition.leader_epoch;
                 [json!(index), json!(leader), json!(epoch), json!(partition.replicas), json!(partition.isr)]
             });
             if self.json {

@@ -69,7 +69,8 @@ impl CertificateAuthority {
     /// Generates a CA. If `validity` is `None`, the CA never expires.
     pub(super) fn new(name: &str, validity: Option<Validity>) -> Result<CertificateAuthority, String> {
         let fail = |cause: rcgen::Error| format!("a certificate for {name}: {cause}");
-        let (key, mut params) = (KeyPair::generate().map_err(fail)?, ca_params(name));
+        let key = KeyPair::generate().map_err(fail)?;
+        let mut params = ca_params(name);
         if let Some(validity) = validity {
             validity.apply(&mut params);
         }

@@ -196,7 +196,8 @@ impl Controlled {
         let running = broker.start(birth.voters()).await?;
         let bootstrap = running.bootstrap_servers();
         self.died = Some(Box::pin(running.died()));
-        let (network, disk) = (self.network.clone(), self.disk.clone());
+        let network = self.network.clone();
+        let disk = self.disk.clone();
         let target = OrderTarget { broker: running.broker().clone(), network, disk, cut: Arc::default() };
         *self.target.lock() = Some(target.clone());
         self.stage = Stage::Runs(running, target);

@@ -174,7 +174,8 @@ fn unescape_property(value: String) -> String {
 fn topic(text: &str) -> Option<CreateTopic> {
     let mut parts = text.trim().splitn(4, ':').map(Some).chain(std::iter::repeat(None));
     let name = parts.next()?.filter(|name| !name.is_empty())?.to_owned();
-    let (partitions, factor) = (parts.next()?.map_or(Ok(-1), str::parse), parts.next()?.map_or(Ok(-1), str::parse));
+    let partitions = parts.next()?.map_or(Ok(-1), str::parse);
+    let factor = parts.next()?.map_or(Ok(-1), str::parse);
     let (Ok(partitions), Ok(replication_factor)) = (partitions, factor) else {
         tracing::warn!(
             "skipping invalid KAFKA_CREATE_TOPICS entry {text}: it must be NAME:PARTITIONS:REPLICAS[:compact]"

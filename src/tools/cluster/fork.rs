@@ -138,13 +138,16 @@ impl LocalCluster {
     pub async fn fork(&self, dir: &Path, options: &ForkOptions) -> Result<LocalCluster, LocalError> {
         // Prevents brokers from being added or removed during the fork.
         let resizing = self.next_id.lock().await;
-        let (is_alone, next_id) = (self.members.len() == 1, *resizing);
+        let is_alone = self.members.len() == 1;
+        let next_id = *resizing;
         let durability = if options.durable { FsyncMode::Synced } else { FsyncMode::Lazy };
         let destination = run_blocking(|| Destination::claim(&self.file_system(), dir, durability))?;
         let staged = if is_alone { dir.to_owned() } else { dir.join("copy") };
         let mut copy =
             self.copy_to(&staged, &Selection { topics: options.topics.as_deref(), ..Selection::default() }).await?;
-        let (fs, now, values) = (self.file_system(), self.now(), self.broker_values()?);
+        let fs = self.file_system();
+        let now = self.now();
+        let values = self.broker_values()?;
         let origin = self.cluster_id().await?;
         let files = self.store_for(&copy).await?;
         let lineage = Lineage { origin: Some(&origin), is_fork: true, shares_segments: files.is_some(), as_of: None };
@@ -159,7 +162,8 @@ impl LocalCluster {
             stores.fill(files.as_ref(), &copy.image).await?;
         }
         let changes = Changes::default();
-        let (mut members, mut targets) = (Vec::new(), Vec::new());
+        let mut members = Vec::new();
+        let mut targets = Vec::new();
         for member in self.members.iter() {
             let root = if is_alone { dir.to_owned() } else { dir.join(format!("broker-{}", member.id)) };
             let mut settings = member.settings.for_copy(&cluster_id, &root);
@@ -240,7 +244,8 @@ impl LocalCluster {
     ) -> Result<Option<(Vec<BrokerCopyParts>, MetadataImage)>, LocalError> {
         let brokers = self.running();
         join_all(brokers.iter().map(|broker| broker.prepare_cut())).await;
-        let (fs, is_alone) = (self.file_system(), self.members.len() == 1);
+        let fs = self.file_system();
+        let is_alone = self.members.len() == 1;
         let cutting = || -> Result<_, CopyError> {
             let replicas: Vec<_> = brokers.iter().map(|broker| broker.replicas().clone()).collect();
             let cuts = BrokerSnapshot::of_all(&replicas);
@@ -249,7 +254,8 @@ impl LocalCluster {
                 return Ok(None);
             };
             let write = |(broker, cut): (&Arc<Broker>, BrokerSnapshot)| -> Result<BrokerCopyParts, CopyError> {
-                let (id, dir) = (broker.node().id, part_dir(root, is_alone, broker.node().id));
+                let id = broker.node().id;
+                let dir = part_dir(root, is_alone, broker.node().id);
                 let led =
                     cut.write(files_of(broker, fs.clone()).as_ref(), &dir, selection.topics, selection.earlier)?;
                 if selection.verify {
@@ -284,7 +290,8 @@ impl LocalCluster {
         let locked = set_locked(true).await;
         set_locked(false).await;
         let Some(locked) = locked else { return Ok(None) };
-        let (mut parts, mut newest) = (Vec::new(), None);
+        let mut parts = Vec::new();
+        let mut newest = None;
         for member in running.iter().zip(locked).filter(|(_, locked)| *locked).map(|(member, _)| member) {
             let dir = part_dir(root, is_alone, member.id);
             let order = Order::WriteCut(

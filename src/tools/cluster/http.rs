@@ -133,7 +133,8 @@ impl HttpServer {
         clients: &[Server],
         advertised: &[BrokerEndpoint],
     ) {
-        let (shutdown, clock) = (broker.node().shutdown.clone(), settings.socket_clock.clone());
+        let shutdown = broker.node().shutdown.clone();
+        let clock = settings.socket_clock.clone();
         let pages = match open_listener(broker, clients).and_then(|open| admin(settings, open, advertised)) {
             Some(admin) => {
                 let pushed = Arc::new(Pushed(broker.node().id, Arc::downgrade(broker)));
@@ -146,7 +147,8 @@ impl HttpServer {
         let isolation = middleware::from_fn_with_state(shutdown.supervisor().clone(), isolate_panics);
         let router = router(&Arc::downgrade(broker)).merge(pages).layer(isolation);
         tracing::info!(node = broker.node().id, at = %self.address, "serving metrics and health checks over HTTP");
-        let (ending, ended) = (shutdown.clone(), shutdown.clone());
+        let ending = shutdown.clone();
+        let ended = shutdown.clone();
         let handle = self.runtime.handle.clone();
         let _entered = handle.enter();
         shutdown.spawn(async move {

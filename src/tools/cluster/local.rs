@@ -175,7 +175,8 @@ pub(super) struct Member {
 
 impl Member {
     pub(super) fn new(id: NodeId, settings: BrokerSettings, runner: Runner) -> Member {
-        let (disk, turn) = (tokio::sync::Mutex::default(), tokio::sync::Mutex::default());
+        let disk = tokio::sync::Mutex::default();
+        let turn = tokio::sync::Mutex::default();
         Member { id, settings, runner, disk, turn, bootstrap: Mutex::default(), controller: None }
     }
 
@@ -484,7 +485,8 @@ impl LocalCluster {
 
     /// Waits until there is a [`LocalCluster::failure`]. Returns `None` if the cluster is dropped first.
     pub fn failed(self: &Arc<Self>) -> impl Future<Output = Option<String>> + Send + use<> {
-        let (cluster, mut changes) = (Arc::downgrade(self), self.changes.subscribe());
+        let cluster = Arc::downgrade(self);
+        let mut changes = self.changes.subscribe();
         async move {
             loop {
                 if let Some(failure) = cluster.upgrade()?.failure() {

@@ -122,7 +122,8 @@ impl Roster {
     }
 
     pub(super) fn write(&self, fs: &dyn FileSystem, data_dir: &Path, is_durable: bool) -> Result<(), LocalError> {
-        let (path, durability) = (data_dir.join(FILE), if is_durable { FsyncMode::Synced } else { FsyncMode::Lazy });
+        let path = data_dir.join(FILE);
+        let durability = if is_durable { FsyncMode::Synced } else { FsyncMode::Lazy };
         check_replaceable(fs, &with_suffix(&path, ".tmp"), b"{\"brokers\":")
             .map_err(|error| LocalError::Members(error.to_string()))?;
         let written = serde_json::to_vec(self)
@@ -173,6 +174,7 @@ fn check_broker_count(fs: &dyn FileSystem, data_dir: &Path, count: NodeId) -> Re
 }
 
 fn wrong_count(data_dir: &Path, count: NodeId, ids: &[NodeId]) -> LocalError {
-    let (dir, have) = (data_dir.display(), ids.len().max(2));
+    let dir = data_dir.display();
+    let have = ids.len().max(2);
     LocalError::Members(format!("brokers is {count}, but {dir} contains the brokers {ids:?}: it must be {have}"))
 }

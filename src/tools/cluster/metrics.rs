@@ -51,8 +51,10 @@ fn label_names() -> Vec<&'static str> {
 pub fn metrics_table(metrics: &[(NodeId, Vec<MetricSample>)]) -> Result<RecordBatch, ArrowError> {
     let names = label_names();
     let mut labels: Vec<StringBuilder> = names.iter().map(|_| StringBuilder::new()).collect();
-    let (mut name, mut kind) = (StringBuilder::new(), StringBuilder::new());
-    let (mut value, mut broker) = (Float64Builder::new(), Int32Builder::new());
+    let mut name = StringBuilder::new();
+    let mut kind = StringBuilder::new();
+    let mut value = Float64Builder::new();
+    let mut broker = Int32Builder::new();
     for (id, sample) in metrics.iter().flat_map(|(id, samples)| samples.iter().map(move |sample| (id, sample))) {
         name.append_value(&sample.name);
         value.append_value(sample.value);

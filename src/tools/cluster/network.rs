@@ -232,8 +232,10 @@ impl TransportListener for GatedListener {
         Box::pin(async move {
             std::future::poll_fn(|context| self.gate.poll_open(context)).await;
             let (under, peer) = self.listener.accept().await?;
-            let (send, receive) = (vec![self.gate.clone()], vec![self.gate.clone()]);
-            let (faults, clock) = (Arc::default(), self.network.clock.clone());
+            let send = vec![self.gate.clone()];
+            let receive = vec![self.gate.clone()];
+            let faults = Arc::default();
+            let clock = self.network.clock.clone();
             let close_on_fork = Some(self.close_on_fork.clone());
             let gated = Gated { _close_on_fork: close_on_fork, under, send, receive, faults, clock, late: None };
             Ok((Box::new(gated) as BoxStream, peer))
@@ -387,7 +389,8 @@ mod tests {
         let listener = network.transport_for(0).bind("127.0.0.1", 0).await.unwrap();
         let port = listener.local_addr().unwrap().port();
         network.set(&links(|links| links.partition(&[BTreeSet::from([0]), BTreeSet::from([1, 2])])));
-        let (transport, other) = (network.transport_for(1), network.transport_for(3));
+        let transport = network.transport_for(1);
+        let other = network.transport_for(3);
         let connecting = transport.connect("127.0.0.1", port);
         tokio::pin!(connecting);
         assert!(connecting.as_mut().now_or_never().is_none());

@@ -124,7 +124,8 @@ impl NewCluster {
                 .collect::<Vec<_>>()
                 .join(",")
         };
-        let (clients, controllers) = (join(|address| address.port), join(|address| address.port + 1));
+        let clients = join(|address| address.port);
+        let controllers = join(|address| address.port + 1);
         let mut nodes = Vec::new();
         for (index, address) in addresses.iter().enumerate() {
             let id = NodeId::try_from(index + 1).unwrap_or(NodeId::MAX);
@@ -200,8 +201,12 @@ fn settings(
     controllers: &str,
     password: &Secret,
 ) -> String {
-    let (host, client, controller) = (bracketed(&address.host), address.port, address.port + 1);
-    let (copies, in_sync, password) = (count.min(3), count.min(3).div_ceil(2), password.reveal());
+    let host = bracketed(&address.host);
+    let client = address.port;
+    let controller = address.port + 1;
+    let copies = count.min(3);
+    let in_sync = count.min(3).div_ceil(2);
+    let password = password.reveal();
     format!(
         "# Node {id} of {count}. All keys are Kafka's.
 process.roles=broker,controller

@@ -167,8 +167,8 @@ impl OrderTarget {
                     if verify {
                         cut.verify(topics.as_deref())?;
                     }
-                    let (image, applied) =
-                        (broker.controller().read(MetadataImage::clone), broker.controller().last_applied());
+                    let image = broker.controller().read(MetadataImage::clone);
+                    let applied = broker.controller().last_applied();
                     let now = SystemClock::shared().now();
                     write_metadata(fs.as_ref(), &dir, &image, &[], FsyncMode::Lazy, now)?;
                     let followed = cut.followed().iter().map(|id| (id.topic.clone(), id.partition));

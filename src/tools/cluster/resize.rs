@@ -36,7 +36,9 @@ impl LocalCluster {
             return Err(LocalError::Members(message.to_owned()));
         }
         let mut next = self.next_id.lock().await;
-        let (id, template, cluster_id) = (*next, self.members.original(), self.cluster_id().await?);
+        let id = *next;
+        let template = self.members.original();
+        let cluster_id = self.cluster_id().await?;
         let dir = self.data_dir().join(format!("broker-{id}"));
         let mut settings = template.settings.on_free_ports(&dir);
         settings.set("node.id", &id.to_string());
@@ -132,7 +134,8 @@ impl LocalCluster {
             else {
                 continue;
             };
-            let (id, directory_id) = (observer.id, observer.directory_id);
+            let id = observer.id;
+            let directory_id = observer.directory_id;
             let voter = NewVoter { id, directory_id, listener: (CONTROLLERS.to_owned(), host.clone(), port) };
             match retrying(admin.network(), admin.timeout(), || admin.add_voter(&voter)).await {
                 // An earlier attempt succeeded, but its response was lost.
@@ -149,8 +152,8 @@ impl LocalCluster {
 
     fn write_roster(&self, next: NodeId) -> Result<(), LocalError> {
         let voters = self.voters.lock().iter().map(|voter| voter.id).collect();
-        let (roster, is_durable) =
-            (Roster { brokers: self.ids(), voters, next }, self.members.first().settings.durable);
+        let roster = Roster { brokers: self.ids(), voters, next };
+        let is_durable = self.members.first().settings.durable;
         run_blocking(|| roster.write(self.file_system().as_ref(), &self.data_dir(), is_durable))
     }
 

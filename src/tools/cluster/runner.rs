@@ -278,7 +278,8 @@ impl InProcess {
         };
         let running = broker.start(birth.voters()).await?;
         let bootstrap = running.bootstrap_servers();
-        let (died, in_process) = (running.died(), Arc::downgrade(self));
+        let died = running.died();
+        let in_process = Arc::downgrade(self);
         *self.stage.lock() = Stage::Running(running);
         let monitor = async move {
             if let (Some(reason), Some(in_process)) = (died.await, in_process.upgrade()) {

@@ -419,7 +419,8 @@ impl RunningBroker {
         let died = kill_on_failure(&broker, data_dir.clone(), clock);
         let running =
             RunningBroker { broker, data_dir, address, http_address, advertised, schema_registry_url: None, died };
-        let (node, at) = (running.broker.node(), running.bootstrap_servers());
+        let node = running.broker.node();
+        let at = running.bootstrap_servers();
         tracing::info!(node = node.id, at, cluster = %node.cluster_id, version = env!("CARGO_PKG_VERSION"), "node is ready");
         running
     }

@@ -157,10 +157,11 @@ impl ServiceServer {
 
     /// Serves requests until the node starts to shut down.
     pub(super) fn start(self, broker: &Arc<Broker>, settings: &BrokerSettings) {
-        let (shutdown, clock) = (broker.node().shutdown.clone(), settings.socket_clock.clone());
+        let shutdown = broker.node().shutdown.clone();
+        let clock = settings.socket_clock.clone();
         if let Some(issuer) = self.login.sasl().and_then(|logins| logins.issuer.clone()) {
-            let (keeping, stopping) =
-                (issuer.keep_current(settings.transport.clone(), clock.clone()), shutdown.clone());
+            let keeping = issuer.keep_current(settings.transport.clone(), clock.clone());
+            let stopping = shutdown.clone();
             shutdown.spawn(async move {
                 tokio::select! {
                     () = keeping => {}

@@ -31,7 +31,9 @@ impl LocalCluster {
     /// # Errors
     /// [`LocalError::Copy`]. An older snapshot at `path` is then left intact.
     pub async fn snapshot(&self, path: &Path, topics: Option<&[String]>) -> Result<Manifest, LocalError> {
-        let (fs, now, values) = (self.file_system(), self.now(), self.broker_values()?);
+        let fs = self.file_system();
+        let now = self.now();
+        let values = self.broker_values()?;
         let origin = self.cluster_id().await?;
         let workspace = run_blocking(|| snapshot::begin(&fs, path))?;
         let earlier = Some(path).filter(|path| !is_archive(path));

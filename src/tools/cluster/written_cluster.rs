@@ -96,11 +96,14 @@ impl<'a> WrittenCluster<'a> {
     /// # Errors
     /// Returns a message if a file is missing or invalid, or `port` is too high.
     pub fn add(&self, host: &str, port: u16, (now, days): (Timestamp, u32)) -> Result<AddedNode, String> {
-        let (first, id) = (&self.nodes[0], self.nodes.iter().map(|node| node.id).max().unwrap_or(0).saturating_add(1));
+        let first = &self.nodes[0];
+        let id = self.nodes.iter().map(|node| node.id).max().unwrap_or(0).saturating_add(1);
         let is_used = |port| self.nodes.iter().any(|node| node.addresses.contains(&(host.to_owned(), port)));
         let port = (port..u16::MAX).step_by(2).find(|port| !is_used(*port) && !is_used(port + 1));
         let port = port.ok_or("the ports are too high: choose a lower --port")?;
-        let (old, new, address) = (format!("node-{}/", first.id), format!("node-{id}/"), bracketed(host));
+        let old = format!("node-{}/", first.id);
+        let new = format!("node-{id}/");
+        let address = bracketed(host);
         let mut settings = String::new();
         for line in self.text(&format!("{old}server.properties"))?.lines() {
             settings += &match line.split_once('=').map_or(line, |(name, _)| name.trim()) {
@@ -135,7 +138,8 @@ impl<'a> WrittenCluster<'a> {
     /// # Errors
     /// Returns a message if a file is missing or invalid.
     pub fn renew(&self, (now, days): (Timestamp, u32)) -> Result<(Vec<NewFile>, String), String> {
-        let ((authority, own), validity) = (self.authority()?, Validity::days(now, days));
+        let (authority, own) = self.authority()?;
+        let validity = Validity::days(now, days);
         let keystore = |WrittenNode { id, hosts, .. }: &WrittenNode| {
             let names = hosts.iter().flat_map(|host| subject_alt_names(host)).collect();
             let (certificate, key) = authority.certify(&format!("node-{id}"), names, Some(validity.for_node(*id)))?;

@@ -54,7 +54,8 @@ pub(super) async fn get(State(console): State<Arc<Console>>) -> Result<Json<Vec<
     for broker in described.iter().filter(|broker| broker.is_fenced) {
         brokers.insert(broker.broker.id, (&broker.broker, true));
     }
-    let (mut leads, mut replicas) = (HashMap::new(), HashMap::new());
+    let mut leads = HashMap::new();
+    let mut replicas = HashMap::new();
     for partition in topics.iter().flat_map(|topic| &topic.partitions) {
         partition.leader.iter().for_each(|id| *leads.entry(*id).or_insert(0) += 1);
         partition.replicas.iter().for_each(|id| *replicas.entry(*id).or_insert(0) += 1);

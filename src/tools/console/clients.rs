@@ -116,12 +116,15 @@ fn grouped(samples: Vec<(NodeId, Vec<MetricSample>)>) -> BTreeMap<String, (Clien
         }
         let (client, values) = clients.entry(instance.clone()).or_default();
         if sample.name == Metric::ClientInfo.row().name {
-            let (client_id, software, attributes) = (label("client_id"), label("software"), label("attributes"));
+            let client_id = label("client_id");
+            let software = label("software");
+            let attributes = label("attributes");
             *client = ClientRow { instance, client_id, software, attributes, broker, values: client.values };
         } else {
             client.values += 1;
             let is_counter = sample.kind == MetricType::Counter;
-            let (metric, attributes) = (label("metric"), label("attributes"));
+            let metric = label("metric");
+            let attributes = label("attributes");
             values.push(ValueRow { metric, attributes, value: sample.value, is_counter });
         }
     }
@@ -150,8 +153,8 @@ mod tests {
         assert_eq!(named, ("billing", "group_id=payments", 4, 2));
         let shown: Vec<_> =
             values.iter().map(|row| (&*row.metric, &*row.attributes, row.value, row.is_counter)).collect();
-        let (gauge, counter) =
-            (("poll.idle.ratio.avg", "", 0.5, false), ("connection.creation.total", "node_id=1", 3.0, true));
+        let gauge = ("poll.idle.ratio.avg", "", 0.5, false);
+        let counter = ("connection.creation.total", "node_id=1", 3.0, true);
         assert_eq!(shown, [gauge, counter]);
     }
 }

@@ -50,7 +50,8 @@ pub(super) async fn get(
     let topics = console.ask(console.admin().list_topics(false)).await?;
     let names: Vec<Arc<str>> = topics.iter().map(|topic| topic.name.clone()).filter(|name| **name >= *first).collect();
     let resume = names.first().filter(|name| ***name == *first).map(|_| resume);
-    let (searching, start) = (console.clone(), search.since.map_or(ScanBound::Earliest, ScanBound::Time));
+    let searching = console.clone();
+    let start = search.since.map_or(ScanBound::Earliest, ScanBound::Time);
     let reading = tokio::task::spawn_blocking(move || read(&searching, finder, &names, &start, resume));
     let (found, next) = reading.await.map_err(|_| Problem::failed("the search failed"))??;
     let groups = match found.hits.is_empty() {
@@ -98,7 +99,8 @@ fn read(
     start: &ScanBound,
     mut resume: Option<Resume>,
 ) -> Result<Page, ScanError> {
-    let (network, catalog) = (console.admin().network(), console.catalog());
+    let network = console.admin().network();
+    let catalog = console.catalog();
     let clock = &network.connector().clock;
     let until = clock.monotonic() + SEARCH_BUDGET;
     for (index, group) in topics.chunks(CONCURRENT_TOPICS).enumerate() {

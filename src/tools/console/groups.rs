@@ -190,7 +190,8 @@ pub(super) async fn get(
     let lags = Lags::count(&console, vec![&offsets], &ends).await;
     let mut rows: Vec<LagRow> = Vec::new();
     for name in names {
-        let (committed, end) = (committed.get(name).map(|committed| committed.offset), ends.get(name).copied());
+        let committed = committed.get(name).map(|committed| committed.offset);
+        let end = ends.get(name).copied();
         rows.push(LagRow {
             topic: name.topic.clone(),
             partition: name.partition,
@@ -220,7 +221,10 @@ pub(super) async fn get(
         for name in member.assignment {
             partitions.entry(name.topic).or_default().push(name.partition);
         }
-        let (id, instance_id, client_id, host) = (member.id, member.instance_id, member.client_id, member.host);
+        let id = member.id;
+        let instance_id = member.instance_id;
+        let client_id = member.client_id;
+        let host = member.host;
         Member { id, instance_id, client_id, host, partitions }
     });
     Ok(Json(Group {

@@ -101,7 +101,8 @@ impl Console {
 
     /// Returns a schema lookup backed by the console's registry, if it has one.
     fn catalog(&self) -> SchemaLookup {
-        let (registry, runtime) = (self.options.registry.clone(), self.admin.network().connector().runtime.clone());
+        let registry = self.options.registry.clone();
+        let runtime = self.admin.network().connector().runtime.clone();
         Arc::new(move |form| Ok(registry.clone().map(|client| ValueSchemas::new(client, runtime.clone(), form))))
     }
 

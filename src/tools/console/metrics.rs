@@ -53,7 +53,8 @@ async fn add_topics(
         samples.add(Metric::TopicPartitions, &[&topic.name], topic.partitions.len());
         for (index, partition) in (0..).zip(&topic.partitions) {
             let labels: [&str; 2] = [&topic.name, &index.to_string()];
-            let (replicas, in_sync) = (partition.replicas.len(), partition.isr.len());
+            let replicas = partition.replicas.len();
+            let in_sync = partition.isr.len();
             let is_preferred = partition.leader.is_some() && partition.leader.as_ref() == partition.replicas.first();
             samples.add(Metric::Leader, &labels, partition.leader.unwrap_or(-1));
             samples.add(Metric::IsPreferred, &labels, is_preferred);
@@ -64,7 +65,8 @@ async fn add_topics(
         }
     }
     let at = |timestamp| names.iter().map(|name| (name.clone(), timestamp)).collect::<Vec<_>>();
-    let (earliest, latest) = (at(EARLIEST), at(LATEST));
+    let earliest = at(EARLIEST);
+    let latest = at(LATEST);
     let admin = console.admin();
     let (starts, ends) = futures_util::future::join(
         admin.offsets_soon(&earliest, false, OPTIONAL_TIMEOUT),

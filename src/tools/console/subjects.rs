@@ -65,7 +65,8 @@ pub(super) async fn list(
     Params(page): Params<Page>,
 ) -> Result<Json<Option<Rows<String>>>, Problem> {
     let Some(registry) = &console.options.registry else { return Ok(Json(None)) };
-    let (mut names, search) = (console.ask_registry(registry.subjects()).await?, wanted.search.unwrap_or_default());
+    let mut names = console.ask_registry(registry.subjects()).await?;
+    let search = wanted.search.unwrap_or_default();
     let search = search.to_lowercase();
     names.retain(|name| name.to_lowercase().contains(&search));
     names.sort_unstable();
@@ -107,7 +108,8 @@ fn pretty_print(schema: &Definition) -> String {
 fn differences(old: &[&str], new: &[&str]) -> Vec<(char, String)> {
     let start = old.iter().zip(new).take_while(|(one, other)| one == other).count();
     let end = old[start..].iter().rev().zip(new[start..].iter().rev()).take_while(|(one, other)| one == other).count();
-    let (removed, added) = (&old[start..old.len() - end], &new[start..new.len() - end]);
+    let removed = &old[start..old.len() - end];
+    let added = &new[start..new.len() - end];
     // `shared[row * width + column]` is the length of the longest common subsequence of the lines from `row` and
     // `column` onward.
     let width = added.len() + 1;
@@ -119,7 +121,8 @@ fn differences(old: &[&str], new: &[&str]) -> Vec<(char, String)> {
         }
     }
     let mut lines: Vec<(char, &str)> = old[..start].iter().map(|line| (' ', *line)).collect();
-    let (mut row, mut column) = (0, 0);
+    let mut row = 0;
+    let mut column = 0;
     loop {
         let at = row * width + column;
         let line = match (removed.get(row), added.get(column)) {

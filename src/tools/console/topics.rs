@@ -140,7 +140,9 @@ async fn rows(console: &Console, topics: &[Arc<CachedTopicMetadata>], sizes: &Si
         let (all, written) = sums.entry(&partition.topic).or_default();
         (*all, *written) = (*all + records, *written + end);
     }
-    let (remote, lags, sizes) = (sizes.remote(), sizes.table_lags(), sizes.topics());
+    let remote = sizes.remote();
+    let lags = sizes.table_lags();
+    let sizes = sizes.topics();
     let row = |topic: &Arc<CachedTopicMetadata>| {
         let (records, written) = sums.get(&*topic.name).copied().unzip();
         let has_problem = |with_leader: bool| {

@@ -69,10 +69,12 @@ impl Run {
     pub(super) fn copy(&self, is_dry: bool) -> BoxFuture<'_, Infallible> {
         Box::pin(async move {
             let mut in_flight: FuturesUnordered<BoxFuture<'_, Slot>> = FuturesUnordered::new();
-            let (mut busy, mut turn) = (HashSet::new(), 0usize);
+            let mut busy = HashSet::new();
+            let mut turn = 0usize;
             loop {
                 let due = self.due(&busy, is_dry);
-                let (sent, slots) = (&mut in_flight, &mut busy);
+                let sent = &mut in_flight;
+                let slots = &mut busy;
                 let mut send = move |slot, request| {
                     if slots.insert(slot) {
                         sent.push(finish(slot, request));
@@ -108,7 +110,8 @@ impl Run {
     }
 
     fn due(&self, busy: &HashSet<Slot>, is_dry: bool) -> Due {
-        let (source, target) = (self.mirror.source.network().view(), self.mirror.target.network().view());
+        let source = self.mirror.source.network().view();
+        let target = self.mirror.target.network().view();
         let now = self.mirror.clock().monotonic();
         let progress = &mut *self.progress.lock();
         let mut due = Due::default();
@@ -249,7 +252,9 @@ impl Run {
             tickets.iter().zip(&appends).map(|(ticket, append)| (&ticket.id, append.records)).collect();
         let target = self.mirror.target.network();
         let answers = self.watched(target, requests::append(target, leader, &tickets, appends)).await;
-        let (now, mut copied, mut refusal) = (self.mirror.clock().now(), 0, None);
+        let now = self.mirror.clock().now();
+        let mut copied = 0;
+        let mut refusal = None;
         self.answer((Side::Target, &tickets), answers, |copy, ticket, answer: PartitionProduceResponse| {
             let range = (answer.log_start_offset, answer.mirror_end);
             let problem = || {
@@ -291,13 +296,15 @@ impl Run {
     }
 
     async fn fetch(&self, leader: NodeId, tickets: Vec<Ticket>, max_wait: Duration) {
-        let (source, clock) = (self.mirror.source.network(), self.mirror.clock());
+        let source = self.mirror.source.network();
+        let clock = self.mirror.clock();
         let sent = clock.now();
         let answers = self.watched(source, requests::fetch(source, leader, &tickets, max_wait)).await;
         let is_empty = |data: &PartitionData| data.records.as_ref().is_none_or(|records| records.is_empty());
         // If the whole response is empty, an empty partition cannot have been crowded out by the others.
         let is_response_empty = answers.iter().flatten().flatten().all(is_empty);
-        let (mut out_of_range, mut at_gap) = (Vec::new(), Vec::new());
+        let mut out_of_range = Vec::new();
+        let mut at_gap = Vec::new();
         let mut storage_errors = Vec::new();
         self.answer((Side::Source, &tickets), answers, |copy, ticket, data| {
             match data.error_code {

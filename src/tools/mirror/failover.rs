@@ -113,7 +113,8 @@ async fn freeze(
     let errors = writable::set_state(target, &mirroring, STOPPING).await?;
     let is_stopping = |name: &&String| copies.state(name) != Some(STOPPED) && !errors.contains_key(*name);
     let stopping = chosen.iter().filter(is_stopping).cloned().collect();
-    let (mut refused, mut failures) = (BTreeMap::new(), BTreeMap::new());
+    let mut refused = BTreeMap::new();
+    let mut failures = BTreeMap::new();
     for (name, error) in errors {
         if error.code() == Some(ErrorCode::INVALID_CONFIG) {
             refused.insert(name, error);

@@ -171,8 +171,8 @@ impl Run {
         let requests = listings.iter().map(|listed| offsets_of(source, &listed.id, listed.is_share_group())).collect();
         let results = concurrently(requests).await;
         for (listed, offsets) in listings.into_iter().zip(results) {
-            let (is_share_group, is_active) =
-                (listed.is_share_group(), !["", "Empty", "Dead"].contains(&&*listed.state));
+            let is_share_group = listed.is_share_group();
+            let is_active = !["", "Empty", "Dead"].contains(&&*listed.state);
             match offsets {
                 Ok(offsets) => drop(groups.insert(listed.id, Group { is_share_group, is_active, offsets })),
                 Err(error) if error.retriable() => return Err(MirrorError::Source(error)),

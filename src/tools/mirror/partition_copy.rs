@@ -168,7 +168,8 @@ impl PartitionCopy {
                 if position.batches.is_empty() && position.is_replicated && log_start <= position.start {
                     return None;
                 }
-                let (batches, records) = (std::mem::take(&mut position.batches), std::mem::take(&mut position.records));
+                let batches = std::mem::take(&mut position.batches);
+                let records = std::mem::take(&mut position.records);
                 Append { expected_end: position.end, log_start, batches: batches.into(), records }
             }
         };
@@ -191,8 +192,12 @@ impl PartitionCopy {
         if start == end {
             self.synced = now;
         }
-        let (batches, jump) = (Vec::new(), None);
-        let (next, records, verified_in, is_replicated) = (end, 0, None, false);
+        let batches = Vec::new();
+        let jump = None;
+        let next = end;
+        let records = 0;
+        let verified_in = None;
+        let is_replicated = false;
         self.position =
             Some(Position { end, next, last_epoch, verified_in, batches, records, jump, start, is_replicated });
         if self.wanted_start > end {
@@ -244,7 +249,8 @@ impl PartitionCopy {
     /// Handles OFFSET_OUT_OF_RANGE from a fetch, given the source's log start and end offsets.
     pub(super) fn out_of_range(&mut self, id: &TopicPartition, (start, end): (Offset, Offset), now: Timestamp) {
         let Some(position) = &self.position else { return };
-        let (next, has_records) = (position.next, position.start < position.next && position.jump.is_none());
+        let next = position.next;
+        let has_records = position.start < position.next && position.jump.is_none();
         if end < next && next > position.end {
             // Either the user-requested start offset does not exist, or the source lost records that were only fetched.
             self.wanted_start = self.wanted_start.min(end);
@@ -289,7 +295,8 @@ impl PartitionCopy {
         let Some(position) = &mut self.position else { return };
         let synced = self.synced.max(self.spec.synced);
         if plain.has_holes && self.spec.tombstones_ms.is_some_and(|kept| sent.saturating_sub(synced) > kept) {
-            let (topic, when) = (&id.topic, datetime::show(synced));
+            let topic = &id.topic;
+            let when = datetime::show(synced);
             self.failure = Some(format!(
                 "topic {topic:?} was last in sync at {when}, longer ago than delete.retention.ms, so the copy may keep \
                  deleted keys: {COPY_AGAIN}"

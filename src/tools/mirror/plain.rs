@@ -35,7 +35,8 @@ pub(super) fn convert(
     (from, stable): (Offset, Offset),
 ) -> Result<Plain, BatchError> {
     aborted.sort_by_key(|(_, first)| *first);
-    let (mut aborted, mut aborting) = (aborted.into_iter().peekable(), HashSet::new());
+    let mut aborted = aborted.into_iter().peekable();
+    let mut aborting = HashSet::new();
     let mut plain = Plain { batches: Vec::with_capacity(fetched.len()), next: from, ..Plain::default() };
     let mut written_to = from;
     for batch in batches(fetched) {

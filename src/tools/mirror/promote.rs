@@ -43,7 +43,8 @@ impl Mirror {
         Box::pin(async move {
             let deadline = self.clock().monotonic() + timeout;
             let run = self.begin_with(Changes::KeepingOverrides).await?;
-            let (mut groups, problems) = (Groups::new(), Mutex::new(Ok(())));
+            let mut groups = Groups::new();
+            let problems = Mutex::new(Ok(()));
             let ends = tokio::select! {
                 never = run.copy(false) => match never {},
                 never = run.keep_surveying() => match never {},
@@ -120,11 +121,14 @@ impl Run {
     ) -> Result<Ends, MirrorError> {
         let clock = self.mirror.clock();
         // `moved` records when each topic's end offsets were last seen to change.
-        let (mut known, mut moved, began) = (Ends::new(), BTreeMap::new(), clock.monotonic());
+        let mut known = Ends::new();
+        let mut moved = BTreeMap::new();
+        let began = clock.monotonic();
         let mut has_round = false;
         loop {
             self.check_failures()?;
-            let (ends, now) = (self.mirror.source_offsets(&self.partitions(), LATEST, false).await, clock.monotonic());
+            let ends = self.mirror.source_offsets(&self.partitions(), LATEST, false).await;
+            let now = clock.monotonic();
             let found = ends.and_then(|ends| {
                 let changed = ends.iter().filter(|(id, end)| !known.is_empty() && known.get(*id) != Some(*end));
                 moved.extend(changed.map(|(id, _)| (id.topic.clone(), now)));
@@ -167,7 +171,8 @@ impl Run {
         let (states, progress) = (self.status().topics, self.progress.lock());
         let mut problems = BTreeMap::new();
         for (name, (state, _)) in &states {
-            let (mut behind, mut open) = (None, None);
+            let mut behind = None;
+            let mut open = None;
             for (id, copy) in progress.partition_copies.range(Arc::new(TopicPartition::new(name.as_str(), 0))..) {
                 let Some(end) = ends.get(&**id).filter(|_| id.topic == *name) else { break };
                 if !copy.has_reached(*end) {

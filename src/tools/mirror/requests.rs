@@ -94,7 +94,8 @@ pub(super) async fn epoch_ends(
     epochs: Vec<LeaderEpoch>,
 ) -> Answers<EpochEndOffset> {
     let partition = |(ticket, leader_epoch): (&Ticket, LeaderEpoch)| {
-        let (partition, current_leader_epoch) = (ticket.id.partition, ticket.leader_epoch);
+        let partition = ticket.id.partition;
+        let current_leader_epoch = ticket.leader_epoch;
         (ticket.clone(), OffsetForLeaderPartition { partition, current_leader_epoch, leader_epoch })
     };
     let topic =
@@ -166,13 +167,15 @@ pub(super) async fn ranges(source: &NetworkClient, tickets: &[Ticket]) -> Answer
         let wanted = tickets.iter().map(|ticket| (TopicPartition::clone(&ticket.id), time)).collect();
         list_offsets(source, &wanted, false, CALL_TIMEOUT).await
     };
-    let (starts, ends) = (list(EARLIEST).await?, list(LATEST).await?);
+    let starts = list(EARLIEST).await?;
+    let ends = list(LATEST).await?;
     Ok(tickets.iter().map(|ticket| Some((starts.get(&*ticket.id)?.offset, ends.get(&*ticket.id)?.offset))).collect())
 }
 
 /// Returns the partition's last stable offset if there are no batches between the ticket's offset and that offset.
 pub(super) async fn end_of_gap(source: &Arc<NetworkClient>, ticket: &Ticket) -> Result<Option<Offset>> {
-    let (partition, offset) = (TopicPartition::clone(&ticket.id), ticket.offset);
+    let partition = TopicPartition::clone(&ticket.id);
+    let offset = ticket.offset;
     let fetch = FetchBatchesRequest { partition, offset, max_bytes: 1, read_committed: true, check_crcs: false };
     let fetched = fetch.fetch(source, CALL_TIMEOUT).await?;
     Ok(fetched.batches.is_empty().then_some(fetched.end))

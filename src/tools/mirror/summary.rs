@@ -65,7 +65,8 @@ async fn users_of(cluster: &Admin) -> ClientResult<Vec<String>> {
 impl Mirror {
     /// Returns messages about the users, ACLs and quotas that are missing on the target.
     async fn missing_access(&self) -> Vec<String> {
-        let (source, target) = (&self.source, &self.target);
+        let source = &self.source;
+        let target = &self.target;
         let users = lacking("users", users_of(source).await, users_of(target).await);
         let acls = async |cluster| acls_of(cluster).await.map(Vec::from_iter);
         let acls = lacking("ACLs", acls(source).await, acls(target).await).map(|acls| acls.len());

@@ -193,7 +193,8 @@ impl Mirror {
         // Describing topics by name also reveals those that the source's user is not authorized to see.
         let asked = names.iter().filter(|name| copies.ended(name).is_none()).cloned().collect();
         let mut originals = configs::describe(&self.source, asked).await.map_err(MirrorError::Source)?;
-        let (mut found, mut missing) = (BTreeMap::new(), MissingOnTarget::default());
+        let mut found = BTreeMap::new();
+        let mut missing = MissingOnTarget::default();
         for name in names {
             if let Some((state, copy)) = copies.ended(&name).zip(copies.configs_for(&name)) {
                 let surveyed = ended(&name, state, copy, &view);
@@ -251,7 +252,8 @@ impl Mirror {
         let Some((topic, configs)) = original else {
             return State::Failed(format!("topic {name:?} does not exist on the source")).into();
         };
-        let (no_configs, no_overrides) = (Configs::default(), BTreeMap::new());
+        let no_configs = Configs::default();
+        let no_overrides = BTreeMap::new();
         let both = (&configs, copy.map_or(&no_configs, |(_, target_configs)| target_configs));
         let overrides = if name == SCHEMAS { &no_overrides } else { &self.options.config };
         let mut plan = Plan::new(name, both, overrides, changes < Changes::All);
@@ -290,7 +292,8 @@ impl Mirror {
         missing: MissingOnTarget,
         found: &mut BTreeMap<String, Surveyed>,
     ) -> Result<Vec<String>, MirrorError> {
-        let (mut refusals, mut created) = (Vec::new(), Vec::new());
+        let mut refusals = Vec::new();
+        let mut created = Vec::new();
         // One request may create only 10,000 partitions.
         for topics in missing.topics.chunks(20) {
             for (name, mut result) in self.create(topics).await? {

@@ -124,7 +124,8 @@ impl Access {
                     SaslMechanism::ScramSha512 => 2,
                     SaslMechanism::Plain | SaslMechanism::OauthBearer | SaslMechanism::Gssapi => return None,
                 };
-                let (salt, salted) = (rand::random::<[u8; 20]>().to_vec(), rand::random::<[u8; 32]>().to_vec());
+                let salt = rand::random::<[u8; 20]>().to_vec();
+                let salted = rand::random::<[u8; 32]>().to_vec();
                 Some(ScramCredentialChange {
                     user: user.clone(),
                     mechanism,

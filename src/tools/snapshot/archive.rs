@@ -111,7 +111,8 @@ pub(super) fn check_free(fs: &dyn FileSystem, path: &Path) -> Result<(), CopyErr
 /// # Errors
 /// Fails if the archive is corrupt or truncated.
 pub fn unpack(fs: &dyn FileSystem, from: &Path, to: &Path) -> Result<(), CopyError> {
-    let (file, mut last) = (fs.open(from, OpenMode::Read).map_err(CopyError::file(from))?, String::new());
+    let file = fs.open(from, OpenMode::Read).map_err(CopyError::file(from))?;
+    let mut last = String::new();
     let mut unpacking = || -> io::Result<()> {
         let zstd = zstd::stream::read::Decoder::new(Stream { file: file.clone(), at: 0 })?;
         let mut tar = tar::Archive::new(zstd);
@@ -119,7 +120,8 @@ pub fn unpack(fs: &dyn FileSystem, from: &Path, to: &Path) -> Result<(), CopyErr
         fs.create_dir_all(to)?;
         for entry in tar.entries()? {
             let mut entry = entry?;
-            let (given, kind) = (entry.path()?.into_owned(), entry.header().entry_type());
+            let given = entry.path()?.into_owned();
+            let kind = entry.header().entry_type();
             if kind.is_dir() || kind.is_pax_global_extensions() {
                 continue;
             }

@@ -57,7 +57,8 @@ fn outcome(batch: &Batch<'_>) -> Option<bool> {
 
 /// Returns whether any offset in `start..end` is missing from the log.
 fn has_gaps(reader: &LogReader, start: Offset, end: Offset) -> Result<bool, TruncateToTimeError> {
-    let (mut next, mut has_gaps) = (start, false);
+    let mut next = start;
+    let mut has_gaps = false;
     walk(reader, reader.log_start_offset().max(start), |batch| {
         let is_thinned = batch.record_count() <= batch.last_offset_delta();
         has_gaps |= next < end && (batch.base_offset() > next || is_thinned);
@@ -69,7 +70,8 @@ fn has_gaps(reader: &LogReader, start: Offset, end: Offset) -> Result<bool, Trun
 /// Returns the offset after the last record before `end`, or 0 if the log has none.
 fn after_last_record(reader: &LogReader, end: Offset) -> Result<Offset, TruncateToTimeError> {
     // The record is usually just before `end`, so search backward in growing steps.
-    let (mut from, mut step) = (end, 1);
+    let mut from = end;
+    let mut step = 1;
     while from > reader.log_start_offset() {
         from = end.saturating_sub(step).max(reader.log_start_offset());
         step = step.saturating_mul(16);
@@ -97,8 +99,8 @@ impl AssembledLogDir {
         moment: Timestamp,
         now: Timestamp,
     ) -> Result<PointInTimeRestore, CopyError> {
-        let (mut as_of, remote) =
-            (PointInTimeRestore { moment, ..PointInTimeRestore::default() }, self.remote_ranges(fs.as_ref())?);
+        let mut as_of = PointInTimeRestore { moment, ..PointInTimeRestore::default() };
+        let remote = self.remote_ranges(fs.as_ref())?;
         let mut lost: BTreeMap<&str, BTreeSet<String>> = BTreeMap::new();
         // Process the internal topics first, because truncating the other logs requires the groups' offsets.
         let (internal, others): (Vec<_>, Vec<_>) =
@@ -107,14 +109,16 @@ impl AssembledLogDir {
             let dir = self.root.join(id.to_string());
             let fail = |error: TruncateToTimeError| CopyError::file(&dir)(std::io::Error::other(error.to_string()));
             let mut log = open_log(fs, &self.root, &id, true, now)?;
-            let (reader, start) = (log.reader(), self.starts.get(&id).copied().unwrap_or(0));
+            let reader = log.reader();
+            let start = self.starts.get(&id).copied().unwrap_or(0);
             let cut = reader.end_at(moment).map_err(fail)?;
             let first = reader.log_start_offset();
             if remote.contains_key(&id) && (cut == Some(first) || first == reader.log_end_offset()) {
                 return Err(CopyError::RemoteMoment { partition: id, offset: first });
             }
             as_of.cuts.extend(cut.map(|cut| (id.clone(), cut)));
-            let (is_internal, cut_offset) = (id.topic.starts_with("__"), cut.unwrap_or(reader.log_end_offset()));
+            let is_internal = id.topic.starts_with("__");
+            let cut_offset = cut.unwrap_or(reader.log_end_offset());
             let known = after_last_record(&reader, cut_offset).map_err(fail)?;
             if known < cut_offset {
                 as_of.unknown.insert(id.clone(), known);
@@ -127,7 +131,8 @@ impl AssembledLogDir {
             }
             as_of.add_offsets(&id, &reader, cut_offset)?;
             if let Some(cut) = cut.filter(|_| PointInTimeRestore::is_truncated(&id.topic)) {
-                let (mut schemas, mut has_older) = (Vec::new(), false);
+                let mut schemas = Vec::new();
+                let mut has_older = false;
                 if id.topic == SCHEMAS_TOPIC {
                     schemas = later_schemas::read(&reader, cut).map_err(fail)?;
                 } else if !is_internal {

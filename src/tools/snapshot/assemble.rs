@@ -219,7 +219,8 @@ pub fn assemble(
     check_topics(fs.as_ref(), root, topics).map_err(CopyError::file(root))?;
     for (id, (part, _)) in &chosen {
         let name = id.to_string();
-        let (from, to) = (part.dir.join(&name), root.join(&name));
+        let from = part.dir.join(&name);
+        let to = root.join(&name);
         if from != to {
             fs.rename(&from, &to).map_err(CopyError::file(&from))?;
         }
@@ -241,7 +242,8 @@ pub fn assemble(
         chosen.iter().map(|(id, (_, copied))| (id.clone(), offset(copied))).filter(|(_, offset)| *offset > 0).collect()
     };
     let ends = offsets(|copied| copied.log_end);
-    let (starts, cleaned) = (offsets(|copied| copied.log_start), offsets(|copied| copied.cleaned_to));
+    let starts = offsets(|copied| copied.log_start);
+    let cleaned = offsets(|copied| copied.cleaned_to);
     let replicas = image.topics().filter(|topic| copy.topic(&topic.name).is_some()).map(|topic| {
         (topic.name.clone(), topic.partitions.iter().map(|partition| partition.replicas.clone()).collect())
     });

@@ -27,7 +27,9 @@ impl Watch {
         let (ended, _ends) = Shutdown::scoped();
         let watch =
             Watch { network: network.clone(), ids: Arc::new(topics.collect()), deleted: Shutdown::new(), _ends };
-        let (network, ids, deleted) = (network.clone(), watch.ids.clone(), watch.deleted.clone());
+        let network = network.clone();
+        let ids = watch.ids.clone();
+        let deleted = watch.deleted.clone();
         watch.network.connector().runtime.spawn(async move {
             while ended.unless_begun(network.connector().clock.sleep(POLL_INTERVAL)).await.is_some() {
                 if is_any_deleted(&network, &ids) {

@@ -70,7 +70,8 @@ impl Destination {
     /// # Errors
     /// [`CopyError::NotEmpty`] if `dir` contains other files or another command is writing to it; file system errors.
     pub fn claim(fs: &SharedFs, dir: &Path, durability: FsyncMode) -> Result<Destination, CopyError> {
-        let (mark, failed) = (dir.join(INCOMPLETE), || CopyError::file(dir));
+        let mark = dir.join(INCOMPLETE);
+        let failed = || CopyError::file(dir);
         fs.create_dir_all(dir).map_err(failed())?;
         let was_interrupted = fs.stat(&mark).map_err(failed())?.is_some();
         let not_empty = |path: PathBuf| CopyError::NotEmpty { dir: dir.to_owned(), example: path };

@@ -114,8 +114,10 @@ pub fn diff(
     options: &DiffOptions,
     shared: SharedOffsets<'_>,
 ) -> Result<Vec<Difference>, DiffError> {
-    let (topics, limit) = (options.topics.as_deref(), options.limit);
-    let (ours, theirs) = (contents(here, topics)?, contents(there, topics)?);
+    let topics = options.topics.as_deref();
+    let limit = options.limit;
+    let ours = contents(here, topics)?;
+    let theirs = contents(there, topics)?;
     let mut found = Vec::new();
     for (name, pair) in pairs(&ours.topics, &theirs.topics) {
         let before = found.len();
@@ -241,7 +243,8 @@ fn contents(admin: &Admin, wanted: Option<&[String]>) -> Result<ClusterContents,
 /// Fails if the table is too large for Arrow.
 pub fn diff_table(differences: &[Difference]) -> Result<RecordBatch, ArrowError> {
     let mut texts: [StringBuilder; 5] = std::array::from_fn(|_| StringBuilder::new());
-    let (mut partitions, mut offsets) = (Int32Builder::new(), Int64Builder::new());
+    let mut partitions = Int32Builder::new();
+    let mut offsets = Int64Builder::new();
     for difference in differences {
         let [what, topic, name, here, there] = &mut texts;
         what.append_value(difference.what);

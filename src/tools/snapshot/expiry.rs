@@ -30,7 +30,8 @@ impl AssembledLogDir {
         broker: &ConfigValues,
         now: Timestamp,
     ) -> Result<(), CopyError> {
-        let (values, mut expired) = (Arc::new(plan::broker_values(&self.image, broker, -1).0), BTreeMap::new());
+        let values = Arc::new(plan::broker_values(&self.image, broker, -1).0);
+        let mut expired = BTreeMap::new();
         for id in &self.unchecked {
             let (topic, _) = plan::topic_values(&self.image, &values, &id.topic);
             let limit = topic.get(key::RETENTION_MS);

@@ -113,7 +113,8 @@ pub fn fetch_snapshot(
     values: &ConfigValues,
     now: Timestamp,
 ) -> Result<Manifest, FetchedError> {
-    let (workspace, node) = (folder::begin(fs, path)?, rules::node_id(values));
+    let workspace = folder::begin(fs, path)?;
+    let node = rules::node_id(values);
     let mut image = MetadataImage::default();
     plan::bootstrap(1).iter().try_for_each(|record| image.apply(record))?;
     let root = workspace.folder();
@@ -190,7 +191,9 @@ impl SnapshotWriter<'_> {
         values: &ConfigValues,
     ) -> Result<(), FetchedError> {
         let clock = self.admin.network().connector().clock.clone();
-        let (began, mut round, mut is_first) = (clock.monotonic(), 0, true);
+        let began = clock.monotonic();
+        let mut round = 0;
+        let mut is_first = true;
         let groups = loop {
             let views = self.views(topics, std::mem::take(&mut is_first))?;
             self.remove_deleted_topics(&views)?;
@@ -339,7 +342,8 @@ impl SnapshotWriter<'_> {
                 continue;
             }
             for config in configs? {
-                let (name, value) = (&config.name, config.value.as_deref());
+                let name = &config.name;
+                let value = config.value.as_deref();
                 if name == key::DELETE_RETENTION_MS.name() {
                     added.tombstone_ms = value.and_then(|value| value.parse().ok()).unwrap_or(u128::MAX);
                 }
@@ -428,12 +432,13 @@ impl SnapshotWriter<'_> {
         offsets: Range<Offset>,
         mask: &mut Option<Mask>,
     ) -> Result<PartitionObservations, FetchedError> {
-        let (id, dir) = (&part.id, self.copy.root.join(part.id.to_string()));
+        let id = &part.id;
+        let dir = self.copy.root.join(part.id.to_string());
         let copied = self.copy.ends.get(id).copied();
         let first = copied.map_or(offsets.start, |_| self.copy.starts.get(id).copied().unwrap_or(0));
         let start = copied.unwrap_or(first);
-        let (mut log_start, mut range) =
-            (first, PartitionOffsetRange { partition: id.partition, start, end: offsets.end.max(start) });
+        let mut log_start = first;
+        let mut range = PartitionOffsetRange { partition: id.partition, start, end: offsets.end.max(start) };
         let found = loop {
             match self.add_records(part, range, mask) {
                 Err(FetchedError::Scan(ScanError::Gone { log_start: now, .. })) if now.min(range.end) > range.start => {
@@ -458,8 +463,8 @@ impl SnapshotWriter<'_> {
         mask: &mut Option<Mask>,
     ) -> Result<PartitionObservations, FetchedError> {
         let mut log = open_log(self.fs, &self.copy.root, partition, self.copy.ends.contains_key(partition), self.now)?;
-        let (mut last_producer, mut found) =
-            (-1, PartitionObservations { next: range.start, ..PartitionObservations::default() });
+        let mut last_producer = -1;
+        let mut found = PartitionObservations { next: range.start, ..PartitionObservations::default() };
         log.set_topic_id(*topic_id)?;
         let mut cursor = (range.start < range.end).then(|| source.open(range, false)).transpose()?;
         while let Some(chunk) = cursor.as_mut().map_or(Ok(None), |cursor| cursor.next())? {
@@ -515,12 +520,14 @@ impl SnapshotWriter<'_> {
 /// Waits for the markers of transactions that have started to commit, because their producers already consider them
 /// committed. Returns a warning if the wait times out.
 async fn wait_for_commits(admin: &Admin) -> Result<Option<String>, ClientError> {
-    let (clock, states) = (&admin.network().connector().clock, ["PrepareCommit".to_owned()]);
+    let clock = &admin.network().connector().clock;
+    let states = ["PrepareCommit".to_owned()];
     let committing = async || match admin.list_transactions(&states, &[]).await {
         Err(ClientError::UnsupportedVersion { .. }) => Ok(Vec::new()),
         listed => listed,
     };
-    let (mut waiting, deadline) = (committing().await?, clock.monotonic() + admin.timeout());
+    let mut waiting = committing().await?;
+    let deadline = clock.monotonic() + admin.timeout();
     while let Some(first) = waiting.first() {
         if clock.monotonic() >= deadline {
             return Ok(Some(format!(

@@ -305,7 +305,8 @@ pub(super) fn contains_secrets(image: &MetadataImage) -> bool {
 
 /// Moves a complete snapshot from its workspace to its final path. Only an older snapshot may be replaced.
 fn publish(workspace: &Workspace, is_private: bool) -> Result<(), CopyError> {
-    let (fs, path) = (workspace.fs(), workspace.path());
+    let fs = workspace.fs();
+    let path = workspace.path();
     if workspace.is_for_archive() {
         archive::pack(fs, &workspace.folder(), &workspace.file())?;
         workspace.keep_access(&workspace.file())?;

@@ -63,7 +63,8 @@ impl Groups {
     /// Returns the groups that have configs, including groups that never had a member. Clusters before Kafka 4.1 cannot
     /// list them.
     async fn configured(&mut self, admin: &Admin) -> BTreeSet<String> {
-        let (groups, metrics) = (ResourceType::Group as i8, ResourceType::ClientMetrics as i8);
+        let groups = ResourceType::Group as i8;
+        let metrics = ResourceType::ClientMetrics as i8;
         let request = ListConfigResourcesRequest { resource_types: vec![groups, metrics] };
         let Ok(response) = admin.network().call_any(&request).await else { return BTreeSet::new() };
         if response.error_code != ErrorCode::NONE {

@@ -50,7 +50,9 @@ impl<'a, 'p> Walk<'a, 'p> {
         pseudonym: &'p dyn Fn(&[u8]) -> String,
         with_tokens: bool,
     ) -> Result<Walk<'a, 'p>, String> {
-        let (json, masked, tokens) = (Reader::new(text), Vec::with_capacity(text.len()), with_tokens.then(Vec::new));
+        let json = Reader::new(text);
+        let masked = Vec::with_capacity(text.len());
+        let tokens = with_tokens.then(Vec::new);
         let mut walk = Walk { json, masked, copied: 0, pseudonym, found: BTreeSet::new(), tokens, is_deep: false };
         match walk.value(fields, false, 0).and_then(|()| walk.json.end()) {
             Some(()) => Ok(walk),
@@ -104,7 +106,8 @@ impl<'a, 'p> Walk<'a, 'p> {
     /// Reads a field of an object.
     fn field(&mut self, fields: &[Field<'_>], mut is_named: bool, depth: usize) -> Option<()> {
         self.json.before_name()?;
-        let (quoted, mut inner) = (self.json.skip()?, Vec::new());
+        let quoted = self.json.skip()?;
+        let mut inner = Vec::new();
         let name = raw::string(quoted)?;
         for (index, field) in fields {
             match field.strip_prefix(&*name) {
@@ -131,7 +134,8 @@ mod tests {
             "card":[{"number":42,"kind":"\u00e9"}], "card.number": 7, "names": "kept"} "#;
         let expected = r#" {"a" : 1.10, "n\u0061me":"3", "big":123456789012345678901234567890,"name":[false,null,{"z":0}],
             "card":[{"number":0,"kind":"\u00e9"}], "card.number": 0, "names": "kept"} "#;
-        let (fields, mut found) = ([(0, "name"), (1, "card.number"), (2, "other")], BTreeSet::new());
+        let fields = [(0, "name"), (1, "card.number"), (2, "other")];
+        let mut found = BTreeSet::new();
         let masked = replace(text.as_bytes(), &fields, &|text| text.len().to_string(), &mut found).unwrap();
         assert_eq!((String::from_utf8(masked).unwrap().as_str(), found), (expected, [0, 1].into()));
         let deep = "[".repeat(10_000) + &"]".repeat(10_000);

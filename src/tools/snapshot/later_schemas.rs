@@ -16,7 +16,8 @@ use super::as_of::walk_records;
 /// Returns soft-deleted registry records for the schemas at or after offset `cut` in the `_schemas` log.
 pub(super) fn read(reader: &LogReader, cut: Offset) -> Result<Vec<Record>, TruncateToTimeError> {
     // `ids` maps each subject and version to its schema id.
-    let (mut ids, mut later) = (BTreeMap::new(), Vec::new());
+    let mut ids = BTreeMap::new();
+    let mut later = Vec::new();
     walk_records(reader, reader.log_start_offset(), |record| {
         // Skip undecodable records, as the registry does.
         let decoded = Record::decode(record.key.unwrap_or_default(), record.value);
@@ -48,7 +49,8 @@ pub(super) fn append(
     now: Timestamp,
 ) -> Result<(), TruncateToTimeError> {
     for (key, value) in records.iter().map(Record::encode) {
-        let (base_offset, leader_epoch) = (log.log_end_offset(), log.leader_epochs().latest().unwrap_or(0));
+        let base_offset = log.log_end_offset();
+        let leader_epoch = log.leader_epochs().latest().unwrap_or(0);
         let mut builder = BatchBuilder::new(BatchOptions { base_offset, leader_epoch, ..BatchOptions::default() });
         builder.append(timestamp, Some(&key), value.as_deref(), std::iter::empty());
         log.append_as_follower(builder.build()?, now)?;

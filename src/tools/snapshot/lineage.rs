@@ -167,10 +167,12 @@ impl AssembledLogDir {
         continued: &CheckpointOffsets,
         aborted: &CheckpointOffsets,
     ) -> Result<(), CopyError> {
-        let (image, remote) = (&self.image, self.remote_ranges(fs)?);
+        let image = &self.image;
+        let remote = self.remote_ranges(fs)?;
         let mut changes = Vec::new();
         for topic in image.topics() {
-            let (name, earlier) = (topic.name.as_str(), image.origin_of(&topic.name));
+            let name = topic.name.as_str();
+            let earlier = image.origin_of(&topic.name);
             // Include disabled tables, because they may be enabled again.
             let is_table = image.topic_config(name, key::ICEBERG_MODE.name()).is_some();
             let Some(cluster_id) = lineage.origin.filter(|_| is_table || is_tiered(image, name)) else {

@@ -56,7 +56,8 @@ impl AssembledLogDir {
         origin: &str,
     ) -> Result<(), CopyError> {
         let checks = self.remote_ranges(fs)?.into_iter().filter_map(|(id, offsets)| {
-            let (topic_id, earlier) = (self.image.topic(&id.topic)?.id, self.image.origin_of(&id.topic));
+            let topic_id = self.image.topic(&id.topic)?.id;
+            let earlier = self.image.origin_of(&id.topic);
             let name = RemotePartitionDir {
                 cluster_id: origin.to_owned(),
                 topic: id.topic,
@@ -93,7 +94,9 @@ impl AssembledLogDir {
             let Some(origin) = self.image.origin_of(&topic.name).filter(|origin| !origin.is_complete) else { continue };
             let origin = std::sync::Arc::new(origin);
             for (partition, _) in (0..).zip(&topic.partitions).filter(|(index, _)| origin.end_of(*index) != Some(0)) {
-                let (cluster_id, origin, files) = (cluster_id.to_owned(), origin.clone(), files.clone());
+                let cluster_id = cluster_id.to_owned();
+                let origin = origin.clone();
+                let files = files.clone();
                 let name = RemotePartitionDir { cluster_id, topic: topic.name.clone(), topic_id: topic.id, partition };
                 adoptions.push(async move {
                     if is_new || files.newest_state(&name).await?.is_none() {
@@ -121,7 +124,8 @@ impl AssembledLogDir {
     ) -> Result<(), CopyError> {
         for (id, offsets) in self.remote_ranges(fs)? {
             let Some(topic_id) = self.image.topic(&id.topic).map(|topic| topic.id) else { continue };
-            let (cluster_id, topic) = (origin.to_owned(), id.topic.clone());
+            let cluster_id = origin.to_owned();
+            let topic = id.topic.clone();
             let name = RemotePartitionDir { cluster_id, topic, topic_id, partition: id.partition };
             let earlier = earlier.map(|earlier| earlier.join(id.to_string()));
             let earlier =
@@ -218,7 +222,9 @@ impl Download<'_> {
     async fn batches(&self, segment: &RemoteSegment, path: &Path) -> Result<(), CopyError> {
         let file = self.fs.open(path, OpenMode::Fresh).map_err(CopyError::file(path))?;
         let state = RemoteLogState { segments: vec![segment.clone()], ..RemoteLogState::default() };
-        let (log, mut offset, mut position) = (RemoteLog { state: &state, reader: self.files }, segment.start, 0);
+        let log = RemoteLog { state: &state, reader: self.files };
+        let mut offset = segment.start;
+        let mut position = 0;
         while let Some(bytes) = log.read(offset, DOWNLOAD_CHUNK_BYTES, true).await.map_err(failed(self.files))? {
             let last = strandline_record::batches(&bytes).map_while(Result::ok).last();
             offset = last.map_or(segment.end, |batch| batch.next_offset());
@@ -242,7 +248,8 @@ pub async fn check_references(files: &RemoteSegmentStore, references: &[Referenc
         let Some(name) = RemotePartitionDir::in_folder(folder, *partition) else { continue };
         let own = files.partitions(&name).await.map_err(failed(files))?;
         let state = files.with_inherited(&own).await.map_err(failed(files))?.remove(partition).unwrap_or_default();
-        let (first, end) = (state.segments.first().map_or(offsets.end, |first| first.start), state.end().unwrap_or(0));
+        let first = state.segments.first().map_or(offsets.end, |first| first.start);
+        let end = state.end().unwrap_or(0);
         if first.max(state.log_start) > offsets.start {
             return Err(missing(files, &name, offsets.start..first.max(state.log_start).min(offsets.end)));
         }

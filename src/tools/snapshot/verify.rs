@@ -41,9 +41,11 @@ pub(super) struct Headers {
 
 impl Headers {
     pub(super) fn read(fs: &dyn FileSystem, path: &Path) -> Result<Headers, CopyError> {
-        let (bytes, mut headers) = (mapped(fs, path).map_err(CopyError::file(path))?, Headers::default());
+        let bytes = mapped(fs, path).map_err(CopyError::file(path))?;
+        let mut headers = Headers::default();
         for batch in batches(&bytes).map_while(Result::ok) {
-            let (offset, epoch) = (batch.base_offset().to_be_bytes(), batch.partition_leader_epoch().to_be_bytes());
+            let offset = batch.base_offset().to_be_bytes();
+            let epoch = batch.partition_leader_epoch().to_be_bytes();
             let fields: [&[u8]; 3] = [&offset, &epoch, &batch.crc().to_be_bytes()];
             headers.crc = fields.into_iter().fold(headers.crc, crc32c::crc32c_append);
             headers.end = Some(batch.next_offset());
@@ -70,7 +72,8 @@ impl Manifest {
             let headers = Headers::read(fs, &path)?;
             let (dir_name, file) = name.split_once('/').unwrap_or_default();
             let base = file.trim_end_matches(".log").parse().unwrap_or(0);
-            let (partition, later) = (partition_of(dir_name), next.insert(dir_name, base));
+            let partition = partition_of(dir_name);
+            let later = next.insert(dir_name, base);
             let limit = later.or_else(|| ends.get(partition.as_ref()?).copied());
             if let (Some(end), Some(limit)) = (headers.end, limit)
                 && end > limit

@@ -126,7 +126,8 @@ impl Workspace {
     /// # Errors
     /// File system errors.
     pub fn beside(fs: &SharedFs, path: &Path) -> Result<Workspace, CopyError> {
-        let (parent, name) = (parent(path), path.file_name().unwrap_or_default());
+        let parent = parent(path);
+        let name = path.file_name().unwrap_or_default();
         let prefix = format!(".strandline-{:08x}-", crc32c::crc32c(name.as_encoded_bytes()));
         fs.create_dir_all(parent).map_err(CopyError::file(parent))?;
         for entry in fs.list(parent).map_err(CopyError::file(parent))? {

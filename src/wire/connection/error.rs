@@ -238,7 +238,8 @@ impl ClientError {
     pub fn may_not_write(user: Option<&str>, topics: &[Arc<str>]) -> ClientError {
         let topics = topics.iter().map(|topic| &**topic).collect::<Vec<_>>().join(", ");
         let user = user.map_or_else(|| "an unauthenticated client".to_owned(), |user| format!("user {user}"));
-        let (code, message) = (ErrorCode::TOPIC_AUTHORIZATION_FAILED, format!("{user} needs WRITE on {topics}"));
+        let code = ErrorCode::TOPIC_AUTHORIZATION_FAILED;
+        let message = format!("{user} needs WRITE on {topics}");
         ClientError::with_message(code, format!("topic {topics}"), Some(&message))
     }
 

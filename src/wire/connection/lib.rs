@@ -282,7 +282,8 @@ impl Connection {
             node_id: node_id.unwrap_or(-1),
         };
         let newest = ApiKey::ApiVersions.spec().served.max;
-        let (mut version, mut response) = (newest, self.api_versions(&request, newest).await?);
+        let mut version = newest;
+        let mut response = self.api_versions(&request, newest).await?;
         if response.error_code == ErrorCode::UNSUPPORTED_VERSION {
             let supported = response.api_keys.iter().find(|api| api.api_key == ApiKey::ApiVersions as i16);
             version = supported.map_or(0, |api| api.max_version.min(newest)).max(0);
@@ -587,7 +588,8 @@ fn first_client_throttled_version(api: ApiKey) -> i16 {
 
 /// Returns the error for a failed TLS handshake. It is retriable if the broker merely closed the connection.
 fn handshake_failed(address: &Arc<str>, host: &str, cause: &io::Error) -> ClientError {
-    let (address, message) = (address.clone(), tls_errors::explain(cause, host).into());
+    let address = address.clone();
+    let message = tls_errors::explain(cause, host).into();
     match tls_errors::is_lasting(cause) {
         true => ClientError::Tls { address, cause: message },
         false => ClientError::Disconnected { address, kind: Some(io::ErrorKind::UnexpectedEof), cause: message },

@@ -158,7 +158,8 @@ pub type RequestSplitByTopic = (Box<dyn AnyMessage>, Option<Box<dyn AnyMessage>>
 /// Splits `request` into the part for `topic` and the remainder. Returns `None` if the request does not name the topic.
 pub fn split(request: &dyn AnyMessage, version: i16, topic: &TopicNameAndId) -> Option<RequestSplitByTopic> {
     let keep = |is_wanted: bool| {
-        let (mut part, mut count) = (request.clone_any(), 0);
+        let mut part = request.clone_any();
+        let mut count = 0;
         part.each_field(version, &mut |field| {
             if let (true, FieldValueMut::List(list)) = (is_topics(field.name), field.value) {
                 list.retain(&mut |mut item| {
@@ -364,7 +365,8 @@ struct ErrorResponseParams {
 impl ErrorResponseParams {
     /// Sets the error in a default-initialized response struct. Returns whether there was an error field to set.
     fn fill(&self, response: &mut dyn VisitMessageFields, named: &EchoedRequestField) -> bool {
-        let (mut error, mut lists) = (None, Vec::new());
+        let mut error = None;
+        let mut lists = Vec::new();
         response.each_field(self.version, &mut |field| match field {
             MessageFieldMut {
                 name: "error_code" | "partition_error_code", value: FieldValueMut::Error(code), ..
@@ -570,7 +572,8 @@ mod tests {
         let codes = |response: &MetadataResponse| -> Vec<_> {
             response.topics.iter().map(|topic| (topic.error_code, topic.partitions.len())).collect()
         };
-        let (mut both, mut other) = (response(&["gulls", "terns"]), response(&["gulls"]));
+        let mut both = response(&["gulls", "terns"]);
+        let mut other = response(&["gulls"]);
         assert!(refuse_topics(&mut both, 12, Some(&topic()), CODE));
         assert_eq!(codes(&both), [(ErrorCode::NONE, 1), (CODE, 0)]);
         assert!(!refuse_topics(&mut other, 12, Some(&topic()), CODE));

@@ -288,7 +288,8 @@ impl<'a> Batch<'a> {
     /// [`BatchError::Crc`].
     #[inline]
     pub fn verify_crc(&self) -> Result<(), BatchError> {
-        let (stored, computed) = (self.crc(), self.compute_crc());
+        let stored = self.crc();
+        let computed = self.compute_crc();
         if stored == computed {
             Ok(())
         } else {

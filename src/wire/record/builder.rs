@@ -115,7 +115,8 @@ impl BatchBuilder {
             self.max_timestamp = timestamp;
         }
         let delta = timestamp.wrapping_sub(self.base_timestamp);
-        let (mut header_count, mut headers_len) = (0, 0);
+        let mut header_count = 0;
+        let mut headers_len = 0;
         for header in headers.clone() {
             header_count += 1;
             headers_len += bytes_len(Some(header.key)) + bytes_len(header.value);
@@ -166,14 +167,16 @@ impl BatchBuilder {
 
     /// Copies the records of `other`, rebasing their offset and timestamp deltas onto this batch.
     fn copy_records(&mut self, other: &BatchBuilder) -> Option<()> {
-        let (bytes, mut at) = (other.buffer.as_slice(), HEADER_LEN);
+        let bytes = other.buffer.as_slice();
+        let mut at = HEADER_LEN;
         for index in self.count..self.count.checked_add(other.count)? {
             let length = usize::try_from(read_varint(bytes, &mut at)?).ok()?;
             let end = at + length;
             at += 1; // the attributes, 0
             let timestamp = other.base_timestamp.wrapping_add(read_varlong(bytes, &mut at)?);
             read_varint(bytes, &mut at)?;
-            let (delta, rest) = (timestamp.wrapping_sub(self.base_timestamp), bytes.get(at..end)?);
+            let delta = timestamp.wrapping_sub(self.base_timestamp);
+            let rest = bytes.get(at..end)?;
             let mut head = [0; 2 * MAX_VARINT + MAX_VARLONG + 1];
             let mut len = write_varint(&mut head, (1 + varlong_len(delta) + varint_len(index) + rest.len()) as i32);
             len += 1;

@@ -45,7 +45,8 @@ impl Batch<'_> {
         let body = self.body(limit)?;
         let base_timestamp = delete_horizon.unwrap_or(self.base_timestamp());
         let mut kept = Vec::with_capacity(body.as_bytes().len());
-        let (mut count, mut max_timestamp) = (0i32, -1);
+        let mut count = 0i32;
+        let mut max_timestamp = -1;
         for record in body.iter() {
             let record = record?;
             if keep(&record) {
@@ -66,7 +67,9 @@ impl Batch<'_> {
     /// Any [`BatchError`] from reading the records.
     pub fn starting_at(&self, first: Offset, limit: usize) -> Result<Bytes, BatchError> {
         let body = self.body(limit)?;
-        let (mut kept, mut count, mut max_timestamp) = (Vec::new(), 0, -1);
+        let mut kept = Vec::new();
+        let mut count = 0;
+        let mut max_timestamp = -1;
         for record in body.iter() {
             let record = record?;
             if record.offset >= first {

@@ -169,8 +169,11 @@ impl<'a> Batch<'a> {
     fn validate_records(&self, body: &[u8]) -> Result<BatchValidationSummary, BatchError> {
         let count = self.record_count();
         let base = self.base_timestamp();
-        let (mut at, mut first_null_key) = (0, None);
-        let (mut max, mut min, mut index_of_max) = (i64::MIN, i64::MAX, 0);
+        let mut at = 0;
+        let mut first_null_key = None;
+        let mut max = i64::MIN;
+        let mut min = i64::MAX;
+        let mut index_of_max = 0;
         for index in 0..count {
             let record = read_record(body, &mut at).map_err(|what| self.malformed(index, what))?;
             if record.offset_delta != index {

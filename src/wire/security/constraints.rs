@@ -87,7 +87,8 @@ impl CertificateAuthorities<'_> {
     }
 
     fn has_signed(&self, ca: &X509Certificate<'_>, certificate: &X509Certificate<'_>) -> bool {
-        let (key, signature) = (&ca.public_key().subject_public_key.data, &certificate.signature_value.data);
+        let key = &ca.public_key().subject_public_key.data;
+        let signature = &certificate.signature_value.data;
         let mut algorithms = self.provider.signature_verification_algorithms.all.iter();
         ca.subject().as_raw() == certificate.issuer().as_raw()
             && algorithms.any(|algorithm| {
@@ -118,7 +119,8 @@ fn may_sign(ca: &X509Certificate<'_>, host: &ServerName<'_>) -> bool {
 fn contains(subtree: &GeneralName<'_>, host: &ServerName<'_>) -> Option<bool> {
     match (subtree, host) {
         (GeneralName::DNSName(domain), ServerName::DnsName(host)) => {
-            let (domain, host) = (domain.to_ascii_lowercase(), host.as_ref().to_ascii_lowercase());
+            let domain = domain.to_ascii_lowercase();
+            let host = host.as_ref().to_ascii_lowercase();
             let is_label_boundary =
                 |before: &str| before.is_empty() || before.ends_with('.') || domain.starts_with('.');
             Some(domain.is_empty() || host.strip_suffix(&domain).is_some_and(is_label_boundary))

@@ -112,7 +112,8 @@ mod tests {
 
     #[test]
     fn with_public_key_repairs_ec_key_written_by_java() {
-        let (random, algorithm) = (SystemRandom::new(), &ECDSA_P256_SHA256_ASN1_SIGNING);
+        let random = SystemRandom::new();
+        let algorithm = &ECDSA_P256_SHA256_ASN1_SIGNING;
         let whole = EcdsaKeyPair::generate_pkcs8(algorithm, &random).unwrap();
         let pair = EcdsaKeyPair::from_pkcs8(algorithm, whole.as_ref(), &random).unwrap();
         let public = pair.public_key().as_ref();

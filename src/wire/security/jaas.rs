@@ -45,7 +45,8 @@ pub fn parse(text: &str) -> Result<JaasLoginModule, String> {
         if name == ";" {
             break;
         }
-        let (equals, value) = (words.next(), words.next());
+        let equals = words.next();
+        let value = words.next();
         match (equals.as_deref(), value) {
             (Some("="), Some(value)) if value != ";" => options.push((name, Secret::new(value))),
             _ => return Err(format!("its option {name} must be {name}=\"value\"")),
@@ -77,7 +78,9 @@ pub fn map_options<E>(text: &str, names: &[&str], map: impl Fn(&str) -> Result<S
 
 /// Returns the text of each login module in a JAAS file, with the name of its section.
 pub fn modules(file: &str) -> Vec<(String, String)> {
-    let (mut modules, mut section, mut text) = (Vec::new(), None, String::new());
+    let mut modules = Vec::new();
+    let mut section = None;
+    let mut text = String::new();
     let mut chars = file.chars().peekable();
     while let Some(next) = chars.next() {
         match next {

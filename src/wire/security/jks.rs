@@ -106,7 +106,9 @@ fn certificate(rest: &mut &[u8], version: u32) -> Result<Vec<u8>, String> {
 fn unseal(sealed: &[u8], password: &str) -> Result<Vec<u8>, String> {
     let data = octets(sealed).ok_or("its key uses an unknown encryption algorithm")?;
     let end = data.len().checked_sub(DIGEST).filter(|end| *end > DIGEST).ok_or("its key is truncated")?;
-    let (salt, ciphertext, checksum) = (&data[..DIGEST], &data[DIGEST..end], &data[end..]);
+    let salt = &data[..DIGEST];
+    let ciphertext = &data[DIGEST..end];
+    let checksum = &data[end..];
     let password = utf16(password);
     let mut key = Vec::with_capacity(ciphertext.len());
     let mut mask = salt.to_vec();

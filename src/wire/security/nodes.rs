@@ -142,7 +142,8 @@ pub fn review_certificates(values: &ConfigValues, now: Timestamp) -> Result<Vec<
     let mut warnings = Vec::new();
     for (name, _, role) in inter_node_listeners(values)? {
         if listener::protocol_of(values, &name)?.has_tls() {
-            let (keys, host) = (SecurityConfigReader::of_listener(values, &name), host(values, &name, role)?);
+            let keys = SecurityConfigReader::of_listener(values, &name);
+            let host = host(values, &name, role)?;
             warnings.extend(own_certificate(&keys, &name, &host, now));
         }
     }
@@ -229,7 +230,8 @@ fn check_login(
 ) -> Result<(), SecurityConfigError> {
     let enabled = keys.get(key::SASL_ENABLED_MECHANISMS);
     if !enabled.iter().any(|known| known == mechanism) {
-        let (accepted, key) = (enabled.join(", "), keys.name_of(key::SASL_ENABLED_MECHANISMS));
+        let accepted = enabled.join(", ");
+        let key = keys.name_of(key::SASL_ENABLED_MECHANISMS);
         return Err(SecurityConfigError(format!(
             "{mechanism_key} is {mechanism}, and listener {name} accepts {accepted}: other nodes could not log in; add {mechanism} to {key}"
         )));

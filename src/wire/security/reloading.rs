@@ -42,7 +42,8 @@ impl<C> ReloadingTlsConfig<C> {
         settings: TlsSettings,
         read: impl Fn(&TlsSettings) -> Result<Arc<C>, SecurityConfigError> + Send + Sync + 'static,
     ) -> ReloadingTlsConfig<C> {
-        let (files, config) = (modification_times(&settings), read(&settings));
+        let files = modification_times(&settings);
+        let config = read(&settings);
         ReloadingTlsConfig {
             read: Box::new(read),
             last: Mutex::new(LastLoadedTlsConfig { settings, files, config, unreadable: None }),
@@ -94,7 +95,8 @@ impl<C> ReloadingTlsConfig<C> {
         if last.settings == settings && last.config.is_ok() {
             return Ok(false);
         }
-        let (files, config) = (modification_times(&settings), (self.read)(&settings)?);
+        let files = modification_times(&settings);
+        let config = (self.read)(&settings)?;
         *last = LastLoadedTlsConfig { settings, files, config: Ok(config), unreadable: None };
         Ok(true)
     }

@@ -349,7 +349,8 @@ mod tests {
         for (max_session, wall, expected) in [(None, 0, 30), (Some(60), 10_000, 20), (Some(5), 0, 5)] {
             let session = session_by(SaslMechanism::ScramSha256, max_session.map(Duration::from_secs));
             session.handshake("SCRAM-SHA-256", 1, Duration::ZERO).unwrap();
-            let (extensions, nonce) = ([("tokenauth", "true")], "nonce".to_owned());
+            let extensions = [("tokenauth", "true")];
+            let nonce = "nonce".to_owned();
             let (mut client, first) =
                 scram::ScramClient::first(ScramHashAlgorithm::Sha256, "id", Secret::new("hmac"), nonce, &extensions);
             let respond = |message: &[u8]| session.respond(message, &Token, Duration::ZERO, wall);

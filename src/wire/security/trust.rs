@@ -393,7 +393,8 @@ mod tests {
     fn verify(trusted: usize, index: usize, host: &str, now: u64) -> Result<(), String> {
         let all = certificates();
         let trust = ServerCertificateVerifier::new(provider(), Some(vec![all[trusted].clone()]), true).unwrap();
-        let (name, now) = (ServerName::try_from(host).unwrap(), UnixTime::since_unix_epoch(Duration::from_secs(now)));
+        let name = ServerName::try_from(host).unwrap();
+        let now = UnixTime::since_unix_epoch(Duration::from_secs(now));
         let verified = trust.verify_server_cert(&all[index], &all[1..2], &name, &[], now);
         verified.map(drop).map_err(|error| tls_errors::explain(&std::io::Error::other(error), host))
     }
@@ -479,7 +480,8 @@ mod tests {
             },
         ];
         for (limit, ca) in limits.into_iter().flat_map(|limit| [(limit, 0), (limit, 1)]) {
-            let (free, limited) = (chain("app.a.test", |_| ()), chain("app.a.test", |all| limit(&mut all[ca])));
+            let free = chain("app.a.test", |_| ());
+            let limited = chain("app.a.test", |all| limit(&mut all[ca]));
             let trust = ClientCertificateVerifier::new(provider(), [&limited[..2], &free[..2]].concat(), true).unwrap();
             let is_accepted = |leaf| trust.verify_client_cert(leaf, &free[..2], now).is_ok();
             assert_eq!((is_accepted(&free[2]), is_accepted(&limited[2])), (true, false), "limits in CA {ca}");
@@ -512,7 +514,8 @@ mod tests {
     #[test]
     fn common_name_is_checked_in_every_asn1_string_type() {
         use rcgen::DnValue::{BmpString, TeletexString, UniversalString};
-        let (now, name) = (UnixTime::since_unix_epoch(Duration::from_secs(NOW)), "app.b.test");
+        let now = UnixTime::since_unix_epoch(Duration::from_secs(NOW));
+        let name = "app.b.test";
         for value in [
             BmpString(name.try_into().unwrap()),
             TeletexString(name.try_into().unwrap()),

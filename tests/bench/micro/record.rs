@@ -13,7 +13,9 @@ const LIMIT: usize = 1 << 30;
 /// Returns record values: JSON objects of about 100 bytes, which compress like typical data.
 fn values(size: usize) -> Vec<String> {
     let value = |at: usize| {
-        let (delay, distance, flight) = (at * 7919 % 240, at * 104_729 % 4983, at * 31 % 9999);
+        let delay = at * 7919 % 240;
+        let distance = at * 104_729 % 4983;
+        let flight = at * 31 % 9999;
         format!(
             r#"{{"carrier":"UA","flight":{flight},"origin":"EWR","dest":"IAH","dep_delay":{delay},"distance":{distance}}}"#
         )

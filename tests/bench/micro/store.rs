@@ -15,7 +15,8 @@ fn read_folder(bencher: Bencher, size: usize) {
     let dir = tempfile::tempdir().unwrap();
     let runtime = tokio::runtime::Runtime::new().unwrap();
     let store = Store::open(&dir.path().to_string_lossy(), &Default::default()).unwrap();
-    let (path, buffers) = (Path::from("segment"), BufferPool::new(16 * LARGE));
+    let path = Path::from("segment");
+    let buffers = BufferPool::new(16 * LARGE);
     runtime.block_on(store.objects().put(&path, PutPayload::from(vec![7; 2 * size]))).unwrap();
     let range = size as u64 / 2..size as u64 * 3 / 2;
     bencher

@@ -24,8 +24,10 @@ pub(crate) fn image() -> MetadataImage {
         records.push(MetadataRecord::Topic(TopicRecord { name, topic_id }));
         records.extend((0..PARTITIONS).map(|partition_id| {
             let replicas: Vec<NodeId> = (0..3).map(|step| (topic + partition_id + step) % BROKERS).collect();
-            let (leader, isr) = (replicas[0], replicas.clone());
-            let (leader_epoch, partition_epoch) = (0, 0);
+            let leader = replicas[0];
+            let isr = replicas.clone();
+            let leader_epoch = 0;
+            let partition_epoch = 0;
             MetadataRecord::Partition(PartitionRecord {
                 partition_id,
                 topic_id,

@@ -143,7 +143,8 @@ fn set_china_endpoints(settings: &mut CloudClientSettings<Key>, url: &str) {
 /// Returns a provider for the access key in the options or the environment. The environment is only reread after the
 /// store rejects a request, because an application may change it to open another store.
 fn access_key_provider(url: &str, options: &ObjectStoreOptions) -> Result<RefreshingCredentials, String> {
-    let (url, options) = (url.to_owned(), options.clone());
+    let url = url.to_owned();
+    let options = options.clone();
     let load = move || {
         let settings = S3.settings(&url, &options).map_err(|error| error.to_string())?;
         let required = |key: Key| settings.get(key).ok_or_else(|| format!("{} is not set", key.as_ref()));

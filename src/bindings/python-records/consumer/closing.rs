@@ -106,7 +106,8 @@ impl Inner {
     /// Waits for `process` to return and for `on_revoke` to complete. Another thread or the processor may be the one
     /// that calls `on_revoke`.
     async fn until_idle(&self) {
-        let (mut processing, mut revoking) = (self.processing.subscribe(), self.revoking.subscribe());
+        let mut processing = self.processing.subscribe();
+        let mut revoking = self.revoking.subscribe();
         let running = processing.borrow().clone();
         if let Some(running) = &running {
             running.must_close.store(true, Ordering::Release);

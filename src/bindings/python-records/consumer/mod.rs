@@ -334,7 +334,8 @@ faces! {
         ///     The committed offsets. Partitions without one are omitted.
         #[pyo3(signature = (partitions=None))]
         fn committed_offsets(&self, py, partitions: Option<PartitionsArgument>) -> Call {
-            let (inner, names) = (self.inner()?.clone(), partitions.map(types::names));
+            let inner = self.inner()?.clone();
+            let names = partitions.map(types::names);
             let asking = async move {
                 let asking = {
                     let reader = inner.acquire_resolved().await?;
@@ -661,7 +662,8 @@ faces! {
         fn poll(
             slf: &Bound<'_, Self>, max_records: Option<MaxRecords>, #[pyo3(from_py_with = arg::timeout)] timeout: Option<f64>,
         ) -> PyResult<Coroutine> {
-            let (limit, timeout) = (shared::check_max_records(max_records)?, convert::timeout(timeout)?);
+            let limit = shared::check_max_records(max_records)?;
+            let timeout = convert::timeout(timeout)?;
             slf.get().0.inner()?.check_not_processing()?;
             later("AsyncConsumer.poll", slf, limit, Some(timeout))
         }
@@ -676,7 +678,8 @@ faces! {
         }
 
         fn __aenter__(slf: &Bound<'_, Self>) -> PyResult<Coroutine> {
-            let (inner, consumer) = (slf.get().0.inner()?.clone(), slf.as_any().clone().unbind());
+            let inner = slf.get().0.inner()?.clone();
+            let consumer = slf.as_any().clone().unbind();
             let resolving = async move { inner.acquire_resolved().await.map(drop) };
             Ok(Call::new(resolving, move |_, ()| Ok(consumer)).later("AsyncConsumer.__aenter__", slf))
         }

@@ -85,7 +85,8 @@ impl AcquiredJob {
 
     /// Releases a set-aside job after [`UNWIND_GRACE`], even if the queue is never used again.
     pub(super) fn release_soon(&self) -> PyResult<()> {
-        let (opened, id) = (Arc::downgrade(self.queue.get().opened.get()?), self.id);
+        let opened = Arc::downgrade(self.queue.get().opened.get()?);
+        let id = self.id;
         runtime::handle()?.spawn(async move {
             tokio::time::sleep(UNWIND_GRACE).await;
             if let Some(opened) = opened.upgrade().filter(|opened| opened.reclaim(id)) {

@@ -128,7 +128,8 @@ impl Close for Opened {
     /// Closes the queue when its client closes, after waiting for the jobs that `run` is processing.
     fn close(self: Arc<Self>, within: Duration) -> CloseFuture {
         Box::pin(async move {
-            let (began, mut running) = (Instant::now(), self.is_running.subscribe());
+            let began = Instant::now();
+            let mut running = self.is_running.subscribe();
             let is_running = *running.borrow();
             if is_running {
                 self.queue.stop();
@@ -194,7 +195,8 @@ impl NativeQueue {
         timeout: Option<Duration>,
         current: Option<Current>,
     ) -> PyResult<Coroutine> {
-        let (queue, idle) = (slf.get().queue()?.clone(), slf.get().idle);
+        let queue = slf.get().queue()?.clone();
+        let idle = slf.get().idle;
         let native = slf.clone().unbind();
         let mut running: Option<RunningFuture<client::Result<ShareConsumerPollStatus>>> = None;
         let mut deadline = None;

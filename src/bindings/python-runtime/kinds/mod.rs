@@ -241,7 +241,8 @@ pub fn numbers(name: &str, value: &Bound<'_, PyAny>) -> PyResult<Vec<i32>> {
 pub fn partition(name: &str, value: &Bound<'_, PyAny>) -> PyResult<TopicPartition> {
     let pair = value.cast::<PyTuple>().ok().filter(|pair| pair.len() == 2);
     let pair = pair.ok_or_else(|| refused(name, value, PARTITION))?;
-    let (first, second) = (pair.get_item(0)?, pair.get_item(1)?);
+    let first = pair.get_item(0)?;
+    let second = pair.get_item(1)?;
     if !is_topic(&first)? || !second.hasattr("__index__")? {
         return Err(refused(name, value, PARTITION));
     }

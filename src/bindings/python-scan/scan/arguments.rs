@@ -158,10 +158,13 @@ pub(crate) fn fix<'py>(
     };
     let of_keys = (key == "schema").then(|| origin.schemas(py, ColumnForm::Key)).transpose()?;
     let mut infer = value == "json" || schemas.is_some();
-    let (has_json_keys, has_auto_keys, has_auto_values) = (key == "json", key == "auto", value == "auto");
+    let has_json_keys = key == "json";
+    let has_auto_keys = key == "auto";
+    let has_auto_values = value == "auto";
     let catalog = origin.catalog()?;
-    let (follows, headers, read_to_end) =
-        (given.follows, given.headers, given.read_to_end || origin.shares_directory());
+    let follows = given.follows;
+    let headers = given.headers;
+    let read_to_end = given.read_to_end || origin.shares_directory();
     let source = base.as_ref().map_or_else(|| open(py, origin, topic), |base| Ok(base.source().clone()))?;
     let source = if given.check_crcs { source } else { source.without_crc_checks().unwrap_or(source) };
     let partitions = options.partitions.clone();
@@ -195,7 +198,8 @@ pub(crate) fn fix<'py>(
         let columns = as_given.clone().map(with_field_value);
         let sample = || match follows {
             true => {
-                let (partitions, scan_schema) = (partitions.clone(), scan.scan_schema().clone());
+                let partitions = partitions.clone();
+                let scan_schema = scan.scan_schema().clone();
                 TopicScan::new(source.clone(), ScanOptions { partitions, scan_schema, ..ScanOptions::default() })
             }
             false => Ok(scan.clone()),

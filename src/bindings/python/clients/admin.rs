@@ -529,7 +529,8 @@ faces! {
             offsets: Option<HashMap<PartitionArgument, OffsetArgument>>,
             group: Option<String>,
         ) -> Call {
-            let (group, offsets) = (either!(required group_id, group)?, spelling::required("offsets", offsets)?);
+            let group = either!(required group_id, group)?;
+            let offsets = spelling::required("offsets", offsets)?;
             let offsets = offsets.into_iter().map(|(named, commit)| (named.0, commit.0)).collect();
             let admin = self.source()?.owned_admin()?;
             Ok(Call::new(async move { admin.alter_group_offsets(&group, &offsets).await }, nothing))

@@ -112,7 +112,8 @@ fn plan(py: Python<'_>, report: &BalanceReport) -> PyResult<Py<PyAny>> {
             ),
         )
     })?;
-    let (before, after) = (PyDict::new(py), PyDict::new(py));
+    let before = PyDict::new(py);
+    let after = PyDict::new(py);
     let load = |load: &BrokerLoad| names::types::BrokerLoad.call(py, (load.bytes, load.replicas, load.leaders));
     for (id, old, new) in &report.brokers {
         before.set_item(id, load(old)?)?;
@@ -171,7 +172,8 @@ faces! {
             #[pyo3(from_py_with = arg::timeout)] timeout: Option<f64>,
             progress: Option<&Bound<'_, PyAny>>,
         ) -> Call {
-            let (admin, moving) = (self.source()?.owned_admin()?, MoveArguments::new(dry_run, throttle, timeout, progress)?);
+            let admin = self.source()?.owned_admin()?;
+            let moving = MoveArguments::new(dry_run, throttle, timeout, progress)?;
             Ok(moving.call(|options| async move { admin.balance(&options).await.map_err(errors::client) }))
         }
 
@@ -224,7 +226,8 @@ faces! {
             #[pyo3(from_py_with = arg::timeout)] timeout: Option<f64>,
             progress: Option<&Bound<'_, PyAny>>,
         ) -> Call {
-            let (admin, moving) = (self.source()?.owned_admin()?, MoveArguments::new(dry_run, throttle, timeout, progress)?);
+            let admin = self.source()?.owned_admin()?;
+            let moving = MoveArguments::new(dry_run, throttle, timeout, progress)?;
             Ok(moving.call(|options| async move {
                 admin.drain(&brokers, keep_vote, &options).await.map_err(errors::client)
             }))
@@ -270,7 +273,8 @@ faces! {
             progress: Option<&Bound<'_, PyAny>>,
         ) -> Call {
             let targets: Vec<_> = targets.into_iter().map(|(named, replicas)| (named.0, replicas)).collect();
-            let (admin, moving) = (self.source()?.owned_admin()?, MoveArguments::new(dry_run, throttle, timeout, progress)?);
+            let admin = self.source()?.owned_admin()?;
+            let moving = MoveArguments::new(dry_run, throttle, timeout, progress)?;
             Ok(moving.call(|options| async move { admin.reassign(&targets, &options).await.map_err(errors::client) }))
         }
 

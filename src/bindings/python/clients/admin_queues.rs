@@ -72,7 +72,8 @@ faces! {
         ) -> Call {
             let group = either!(required group_id, group)?;
             let dead_letter = spelling::required("dead_letter", dead_letter)?;
-            let (source, id) = (self.source()?, redrive::progress_group(&group));
+            let source = self.source()?;
+            let id = redrive::progress_group(&group);
             let own = [&redrive::CONSUMER[..], &[("group.id", id.as_str())]].concat();
             let values = source.values(py, ConfigScope::Consumer, None, None, &own)?;
             let mut consumer = Consumer::new(source.connector()?, &values).map_err(errors::client)?;

@@ -184,7 +184,8 @@ fn clamped_datetime(py: Python<'_>, timestamp: Timestamp) -> PyResult<Py<PyAny>>
 
 fn convert_token<'py>(py: Python<'py>, token: &DelegationToken) -> PyResult<Bound<'py, PyAny>> {
     let renewers: Vec<String> = token.renewers.iter().map(Principal::to_string).collect();
-    let (owner, requester) = (token.owner.to_string(), token.requester.as_ref().map(Principal::to_string));
+    let owner = token.owner.to_string();
+    let requester = token.requester.as_ref().map(Principal::to_string);
     let times =
         (clamped_datetime(py, token.issued)?, clamped_datetime(py, token.expires)?, clamped_datetime(py, token.max)?);
     let fields = (&token.id, token.hmac.reveal(), owner, requester, renewers, times.0, times.1, times.2);

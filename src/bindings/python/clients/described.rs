@@ -36,7 +36,9 @@ pub(crate) fn list<'py, T>(
 pub(crate) fn description<'py>(py: Python<'py>, topic: &CachedTopicMetadata) -> PyResult<Bound<'py, PyAny>> {
     let partitions = topic.partitions.iter().enumerate().map(|(index, partition)| {
         let epoch = types::epoch(partition.leader_epoch);
-        let (replicas, isr, offline) = (&partition.replicas, &partition.isr, &partition.offline);
+        let replicas = &partition.replicas;
+        let isr = &partition.isr;
+        let offline = &partition.offline;
         names::types::PartitionDescription.call(py, (index, partition.leader, epoch, replicas, isr, offline))
     });
     let partitions = PyList::new(py, partitions.collect::<PyResult<Vec<_>>>()?)?;

@@ -49,7 +49,8 @@ pub(crate) fn diff<'py>(
     };
     let there = handle.call0()?.cast::<SourceHandle>()?.get().0.clone();
     let brokers = (source.brokers().cloned(), there.brokers().cloned());
-    let (here, there) = (source.owned_admin()?, there.owned_admin()?);
+    let here = source.owned_admin()?;
+    let there = there.owned_admin()?;
     let mut work = runtime::apart(move || {
         let shared = |partition: &TopicPartition, leaders| match &brokers {
             (Some(ours), Some(theirs)) => ours.local().shared_offsets(theirs.local(), partition, leaders),

@@ -15,7 +15,8 @@ use crate::clients::described::list;
 
 /// Returns a call that diagnoses the cluster, and optionally a topic and a group.
 pub(crate) fn examination(source: &Arc<ClusterSource>, topic: Option<String>, group: Option<String>) -> PyResult<Call> {
-    let (connector, admin) = (source.connector()?, source.owned_admin()?);
+    let connector = source.connector()?;
+    let admin = source.owned_admin()?;
     let scope = DiagnosisScope { topics: topic.into_iter().collect(), group, reader: None };
     let examining = async move { examine(&connector, admin.network().config(), &scope).await };
     Ok(Call::raw(examining, |py, report| {

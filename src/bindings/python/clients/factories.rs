@@ -307,7 +307,8 @@ macro_rules! creates_clients {
                 config: Option<Config<'_>>,
                 configs: Option<&Bound<'_, PyDict>>,
             ) -> PyResult<Consumer> {
-                let (topics, config) = (topics.0, config.as_deref());
+                let topics = topics.0;
+                let config = config.as_deref();
                 let configs = strandline_python_records::consumer::with_start(py, start, configs)?;
                 let wanted = ConsumerSpec { topics, group_id, stop_at_end, config, keywords: Some(&configs) };
                 Consumer::make(py, self.source()?, wanted)
@@ -586,7 +587,8 @@ macro_rules! creates_clients {
                 config: Option<Config<'_>>,
                 configs: Option<&Bound<'_, PyDict>>,
             ) -> PyResult<AsyncConsumer> {
-                let (topics, config) = (topics.0, config.as_deref());
+                let topics = topics.0;
+                let config = config.as_deref();
                 let configs = strandline_python_records::consumer::with_start(py, start, configs)?;
                 let wanted = ConsumerSpec { topics, group_id, stop_at_end, config, keywords: Some(&configs) };
                 AsyncConsumer::make(py, self.source()?, wanted)

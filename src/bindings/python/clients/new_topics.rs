@@ -38,7 +38,8 @@ pub(crate) fn create_topics(
         ..NewTopic::new(name, partitions)
     });
     let topics: Vec<_> = topics.collect();
-    let (admin, source) = (source.owned_admin()?, source.clone());
+    let admin = source.owned_admin()?;
+    let source = source.clone();
     let brokers = source.brokers().cloned();
     let making = async move {
         let results = match &brokers {

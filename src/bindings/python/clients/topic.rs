@@ -116,7 +116,8 @@ async fn estimated_record_count(admin: &Client, view: &CachedTopicMetadata) -> R
 /// Returns the local and remote-only size of the leaders' logs, in bytes. The remote size is `None` if the object store
 /// does not respond.
 async fn sizes(admin: &Client, view: &CachedTopicMetadata) -> Result<(i64, Option<i64>)> {
-    let (mut local, mut remote) = (0, Some(0));
+    let mut local = 0;
+    let mut remote = Some(0);
     for (broker, dirs) in admin.describe_log_dirs(&[]).await? {
         for replica in dirs?.iter().flat_map(|dir| &dir.replicas) {
             let TopicPartition { topic, partition } = &replica.partition;
@@ -460,7 +461,9 @@ impl Topic {
     ) -> PyResult<Bound<'py, PyAny>> {
         guesses::reject_unknown("Topic", "stream", unknown)?;
         let (source, name) = self.parts()?;
-        let (end, limit, follows) = (None, None, true);
+        let end = None;
+        let limit = None;
+        let follows = true;
         let given = ScanArguments {
             start,
             end,
@@ -523,7 +526,9 @@ impl Topic {
                 log_ends.set_item(node, reach.log_ends.get(node))?;
             }
             let epoch = types::epoch(partition.leader_epoch);
-            let (replicas, isr, offline) = (&partition.replicas, &partition.isr, &partition.offline);
+            let replicas = &partition.replicas;
+            let isr = &partition.isr;
+            let offline = &partition.offline;
             let fields =
                 (index, partition.leader, epoch, replicas, isr, offline, reach.earliest, reach.latest, log_ends);
             names::types::PartitionStatus.call(py, fields)

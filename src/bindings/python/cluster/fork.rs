@@ -100,7 +100,8 @@ impl Cluster {
             options.clock = Some(clock.clone());
         }
         let forking = {
-            let (brokers, data_dir) = (brokers.clone(), data_dir.clone());
+            let brokers = brokers.clone();
+            let data_dir = data_dir.clone();
             async move { brokers.local().fork(&data_dir, &options).await }
         };
         let copy = Arc::new(runtime::wait(py, forking)?.map_err(|error| match error {

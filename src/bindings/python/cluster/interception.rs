@@ -21,16 +21,21 @@ const LONGEST_DELAY: Duration = Duration::from_secs(86_400);
 /// Returns the rows for `strandline.requests.Requests`, one per partition of each request. A row is a pair of tuples:
 /// the request's fields and the partition's fields.
 fn rows<'py>(py: Python<'py>, requests: &[RequestLogEntry]) -> PyResult<Bound<'py, PyList>> {
-    let (rows, whole) = (PyList::empty(py), [RequestLogPartitionEntry::default()]);
+    let rows = PyList::empty(py);
+    let whole = [RequestLogPartitionEntry::default()];
     for request in requests {
         let api = ApiKey::from_i16(request.api).map(ApiKey::name);
-        let (group_id, transactional_id) = (request.group_id.as_deref(), request.transactional_id.as_deref());
-        let (number, time, connection) = (request.number, request.time, request.connection);
+        let group_id = request.group_id.as_deref();
+        let transactional_id = request.transactional_id.as_deref();
+        let number = request.number;
+        let time = request.time;
+        let connection = request.connection;
         let head =
             (number, time, request.client_id.as_str(), connection, api, request.version, group_id, transactional_id);
         for part in if request.parts.is_empty() { &whole[..] } else { &request.parts[..] } {
             let error = part.error.or(request.error).map(|code| ErrorCode::from_code(code).name());
-            let (topic, fault) = (part.topic.as_deref(), request.fault.as_deref());
+            let topic = part.topic.as_deref();
+            let fault = request.fault.as_deref();
             rows.append((head, (topic, part.partition, part.offset, part.records, error, fault, request.is_done)))?;
         }
     }

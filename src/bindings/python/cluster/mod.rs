@@ -182,7 +182,8 @@ impl Cluster {
 impl Cluster {
     fn closing(&self, py: Python<'_>, cause: CloseCause) -> PyResult<Call> {
         let (brokers, source) = self.inner.get()?;
-        let (brokers, source) = (brokers.clone(), source.clone());
+        let brokers = brokers.clone();
+        let source = source.clone();
         let callbacks = source.begin_close(py, cause)?;
         let closing = async move {
             source.close(CLOSE_CLIENTS).await;
@@ -321,7 +322,8 @@ impl Cluster {
             restore::restore(py, &settings, &from, &data_dir, NodeId::try_from(brokers).unwrap_or(NodeId::MAX))?;
         }
         let starting = {
-            let (listen, data_dir) = (listen.to_owned(), data_dir.clone());
+            let listen = listen.to_owned();
+            let data_dir = data_dir.clone();
             async move {
                 if brokers == 1 {
                     return LocalCluster::alone(settings).await;
@@ -617,7 +619,8 @@ impl Cluster {
     ) -> PyResult<NodeId> {
         let within = convert::timeout(Some(timeout))?.unwrap_or(Duration::ZERO);
         self.source()?;
-        let (brokers, not_in) = (self.inner.get()?.0.clone(), not_in.unwrap_or_default());
+        let brokers = self.inner.get()?.0.clone();
+        let not_in = not_in.unwrap_or_default();
         let waiting = async move { brokers.local().wait_leader(&topic, partition, &not_in, within).await };
         runtime::wait(py, waiting)?.map_err(local)
     }
@@ -687,7 +690,8 @@ impl Cluster {
         ];
         let served = services.iter().filter(|(_, urls)| !urls.is_empty());
         let served: Vec<String> = served.map(|(name, urls)| format!(", {name} at {}", urls.join(","))).collect();
-        let (address, dir) = (source.bootstrap(), brokers.data_dir.display());
+        let address = source.bootstrap();
+        let dir = brokers.data_dir.display();
         Ok(format!("<Cluster at {address}{}, data in {dir}{state}>", served.concat()))
     }
 

@@ -83,7 +83,8 @@ impl RequestFault {
         times: Option<u64>,
         (topic, client_id): (Option<String>, Option<String>),
     ) -> PyResult<RequestFault> {
-        let (api, code) = (api(name)?, code(error)?);
+        let api = api(name)?;
+        let code = code(error)?;
         check_times(times)?;
         let local = brokers.local().clone();
         let limits = describe_filters(topic.as_deref(), client_id.as_deref());

@@ -113,7 +113,8 @@ impl Cluster {
         #[pyo3(from_py_with = arg::timeout)] timeout: Option<f64>,
         progress: Option<&Bound<'_, PyAny>>,
     ) -> PyResult<Py<PyAny>> {
-        let (local, admin) = (self.running()?.local().clone(), self.source()?.owned_admin()?);
+        let local = self.running()?.local().clone();
+        let admin = self.source()?.owned_admin()?;
         let moving = MoveArguments::new(false, throttle, timeout, progress)?;
         let removing =
             |options| async move { local.remove_broker(&admin, broker, &options).await.map_err(errors::local) };

@@ -35,7 +35,8 @@ fn mask(argument: Bound<'_, PyAny>) -> PyResult<Mask> {
     Ok(Mask::with(Box::new(move |topic, content| {
         let call = |py: Python<'_>| -> PyResult<RecordKeyValueHeaders> {
             let bytes = |bytes: &Option<Vec<u8>>| bytes.as_ref().map(|bytes| PyBytes::new(py, bytes));
-            let (key, value) = (bytes(&content.key), bytes(&content.value));
+            let key = bytes(&content.key);
+            let value = bytes(&content.value);
             if !takes_headers {
                 let (key, value) = function.call1(py, (topic, key, value))?.extract(py)?;
                 return Ok(RecordKeyValueHeaders { key, value, headers: content.headers.clone() });

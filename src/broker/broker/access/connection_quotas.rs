@@ -34,7 +34,8 @@ impl AccessControl {
         if rate == i32::MAX {
             return Duration::ZERO;
         }
-        let (rate, now) = (f64::from(rate), self.node.socket_clock.monotonic());
+        let rate = f64::from(rate);
+        let now = self.node.socket_clock.monotonic();
         let mut all = self.connection_quotas.all.lock();
         let bucket = all.get_or_insert_with(|| TokenBucket::new(rate, self.bursts.traffic, now));
         bucket.set_rate(rate, now);

@@ -76,7 +76,8 @@ impl ClusterMetadata {
         client: Arc<Principal>,
         period: i64,
     ) -> MetadataChangeResult<Timestamp> {
-        let (rules, now) = (self.token_rules(), self.node.clock.now());
+        let rules = self.token_rules();
+        let now = self.node.clock.now();
         let decide = move |image: &MetadataImage| plan::renew_token(image, &rules?, &hmac, &client, period, now);
         self.change_for_client(decide, false).await
     }
@@ -88,7 +89,8 @@ impl ClusterMetadata {
         client: Arc<Principal>,
         period: i64,
     ) -> MetadataChangeResult<Timestamp> {
-        let (rules, now) = (self.token_rules(), self.node.clock.now());
+        let rules = self.token_rules();
+        let now = self.node.clock.now();
         let decide = move |image: &MetadataImage| plan::expire_token(image, &rules?, &hmac, &client, period, now);
         self.change_for_client(decide, false).await
     }

@@ -65,7 +65,9 @@ impl AccessControl {
                 Some(Box::pin(std::future::ready(ResponseAction::Close(reason))))
             }
             session::SaslFrameKind::Message => {
-                let (access, connection, message) = (self.clone(), connection.clone(), frame.clone());
+                let access = self.clone();
+                let connection = connection.clone();
+                let message = frame.clone();
                 Some(Box::pin(async move {
                     let progress = match &connection.login {
                         Some(login) => access.log_in(login, &connection, &message).await,

@@ -144,7 +144,8 @@ impl PointInTimeRestore {
         while let Some(batch) = batches.next_batch().map_err(FetchError::from)? {
             for record in batch.body(MAX_BATCH)?.iter().filter(|_| !batch.is_control()) {
                 let record = record?;
-                let (key, value) = (record.key.unwrap_or_default(), record.value.map(Bytes::copy_from_slice));
+                let key = record.key.unwrap_or_default();
+                let value = record.value.map(Bytes::copy_from_slice);
                 // Group records other than offset commits are skipped.
                 if let Ok(Some(GroupRecord::Offset { group_id, topic, partition, value })) =
                     GroupRecord::decode(Bytes::copy_from_slice(key), value)
@@ -307,7 +308,8 @@ impl<'a> ClusterSnapshotRecovery<'a> {
             let Some(log) = self.log(&partition)?.filter(|log| log.log_end_offset() > log.log_start_offset()) else {
                 continue;
             };
-            let (reader, end) = (log.reader(), log.log_end_offset());
+            let reader = log.reader();
+            let end = log.log_end_offset();
             let mut machine = C::configured(values);
             replay_log(&partition, &reader, end, &mut machine).map_err(|error: CoordinatorLoadError| {
                 SnapshotRecoveryError::Load { partition: partition.clone(), problem: error.to_string() }
@@ -359,7 +361,8 @@ impl<'a> ClusterSnapshotRecovery<'a> {
         debug_assert!(transactional.is_none(), "a copy has no clients");
         let fail = |problem: String| SnapshotRecoveryError::Append { partition: partition.clone(), problem };
         let batch = batch::<C>(records, self.now).map_err(|error: CoordinatorBatchError| fail(error.to_string()))?;
-        let (now, epoch) = (self.now, self.epoch(partition));
+        let now = self.now;
+        let epoch = self.epoch(partition);
         let Some(log) = self.log(partition)? else { return Ok(()) };
         log.append(batch, epoch, AppendOrigin::Coordinator, now).map(drop).map_err(|error| fail(error.to_string()))
     }
@@ -428,7 +431,8 @@ impl<'a> ClusterSnapshotRecovery<'a> {
     ) -> Result<(), SnapshotRecoveryError> {
         let fail = |problem: String| SnapshotRecoveryError::Append { partition: partition.clone(), problem };
         self.log(partition)?;
-        let (now, epoch) = (self.now, self.epoch(partition));
+        let now = self.now;
+        let epoch = self.epoch(partition);
         let Some(log) = self.log(partition)? else { return Ok(()) };
         let producer = log.producers().get(end.producer.id);
         let Some(first) = producer.and_then(|producer| producer.current_txn_first_offset) else { return Ok(()) };

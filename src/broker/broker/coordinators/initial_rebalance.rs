@@ -101,7 +101,8 @@ mod tests {
 
     #[test]
     fn clients_are_counted_once_and_expire() {
-        let (lookups, at) = (RecentFindCoordinatorRequests::default(), Duration::from_millis);
+        let lookups = RecentFindCoordinatorRequests::default();
+        let at = Duration::from_millis;
         for (group, connection, now) in [("g", 1, 1), ("g", 2, 60), ("g", 2, 61), ("h", 3, 62), ("g", 4, 63)] {
             lookups.note(group, connection, at(now));
         }

@@ -206,7 +206,8 @@ impl<C: CoordinatorRpcDispatcher> CoordinatorRuntime<C> {
     /// Filters `partitions` down to the ones that are loaded or contain records.
     async fn in_use(&self, partitions: Vec<i32>) -> Vec<i32> {
         let (loaded, others): (Vec<i32>, Vec<i32>) = partitions.into_iter().partition(|index| self.is_loaded(*index));
-        let (replicas, topic) = (self.partitions.replicas.clone(), self.topic.name);
+        let replicas = self.partitions.replicas.clone();
+        let topic = self.topic.name;
         let disk_check = self.partitions.node.shutdown.blocking(move || {
             let holds_records = |index: &i32| replicas.holds_records(&TopicPartition::new(topic, *index));
             others.into_iter().filter(holds_records).collect::<Vec<i32>>()
@@ -230,7 +231,9 @@ impl<C: CoordinatorRpcDispatcher> CoordinatorRuntime<C> {
         let partition = self.open(index, slot.election).await?;
         let values = self.partitions.node.values();
         let loading = {
-            let (partition, epoch, values) = (partition.clone(), slot.election.epoch, values.clone());
+            let partition = partition.clone();
+            let epoch = slot.election.epoch;
+            let values = values.clone();
             self.partitions.node.shutdown.blocking(move || {
                 let mut machine = C::configured(&values);
                 load(&partition, epoch, &mut machine)?;

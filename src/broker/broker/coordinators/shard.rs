@@ -83,7 +83,8 @@ impl<C: CoordinatorRpcDispatcher> CoordinatorShard<C> {
     ) -> Arc<CoordinatorShard<C>> {
         let (shard, CoordinatorShardChannels { writes, calls }) =
             CoordinatorShard::new(machine, partition, node.clock.clone());
-        let (calling, shutdown) = (caller.clone(), &node.shutdown);
+        let calling = caller.clone();
+        let shutdown = &node.shutdown;
         shutdown.spawn(shard.clone().run_timer(shutdown.clone()));
         shutdown.spawn(shard.clone().report_writes(writes, timeout, node.socket_clock.clone(), shutdown.clone()));
         let send = move |call| C::call(calling.clone(), call);
@@ -101,7 +102,8 @@ impl<C: Coordinator> CoordinatorShard<C> {
         let (written, writes) = mpsc::unbounded_channel();
         let (calls, called) = mpsc::unbounded_channel();
         let state = Mutex::new(CoordinatorShardState { machine, waiting: HashMap::new(), unreplicated: 0, turn: None });
-        let (ended, deadline) = (Shutdown::new(), Notify::new());
+        let ended = Shutdown::new();
+        let deadline = Notify::new();
         let shard = CoordinatorShard {
             state,
             partition,
@@ -181,7 +183,8 @@ impl<C: Coordinator> CoordinatorShard<C> {
                 let _ = self.calls.send(call);
             }
             for write in step.writes {
-                let (id, appended) = (write.id, self.append(&state.machine, write, now));
+                let id = write.id;
+                let appended = self.append(&state.machine, write, now);
                 match appended {
                     Ok(None) if state.unreplicated == 0 => steps.push(state.machine.on_written(id, Ok(()), now)),
                     Ok(replication) => {

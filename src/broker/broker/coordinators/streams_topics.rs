@@ -35,7 +35,8 @@ impl StreamsTopicCreator {
     /// those recent failures as (topic, reason).
     pub(crate) fn create(self: &Arc<Self>, topics: Vec<CreateTopic>, backoff: Duration) -> Vec<(String, String)> {
         let now = self.to_controller.node.socket_clock.monotonic();
-        let (mut failures, mut wanted) = (Vec::new(), Vec::new());
+        let mut failures = Vec::new();
+        let mut wanted = Vec::new();
         {
             let mut attempts = self.attempts.lock();
             attempts

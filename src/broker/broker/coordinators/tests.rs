@@ -144,7 +144,8 @@ fn unloaded_shard_fails_requests_and_stops_writing() {
 
 #[tokio::test]
 async fn each_commit_has_its_own_replication_timeout() {
-    let (partition, clock) = (partition(), ManualClock::new(NOW));
+    let partition = partition();
+    let clock = ManualClock::new(NOW);
     let (shard, inbox) = CoordinatorShard::new(groups(), partition.clone(), clock.clone());
     let reporting = shard.clone().report_writes(inbox.writes, Duration::from_secs(1), clock.clone(), Shutdown::new());
     let reporting = tokio::spawn(reporting);
@@ -159,7 +160,8 @@ async fn each_commit_has_its_own_replication_timeout() {
     let first = send(1);
     tokio::task::yield_now().await;
     clock.advance(Duration::from_millis(600));
-    let (mut second, third) = (send(2), send(3));
+    let mut second = send(2);
+    let third = send(3);
     tokio::task::yield_now().await;
     clock.advance(Duration::from_millis(400));
     assert_eq!(error(first.await), ErrorCode::COORDINATOR_NOT_AVAILABLE);
@@ -269,10 +271,13 @@ impl Coordinator for CallingCoordinator {
 async fn shard_passes_call_responses_to_the_coordinator() {
     let (shard, inbox) = CoordinatorShard::new(CallingCoordinator::default(), partition(), ManualClock::new(NOW));
     // The first call gets its response only after the second.
-    let (second, answered) = (Arc::new(Notify::new()), Arc::new(Notify::new()));
-    let (may_answer, has_answered) = (second.clone(), answered.clone());
+    let second = Arc::new(Notify::new());
+    let answered = Arc::new(Notify::new());
+    let may_answer = second.clone();
+    let has_answered = answered.clone();
     let send = move |number: u32| {
-        let (may_answer, has_answered) = (may_answer.clone(), has_answered.clone());
+        let may_answer = may_answer.clone();
+        let has_answered = has_answered.clone();
         async move {
             if number == 1 {
                 may_answer.notified().await
@@ -286,7 +291,8 @@ async fn shard_passes_call_responses_to_the_coordinator() {
     let ask = |number| {
         shard.ask(PendingRequestId(number), |coordinator, token, _| coordinator.ask(token.into(), number as u32))
     };
-    let (first, last) = (ask(1), ask(2));
+    let first = ask(1);
+    let last = ask(2);
     answered.notified().await;
     assert_eq!(last.await, Ok(20));
     second.notify_one();

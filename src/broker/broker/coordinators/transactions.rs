@@ -136,7 +136,8 @@ impl TransactionCoordinator {
     /// # Errors
     /// A partition cannot be loaded.
     pub(crate) async fn list(&self, filter: &TransactionFilter) -> Result<Vec<ListedTransaction>, ErrorCode> {
-        let (now, mut listed) = (self.metadata.node.clock.now(), Vec::new());
+        let now = self.metadata.node.clock.now();
+        let mut listed = Vec::new();
         for shard in self.runtime.shards_in_use().await? {
             // A partition that has just moved to another broker is listed there.
             listed.extend(shard.look(|shard| shard.list(filter, now)).unwrap_or_default());

@@ -297,7 +297,8 @@ impl FollowerFetchSessions {
         // Wake the previous request if it is still waiting.
         session.marks.wake();
         session.apply_request(listed, forgotten);
-        let (marks, next_epoch) = (session.marks.clone(), session.epoch);
+        let marks = session.marks.clone();
+        let next_epoch = session.epoch;
         drop(session);
         Ok(FollowerFetchContext { session_id, session: shared_session, marks, next_epoch })
     }
@@ -371,7 +372,8 @@ mod tests {
     /// Examines the due partitions, records the same response for all of them, and returns their indexes and fetch
     /// offsets.
     fn examine_partitions(fetch_context: &FollowerFetchContext, next: PartitionFetchPriority) -> Vec<(i32, Offset)> {
-        let (mut examined, mut replies) = (Vec::new(), HashMap::new());
+        let mut examined = Vec::new();
+        let mut replies = HashMap::new();
         fetch_context.examine_partitions(|entry| {
             entry.begin();
             examined.push((entry.key.1, entry.target.fetch_offset));
@@ -384,7 +386,8 @@ mod tests {
 
     #[test]
     fn request_examines_listed_partitions_then_only_changed_partitions() {
-        let (sessions, partitions) = (FollowerFetchSessions::new(10), partitions());
+        let sessions = FollowerFetchSessions::new(10);
+        let partitions = partitions();
         let first = sessions.open(named(&partitions, 0), NOW).unwrap();
         assert_eq!(examine_partitions(&first, PartitionFetchPriority::Idle), [(0, 0), (1, 0)]);
 
@@ -407,7 +410,8 @@ mod tests {
 
     #[test]
     fn partitions_that_returned_records_come_last() {
-        let (sessions, partitions) = (FollowerFetchSessions::new(10), partitions());
+        let sessions = FollowerFetchSessions::new(10);
+        let partitions = partitions();
         let first = sessions.open(named(&partitions, 0), NOW).unwrap();
         let mut replies = HashMap::new();
         first.examine_partitions(|entry| {
@@ -422,7 +426,8 @@ mod tests {
 
     #[test]
     fn superseded_request_leaves_its_partitions_to_the_next_request() {
-        let (sessions, partitions) = (FollowerFetchSessions::new(10), partitions());
+        let sessions = FollowerFetchSessions::new(10);
+        let partitions = partitions();
         let first = sessions.open(named(&partitions[..1], 0), NOW).unwrap();
         let second = sessions.next_context((first.session_id, 1), named(&partitions[1..], 0), &[], NOW).unwrap();
         assert!(first.is_overtaken() && !second.is_overtaken());
@@ -433,7 +438,8 @@ mod tests {
     #[test]
     fn a_recreated_partition_is_watched_again() {
         let sessions = FollowerFetchSessions::new(10);
-        let (old, new) = (partitions(), partitions());
+        let old = partitions();
+        let new = partitions();
         let first = sessions.open(named(&old[..1], 7), NOW).unwrap();
         examine_partitions(&first, PartitionFetchPriority::Idle);
         let second = sessions.next_context((first.session_id, 1), named(&new[..1], 0), &[], NOW).unwrap();

@@ -22,7 +22,8 @@ pub(super) async fn handle(
     if !metadata.is_active_controller() {
         return refuse(ErrorCode::NOT_CONTROLLER);
     }
-    let (id, epoch) = (request.broker_id, request.broker_epoch);
+    let id = request.broker_id;
+    let epoch = request.broker_epoch;
     let decide = move |image: &MetadataImage| {
         if image.broker(id).is_none_or(|broker| broker.epoch != epoch) {
             let message = format!("broker {id} is not registered at epoch {epoch}");

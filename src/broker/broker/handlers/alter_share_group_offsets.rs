@@ -26,7 +26,8 @@ pub(super) async fn handle(
     request: AlterShareGroupOffsetsRequest,
 ) -> ApiHandlerOutcome<AlterShareGroupOffsetsResponse> {
     let group_id = request.group_id;
-    let (mut moved, mut topics) = (Vec::new(), BTreeMap::<Str, (Uuid, Vec<(i32, ErrorCode)>)>::new());
+    let mut moved = Vec::new();
+    let mut topics = BTreeMap::<Str, (Uuid, Vec<(i32, ErrorCode)>)>::new();
     for topic in request.topics {
         let known = groups
             .metadata

@@ -97,7 +97,8 @@ mod tests {
     fn only_time_spent_polling_is_measured() {
         let clock = ManualClock::new(0);
         let busy = Arc::new(RequestQuotaTimer::with_limit(clock.clone(), None));
-        let (own, working) = (busy.clone(), clock.clone());
+        let own = busy.clone();
+        let working = clock.clone();
         let mut is_first = true;
         let reply: ResponseActionFuture = Box::pin(poll_fn(move |_| {
             working.advance(Duration::from_millis(3));

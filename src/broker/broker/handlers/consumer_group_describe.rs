@@ -62,7 +62,8 @@ fn may_describe_topics(context: &RequestContext, group: &ConsumerGroup) -> bool 
 fn describe(group: &ConsumerGroup, image: &MetadataImage, assignors: &[ServerSideAssignor]) -> DescribedGroup {
     let member =
         |(id, member): (&String, &Arc<strandline_coordinator::groups::consumer::group::ConsumerGroupMember>)| {
-            let (subscription, current) = (&member.subscription, &member.current);
+            let subscription = &member.subscription;
+            let current = &member.current;
             let mut held = PartitionsByTopic::new();
             for (topic, partition) in current.assigned.keys().chain(current.revoked.keys()) {
                 held.entry(*topic).or_default().insert(*partition);

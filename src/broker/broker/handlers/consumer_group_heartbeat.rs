@@ -50,7 +50,8 @@ pub(super) async fn handle(
     }
     let client = (context.client_id(), context.client_host());
     let heartbeat = to_coordinator(request, context.version, client, Uuid::random());
-    let (group_id, member_id) = (heartbeat.group_id.clone(), Str::from(heartbeat.member_id.as_str()));
+    let group_id = heartbeat.group_id.clone();
+    let member_id = Str::from(heartbeat.member_id.as_str());
     let ask = groups.ask(&group_id, |shard, token, now| {
         groups.metadata.read(|image| {
             let may_describe = |name: &str| context.may_in(image, Operation::Describe, AuthorizerResource::topic(name));

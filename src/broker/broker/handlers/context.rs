@@ -180,7 +180,8 @@ impl RequestContext {
     pub(super) fn authorize(&self, operation: Operation, resource: AuthorizerResource<'_>) -> bool {
         let is_allowed = self.may(operation, resource);
         if !self.allows_all() {
-            let (principal, host) = (self.connection.principal(), self.connection.peer.ip());
+            let principal = self.connection.principal();
+            let host = self.connection.peer.ip();
             let AuthorizerResource { kind, name } = resource;
             match is_allowed {
                 true => tracing::debug!(%principal, %host, %operation, %kind, name, "operation allowed"),

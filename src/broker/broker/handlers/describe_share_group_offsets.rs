@@ -84,7 +84,8 @@ async fn describe(
             .collect(),
     };
     let topics = named.into_iter().map(|(topic_name, (id, partitions))| {
-        let (group_id, states) = (&group_id, &states);
+        let group_id = &group_id;
+        let states = &states;
         async move {
             let is_allowed = context.may(Operation::Describe, AuthorizerResource::topic(&topic_name));
             let topic_id = id.filter(|_| is_allowed).unwrap_or_default();
@@ -130,7 +131,8 @@ fn count(
     context: &RequestContext,
     group: DescribeShareGroupOffsetsRequestGroup,
 ) -> DescribeShareGroupOffsetsResponseGroup {
-    let (group_id, metadata) = (group.group_id, &shares.partitions.metadata);
+    let group_id = group.group_id;
+    let metadata = &shares.partitions.metadata;
     let named = group.topics.into_iter().flatten();
     let allowed = named.filter(|topic| context.may(Operation::Describe, AuthorizerResource::topic(&topic.topic_name)));
     let topics = allowed.filter_map(|topic| {

@@ -50,7 +50,8 @@ pub(super) async fn handle(
             (ErrorCode::NONE, None)
         };
         let credential_infos = if message.is_none() { known.remove(&user).unwrap_or_default() } else { Vec::new() };
-        let (user, error_message) = (Str::from(user), message.map(Str::from));
+        let user = Str::from(user);
+        let error_message = message.map(Str::from);
         results.push(DescribeUserScramCredentialsResult { user, error_code, error_message, credential_infos });
     }
     ApiHandlerOutcome::Reply(DescribeUserScramCredentialsResponse { results, ..Default::default() })

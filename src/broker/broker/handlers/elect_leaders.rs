@@ -35,7 +35,8 @@ pub(super) async fn handle(
         }
     };
     let requested = request.topic_partitions;
-    let (metadata, ends) = (&active_controller.metadata, active_controller.log_ends.clone());
+    let metadata = &active_controller.metadata;
+    let ends = active_controller.log_ends.clone();
     let decide = move |image: &MetadataImage| {
         let ends = ends.lock();
         let mut records: Vec<MetadataRecord> = Vec::new();

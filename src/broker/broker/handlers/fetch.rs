@@ -81,7 +81,8 @@ pub(super) async fn handle(
     context: &RequestContext,
     request: FetchRequest,
 ) -> ApiHandlerOutcome<FetchResponse> {
-    let (clock, metadata) = (&partitions.node.clock, &partitions.metadata);
+    let clock = &partitions.node.clock;
+    let metadata = &partitions.metadata;
     // Join the connection's read queue now, but await the lock only after the session update has woken the previous
     // fetch.
     let mut turn = pin!(maybe_done(tokio::task::unconstrained(context.connection.reading.lock())));
@@ -453,7 +454,9 @@ impl FetchReadParams<'_> {
             read.due = true;
             // Reserve the full limit for this read, so that later partitions get only the remainder.
             read.bytes += from.max_bytes;
-            let (offset, max_bytes, read_committed) = (from.offset, from.max_bytes, from.read_committed);
+            let offset = from.offset;
+            let max_bytes = from.max_bytes;
+            let read_committed = from.read_committed;
             read.remote.push((read.partitions.len(), RemoteFetch { offset, max_bytes, read_committed }));
         }
         // A read_committed consumer gets a list of aborted transactions, even an empty one. Other readers get null,

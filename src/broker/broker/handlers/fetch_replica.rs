@@ -40,7 +40,8 @@ pub(super) async fn handle(
     turn: impl Future<Output = ()>,
 ) -> Option<ApiHandlerOutcome<FetchResponse>> {
     let sessions: &FollowerFetchSessions = context.part();
-    let (session_id, epoch) = (request.session_id, request.session_epoch);
+    let session_id = request.session_id;
+    let epoch = request.session_epoch;
     let known = session_id != 0 && sessions.has(session_id);
     if epoch < 0 || (epoch > 0 && !known) {
         if known {

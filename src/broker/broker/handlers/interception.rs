@@ -39,7 +39,8 @@ pub(super) fn intercepted(
 
 fn intercept(broker: &Arc<Broker>, connection: &Arc<Connection>, frame: &Bytes) -> Option<ResponseActionFuture> {
     let (header, body) = decode_request_header(frame.clone()).ok()?;
-    let (api, version) = (header.api_key, header.api_version);
+    let api = header.api_key;
+    let version = header.api_version;
     let client_id = header.client_id.as_deref().unwrap_or_default();
     if is_broker_client_id(client_id) || !api.spec().served.contains(version) {
         return None;
@@ -58,7 +59,8 @@ fn intercept(broker: &Arc<Broker>, connection: &Arc<Connection>, frame: &Bytes) 
         connection.was_held.store(true, Ordering::Relaxed);
         broker.request_faults().applied(id);
     }
-    let (broker, connection) = (broker.clone(), connection.clone());
+    let broker = broker.clone();
+    let connection = connection.clone();
     let request = InterceptedRequest { broker, connection, header, entry, fault };
     Some(Box::pin(request.answer(frame.clone())))
 }
@@ -86,7 +88,8 @@ struct InterceptedRequest {
 
 impl InterceptedRequest {
     async fn answer(mut self, frame: Bytes) -> ResponseAction {
-        let (broker, connection) = (self.broker.clone(), self.connection.clone());
+        let broker = self.broker.clone();
+        let connection = self.connection.clone();
         let stopping = || ResponseAction::Close("the broker stops while a fault holds a request".to_owned());
         let turn = match connection.was_held.load(Ordering::Relaxed) {
             true => Some(connection.held.lock().await),
@@ -155,7 +158,8 @@ impl InterceptedRequest {
     /// Completes the request's entry in the request log.
     fn record(&self, reply: &ResponseAction) {
         let Some(entry) = self.entry else { return };
-        let (api, version) = (self.header.api_key, self.header.api_version);
+        let api = self.header.api_key;
+        let version = self.header.api_version;
         let response = match reply {
             ResponseAction::Send(frame) | ResponseAction::Mute(Some(frame), _) | ResponseAction::Last(frame, _) => {
                 decode_any_response(api, without_size(frame.clone()), version).ok()

@@ -21,7 +21,8 @@ pub(super) async fn handle(
     context: &RequestContext,
     request: JoinGroupRequest,
 ) -> ApiHandlerOutcome<JoinGroupResponse> {
-    let (group_id, member_id) = (request.group_id.to_string(), request.member_id.to_string());
+    let group_id = request.group_id.to_string();
+    let member_id = request.member_id.to_string();
     let join = to_coordinator(request, context.version, (context.client_id(), context.client_host()), Uuid::random());
     let ask =
         groups.ask(&group_id, |shard, token, now| groups.metadata.read(|image| shard.join(token, join, image, now)));

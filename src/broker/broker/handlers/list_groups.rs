@@ -21,7 +21,8 @@ pub(super) async fn handle(
     request: ListGroupsRequest,
 ) -> ApiHandlerOutcome<ListGroupsResponse> {
     let words = |words: Vec<Str>| words.into_iter().map(String::from).collect::<Vec<_>>();
-    let (states, types) = (words(request.states_filter), words(request.types_filter));
+    let states = words(request.states_filter);
+    let types = words(request.types_filter);
     let listed = match groups.list(&states, &types).await {
         Ok(listed) => listed,
         Err(error_code) => return ApiHandlerOutcome::Reply(ListGroupsResponse { error_code, ..Default::default() }),

@@ -148,7 +148,8 @@ fn execute(broker: &Arc<Broker>, connection: &Arc<Connection>, frame: Bytes) -> 
 /// Routes the request in `frame` to this node or to the active controller.
 fn route(broker: &Arc<Broker>, connection: &Arc<Connection>, frame: Bytes) -> ResponseActionFuture {
     if is_forwarded_frame(&frame) {
-        let (broker, connection) = (broker.clone(), connection.clone());
+        let broker = broker.clone();
+        let connection = connection.clone();
         return Box::pin(async move { own_configs::answer_own_first(&broker, &connection, frame).await });
     }
     answer_here(broker, connection, frame)
@@ -174,7 +175,8 @@ pub(super) fn answer_here(broker: &Arc<Broker>, connection: &Arc<Connection>, fr
         Ok(parts) => parts,
         Err(error) => return close(error.to_string()),
     };
-    let (key, version) = (header.api_key, header.api_version);
+    let key = header.api_key;
+    let version = header.api_version;
     if key.spec().internal && connection.listener == Listener::Client {
         return close(format!(
             "{key} is a request between the nodes of a cluster: it must use a controller's listener"

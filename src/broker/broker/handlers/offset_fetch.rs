@@ -76,7 +76,8 @@ async fn one_group(
         OffsetFetchSelection::Named(topics.collect())
     };
     let topics = request.topics.map_or(OffsetFetchSelection::All, named);
-    let (group_id, require_stable) = (&request.group_id, request.require_stable);
+    let group_id = &request.group_id;
+    let require_stable = request.require_stable;
     match groups.look(group_id, |shard| fetch(shard, group_id, &topics, require_stable)).await {
         Err(error_code) => OffsetFetchResponse { error_code, ..Default::default() },
         Ok(fetched) => {

@@ -52,7 +52,8 @@ fn may_describe_topics(context: &RequestContext, group: &ShareGroup) -> bool {
 
 fn describe(group: &ShareGroup, image: &MetadataImage) -> DescribedGroup {
     let member = |(id, member): (&String, &Arc<ShareMember>)| {
-        let (subscriber, current) = (&member.subscriber, &member.current);
+        let subscriber = &member.subscriber;
+        let current = &member.current;
         // Deleted topics are omitted.
         let topics = current.assigned.iter().filter_map(|(topic_id, partitions)| {
             Some(TopicPartitions {

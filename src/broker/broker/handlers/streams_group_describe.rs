@@ -60,7 +60,8 @@ fn may_describe_topics(context: &RequestContext, group: &StreamsGroup) -> bool {
 
 fn describe(group: &StreamsGroup) -> DescribedGroup {
     let member = |(id, member): (&String, &Arc<StreamsMember>)| {
-        let (thread, current) = (&member.thread, &member.current);
+        let thread = &member.thread;
+        let current = &member.current;
         let text = |text: &Option<String>| text.as_deref().map(Str::from);
         let held = [&current.assigned, &current.revoked];
         let all = |tasks: Vec<&StreamsTaskId>| {

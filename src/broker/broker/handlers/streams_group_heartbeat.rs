@@ -46,7 +46,8 @@ pub(super) async fn handle(
     if let Some(refusal) = request.topology.as_ref().and_then(|topology| check_names(topology, context)) {
         return ApiHandlerOutcome::Reply(error_response(refusal));
     }
-    let (group_id, member_id) = (request.group_id.clone(), request.member_id.clone());
+    let group_id = request.group_id.clone();
+    let member_id = request.member_id.clone();
     let heartbeat = match read(request, context) {
         Ok(heartbeat) => heartbeat,
         Err(refusal) => return ApiHandlerOutcome::Reply(error_response(refusal)),

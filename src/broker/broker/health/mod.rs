@@ -117,7 +117,8 @@ impl HealthMonitor {
     /// Returns the node's current status and problems.
     pub(crate) fn current(&self) -> NodeHealth {
         let LocalPartitions { node, metadata, room, replicas, .. } = &*self.partitions;
-        let (contact, max_age) = (metadata.controller.contact(), max_age(&node.values()));
+        let contact = metadata.controller.contact();
+        let max_age = max_age(&node.values());
         let leadership = metadata.controller.leader().borrow().clone();
         let controller = if leadership.is_us { Some(node.id) } else { leadership.leader.map(|leader| leader.id) };
         let disk_hangs = *node.disk_hangs.borrow() || disk::has_hung_write(node, replicas);
@@ -125,7 +126,8 @@ impl HealthMonitor {
         let CertificateHealthState { presented, refusals, .. } = self.certificates.lock().clone();
         let expiries = presented.iter().filter_map(|(listener, presented)| {
             let first = presented.first_to_expire.as_ref()?;
-            let (subject, left_ms) = (Str::from(&first.subject), first.until.saturating_sub(node.socket_clock.now()));
+            let subject = Str::from(&first.subject);
+            let left_ms = first.until.saturating_sub(node.socket_clock.now());
             Some(CertificateHealth { listener: listener.clone(), subject, left_ms })
         });
         let voter =
@@ -240,7 +242,8 @@ impl HealthMonitor {
     /// resolved.
     pub(crate) async fn watch(self: Arc<Self>) {
         let node = &self.partitions.node;
-        let (mut logged, mut unlisted) = (BTreeSet::new(), 0);
+        let mut logged = BTreeSet::new();
+        let mut unlisted = 0;
         while node.shutdown.unless_begun(node.socket_clock.sleep(CHECK_INTERVAL)).await.is_some() {
             let has_strays = !self.strays.lock().is_empty();
             unlisted = (unlisted + 1) % if has_strays { CHECKS_PER_LISTING.1 } else { CHECKS_PER_LISTING.0 };

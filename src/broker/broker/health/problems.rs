@@ -154,8 +154,11 @@ pub(super) fn find(node_health: &NodeHealth, context: &HealthCheckContext) -> Ve
 
 /// Returns what is wrong and what to do, if the node has a problem with this cause.
 fn describe(cause: HealthProblemCause, node_health: &NodeHealth, context: &HealthCheckContext) -> Option<String> {
-    let (id, dir, max_age) = (node_health.node_id, &node_health.log_dir, context.max_age_ms);
-    let (has_contact, is_controller) = (node_health.contact_age_ms <= max_age, node_health.controller_id == id);
+    let id = node_health.node_id;
+    let dir = &node_health.log_dir;
+    let max_age = context.max_age_ms;
+    let has_contact = node_health.contact_age_ms <= max_age;
+    let is_controller = node_health.controller_id == id;
     let certificate = node_health.certificates.iter().min_by_key(|certificate| certificate.left_ms);
     match cause {
         HealthProblemCause::StoreUnreachable => context.store_error.as_ref().map(|error| {
@@ -164,7 +167,8 @@ fn describe(cause: HealthProblemCause, node_health: &NodeHealth, context: &Healt
         }),
         HealthProblemCause::NoQuorum => (!has_contact).then(|| no_quorum(node_health, max_age)),
         HealthProblemCause::MetadataBehind => (has_contact && !node_health.is_current).then(|| {
-            let (age, lag) = (node_health.metadata_age_ms / 1000, node_health.metadata_lag);
+            let age = node_health.metadata_age_ms / 1000;
+            let lag = node_health.metadata_lag;
             format!("the metadata of node {id} is {age} s old, and {lag} committed entries behind: check its disk and \
                      its log")
         }),
@@ -172,7 +176,8 @@ fn describe(cause: HealthProblemCause, node_health: &NodeHealth, context: &Healt
             format!("the cache disk of node {id} is full, so it rejects records: free up space, or change bucket.cache.dir")
         }),
         HealthProblemCause::DiskFull => context.is_full.then(|| {
-            let (free, reserve) = (node_health.usable_bytes.max(0), node_health.reserve_bytes);
+            let free = node_health.usable_bytes.max(0);
+            let reserve = node_health.reserve_bytes;
             format!(
                 "the disk of node {id} is full, so it rejects writes ({dir} has {free} bytes free, with a reserve of \
                  {reserve}): delete topics, shorten their retention.ms, or enlarge the disk"
@@ -222,7 +227,8 @@ fn describe(cause: HealthProblemCause, node_health: &NodeHealth, context: &Healt
         HealthProblemCause::VoterSilent => {
             let silent: Vec<_> = node_health.voters.iter().filter(|voter| voter.silence_ms > max_age).collect();
             let min_silence_secs = silent.iter().map(|voter| voter.silence_ms / 1000).min().filter(|_| is_controller)?;
-            let (all, names) = (node_health.voters.len(), voters(silent.iter().map(|voter| voter.id)));
+            let all = node_health.voters.len();
+            let names = voters(silent.iter().map(|voter| voter.id));
             Some(format!(
                 "controller {id} has had no response from {names} for {min_silence_secs} s, so {} of {all} voters are left: \
                  start the stopped nodes, or check the network and their DNS records",
@@ -283,10 +289,8 @@ fn no_quorum(node_health: &NodeHealth, max_age: i64) -> String {
     let contacted = node_health.voters.iter().filter(|voter| voter.id != node_health.node_id && voter.silence_ms >= 0);
     // The first requests are sent shortly after the last contact.
     let (silent, reached): (Vec<_>, Vec<_>) = contacted.partition(|voter| voter.silence_ms > max_age / 2);
-    let (silent_names, reached_names) = (
-        voters(silent.iter().map(|voter_health| voter_health.id)),
-        voters(reached.iter().map(|voter_health| voter_health.id)),
-    );
+    let silent_names = voters(silent.iter().map(|voter_health| voter_health.id));
+    let reached_names = voters(reached.iter().map(|voter_health| voter_health.id));
     let advice = match (silent.is_empty(), reached.is_empty()) {
         (true, _) => {
             "no controller sends it the metadata log. Check the logs of the voters, and that DNS gives them this \
@@ -303,7 +307,8 @@ fn no_quorum(node_health: &NodeHealth, max_age: i64) -> String {
             )
         }
     };
-    let (id, age) = (node_health.node_id, node_health.contact_age_ms / 1000);
+    let id = node_health.node_id;
+    let age = node_health.contact_age_ms / 1000;
     format!(
         "node {id} has had no contact with the metadata quorum for {age} s, so its metadata may be outdated: {advice}"
     )

@@ -181,7 +181,8 @@ impl ClusterMetadata {
         updates: Vec<plan::FeatureUpdate>,
         validate_only: bool,
     ) -> MetadataChangeResult<()> {
-        let (node, min_isr) = (self.node.id, self.node.properties.get(broker::MIN_INSYNC_REPLICAS));
+        let node = self.node.id;
+        let min_isr = self.node.properties.get(broker::MIN_INSYNC_REPLICAS);
         let decide = move |image: &MetadataImage| {
             plan::update_features(image, node, &updates, min_isr).map(|records| ((), records))
         };

@@ -125,7 +125,8 @@ impl GroupLagCalculator<'_> {
                     let Some(topic) = image.topic(&id.topic) else { continue };
                     let Some(partition) = image.partition(&id.topic, id.partition) else { continue };
                     let is_here = partition.replicas.contains(&self.partitions.node.id);
-                    let (topic_id, leader) = (topic.id, partition.leader);
+                    let topic_id = topic.id;
+                    let leader = partition.leader;
                     let progress =
                         PartitionCommittedOffsets { topic_id, leader, is_here, end: None, unread: BTreeMap::new() };
                     partitions.insert(id.clone(), progress);
@@ -186,7 +187,8 @@ impl GroupLagCalculator<'_> {
             }
             // `find` logs its own failures.
             let Ok(partition) = self.partitions.find(&id.topic, id.partition).await else { continue };
-            let (log, end) = (partition.log_reader(), progress.end.unwrap_or(0));
+            let log = partition.log_reader();
+            let end = progress.end.unwrap_or(0);
             for (committed, offset) in missing {
                 let offset = offset.max(partition.local_log_start_offset());
                 // Without transactions, reading the first batch is enough.

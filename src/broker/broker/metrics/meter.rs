@@ -75,7 +75,9 @@ impl RequestMetricsRecorder {
     /// Records the request once its reply is ready. Time spent polling `reply` counts as local processing time.
     pub(crate) fn measure(self: Arc<RequestMetricsRecorder>, mut reply: ResponseActionFuture) -> ResponseActionFuture {
         Box::pin(async move {
-            let (mut begun, mut ended, mut local) = (None, Duration::ZERO, Duration::ZERO);
+            let mut begun = None;
+            let mut ended = Duration::ZERO;
+            let mut local = Duration::ZERO;
             let reply = poll_fn(|context| {
                 let resumed = self.clock.monotonic();
                 begun.get_or_insert(resumed);
@@ -131,7 +133,8 @@ mod tests {
 
     #[test]
     fn slow_poll_counts_as_stall_but_waiting_does_not() {
-        let (clock, metrics) = (ManualClock::new(0), Metrics::counting());
+        let clock = ManualClock::new(0);
+        let metrics = Metrics::counting();
         let meter = RequestMetricsRecorder {
             metrics: metrics.clone(),
             clock: clock.clone(),
@@ -140,7 +143,8 @@ mod tests {
             queued: Duration::ZERO,
             is_of_follower: AtomicBool::new(false),
         };
-        let (working, mut turns) = (clock.clone(), [50, 51, 1].into_iter());
+        let working = clock.clone();
+        let mut turns = [50, 51, 1].into_iter();
         let mut measured = Arc::new(meter).measure(Box::pin(poll_fn(move |_| {
             working.advance(Duration::from_millis(turns.next().unwrap()));
             Poll::Pending

@@ -70,9 +70,11 @@ impl Broker {
             let finder = GroupLagCalculator { partitions: &self.partitions, broker_channel: &self.other_brokers };
             let lags = Arc::new(finder.find(&groups, &known).await);
             *known = lags.clone();
-            let (partitions, telemetry, tables) =
-                (self.partitions.clone(), self.telemetry.clone(), self.tables.clone());
-            let (shares, health) = (self.shares.clone(), self.health());
+            let partitions = self.partitions.clone();
+            let telemetry = self.telemetry.clone();
+            let tables = self.tables.clone();
+            let shares = self.shares.clone();
+            let health = self.health();
             let reading = self.node.shutdown.blocking(move || {
                 let mut samples = MetricSamples::default();
                 add_node(&partitions.node, &health, &mut samples);

@@ -74,7 +74,8 @@ impl LocalPartitions {
         samples.add(Metric::ReplicaRepairs, &[], self.replicas.repair_count());
         samples.add(Metric::ScrubbedBytes, &[], self.replicas.scrubbed_bytes());
 
-        let (node, default_min_isr) = (self.node.id, self.node.values().get(key::MIN_INSYNC_REPLICAS));
+        let node = self.node.id;
+        let default_min_isr = self.node.values().get(key::MIN_INSYNC_REPLICAS);
         let is_controller = self.metadata.is_active_controller();
         let mut topics: Vec<TopicMetricsInput> = self.metadata.read(|image| {
             image.topics().map(|topic| TopicMetricsInput::from_image(image, topic, default_min_isr, node)).collect()

@@ -68,7 +68,8 @@ impl LocalPartitions {
             return Err(ErrorCode::NOT_LEADER_OR_FOLLOWER);
         }
         let start = self.start_of(&spec).await?;
-        let (id, partitions) = (spec.id.clone(), self.clone());
+        let id = spec.id.clone();
+        let partitions = self.clone();
         let opening = self.node.shutdown.blocking(move || {
             let current = || {
                 let current = partitions.metadata.read(|image| partitions.spec(image, &spec.id.topic, index));
@@ -89,7 +90,8 @@ impl LocalPartitions {
 
     /// Waits for partitions that are being opened, because they may have read the metadata before the last change.
     pub(super) async fn until_opened(&self) {
-        let (begun, replicas) = (self.replicas.being_opened(), self.replicas.clone());
+        let begun = self.replicas.being_opened();
+        let replicas = self.replicas.clone();
         if !begun.is_empty() {
             self.node.shutdown.blocking(move || replicas.until_opened(&begun)).await;
         }
@@ -223,7 +225,8 @@ impl LocalPartitions {
     /// Removes the directories of deleted topics, and marks directories that are not partitions of this cluster as
     /// strays. Call this only once the image has caught up.
     pub(super) async fn set_strays_aside(&self) {
-        let (replicas, metadata) = (self.replicas.clone(), self.metadata.clone());
+        let replicas = self.replicas.clone();
+        let metadata = self.metadata.clone();
         let cleanup = self.node.shutdown.blocking(move || {
             replicas.remove_deleted(|topic_id| metadata.controller.has_deleted(topic_id))?;
             replicas.set_strays_aside(|id, topic_id| {

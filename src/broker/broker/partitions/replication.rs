@@ -44,7 +44,8 @@ pub(crate) fn start(
     });
     replicas.set_throttle_rates(throttle_rates(&values));
     replicas.set_max_lag(millis(values.get(key::REPLICA_LAG_TIME_MAX_MS)));
-    let (local, broker_channel) = (node.clone(), broker_channel.clone());
+    let local = node.clone();
+    let broker_channel = broker_channel.clone();
     replicas.start_fetchers(FetcherOptions {
         local: node.id,
         local_epoch: Arc::new(move || local.epoch()),
@@ -56,7 +57,8 @@ pub(crate) fn start(
         socket_timeout: millis(values.get(key::REPLICA_SOCKET_TIMEOUT_MS)),
         old_records: partitions.remote_segments.clone().map(|segments| RemoteLogSource {
             start_behind: Arc::new(move |partition, offset| {
-                let (segments, partition) = (segments.clone(), partition.clone());
+                let segments = segments.clone();
+                let partition = partition.clone();
                 Box::pin(async move { segments.start_behind(&partition, offset).await })
             }),
             skips_tiered_records: values.get(key::FOLLOWER_FETCH_LAST_TIERED_OFFSET_ENABLE),

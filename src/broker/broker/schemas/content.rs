@@ -61,7 +61,8 @@ impl SchemaRegistryState {
     /// Applies newly committed records.
     fn replay(&self, partition: &Partition) -> Result<(), SchemaTopicReplayError> {
         let state = &mut *self.0.write();
-        let (start, end) = (partition.local_log_start_offset(), partition.high_watermark());
+        let start = partition.local_log_start_offset();
+        let end = partition.high_watermark();
         // The topic was recreated, or an unclean election truncated the log.
         let is_other = state.topic_id != partition.topic_id() || state.next > partition.log_end_offset();
         if is_other || state.next < start {
@@ -106,7 +107,8 @@ impl SchemaRegistry {
         if !self.content.is_behind(partition) {
             return Ok(());
         }
-        let (content, replica) = (self.content.clone(), partition.clone());
+        let content = self.content.clone();
+        let replica = partition.clone();
         match self.node.shutdown.blocking(move || content.replay(&replica)).await {
             Some(Ok(())) => Ok(()),
             Some(Err(error)) => {

@@ -59,13 +59,16 @@ impl SchemaRegistry {
             if !partition.is_leader() {
                 return Err(ErrorCode::NOT_LEADER_OR_FOLLOWER);
             }
-            let (epoch, end) = (partition.leader_epoch(), partition.log_end_offset());
+            let epoch = partition.leader_epoch();
+            let end = partition.log_end_offset();
             let refusal = partition.mirror_refusal();
             if partition.high_watermark() < end && refusal.is_none() {
                 self.append(&partition, vec![(NOOP_KEY.to_vec(), None)]).await?;
             }
             self.catch_up(&partition).await?;
-            let (content, operation, end) = (self.content.clone(), operation.clone(), partition.log_end_offset());
+            let content = self.content.clone();
+            let operation = operation.clone();
+            let end = partition.log_end_offset();
             let deciding = self.node.shutdown.blocking(move || content.read(|image| image.decide(&operation)));
             let decision = match deciding.await {
                 Some(Ok(decision)) => decision,

@@ -222,7 +222,8 @@ impl SchemaRegistry {
             self.content.clear();
         }
         let environment = RegistryEnvironment { cluster_id: self.node.cluster_id.to_string() };
-        let (content, operation) = (self.content.clone(), operation.clone());
+        let content = self.content.clone();
+        let operation = operation.clone();
         // Comparing schemas can be slow, so use a blocking thread.
         let reading = self.node.shutdown.blocking(move || content.read(|image| image.read(&operation, &environment)));
         reading.await.ok_or(ErrorCode::KAFKA_STORAGE_ERROR)

@@ -60,9 +60,11 @@ impl SharePartitionManager {
     /// dead-letter topic.
     pub(super) async fn write_dead_letters(&self, leader: &SharePartitionLeader, letters: DeadLetterRange) {
         let (mut backoff, max_backoff) = RETRY_BACKOFF;
-        let (mut next, mut reported) = (letters.first, None);
+        let mut next = letters.first;
+        let mut reported = None;
         // The current batch size limit, and whether the next dead letter is too large with its key and value.
-        let (mut count, mut is_too_large) = (MAX_BATCH_RECORDS, false);
+        let mut count = MAX_BATCH_RECORDS;
+        let mut is_too_large = false;
         while next <= letters.last {
             let values = self.group_values(&leader.key.group_id);
             let Some(name) = self.dead_letter_topic(&values) else { return };
@@ -89,14 +91,16 @@ impl SharePartitionManager {
                     is_too_large = after == next + 1;
                     count = ((after - next) / 2).max(1);
                     if is_too_large {
-                        let (group, partition) = (&leader.key.group_id, leader.partition.id());
+                        let group = &leader.key.group_id;
+                        let partition = leader.partition.id();
                         tracing::warn!(group, %partition, offset = next, topic = name, "a dead-letter record lacks the key and value of the original: they exceed max.message.bytes");
                     }
                     continue;
                 }
                 Err(obstacle) => {
                     if reported.as_ref() != Some(&obstacle) {
-                        let (group, partition) = (&leader.key.group_id, leader.partition.id());
+                        let group = &leader.key.group_id;
+                        let partition = leader.partition.id();
                         tracing::warn!(group, %partition, offset = next, topic = name, %obstacle, "a dead-letter record could not be written yet");
                     }
                     reported = Some(obstacle);
@@ -181,8 +185,10 @@ impl SharePartitionManager {
             true => "Offset rejected by client.",
             false => "Offset delivery count exceeded the threshold.",
         };
-        let (now, id) = (self.node.clock.now(), leader.partition.id());
-        let (partition, count) = (id.partition.to_string(), count.to_string());
+        let now = self.node.clock.now();
+        let id = leader.partition.id();
+        let partition = id.partition.to_string();
+        let count = count.to_string();
         let mut builder = BatchBuilder::new(BatchOptions::default());
         let mut next = first;
         let mut add = |offset: Offset, key: Option<&[u8]>, value: Option<&[u8]>| {

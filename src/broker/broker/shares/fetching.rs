@@ -105,8 +105,10 @@ impl SharePartitionManager {
         fetch: &ShareFetch<'_>,
         min_bytes: usize,
     ) -> (Vec<ShareFetchPartitionResult>, Vec<Arc<SharePartitionLeader>>) {
-        let (mut deliveries, mut leaders) = (Vec::new(), Vec::with_capacity(fetch.partitions.len()));
-        let (mut records, mut bytes) = (fetch.wanted.records, fetch.max_bytes);
+        let mut deliveries = Vec::new();
+        let mut leaders = Vec::with_capacity(fetch.partitions.len());
+        let mut records = fetch.wanted.records;
+        let mut bytes = fetch.max_bytes;
         let clock = &self.node.socket_clock;
         let deadline = clock.monotonic() + WAIT_WITH_OTHERS;
         for partition in fetch.partitions {

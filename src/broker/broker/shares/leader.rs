@@ -427,7 +427,8 @@ impl SharePartitionLeader {
 
     /// Expires record locks as their deadlines pass.
     async fn expire_locks(self: Arc<Self>, shares: Arc<SharePartitionManager>) {
-        let (clock, shutdown) = (shares.node.clock.clone(), shares.node.shutdown.clone());
+        let clock = shares.node.clock.clone();
+        let shutdown = shares.node.shutdown.clone();
         drop(shares);
         let mut turn = None;
         while !self.has_ended() {
@@ -515,7 +516,8 @@ impl Iterator for &mut ShareFetchBatchIter<'_> {
     fn next(&mut self) -> Option<ShareFetchBatchInfo> {
         // The log has already validated its batches, but a read may truncate the last batch.
         let batch = self.batches.next()?.ok()?;
-        let (first, last) = (batch.base_offset(), batch.last_offset());
+        let first = batch.base_offset();
+        let last = batch.last_offset();
         self.seen.push((first, last, self.batches.position()));
         let is_aborted = batch.is_transactional()
             && self.aborted.iter().any(|txn| {

@@ -58,7 +58,8 @@ impl ClientMetricsManager {
     /// Reloads the subscriptions from the metadata.
     pub(super) fn subscriptions_changed(&self) {
         let mut subscriptions = self.subscriptions.write();
-        let (broker, version) = (self.metadata.node.values(), subscriptions.version() + 1);
+        let broker = self.metadata.node.values();
+        let version = subscriptions.version() + 1;
         *subscriptions =
             Arc::new(self.metadata.read(|image| ClientMetricsSubscriptions::read(image, &broker, version)));
     }
@@ -90,7 +91,8 @@ impl ClientMetricsManager {
         sender: &TelemetryClientAttributes,
         request: &PushTelemetryRequest,
     ) -> Result<(), ErrorCode> {
-        let (instance, metrics) = (request.client_instance_id, &request.metrics);
+        let instance = request.client_instance_id;
+        let metrics = &request.metrics;
         if instance.is_zero() || instance == Uuid::METADATA_TOPIC {
             return Err(ErrorCode::INVALID_REQUEST);
         }
@@ -142,7 +144,8 @@ impl ClientMetricsManager {
         let mut count = 0;
         for (instance, client) in clients.all(self.metadata.node.socket_clock.monotonic()) {
             count += 1;
-            let (id, instance) = (client.sender.client_id.as_str(), instance.to_string());
+            let id = client.sender.client_id.as_str();
+            let instance = instance.to_string();
             let software = format!("{} {}", client.sender.software.0, client.sender.software.1);
             samples.add(Metric::ClientInfo, &[id, &instance, software.trim(), &client.attributes], 1);
             for ((metric, attributes), value) in &client.values {

@@ -65,7 +65,8 @@ pub(super) fn read<'a>(
 }
 
 fn read_metric<'a>(metric: &'a [u8], each: &mut dyn FnMut(OtlpDataPoint<'a>)) -> Result<(), OtlpDecodeError> {
-    let (mut name, mut data) = ("", None);
+    let mut name = "";
+    let mut data = None;
     for field in fields(metric) {
         match field? {
             (1, Field::Bytes(text)) => name = utf8(text)?,
@@ -74,7 +75,8 @@ fn read_metric<'a>(metric: &'a [u8], each: &mut dyn FnMut(OtlpDataPoint<'a>)) ->
         }
     }
     let Some((is_sum, data)) = data else { return Ok(()) };
-    let (mut is_delta, mut is_monotonic) = (false, false);
+    let mut is_delta = false;
+    let mut is_monotonic = false;
     for field in fields(data) {
         match field? {
             (2, Field::Varint(temporality)) => is_delta = is_sum && temporality == DELTA,
@@ -83,7 +85,8 @@ fn read_metric<'a>(metric: &'a [u8], each: &mut dyn FnMut(OtlpDataPoint<'a>)) ->
         }
     }
     for point in submessages(data, 1) {
-        let (point, mut value) = (point?, None);
+        let point = point?;
+        let mut value = None;
         for field in fields(point) {
             match field? {
                 (4, Field::Fixed64(bits)) => value = Some(f64::from_bits(bits)),
@@ -102,7 +105,8 @@ fn read_metric<'a>(metric: &'a [u8], each: &mut dyn FnMut(OtlpDataPoint<'a>)) ->
 fn attributes<'a>(message: &'a [u8], number: u32) -> Result<OtlpAttributes<'a>, OtlpDecodeError> {
     let mut attributes = Vec::new();
     for pair in submessages(message, number) {
-        let (mut key, mut value) = ("", Cow::Borrowed(""));
+        let mut key = "";
+        let mut value = Cow::Borrowed("");
         for field in fields(pair?) {
             match field? {
                 (1, Field::Bytes(text)) => key = utf8(text)?,

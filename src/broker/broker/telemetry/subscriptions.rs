@@ -112,7 +112,8 @@ impl ClientMetricsSubscriptions {
                 .iter()
                 .all(|(attribute, pattern)| pattern.is_match(&sender.value(*attribute, instance)))
         };
-        let (mut metrics, mut interval_ms) = (Vec::new(), self.default_interval_ms);
+        let mut metrics = Vec::new();
+        let mut interval_ms = self.default_interval_ms;
         for subscription in self.all.iter().filter(matches) {
             metrics.extend(subscription.metrics.iter().cloned());
             interval_ms = interval_ms.min(subscription.interval_ms);

@@ -75,7 +75,8 @@ fn requested_metrics_merge_all_matching_subscriptions() {
 fn client_may_push_once_per_interval() {
     let seconds = Duration::from_secs;
     let subscriptions = subscriptions(1, &[("all", "metrics", "*"), ("all", "interval.ms", "10000")]);
-    let (mut clients, sender) = (TelemetryClients::default(), sender("a", 1));
+    let mut clients = TelemetryClients::default();
+    let sender = sender("a", 1);
     let requested = clients.get(INSTANCE_ID, &sender, &subscriptions, seconds(1)).unwrap();
     let id = requested.subscription_id;
     let mut send = |push, at| clients.push(push, &sender, &subscriptions, seconds(at));
@@ -96,7 +97,9 @@ fn client_may_push_once_per_interval() {
 
 #[test]
 fn changed_subscriptions_apply_immediately() {
-    let (mut clients, sender, now) = (TelemetryClients::default(), sender("a", 1), Duration::from_secs(1));
+    let mut clients = TelemetryClients::default();
+    let sender = sender("a", 1);
+    let now = Duration::from_secs(1);
     let before = clients.get(INSTANCE_ID, &sender, &subscriptions(1, &[]), now).unwrap();
     assert_eq!((before.metrics.len(), before.interval_ms), (0, 300_000));
     let changed = subscriptions(2, &[("all", "metrics", "*")]);
@@ -109,7 +112,8 @@ fn changed_subscriptions_apply_immediately() {
 
 #[test]
 fn counter_deltas_accumulate_until_client_is_evicted() {
-    let (mut clients, now) = (TelemetryClients::default(), Duration::from_secs(1));
+    let mut clients = TelemetryClients::default();
+    let now = Duration::from_secs(1);
     let subscriptions = subscriptions(1, &[]);
     clients.get(INSTANCE_ID, &sender("a", 1), &subscriptions, now).unwrap();
     let bytes =
@@ -136,7 +140,8 @@ fn counter_deltas_accumulate_until_client_is_evicted() {
 
 #[test]
 fn values_beyond_per_client_limits_are_dropped() {
-    let (mut clients, now) = (TelemetryClients::default(), Duration::from_secs(1));
+    let mut clients = TelemetryClients::default();
+    let now = Duration::from_secs(1);
     clients.get(INSTANCE_ID, &sender("a", 1), &subscriptions(1, &[]), now).unwrap();
     let many: Vec<u8> =
         (0..MAX_VALUES_PER_CLIENT + 5).flat_map(|node| message("m", &node.to_string(), 1.0, true)).collect();

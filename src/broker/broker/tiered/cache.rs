@@ -121,7 +121,9 @@ impl RemoteSegmentCache {
             chunk.used = now;
             return chunk.loading.clone();
         }
-        let (shared, bytes, task_key) = (self.shared.clone(), range.end - range.start, key.clone());
+        let shared = self.shared.clone();
+        let bytes = range.end - range.start;
+        let task_key = key.clone();
         let loading = loading::spawn(&self.shared.shutdown, async move {
             let loaded = shared.fetch(&task_key.0, range).await;
             if loaded.is_err() {
@@ -189,7 +191,8 @@ impl RemoteSegmentCacheInner {
         object: &str,
         range: Range<u64>,
     ) -> Result<Arc<OnDiskSegmentChunk>, RemoteStorageError> {
-        let (read, shared) = (self.request(object, range).await?, self.clone());
+        let read = self.request(object, range).await?;
+        let shared = self.clone();
         let stored = self.shutdown.blocking(move || shared.on_disk.store(&read)).await;
         Ok(stored.unwrap_or_else(|| Err(loading::stopping()))?)
     }
@@ -202,7 +205,8 @@ impl SegmentReader for RemoteSegmentCache {
         range: Range<u64>,
     ) -> BoxFuture<'a, Result<Bytes, RemoteStorageError>> {
         Box::pin(async move {
-            let (object, start) = (&segment.object, range.start - range.start % CHUNK_BYTES);
+            let object = &segment.object;
+            let start = range.start - range.start % CHUNK_BYTES;
             if self.shared.files.is_folder()
                 && !self.has(object, start)
                 && let Some(bytes) = self.read_directory(segment, range.clone()).await?

@@ -37,7 +37,8 @@ enum TieringTrigger {
 pub(crate) fn start(partitions: &Arc<LocalPartitions>) {
     let Some(remote_segments) = partitions.remote_segments.clone() else { return };
     let partitions = partitions.clone();
-    let (clock, shutdown) = (remote_segments.node.clock.clone(), remote_segments.node.shutdown.clone());
+    let clock = remote_segments.node.clock.clone();
+    let shutdown = remote_segments.node.shutdown.clone();
     let mut turn = clock.busy();
     shutdown.clone().spawn(async move {
         loop {
@@ -49,7 +50,8 @@ pub(crate) fn start(partitions: &Arc<LocalPartitions>) {
                 () = shutdown.begun() => return,
             };
             remote_segments.examine(&partitions);
-            let (deleting, busy) = (remote_segments.clone(), clock.busy());
+            let deleting = remote_segments.clone();
+            let busy = clock.busy();
             shutdown.spawn(async move {
                 tokio::select! {
                     () = deleting.delete_topics() => {}
@@ -133,8 +135,9 @@ impl RemoteSegments {
     /// Spawns a tiering task for each partition that needs one.
     fn examine(self: &Arc<Self>, partitions: &Arc<LocalPartitions>) {
         for id in self.unopened(partitions) {
-            let (remote_segments, partitions, turn) =
-                (self.clone(), partitions.clone(), Mutex::new(Some(self.node.clock.busy())));
+            let remote_segments = self.clone();
+            let partitions = partitions.clone();
+            let turn = Mutex::new(Some(self.node.clock.busy()));
             self.node.shutdown.spawn(async move {
                 let work = async {
                     // `find` logs its own failures, and the next round retries.
@@ -151,8 +154,9 @@ impl RemoteSegments {
             if !is_tiered && !must_delete {
                 continue;
             }
-            let (remote_segments, partitions, turn) =
-                (self.clone(), partitions.clone(), Mutex::new(Some(self.node.clock.busy())));
+            let remote_segments = self.clone();
+            let partitions = partitions.clone();
+            let turn = Mutex::new(Some(self.node.clock.busy()));
             self.node.shutdown.spawn(async move {
                 tokio::select! {
                     () = remote_segments.work_on(&partitions, &partition, &turn, TieringTrigger::Periodic) => {}
@@ -181,7 +185,8 @@ impl RemoteSegments {
 
     /// Returns whether a topic's objects must be deleted once it is no longer tiered (`remote.log.delete.on.disable`).
     fn is_to_be_deleted(&self, partition: &Partition) -> bool {
-        let (topic, key) = (&partition.id().topic, topic_key::REMOTE_LOG_DELETE_ON_DISABLE);
+        let topic = &partition.id().topic;
+        let key = topic_key::REMOTE_LOG_DELETE_ON_DISABLE;
         let configured =
             |image: &strandline_metadata::MetadataImage| image.configs(ResourceType::Topic, topic).is_some();
         self.metadata
@@ -367,7 +372,9 @@ impl RemoteSegments {
             }
             TieringTask::Copy(from) => match self.copy(partition, *from, turn).await {
                 Ok(segment) => {
-                    let (start, end, bytes) = (segment.start, segment.end, segment.bytes);
+                    let start = segment.start;
+                    let end = segment.end;
+                    let bytes = segment.bytes;
                     tracing::debug!(partition = %id, start, end, bytes, "copied a segment to the object store");
                     TieringTaskOutcome::Copied(segment)
                 }
@@ -422,7 +429,8 @@ impl RemoteSegments {
         // Verify the store first. If a segment went to the wrong store and the correct store then returned, its state
         // would reference a missing object.
         self.checkpoint.confirm().await.map_err(|error| (None, error.to_string()))?;
-        let (name, epoch) = (self.states.name(partition.id(), partition.topic_id()), partition.leader_epoch());
+        let name = self.states.name(partition.id(), partition.topic_id());
+        let epoch = partition.leader_epoch();
         let reading = self.node.shutdown.blocking(move || {
             let closed = job.read().map_err(|error| error.to_string())?;
             let object = name.segment(closed.start, closed.end, epoch);

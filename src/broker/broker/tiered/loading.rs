@@ -20,7 +20,8 @@ pub(super) fn spawn<T: Clone + Send + 'static>(
     shutdown: &Shutdown,
     read: impl Future<Output = Result<T, RemoteStorageError>> + Send + 'static,
 ) -> SharedRemoteReadFuture<T> {
-    let ((sender, receiver), stop) = (oneshot::channel(), shutdown.clone());
+    let (sender, receiver) = oneshot::channel();
+    let stop = shutdown.clone();
     shutdown.spawn(async move {
         if let Some(read) = stop.unless_begun(read).await {
             // The readers may have stopped waiting.

@@ -61,7 +61,8 @@ impl RemoteSegments {
             return Ok(());
         }
         let Some(start) = self.start(partition.id(), partition.topic_id(), epoch).await? else { return Ok(()) };
-        let (working, now) = (partition.clone(), self.node.clock.now());
+        let working = partition.clone();
+        let now = self.node.clock.now();
         let continued = self.node.shutdown.blocking(move || working.resume_after_remote_log(&start, now)).await;
         continued.unwrap_or(Ok(())).map_err(|error| {
             tracing::error!(partition = %partition.id(), %error, "could not continue a log after the object store");
@@ -90,7 +91,8 @@ impl RemoteSegments {
         topic_id: Uuid,
         epoch: LeaderEpoch,
     ) -> Result<Option<TieredLogStart>, ErrorCode> {
-        let (key, clock) = ((topic_id, id.partition), &self.node.socket_clock);
+        let key = (topic_id, id.partition);
+        let clock = &self.node.socket_clock;
         let (deadline, start) = {
             let mut starts = self.starts.lock();
             if let Some((_, start)) = starts.found.get(&key).filter(|(found_in, _)| *found_in == epoch) {
@@ -116,7 +118,8 @@ impl RemoteSegments {
         name: RemotePartitionDir,
         epoch: LeaderEpoch,
     ) -> SharedRemoteReadFuture<Option<TieredLogStart>> {
-        let (this, key) = (self.clone(), (name.topic_id, name.partition));
+        let this = self.clone();
+        let key = (name.topic_id, name.partition);
         loading::spawn(&self.node.shutdown, async move {
             let start = this.read_start(&name, epoch).await;
             let mut starts = this.starts.lock();

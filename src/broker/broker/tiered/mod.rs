@@ -129,7 +129,8 @@ impl RemoteSegments {
         (store, checkpoint): (Store, Arc<ObjectStoreCheckpoint>),
         (fs, dir): (SharedFs, std::path::PathBuf),
     ) -> RemoteSegments {
-        let (files, values) = (RemoteSegmentStore::new(store), node.values());
+        let files = RemoteSegmentStore::new(store);
+        let values = node.values();
         let size = |value: i64| u64::try_from(value).unwrap_or(0);
         let count = |value: i32| usize::try_from(value).unwrap_or(1);
         let traffic = Arc::new(RemoteStorageTraffic::default());

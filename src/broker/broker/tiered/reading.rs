@@ -61,7 +61,8 @@ impl RemoteSegments {
             }
             Ok(None) => Err(ErrorCode::OFFSET_OUT_OF_RANGE),
             Err(error) => {
-                let (id, offset) = (partition.id(), wanted.offset);
+                let id = partition.id();
+                let offset = wanted.offset;
                 tracing::warn!(partition = %id, offset, %error, "could not read from the object store");
                 let RemoteStorageError::CorruptBatch { object, .. } = &error else {
                     return Err(ErrorCode::KAFKA_STORAGE_ERROR);
@@ -188,7 +189,8 @@ impl RemoteSegments {
     /// # Errors
     /// The same as for [`RemoteSegments::find_time`].
     pub(crate) async fn remote_size(&self, partition: &Partition, deadline: Duration) -> Result<i64, ErrorCode> {
-        let (start, end) = (partition.log_start_offset(), partition.local_log_start_offset());
+        let start = partition.log_start_offset();
+        let end = partition.local_log_start_offset();
         if start >= end {
             return Ok(0);
         }

@@ -47,7 +47,8 @@ impl RemoteLogStateCache {
 
     /// Returns a partition's directory in the store.
     pub(super) fn name(&self, id: &TopicPartition, topic_id: Uuid) -> RemotePartitionDir {
-        let (cluster_id, topic) = (self.node.cluster_id.to_string(), id.topic.to_string());
+        let cluster_id = self.node.cluster_id.to_string();
+        let topic = id.topic.to_string();
         RemotePartitionDir { cluster_id, topic, topic_id, partition: id.partition }
     }
 
@@ -91,7 +92,9 @@ impl RemoteLogStateCache {
     fn load(self: &Arc<Self>, partition: &Partition) -> SharedRemoteReadFuture<Arc<RemoteLogState>> {
         let (key, mut entries) = (key_of(partition), self.entries.lock());
         let entry = entries.entry(key).or_default();
-        let (this, name, before) = (self.clone(), self.name(partition.id(), partition.topic_id()), entry.known.clone());
+        let this = self.clone();
+        let name = self.name(partition.id(), partition.topic_id());
+        let before = entry.known.clone();
         let read = async move {
             let found = this.newest(&name).await;
             let state = found.map(|found| Arc::new(found.map_or_else(RemoteLogState::default, |(_, state)| state)));

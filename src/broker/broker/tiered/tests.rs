@@ -56,7 +56,9 @@ impl TieredBroker {
 
     /// Starts a broker with these properties in addition to the defaults.
     async fn with(properties: &'static [(&'static str, &'static str)]) -> TieredBroker {
-        let (fs, clock, objects) = (MemoryFs::new(), ManualClock::new(NOW), Arc::new(InMemory::new()));
+        let fs = MemoryFs::new();
+        let clock = ManualClock::new(NOW);
+        let objects = Arc::new(InMemory::new());
         let store = FaultyStore::over(objects.clone());
         let broker = Some(open(&fs, &clock, &store, properties).await);
         let fixture = TieredBroker { fs, clock, objects, store, broker, next: 0, properties };

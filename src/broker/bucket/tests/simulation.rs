@@ -73,7 +73,8 @@ impl History {
     }
 
     fn confirm(&mut self, round: usize) {
-        let (older, newer) = (round.min(self.certain), round.max(self.certain));
+        let older = round.min(self.certain);
+        let newer = round.max(self.certain);
         self.require(self.continues(newer, older), "a confirmed round was lost");
         self.certain = newer;
     }
@@ -176,7 +177,8 @@ impl Actor {
             Some(JournalReadOutcome::Certain(table) | JournalReadOutcome::Uncertain(table, _)) => table,
             _ => claim.load(&self.line).await?.unwrap_or_default().table,
         };
-        let (mut round, chunks) = (round_of(&table), table.chunks());
+        let mut round = round_of(&table);
+        let chunks = table.chunks();
         if self.has(Flaw::DeletesLeftoversBeforeItsCheckpoint) {
             protocol::delete(self, &claim.leftovers(self, &chunks).await?).await?;
         }
@@ -239,7 +241,8 @@ impl Actor {
     fn change(&self, parent: usize) -> (usize, DataDirChangeSet, Files) {
         let [grown, removed, len] = [self.below(3), self.below(9), 1 + self.below(14)];
         let mut history = self.history.lock();
-        let (round, mut files) = (history.rounds.len(), history.rounds[parent].1.clone());
+        let round = history.rounds.len();
+        let mut files = history.rounds[parent].1.clone();
         let mut change_set = DataDirChangeSet::default();
         if removed != grown && files.remove(&removed.to_string()).is_some() {
             change_set.names.push((removed.to_string(), None));
@@ -274,8 +277,10 @@ impl Actor {
             files.insert(name.clone(), (*id, bytes));
         }
         let mut history = self.history.lock();
-        let (round, certain) = (round_of(&table), history.certain);
-        let (is_current, is_equal) = (history.continues(round, certain), history.rounds[round].1 == files);
+        let round = round_of(&table);
+        let certain = history.certain;
+        let is_current = history.continues(round, certain);
+        let is_equal = history.rounds[round].1 == files;
         history.require(is_current, "a start would lack a confirmed round");
         history.require(is_equal, "a start would load other bytes");
         history.violation.clone().map_or(Ok(()), Err)

@@ -31,7 +31,8 @@ enum Step {
 }
 
 fn step() -> impl Strategy<Value = Step> {
-    let (file, folder) = (0..FILES.len(), 0..FOLDERS.len());
+    let file = 0..FILES.len();
+    let folder = 0..FOLDERS.len();
     let len = prop_oneof![8 => 0..100_usize, 4 => 1000..3000_usize, 2 => Just(140_000), 1 => Just(1_100_000)];
     prop_oneof![
         8 => (file.clone(), len.clone()).prop_map(|(file, len)| Step::Append(file, len)),
@@ -113,10 +114,14 @@ proptest! {
     ) {
         let mut site = Fixture::new();
         site.options.cache_bytes = if has_cache { u64::MAX } else { 0 };
-        let (url, root) = (Path::new(URL), Path::new("/data"));
-        let (mut bucket, mut disk) = (site.open(), disk_after(&[]));
+        let url = Path::new(URL);
+        let root = Path::new("/data");
+        let mut bucket = site.open();
+        let mut disk = disk_after(&[]);
         // The operations so far, the state after each one, and the number that are confirmed.
-        let (mut changes, mut states, mut confirmed) = (Vec::new(), vec![State::new()], 0);
+        let mut changes = Vec::new();
+        let mut states = vec![State::new()];
+        let mut confirmed = 0;
         for (number, step) in (1..).zip(steps.into_iter().chain([Step::Kill])) {
             match step {
                 Step::Hurry => bucket.request_round(),

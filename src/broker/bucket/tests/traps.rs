@@ -73,7 +73,8 @@ fn claim_with_lost_response_uses_only_one_epoch() {
 #[test]
 fn takeover_succeeds_while_the_old_broker_keeps_writing() {
     let site = Fixture::new();
-    let (running, writes) = (site.open(), AtomicUsize::new(0));
+    let running = site.open();
+    let writes = AtomicUsize::new(0);
     std::thread::scope(|scope| {
         scope.spawn(|| {
             while store(&running, "log", b"x").is_ok() {
@@ -154,7 +155,8 @@ fn open_rejects_foreign_prefix_and_never_deletes_foreign_objects() {
 #[test]
 fn idle_broker_detects_takeover_or_deleted_claim() {
     let (causes, _) = with_fast_clock(&mut Fixture::new(), |site| {
-        let (first, second) = (site.open(), site.open());
+        let first = site.open();
+        let second = site.open();
         let fenced = wait(first.failed()).unwrap().cause;
         site.delete("writers/0000000002");
         (fenced, wait(second.failed()).unwrap().cause)
@@ -236,7 +238,8 @@ fn scan_larger_than_cache_downloads_each_chunk_once() {
     }
     first.close_blocking().unwrap();
     site.options.cache_bytes = 12 * MIB as u64;
-    let (bucket, reads) = (site.reader(), count(&site, "get"));
+    let bucket = site.reader();
+    let reads = count(&site, "get");
     for (name, number) in names.iter().zip(0..) {
         assert!(content(bucket.as_ref(), name).unwrap().unwrap() == vec![number; MIB]);
         assert!(bucket.shared.cache.bytes.load(Relaxed) <= 16 * MIB as u64);
@@ -247,7 +250,8 @@ fn scan_larger_than_cache_downloads_each_chunk_once() {
 #[test]
 fn upload_backlog_blocks_compaction_before_rejecting_producers() {
     let site = Fixture::new();
-    let (bucket, is_released) = (site.open(), AtomicBool::new(false));
+    let bucket = site.open();
+    let is_released = AtomicBool::new(false);
     site.faulty.set(|request, _| if request == "put" { InjectedStoreFault::Waits } else { InjectedStoreFault::Works });
     append(bucket.as_ref(), "0.log", &vec![0; 33 * MIB]);
     std::thread::scope(|scope| {

@@ -78,7 +78,8 @@ struct ModelCheckerQuorumState {
 
 impl ModelCheckerQuorumState {
     fn new(candidates: &[NodeId], reuses_votes: bool) -> ModelCheckerQuorumState {
-        let (short, log) = ([1, 0, 0, 0, 0, 0], [1, 1, 0, 0, 0, 0]);
+        let short = [1, 0, 0, 0, 0, 0];
+        let log = [1, 1, 0, 0, 0, 0];
         let node = |id| ModelCheckerRaftNode {
             term: 1,
             voted_for: Some(2),
@@ -160,7 +161,8 @@ impl ModelCheckerQuorumState {
 
     fn handle(&mut self, id: NodeId, event: CandidacyEvent) {
         let Some(candidacy) = &mut self.node(id).candidacy else { return };
-        let (effects, is_campaigning) = (candidacy.handle(event, false), candidacy.is_campaigning());
+        let effects = candidacy.handle(event, false);
+        let is_campaigning = candidacy.is_campaigning();
         // Pre-votes change no state, and their responses are ignored once the campaign has started.
         self.messages.retain(|message| match message {
             ModelCheckerRaftMessage::Effect(owner, CandidacyEffect::RequestPreVote(_))
@@ -224,7 +226,8 @@ impl ModelCheckerQuorumState {
         if has_majority {
             node.has_leader = true;
             node.log[length(&node.log)] = u8::try_from(node.term).unwrap();
-            let (term, log) = (node.term, node.log);
+            let term = node.term;
+            let log = node.log;
             self.messages.extend(others.map(|to| ModelCheckerRaftMessage::Append { to, leader: id, term, log }));
             self.elected.push((term, log));
             self.elected.sort_unstable();
@@ -244,7 +247,9 @@ impl ModelCheckerQuorumState {
 
 /// Visits every state reachable from `first`. Returns the maximum number of leaders elected, or the first violation.
 fn explore(first: ModelCheckerQuorumState) -> Result<usize, String> {
-    let (hasher, mut seen, mut leaders) = (RandomState::new(), HashSet::new(), 0);
+    let hasher = RandomState::new();
+    let mut seen = HashSet::new();
+    let mut leaders = 0;
     let mut open = vec![first];
     while let Some(world) = open.pop() {
         if let Some(fault) = world.violation() {

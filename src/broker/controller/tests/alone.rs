@@ -27,7 +27,8 @@ async fn settled() {
 /// The disk usage stays small after many changes that cancel each other out.
 #[tokio::test(start_paused = true)]
 async fn snapshots_keep_the_log_size_bounded() {
-    let (fs, clock) = (MemoryFs::new(), ManualClock::new(NOW));
+    let fs = MemoryFs::new();
+    let clock = ManualClock::new(NOW);
     let controller = open(&fs, &clock, OFTEN).await;
     create_topic(&controller, "stays").await.unwrap();
     for _ in 0..100 {
@@ -60,7 +61,8 @@ async fn snapshots_keep_the_log_size_bounded() {
 /// A pending change may never get its response. Shutdown then fails the change instead of waiting for it.
 #[tokio::test(start_paused = true)]
 async fn a_pending_change_does_not_delay_the_shutdown() {
-    let (fs, clock) = (MemoryFs::new(), ManualClock::new(NOW));
+    let fs = MemoryFs::new();
+    let clock = ManualClock::new(NOW);
     let controller = open(&fs, &clock, NEVER).await;
     let turn = controller.core.proposal_lock.clone().lock_owned().await;
     let (made, closed) = tokio::join!(
@@ -79,7 +81,8 @@ async fn a_pending_change_does_not_delay_the_shutdown() {
 
 #[tokio::test(start_paused = true)]
 async fn a_snapshot_is_written_when_the_last_one_is_old() {
-    let (fs, clock) = (MemoryFs::new(), ManualClock::new(NOW));
+    let fs = MemoryFs::new();
+    let clock = ManualClock::new(NOW);
     let limits = SnapshotThresholds { bytes: u64::MAX, interval_ms: 1000 };
     let controller = open(&fs, &clock, limits).await;
     create_topic(&controller, "tide").await.unwrap();
@@ -103,7 +106,8 @@ async fn a_snapshot_is_written_when_the_last_one_is_old() {
 
 #[tokio::test(start_paused = true)]
 async fn snapshot_has_kafka_header_footer_and_voters() {
-    let (fs, clock) = (MemoryFs::new(), ManualClock::new(NOW));
+    let fs = MemoryFs::new();
+    let clock = ManualClock::new(NOW);
     let controller = open(&fs, &clock, OFTEN).await;
     for name in ["a", "b", "c", "d", "e", "f", "g"] {
         create_topic(&controller, name).await.unwrap();
@@ -112,7 +116,8 @@ async fn snapshot_has_kafka_header_footer_and_voters() {
     let names = files(&fs, ".checkpoint");
     assert_eq!(names.len(), 1, "{names:?}");
     let bytes = read_file(&fs, &Path::new(METADATA_DIR).join(&names[0]), 1 << 20).unwrap().unwrap();
-    let (mut kinds, mut next) = (Vec::new(), 0);
+    let mut kinds = Vec::new();
+    let mut next = 0;
     for batch in batches_in(&bytes) {
         let batch = batch.unwrap();
         batch.verify_crc().unwrap();
@@ -122,7 +127,8 @@ async fn snapshot_has_kafka_header_footer_and_voters() {
             kinds.push(ControlRecordType::from_key(record.unwrap().key.unwrap()).unwrap());
         }
     }
-    let (begin, end) = (ControlRecordType::SnapshotHeader, ControlRecordType::SnapshotFooter);
+    let begin = ControlRecordType::SnapshotHeader;
+    let end = ControlRecordType::SnapshotFooter;
     assert_eq!(kinds, [begin, ControlRecordType::KRaftVersion, ControlRecordType::KRaftVoters, end]);
     let (_, members) = snapshot::decode(&bytes).unwrap().position.unwrap();
     assert_eq!(members.nodes().collect::<Vec<_>>(), [(&1, &voter(1))]);
@@ -130,7 +136,8 @@ async fn snapshot_has_kafka_header_footer_and_voters() {
 
 #[tokio::test(start_paused = true)]
 async fn a_crash_at_any_write_loses_no_acknowledged_change() {
-    let (fs, clock) = (MemoryFs::new(), ManualClock::new(NOW));
+    let fs = MemoryFs::new();
+    let clock = ManualClock::new(NOW);
     let controller = open(&fs, &clock, OFTEN).await;
     // For each acknowledged change, the disk operation count and the image at that point.
     let mut history = vec![(fs.operations(), image(&controller))];
@@ -168,7 +175,8 @@ async fn a_crash_at_any_write_loses_no_acknowledged_change() {
 
 #[tokio::test(start_paused = true)]
 async fn snapshot_write_failure_does_not_block_changes() {
-    let (fs, clock) = (MemoryFs::new(), ManualClock::new(NOW));
+    let fs = MemoryFs::new();
+    let clock = ManualClock::new(NOW);
     let controller = open(&fs, &clock, OFTEN).await;
     // Create directories at the snapshots' temporary paths, so that writing them fails.
     for offset in 1..60 {
@@ -189,7 +197,8 @@ async fn snapshot_write_failure_does_not_block_changes() {
 /// The log of an earlier Strandline version or a single Apache Kafka node has batches without entry indexes.
 #[tokio::test(start_paused = true)]
 async fn a_metadata_log_without_quorum_entries_is_taken_over() {
-    let (fs, clock) = (MemoryFs::new(), ManualClock::new(NOW));
+    let fs = MemoryFs::new();
+    let clock = ManualClock::new(NOW);
     {
         let dir = LogDir::open(FileCache::new(Arc::new(fs.clone()), 64), Path::new("/data"), "1").unwrap();
         let id = TopicPartition::new("__cluster_metadata", 0);
@@ -219,7 +228,8 @@ async fn a_metadata_log_without_quorum_entries_is_taken_over() {
 
 #[tokio::test(start_paused = true)]
 async fn proposal_from_another_term_is_dropped() {
-    let (fs, clock) = (MemoryFs::new(), ManualClock::new(NOW));
+    let fs = MemoryFs::new();
+    let clock = ManualClock::new(NOW);
     let controller = open(&fs, &clock, NEVER).await;
     let before = image(&controller);
     let records = topic("late");
@@ -236,7 +246,8 @@ async fn proposal_from_another_term_is_dropped() {
 
 #[tokio::test(start_paused = true)]
 async fn a_change_is_applied_even_if_its_caller_stops_waiting() {
-    let (fs, clock) = (MemoryFs::new(), ManualClock::new(NOW));
+    let fs = MemoryFs::new();
+    let clock = ManualClock::new(NOW);
     let controller = open(&fs, &clock, NEVER).await;
     for name in ["a", "b"] {
         let proposal = create_topic(&controller, name);
@@ -249,7 +260,8 @@ async fn a_change_is_applied_even_if_its_caller_stops_waiting() {
 
 #[tokio::test(start_paused = true)]
 async fn metadata_changes_fail_until_the_disk_is_writable_again() {
-    let (fs, clock) = (MemoryFs::new(), ManualClock::new(NOW));
+    let fs = MemoryFs::new();
+    let clock = ManualClock::new(NOW);
     let controller = open(&fs, &clock, NEVER).await;
     create_topic(&controller, "before").await.unwrap();
     let kind = std::io::ErrorKind::StorageFull;

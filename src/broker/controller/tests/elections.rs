@@ -70,7 +70,8 @@ async fn candidates_that_do_not_wait_for_slow_disks_never_win() {
     quorum.leader(&[1, 2, 3]).await;
     for id in [1, 2, 3] {
         quorum.slow_down(id, millis(200));
-        let (core, mut random) = (quorum.nodes[&id].core.clone(), StdRng::seed_from_u64(id.unsigned_abs().into()));
+        let core = quorum.nodes[&id].core.clone();
+        let mut random = StdRng::seed_from_u64(id.unsigned_abs().into());
         tokio::spawn(async move {
             loop {
                 core.clock.sleep(millis(random.random_range(75..225))).await;
@@ -87,7 +88,8 @@ async fn candidates_that_do_not_wait_for_slow_disks_never_win() {
 async fn a_voter_that_was_cut_off_does_not_raise_the_term() {
     let quorum = Quorum::start(3, NEVER).await;
     let leader = quorum.leader(&[1, 2, 3]).await;
-    let (before, away) = (epoch(&quorum, leader), quorum.others(leader)[0]);
+    let before = epoch(&quorum, leader);
+    let away = quorum.others(leader)[0];
     for from in [quorum.others(away), vec![leader]] {
         quorum.net.cut(away, &from);
         SystemClock::shared().sleep(Duration::from_secs(30)).await;

@@ -66,7 +66,8 @@ impl TestCluster {
     async fn wait_for_members(&self, lead: &Controller, voters: &[NodeId], observers: &[NodeId]) {
         let ids =
             |replicas: &[QuorumReplicaStatus]| replicas.iter().map(|replica| replica.voter.id).collect::<Vec<_>>();
-        let (mut metrics, mut applied) = (lead.core.raft().server_metrics(), lead.core.state.applied.subscribe());
+        let mut metrics = lead.core.raft().server_metrics();
+        let mut applied = lead.core.state.applied.subscribe();
         let converged = async {
             loop {
                 let view = lead.quorum();

@@ -34,7 +34,8 @@ struct Operator {
 
 impl Operator {
     async fn start(seed: u64) -> Operator {
-        let (mut cluster, random) = (TestCluster::default(), StdRng::seed_from_u64(seed));
+        let mut cluster = TestCluster::default();
+        let random = StdRng::seed_from_u64(seed);
         cluster.format(&IDS);
         let mut operator = Operator { cluster, random, restores: 0, acknowledged: Vec::new(), superseded: 0 };
         operator.run_all_in_any_order().await;

@@ -107,7 +107,8 @@ async fn an_isolated_leader_is_replaced_and_its_pending_change_is_discarded() {
     quorum.wait_for_topic("before").await;
     let others = quorum.others(old);
     quorum.net.cut(old, &others);
-    let (lonely, node) = (topic("lonely"), quorum.nodes[&old].clone());
+    let lonely = topic("lonely");
+    let node = quorum.nodes[&old].clone();
     let proposal = tokio::spawn(async move { node.propose(move |_| Ok(((), lonely))).await });
     let new = within(Duration::from_secs(1), quorum.leader(&others)).await;
     let (predecessor, silent) = quorum.nodes[&new].take_predecessor().unwrap();
@@ -233,7 +234,8 @@ async fn a_snapshot_that_could_not_be_written_is_sent_again() {
         create_topic(&quorum.nodes[&leader], &format!("tide {n}")).await.unwrap();
     }
     quorum.run(gone).await;
-    let (disk, kind) = (quorum.disks[&gone].clone(), std::io::ErrorKind::StorageFull);
+    let disk = quorum.disks[&gone].clone();
+    let kind = std::io::ErrorKind::StorageFull;
     disk.fail_at(Some(MemoryFsFault { at: disk.operations(), kind, stays: true, written: 0 }));
     SystemClock::shared().sleep(Duration::from_millis(500)).await;
     assert!(quorum.nodes[&gone].core.store.failure.lock().is_some(), "the disk failed");
@@ -257,9 +259,11 @@ async fn a_follower_does_not_acknowledge_entries_that_it_could_not_sync() {
         let others = quorum.others(leader);
         let [follower, away] = others[..] else { panic!("{others:?}") };
         quorum.net.cut(away, &quorum.others(away));
-        let (disk, kind) = (quorum.disks[&follower].clone(), std::io::ErrorKind::StorageFull);
+        let disk = quorum.disks[&follower].clone();
+        let kind = std::io::ErrorKind::StorageFull;
         disk.fail_at(Some(MemoryFsFault { at: disk.operations() + operation, kind, stays: false, written: 0 }));
-        let (node, records) = (quorum.nodes[&leader].clone(), topic("proposal"));
+        let node = quorum.nodes[&leader].clone();
+        let records = topic("proposal");
         let proposal = tokio::spawn(async move { node.propose(move |_| Ok(((), records))).await });
         SystemClock::shared().sleep(Duration::from_millis(100)).await;
         if restarts {

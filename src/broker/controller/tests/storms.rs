@@ -56,7 +56,8 @@ impl Storm {
 
     /// Records whenever a node becomes the leader.
     fn watch(&self, id: NodeId) {
-        let (mut leadership, leaders) = (self.quorum.nodes[&id].leader(), self.leaders.clone());
+        let mut leadership = self.quorum.nodes[&id].leader();
+        let leaders = self.leaders.clone();
         tokio::spawn(async move {
             loop {
                 let seen = leadership.borrow_and_update().clone();
@@ -102,7 +103,9 @@ impl Storm {
             let seen = node.core.raft().metrics().borrow().clone();
             let applied = seen.last_applied.map(|applied| applied.index);
             let failed = node.core.store.failure.lock().is_some();
-            let (state, vote, last) = (seen.state, seen.vote, seen.last_log_index);
+            let state = seen.state;
+            let vote = seen.vote;
+            let last = seen.last_log_index;
             format!("{id}: {state:?} {vote} last {last:?} applied {applied:?}{}", if failed { " failed" } else { "" })
         };
         let states: Vec<String> = nodes.into_iter().map(state).collect();
@@ -115,7 +118,8 @@ impl Storm {
         let leader_id = up.iter().copied().find(|id| self.quorum.nodes[id].leader().borrow().is_us);
         let Some(target) = leader_id.or_else(|| (!up.is_empty()).then(|| self.any(&up))) else { return };
         let name = format!("proposal {}", self.proposals.len());
-        let (node, records) = (self.quorum.nodes[&target].clone(), topic(&name));
+        let node = self.quorum.nodes[&target].clone();
+        let records = topic(&name);
         self.note(format!("{name} of {target}"));
         self.proposals.push((name, tokio::spawn(async move { node.propose(move |_| Ok(((), records))).await })));
     }

@@ -319,7 +319,8 @@ impl OffsetStore {
         if expiry == OffsetExpirationCondition::Never {
             return (Vec::new(), false);
         }
-        let (mut records, mut nothing_left) = (Vec::new(), !has_pending);
+        let mut records = Vec::new();
+        let mut nothing_left = !has_pending;
         for (topic, partitions) in topics {
             let subscribed = group.subscribes_to(topic);
             for (partition, offset) in partitions {

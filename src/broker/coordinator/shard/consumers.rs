@@ -170,7 +170,8 @@ impl GroupCoordinatorShard {
         let member = group.members.get(&request.member_id);
         let timeout = member.map_or(0, |member| member.subscription.rebalance_timeout_ms);
         if error == ErrorCode::REBALANCE_IN_PROGRESS {
-            let (group_id, member_id) = (request.group_id.clone(), request.member_id.clone());
+            let group_id = request.group_id.clone();
+            let member_id = request.member_id.clone();
             let key = CoordinatorTimerKey::Revocation { group_id, member_id, epoch: request.generation_id };
             self.timers.set_once(key, now.saturating_add(i64::from(timeout.max(0))));
         }
@@ -267,7 +268,8 @@ impl GroupCoordinatorShard {
         now: Timestamp,
     ) {
         let ConsumerGroupChange { group, records } = change;
-        let (group_id, member) = (group.group_id.clone(), member.map(str::to_owned));
+        let group_id = group.group_id.clone();
+        let member = member.map(str::to_owned);
         if records.is_empty() {
             let waits = group.changed_by.is_some_and(|change| self.writes.is_pending(change));
             let changed = PendingConsumerGroupChange { group: Group::Consumer(group), member, rebalances: false };

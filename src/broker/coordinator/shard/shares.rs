@@ -352,7 +352,8 @@ impl GroupCoordinatorShard {
     fn set_share_timers(&mut self, group: &ShareGroup, member: Option<&str>, now: Timestamp) {
         let group_id = group.group_id.clone();
         let config = self.share_config(&group_id);
-        let (session_ms, interval_ms) = (config.times.session_ms, config.times.assignment_ms);
+        let session_ms = config.times.session_ms;
+        let interval_ms = config.times.assignment_ms;
         if let Some(id) = member {
             let key = CoordinatorTimerKey::Session { group_id: group_id.clone(), member_id: id.to_owned() };
             match group.members.contains_key(id) {

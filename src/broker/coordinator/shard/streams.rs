@@ -187,7 +187,8 @@ impl GroupCoordinatorShard {
     fn set_streams_timers(&mut self, group: &StreamsGroup, member: Option<&str>, now: Timestamp) {
         let group_id = group.group_id.clone();
         let times = &self.streams_config(&group_id).times;
-        let (session_ms, interval_ms) = (times.session_ms, times.assignment_ms);
+        let session_ms = times.session_ms;
+        let interval_ms = times.assignment_ms;
         if let Some(id) = member {
             let before = self.streams_group(&group_id).and_then(|group| group.members.get(id)).map(|old| &old.current);
             let new = group.members.get(id);
@@ -225,7 +226,8 @@ impl GroupCoordinatorShard {
             .flat_map(|group| {
                 let session_ms = self.streams_config(&group.group_id).times.session_ms;
                 group.members.keys().map(move |member_id| {
-                    let (group_id, member_id) = (group.group_id.clone(), member_id.clone());
+                    let group_id = group.group_id.clone();
+                    let member_id = member_id.clone();
                     (CoordinatorTimerKey::Session { group_id, member_id }, session_ms)
                 })
             })

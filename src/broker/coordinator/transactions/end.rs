@@ -58,7 +58,8 @@ pub(super) fn decide(
         TxnMetadataLookupResult::Changing(Some(transaction)) => (transaction, true),
         TxnMetadataLookupResult::Settled(transaction) => (transaction, false),
     };
-    let (producer, given) = (transaction.producer, request.producer);
+    let producer = transaction.producer;
+    let given = request.producer;
     // Detect a retry after a lost response. If the original request exhausted the epochs, the retry carries the
     // previous producer ID.
     let is_complete = matches!(transaction.state, TransactionState::CompleteCommit | TransactionState::CompleteAbort);

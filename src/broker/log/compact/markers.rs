@@ -61,7 +61,8 @@ impl TxnMarkerTracker {
         aborted: &[AbortedTxn],
         now: Timestamp,
     ) -> TxnMarkerRetention {
-        let (producer, offset) = (marker.producer_id(), marker.base_offset());
+        let producer = marker.producer_id();
+        let offset = marker.base_offset();
         if self.with_records.remove(&producer) {
             return TxnMarkerRetention::Keep;
         }

@@ -78,7 +78,9 @@ impl CompactionJob {
         stop: CompactionCancelCheck<'_>,
     ) -> Result<(OffsetMap, Offset), StorageError> {
         let mut map = OffsetMap::new();
-        let (mut size, mut end, mut full) = (0, self.dirty.0, false);
+        let mut size = 0;
+        let mut end = self.dirty.0;
+        let mut full = false;
         let first = self.segments.partition_point(|segment| segment.base_offset() <= self.dirty.0);
         for segment in &self.segments[first.saturating_sub(1)..] {
             let visit = |batch: &Batch<'_>| {
@@ -201,13 +203,15 @@ impl SegmentRewriter {
         if batch.record_count() == 0 || self.compaction.is_aborted(batch) {
             return self.put_empty(batch, out);
         }
-        let (horizon, now) = (batch.delete_horizon(), self.compaction.now);
+        let horizon = batch.delete_horizon();
+        let now = self.compaction.now;
         let keep = |record: &RecordView<'_>| {
             let last = record.key.is_some_and(|key| self.map.get(key).is_none_or(|last| record.offset >= *last));
             last && !(record.value.is_none() && horizon.is_some_and(|horizon| horizon <= self.compaction.expired))
         };
         // This first pass decides whether the batch must be rewritten at all.
-        let (mut dropped, mut tombstones) = (false, false);
+        let mut dropped = false;
+        let mut tombstones = false;
         for record in batch.body(DECOMPRESSED_LIMIT).map_err(invalid)?.iter() {
             let record = record.map_err(invalid)?;
             let kept = keep(&record);

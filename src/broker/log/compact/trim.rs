@@ -43,7 +43,8 @@ impl Log {
         let Some(limit) = self.config.retention_bytes.filter(|_| is_plain && !self.failed && !self.closed) else {
             return Ok(None);
         };
-        let (segment, excess) = (Arc::clone(&self.segments[0]), self.size().saturating_sub(limit));
+        let segment = Arc::clone(&self.segments[0]);
+        let excess = self.size().saturating_sub(limit);
         let is_worthwhile = |removed: u64| segment.size().saturating_sub(removed) <= removed.min(max_copy_bytes);
         if excess == 0 || !is_worthwhile(excess) {
             return Ok(None);

@@ -87,7 +87,8 @@ impl FileCache {
     fn create(fs: SharedFs, limit: usize, shares_process_limit: bool) -> FileCache {
         let known = Mutex::new(Vec::new());
         let removed = Mutex::new(Vec::new());
-        let (open, tick) = (AtomicUsize::new(0), AtomicU64::new(0));
+        let open = AtomicUsize::new(0);
+        let tick = AtomicU64::new(0);
         FileCache {
             pool: Arc::new(FileCacheInner {
                 fs,
@@ -387,7 +388,8 @@ mod tests {
         }
         // SAFETY: these bytes are written, and do not change while the slice is in use.
         let slice = |handle: &Arc<CachedFile>| unsafe { handle.map(4, 100).unwrap().slice(0, 4) }.unwrap();
-        let (one, two) = (slice(&held), slice(&twice));
+        let one = slice(&held);
+        let two = slice(&twice);
         // Close and remap the file, as happens after an eviction.
         twice.close();
         let three = slice(&twice);

@@ -178,7 +178,8 @@ impl MemoryFs {
                 _ => ops.push(index),
             }
         }
-        let (mut kept, mut inside) = (BTreeMap::new(), Vec::new());
+        let mut kept = BTreeMap::new();
+        let mut inside = Vec::new();
         for (group, (ops, synced)) in &groups {
             let end = synced + choose(ops.len() - synced + 1);
             kept.extend(ops[..end].iter().map(|index| (*index, journal[*index].clone())));
@@ -458,7 +459,8 @@ impl FileSystem for MemoryFs {
         if state.names.contains_key(name) {
             return Err(io::ErrorKind::AlreadyExists.into());
         }
-        let (inode, data) = (state.inodes.len(), state.inodes[source].data.clone());
+        let inode = state.inodes.len();
+        let data = state.inodes[source].data.clone();
         state.perform(MemoryFsJournalOp::Create { path: name.to_owned(), inode })?;
         state.perform(MemoryFsJournalOp::Write { inode, position: 0, data })
     }

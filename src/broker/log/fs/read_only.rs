@@ -159,7 +159,8 @@ mod tests {
     #[allow(unsafe_code)]
     fn read_only_fs_allows_reads_and_rejects_writes() {
         let dir = tempfile::tempdir().unwrap();
-        let (log, index) = (dir.path().join("0.log"), dir.path().join("0.index"));
+        let log = dir.path().join("0.log");
+        let index = dir.path().join("0.index");
         for path in [&log, &index] {
             RealFs.open(path, OpenMode::Create).unwrap().write_at(0, &mut [io::IoSlice::new(b"batches")]).unwrap();
         }

@@ -149,7 +149,8 @@ mod tests {
     #[allow(unsafe_code)]
     fn sparse_slice_through_fs_wrappers_unmaps_nothing() {
         use crate::fs::{OpenMode, RealFs, faulty::DiskFaults, watched::ErrorReportingFs};
-        let (file, len) = (tempfile::NamedTempFile::new().unwrap(), 2 * MAX_RESIDENT_BYTES);
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let len = 2 * MAX_RESIDENT_BYTES;
         file.as_file().set_len(len as u64).unwrap();
         let fs = ErrorReportingFs::of(DiskFaults::default().of(RealFs::shared()), |_, error| panic!("{error}"));
         let map = fs.open(file.path(), OpenMode::Read).unwrap().map(len as u64).unwrap();

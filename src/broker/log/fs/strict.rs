@@ -287,7 +287,8 @@ impl File for SimulatedWindowsFile {
 
     fn map(&self, len: u64) -> io::Result<Arc<dyn MappedFile>> {
         deny_if(len > self.len()?, &self.path, "is shorter than the map")?;
-        let (under, fs) = (self.under.map(len)?, &self.used.fs);
+        let under = self.under.map(len)?;
+        let fs = &self.used.fs;
         let used = fs.track_access(&mut fs.state.lock(), self.used.id, FileAccessKind::Mapped);
         Ok(Arc::new(SimulatedWindowsMappedFile { under, used: Arc::new(used) }))
     }

@@ -92,7 +92,8 @@ fn grow<T>(
 impl FileSystem for ErrorReportingFs {
     fn open(&self, path: &Path, mode: OpenMode) -> io::Result<Arc<dyn File>> {
         let under = self.grow(path, || self.under.open(path, mode))?;
-        let (on_failure, disk_space) = (self.on_failure.clone(), self.disk_space.clone());
+        let on_failure = self.on_failure.clone();
+        let disk_space = self.disk_space.clone();
         Ok(Arc::new(ErrorReportingFile { under, path: path.into(), on_failure, disk_space, is_bulk: is_bulk(path) }))
     }
 
@@ -154,7 +155,8 @@ impl FileSystem for ErrorReportingFs {
 
     fn lock(&self, path: &Path) -> io::Result<Box<dyn FileLock>> {
         let under = self.grow(path, || self.under.lock(path))?;
-        let (on_failure, disk_space) = (self.on_failure.clone(), self.disk_space.clone());
+        let on_failure = self.on_failure.clone();
+        let disk_space = self.disk_space.clone();
         Ok(Box::new(ErrorReportingFileLock { under, path: path.into(), on_failure, disk_space }))
     }
 
@@ -190,7 +192,8 @@ impl fmt::Debug for ErrorReportingFile {
 
 impl File for ErrorReportingFile {
     fn write_at(&self, position: u64, parts: &mut [IoSlice<'_>]) -> io::Result<()> {
-        let (disk_space, watcher) = (self.disk_space.as_deref(), (&*self.on_failure, &*self.path));
+        let disk_space = self.disk_space.as_deref();
+        let watcher = (&*self.on_failure, &*self.path);
         if !self.is_bulk {
             // Copy `parts`, because a write consumes the slices and may be retried.
             return grow(disk_space, true, watcher, || self.under.write_at(position, &mut parts.to_vec()));

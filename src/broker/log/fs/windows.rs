@@ -192,7 +192,8 @@ impl WindowsFs {
 
 impl FileSystem for WindowsFs {
     fn open(&self, path: &Path, mode: OpenMode) -> io::Result<Arc<dyn File>> {
-        let (path, is_writable) = (absolute(path)?, mode != OpenMode::Read);
+        let path = absolute(path)?;
+        let is_writable = mode != OpenMode::Read;
         self.with_retries(is_in_use, |state| {
             let slot = Arc::new(RwLock::new(Some(self.under.open(&path, mode)?)));
             let id = self.under.stat(&path)?.ok_or(io::ErrorKind::NotFound)?.id;
@@ -226,7 +227,8 @@ impl FileSystem for WindowsFs {
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
-        let (from, to) = (absolute(from)?, absolute(to)?);
+        let from = absolute(from)?;
+        let to = absolute(to)?;
         self.with_retries(may_be_in_use, |state| {
             self.close(state, &from)?;
             self.close(state, &to)?;

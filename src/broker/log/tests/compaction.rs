@@ -30,7 +30,8 @@ fn keyed(pairs: &[(&str, &str)], compression: Compression) -> Bytes {
 
 /// Returns each key's last record, and all offsets.
 fn latest(log: &Log) -> (Keyed, Vec<Offset>) {
-    let (mut keys, mut offsets) = (Keyed::new(), Vec::new());
+    let mut keys = Keyed::new();
+    let mut offsets = Vec::new();
     let mut offset = log.log_start_offset();
     loop {
         let read = log.reader().read(offset, 1000, Offset::MAX, true).unwrap();
@@ -53,7 +54,8 @@ fn latest(log: &Log) -> (Keyed, Vec<Offset>) {
 
 fn fill(log: &mut Log, count: usize) {
     for n in 0..count {
-        let (a, b) = (format!("key {}", n % 13), format!("key {}", n * 7 % 29));
+        let a = format!("key {}", n % 13);
+        let b = format!("key {}", n * 7 % 29);
         let value = "v".repeat(n % 50 + 1);
         let compression = Compression::new(if n % 9 == 0 { Codec::Lz4 } else { Codec::None });
         let value = if n % 11 == 3 { "" } else { &value };

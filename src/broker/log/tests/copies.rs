@@ -56,7 +56,8 @@ fn roll_prepared_does_not_sync() {
 #[test]
 fn closed_segments_are_shared_unless_a_transaction_ended_differently() {
     let fs: SharedFs = Arc::new(MemoryFs::new());
-    let (here, there) = (Path::new("/flights-0"), Path::new("/copy"));
+    let here = Path::new("/flights-0");
+    let there = Path::new("/copy");
     let (mut log, _) = open(&fs, small());
     for _ in 0..2 {
         log.append_as_leader(batch(&["a", "b"]), 0, NOW).unwrap();
@@ -131,7 +132,8 @@ fn truncating_a_copy_never_modifies_the_original() {
         copy.close(NOW).unwrap();
 
         let mut copy = reopen();
-        let (first, is_empty) = (copy.log_end_offset(), copy.reader().size() == 0);
+        let first = copy.log_end_offset();
+        let is_empty = copy.reader().size() == 0;
         for _ in 0..2 {
             copy.append_as_leader(batch_at(NOW + 5, &["new"]), 0, NOW).unwrap();
         }

@@ -31,7 +31,8 @@ impl CrashFixture {
     }
 
     fn append(&mut self, n: i64) {
-        let (first, second) = (format!("first {n}"), "x".repeat((n * 37 % 300) as usize));
+        let first = format!("first {n}");
+        let second = "x".repeat((n * 37 % 300) as usize);
         let sequence = BatchProducerFields { id: 7, epoch: 0, base_sequence: self.log.log_end_offset() as i32 };
         let bytes = build(NOW + n * 10, &[&first, &second], Compression::NONE, sequence);
         let info = self.log.append_as_leader(bytes, (n / 20) as i32, NOW).unwrap();
@@ -95,7 +96,8 @@ fn crash_at_any_write_leaves_a_prefix_with_all_flushed_records() {
         }
     }
     assert!(fixture.log.segment_count() > 4);
-    let (mut cut, mut lost) = (0, 0);
+    let mut cut = 0;
+    let mut lost = 0;
     for at in 0..=fixture.fs.operations() {
         for seed in 0..3 {
             let context = format!("crash after {at} operations, seed {seed}");

@@ -29,7 +29,8 @@ fn retention_by_size_deletes_whole_segments_and_readers_can_finish() {
     }
     let held = log.reader().read(0, 5000, i64::MAX, true).unwrap().records;
     let before = records(&held);
-    let (size, segments) = (log.size(), log.segment_count());
+    let size = log.size();
+    let segments = log.segment_count();
     log.set_config(LogConfig { retention_bytes: Some(size / 2), ..small() });
     let none = log.enforce_retention(NOW, 0).unwrap();
     assert!(none.is_empty(), "nothing before the high watermark");

@@ -54,7 +54,8 @@ fn compare(image: impl Fn() -> MemoryFs, config: LogConfig, context: &str) -> bo
     let Some(ReadOnlyLog { reader, report, .. }) = open_read_only(&image()) else { return false };
     let shared: SharedFs = Arc::new(image());
     let (log, recovered) = open(&shared, config);
-    let (here, there) = (read(&reader), read(&log.reader()));
+    let here = read(&reader);
+    let there = read(&log.reader());
     if report.notes.iter().any(|note| note.contains("and the next begins at")) {
         // If there is a gap between segments, a broker drops everything after it.
         assert!(here.starts_with(&there), "{context}: {report:?}");
@@ -76,7 +77,8 @@ fn compare(image: impl Fn() -> MemoryFs, config: LogConfig, context: &str) -> bo
 /// Appends batches of all kinds, including aborted transactions.
 fn fill(log: &mut Log, count: i64) {
     for n in 0..count {
-        let (value, time) = (format!("{n} {}", "x".repeat((n * 37 % 200) as usize)), NOW + n * 5);
+        let value = format!("{n} {}", "x".repeat((n * 37 % 200) as usize));
+        let time = NOW + n * 5;
         let codec = Compression::new(if n % 5 == 0 { Codec::Zstd } else { Codec::None });
         if n % 7 != 3 {
             log.append_as_leader(build(time, &[&value, "second"], codec, BatchProducerFields::NONE), 0, NOW).unwrap();

@@ -52,7 +52,8 @@ struct CommittedView {
 
 /// Reads a log as a consumer with `isolation.level=read_committed`.
 fn read_committed(log: &Log) -> CommittedView {
-    let (reader, mut offset) = (log.reader(), log.log_start_offset());
+    let reader = log.reader();
+    let mut offset = log.log_start_offset();
     let mut seen = CommittedView { values: BTreeMap::new(), markers: Vec::new() };
     loop {
         let read = reader.read(offset, 1000, log.last_stable_offset(), true).unwrap();
@@ -114,7 +115,8 @@ fn the_last_marker_of_a_producer_stays_until_the_producer_expires() {
 /// Appends transactions from three producers in turn, and aborts some of them.
 fn fill(log: &mut Log, epochs: &mut [ProducerEpoch; 3], count: usize) {
     for n in 0..count {
-        let (id, epoch) = ((n % 3) as ProducerId, epochs[n % 3]);
+        let id = (n % 3) as ProducerId;
+        let epoch = epochs[n % 3];
         let committed = (n / 9 + n) % 4 > 0;
         let value = if committed { format!("{epoch} {}", "v".repeat(n % 40)) } else { "never".to_owned() };
         let other = 1000 * (1 + ProducerId::from(epochs[0])) + n as ProducerId;

@@ -157,7 +157,8 @@ fn replacing_an_open_file_is_atomic_across_a_crash() {
         disk.set_sharing(sharing);
         let fs = windows(&disk);
         replace_file(&*fs, at("/data/a"), b"old", FsyncMode::Synced).unwrap();
-        let (_open, from) = (fs.open(at("/data/a"), OpenMode::Read).unwrap(), disk.operations());
+        let _open = fs.open(at("/data/a"), OpenMode::Read).unwrap();
+        let from = disk.operations();
         replace_file(&*fs, at("/data/a"), b"new", FsyncMode::Synced).unwrap();
         for (operations, seed) in (from..=disk.operations()).flat_map(|at| (0..20).map(move |seed| (at, seed))) {
             let image = disk.crash(operations, &mut choices(seed));

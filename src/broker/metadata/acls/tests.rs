@@ -165,7 +165,8 @@ fn snapshot_keeps_known_and_unrecognized_acl_entries() {
     let later =
         |id| MetadataRecord::AccessControlEntry(AccessControlEntryRecord { id, operation: 99, ..record.clone() });
     let mut image = MetadataImage::default();
-    let (kept, removed) = (Uuid::random(), Uuid::random());
+    let kept = Uuid::random();
+    let removed = Uuid::random();
     for record in [known, later(kept), later(removed)] {
         image.apply(&record).unwrap();
     }

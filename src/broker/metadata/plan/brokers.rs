@@ -48,7 +48,8 @@ pub struct NewBrokerRegistration {
 impl NewBrokerRegistration {
     /// Creates a registration with this version's features and one plaintext listener at `host:port`.
     pub fn new(id: NodeId, (host, port): (&str, u16), log_dir: Uuid) -> NewBrokerRegistration {
-        let (name, host) = (Str::from("PLAINTEXT"), Str::from(host));
+        let name = Str::from("PLAINTEXT");
+        let host = Str::from(host);
         NewBrokerRegistration::at(id, vec![BrokerEndpoint { name, host, port, security_protocol: 0 }], log_dir)
     }
 

@@ -171,7 +171,8 @@ impl<'a> PartitionChangeBuilder<'a> {
         let staying = |nodes: &[NodeId]| -> Vec<NodeId> {
             nodes.iter().copied().filter(|node| !self.removing.contains(node)).collect()
         };
-        let (replicas, isr) = (staying(&self.replicas), staying(&self.isr));
+        let replicas = staying(&self.replicas);
+        let isr = staying(&self.isr);
         let added = staying(&self.adding);
         let awaited = if added.len() < self.removing.len() { &replicas } else { &added };
         if !isr.is_empty() && awaited.iter().all(|node| isr.contains(node)) {
@@ -223,7 +224,8 @@ impl<'a> PartitionChangeBuilder<'a> {
 
     /// Returns the new `last_known_elr` value (the last leader), or `None` if it is unchanged.
     fn last_leader(&self, record: &PartitionChangeRecord) -> Option<Vec<NodeId>> {
-        let (previous, last) = (self.previous, &self.previous.last_known_eligible);
+        let previous = self.previous;
+        let last = &self.previous.last_known_eligible;
         let is_empty = |isr: &Vec<NodeId>| isr.is_empty();
         if record.isr.as_ref().is_some_and(is_empty) && (last.len() != 1 || last.first() != Some(&previous.leader)) {
             return Some(vec![previous.leader]);

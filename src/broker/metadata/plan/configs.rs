@@ -127,7 +127,8 @@ pub fn replace_configs(
     if kind == ResourceType::Topic {
         let values =
             |configs: &ResourceConfigMap| ConfigValues::stored(ConfigOwner::topic(name), broker.clone(), configs).0;
-        let (before, after) = (values(&current), values(&wanted));
+        let before = values(&current);
+        let after = values(&wanted);
         strandline_config::tiered::check_change(&before, &after)
             .and_then(|()| strandline_config::mirror::check_change(&before, &after))
             .map_err(|message| ApiError::new(ErrorCode::INVALID_CONFIG, message))?;

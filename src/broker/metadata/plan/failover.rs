@@ -131,8 +131,8 @@ pub fn alter_isr(image: &MetadataImage, request: &AlterIsr) -> MetadataRecordsRe
     let index = usize::try_from(request.partition).unwrap_or(usize::MAX);
     let unknown = || ApiError::new(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION, format!("there is no partition {name}"));
     let partition = topic.partitions.get(index).ok_or_else(unknown)?;
-    let (known, requested) =
-        ((partition.leader_epoch, partition.partition_epoch), (request.leader_epoch, request.partition_epoch));
+    let known = (partition.leader_epoch, partition.partition_epoch);
+    let requested = (request.leader_epoch, request.partition_epoch);
     let epochs = format!(
         "{name} has leader epoch {} and partition epoch {}: the request has {} and \
                  {}",

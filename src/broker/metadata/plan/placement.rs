@@ -22,7 +22,9 @@ pub(super) fn place(brokers: &[(NodeId, Option<&str>)], start: usize, count: usi
 }
 
 fn replicas(row: &[(NodeId, Option<&str>)], racks: usize, turn: usize, factor: usize) -> Vec<NodeId> {
-    let (size, first, round) = (row.len(), turn % row.len(), turn / row.len());
+    let size = row.len();
+    let first = turn % row.len();
+    let round = turn / row.len();
     let mut chosen = vec![row[first]];
     // The first pass picks one broker from each other rack, and the second pass fills the remaining slots.
     let followers = (0..2 * size).map(|step| match size {
@@ -98,7 +100,8 @@ mod tests {
             }
             let led = |node: NodeId| placed.iter().filter(|replicas| replicas[0] == node).count();
             let leads: Vec<usize> = brokers.iter().map(|(node, _)| led(*node)).collect();
-            let (min_leads, max_leads) = (leads.iter().min().unwrap(), leads.iter().max().unwrap());
+            let min_leads = leads.iter().min().unwrap();
+            let max_leads = leads.iter().max().unwrap();
             prop_assert!(max_leads - min_leads <= 1, "{:?}", leads);
         }
     }

@@ -132,7 +132,8 @@ impl ReportedReplicaLogEnds {
             let topic = image.topic_by_id(*topic_id)?;
             let partition = topic.partitions.get(*index).filter(|partition| partition.needs_recovery())?;
             let report = |node: &NodeId| self.end_of(image, *node, topic, *index).filter(|(end, _)| !end.is_estimate);
-            let (reports, replicas) = (partition.replicas.iter().filter_map(report).count(), partition.replicas.len());
+            let reports = partition.replicas.iter().filter_map(report).count();
+            let replicas = partition.replicas.len();
             // An empty partition has no directory, so an empty log may really be a lost one. Require a majority in that
             // case.
             let has_waited = |(end, since): (ReportedReplicaLogEnd, Option<Duration>)| {
@@ -162,7 +163,8 @@ impl ReportedReplicaLogEnds {
         topic: &TopicImage,
         index: usize,
     ) -> Option<(ReportedReplicaLogEnd, Option<Duration>)> {
-        let (broker, report) = (image.broker(id)?, self.reports.get(&id)?);
+        let broker = image.broker(id)?;
+        let report = self.reports.get(&id)?;
         let (end, since) = *report.ends.get(&(topic.id, index))?;
         let is_current = end.leader_epoch == topic.partitions.get(index)?.leader_epoch;
         (is_current && broker.is_active() && broker.epoch == report.broker_epoch).then_some((end, since))
@@ -239,7 +241,8 @@ mod tests {
             ([(4, 90), (3, 100), (3, 100)], 1),
             ([(4, 90), (-1, 100), (-1, 0)], 2),
         ] {
-            let (mut image, mut ends) = (after_power_loss(true, false), ReportedReplicaLogEnds::default());
+            let mut image = after_power_loss(true, false);
+            let mut ends = ReportedReplicaLogEnds::default();
             let leaders = [3, 1, 2].map(|id| report(&mut image, &mut ends, id, reported[id as usize - 1], MAX_WAIT));
             assert_eq!(leaders, [NO_LEADER, NO_LEADER, leader], "{reported:?}");
             assert!(image.partition("t", 0).unwrap().recovering);
@@ -248,7 +251,8 @@ mod tests {
 
     #[test]
     fn wait_for_a_missing_replica_times_out_after_last_leader_reports() {
-        let (mut image, mut ends) = (after_power_loss(true, false), ReportedReplicaLogEnds::default());
+        let mut image = after_power_loss(true, false);
+        let mut ends = ReportedReplicaLogEnds::default();
         assert_eq!(report(&mut image, &mut ends, 1, (4, 100), Duration::ZERO), NO_LEADER);
         assert_eq!(report(&mut image, &mut ends, 3, (4, 90), MAX_WAIT), NO_LEADER);
         assert_eq!(report(&mut image, &mut ends, 3, (4, 90), MAX_WAIT + MAX_WAIT / 2), NO_LEADER);
@@ -257,7 +261,8 @@ mod tests {
 
     #[test]
     fn last_leader_with_empty_log_needs_a_majority_of_reports() {
-        let (mut image, mut ends) = (after_power_loss(true, false), ReportedReplicaLogEnds::default());
+        let mut image = after_power_loss(true, false);
+        let mut ends = ReportedReplicaLogEnds::default();
         for now in [Duration::ZERO, 100 * MAX_WAIT] {
             assert_eq!(report(&mut image, &mut ends, 3, (-1, 0), now), NO_LEADER);
         }
@@ -266,7 +271,8 @@ mod tests {
 
     #[test]
     fn the_wait_begins_when_the_last_eligible_replica_returns_uncleanly() {
-        let (mut image, mut ends) = (cluster(&[&[3, 1, 2]]), ReportedReplicaLogEnds::default());
+        let mut image = cluster(&[&[3, 1, 2]]);
+        let mut ends = ReportedReplicaLogEnds::default();
         keep(&mut image);
         [1, 2].into_iter().for_each(|id| fence(&mut image, id));
         restart(&mut image, 3, false);
@@ -283,7 +289,8 @@ mod tests {
     #[test]
     fn after_a_lost_disk_the_partition_waits_for_all_replicas_or_an_operator() {
         for (keeps_eligible, is_forced) in [(true, true), (true, false), (false, true), (false, false)] {
-            let (mut image, mut ends) = (after_power_loss(keeps_eligible, true), ReportedReplicaLogEnds::default());
+            let mut image = after_power_loss(keeps_eligible, true);
+            let mut ends = ReportedReplicaLogEnds::default();
             for now in [Duration::ZERO, 100 * MAX_WAIT] {
                 assert_eq!(report(&mut image, &mut ends, 3, (-1, 0), now), NO_LEADER);
                 assert_eq!(report(&mut image, &mut ends, 1, (4, 90), now), NO_LEADER);
@@ -302,7 +309,8 @@ mod tests {
     #[test]
     fn report_from_a_since_fenced_or_restarted_broker_is_ignored() {
         for restarts in [false, true] {
-            let (mut image, mut ends) = (after_power_loss(true, true), ReportedReplicaLogEnds::default());
+            let mut image = after_power_loss(true, true);
+            let mut ends = ReportedReplicaLogEnds::default();
             report(&mut image, &mut ends, 1, (4, 100), MAX_WAIT);
             fence(&mut image, 1);
             if restarts {

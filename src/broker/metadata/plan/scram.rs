@@ -48,7 +48,8 @@ pub fn alter_scram(
 ) -> (AlterScramResults, Vec<MetadataRecord>) {
     let mut counts: BTreeMap<String, usize> = BTreeMap::new();
     changes.iter().for_each(|change| *counts.entry(change.user.clone()).or_default() += 1);
-    let (mut results, mut records) = (AlterScramResults::new(), Vec::new());
+    let mut results = AlterScramResults::new();
+    let mut records = Vec::new();
     for change in changes {
         let user = change.user.clone();
         let result = match counts.get_mut(&user) {

@@ -37,7 +37,8 @@ impl CreateTopic {
     /// Builds the request for an auto-created topic. Uses the broker's `num.partitions` and
     /// `default.replication.factor` if they are set, and otherwise the controller's.
     pub fn auto_created(name: &str, broker: &ConfigValues) -> CreateTopic {
-        let (partitions, factor) = (broker_key::NUM_PARTITIONS, broker_key::DEFAULT_REPLICATION_FACTOR);
+        let partitions = broker_key::NUM_PARTITIONS;
+        let factor = broker_key::DEFAULT_REPLICATION_FACTOR;
         CreateTopic {
             name: name.to_owned(),
             partitions: if broker.is_set(partitions) { broker.get(partitions) } else { -1 },
@@ -233,7 +234,8 @@ fn spread(image: &MetadataImage, count: usize, factor: usize) -> Result<Vec<Vec<
         let brokers = image.brokers().filter(|broker| broker.is_active() == is_active && !image.is_cordoned(broker.id));
         brokers.map(|broker| (broker.id, broker.rack.as_deref())).collect()
     };
-    let (active, down) = (in_state(true), in_state(false));
+    let active = in_state(true);
+    let down = in_state(false);
     let registered = active.len() + down.len();
     if factor > registered || active.is_empty() {
         let there = match registered {

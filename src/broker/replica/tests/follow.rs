@@ -421,7 +421,8 @@ async fn leader_throttle_applies_only_to_out_of_sync_followers() {
     let mut trio = Trio::start();
     trio.elect(1, &[1, 2]);
     trio.update_all();
-    let (leader, second) = (trio.leader(), Duration::from_secs(1));
+    let leader = trio.leader();
+    let second = Duration::from_secs(1);
     let manager = trio.brokers[&1].manager.clone();
     manager.set_throttle_rates(ReplicationThrottleRates { leader: 1_000, follower: u64::MAX });
     manager.record_throttled_bytes(3_000, Duration::ZERO);

@@ -298,7 +298,8 @@ impl Trio {
         assert_eq!((request.leader_epoch, request.partition_epoch), (self.leader_epoch, self.partition_epoch));
         self.isr = request.isr.iter().map(|(node, _)| *node).collect();
         self.partition_epoch += 1;
-        let (leader_epoch, partition_epoch) = (self.leader_epoch, self.partition_epoch);
+        let leader_epoch = self.leader_epoch;
+        let partition_epoch = self.partition_epoch;
         let state = IsrState { leader_epoch, partition_epoch, isr: self.isr.clone() };
         broker.manager.isr_answered(&request.id, Ok(state));
         self.isr.clone()
@@ -362,7 +363,8 @@ pub(super) fn batch(value: &str) -> Bytes {
 /// Returns all bytes of a partition's log, from its start.
 fn stored(partition: &Partition) -> Vec<u8> {
     let reader = partition.log_reader();
-    let (mut offset, mut all) = (reader.log_start_offset(), Vec::new());
+    let mut offset = reader.log_start_offset();
+    let mut all = Vec::new();
     loop {
         // The log may be truncated in the meantime.
         let Ok(read) = reader.read(offset, 1 << 20, Offset::MAX, true) else { return all };

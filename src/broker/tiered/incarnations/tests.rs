@@ -57,7 +57,8 @@ impl TestStore {
         let path = self.dir.path().join(&object);
         std::fs::create_dir_all(path.parent().unwrap()).unwrap();
         std::fs::write(path, "").unwrap();
-        let (end, epochs) = (start + 5, vec![(0, start)]);
+        let end = start + 5;
+        let epochs = vec![(0, start)];
         let segment =
             RemoteSegment { object, start, end, bytes: 1, tail: 1, max_timestamp: 7, aborted_from: None, epochs };
         self.change(name, |state| state.segments.push(segment)).await;
@@ -83,7 +84,9 @@ impl TestStore {
 
 #[tokio::test]
 async fn shared_object_is_deleted_with_its_last_reference() {
-    let (store, one, fork) = (TestStore::new(), new_incarnation("one"), new_incarnation("fork"));
+    let store = TestStore::new();
+    let one = new_incarnation("one");
+    let fork = new_incarnation("fork");
     for start in [0, 5, 10] {
         store.upload(&one, start).await;
     }
@@ -101,7 +104,9 @@ async fn shared_object_is_deleted_with_its_last_reference() {
 #[tokio::test]
 async fn replaced_incarnation_keeps_objects_only_if_it_writes_again() {
     for writes_again in [false, true] {
-        let (store, first, second) = (TestStore::new(), new_incarnation("one"), new_incarnation("one"));
+        let store = TestStore::new();
+        let first = new_incarnation("one");
+        let second = new_incarnation("one");
         store.upload(&first, 0).await;
         store.upload(&first, 5).await;
         store.files.adopt(&second, &origin(&first, 10, false), false).await.unwrap();
@@ -116,7 +121,9 @@ async fn replaced_incarnation_keeps_objects_only_if_it_writes_again() {
 
 #[tokio::test]
 async fn lookup_is_ambiguous_when_the_origin_writes_after_a_restore() {
-    let (store, first, second) = (TestStore::new(), new_incarnation("one"), new_incarnation("two"));
+    let store = TestStore::new();
+    let first = new_incarnation("one");
+    let second = new_incarnation("two");
     store.upload(&first, 0).await;
     store.files.adopt(&second, &origin(&first, 5, false), false).await.unwrap();
     assert_eq!(store.newest().await.unwrap(), second.topic_id);

@@ -63,9 +63,12 @@ impl<'a> ReassignmentExecutor<'a> {
             self.throttle(&[]).await?;
             self.wait_for_moves(0, &mut earlier.iter().collect()).await?;
         }
-        let (mut waiting, mut started, mut all) = (new.iter().peekable(), Vec::new(), Vec::new());
+        let mut waiting = new.iter().peekable();
+        let mut started = Vec::new();
+        let mut all = Vec::new();
         while waiting.peek().is_some() {
-            let (mut batch, mut copied) = (Vec::new(), started.len());
+            let mut batch = Vec::new();
+            let mut copied = started.len();
             while let Some(next) =
                 waiting.next_if(|_| copied < MAX_CONCURRENT_MOVES && batch.len() < MAX_PARTITIONS_PER_REQUEST)
             {
@@ -154,7 +157,8 @@ impl<'a> ReassignmentExecutor<'a> {
             let mismatch = surviving.find_map(|partition_move| {
                 let replicas = &view.partition(&partition_move.partition.topic, partition_move.partition.partition)?.replicas;
                 (*replicas != partition_move.after).then(|| {
-                    let (name, after) = (&partition_move.partition, &partition_move.after);
+                    let name = &partition_move.partition;
+                    let after = &partition_move.after;
                     format!("{name} has the replicas {replicas:?}, not {after:?}: another client has changed or cancelled its move")
                 })
             });

@@ -59,9 +59,11 @@ impl BalancerClusterModel {
             survey.ids.insert(topic.name.to_string(), topic.id);
             for (index, view) in (0..).zip(&topic.partitions) {
                 let name = TopicPartition::new(&*topic.name, index);
-                let (mut replicas, bytes) = (view.replicas.clone(), sizes.remove(&name).unwrap_or(0));
+                let mut replicas = view.replicas.clone();
+                let bytes = sizes.remove(&name).unwrap_or(0);
                 if let Ok(position) = moving.binary_search_by(|reassignment| reassignment.partition.cmp(&name)) {
-                    let (reassignment, target) = (&moving[position], moving[position].target());
+                    let reassignment = &moving[position];
+                    let target = moving[position].target();
                     replicas =
                         reassignment.replicas.iter().copied().filter(|id| !reassignment.adding.contains(id)).collect();
                     if target.iter().any(|id| leaving.contains(id)) {
@@ -87,7 +89,8 @@ impl BalancerClusterModel {
             let has_replicas = survey.partitions.iter().any(|partition| partition.replicas.contains(id));
             if !has_replicas && admin.lists_fenced_brokers().await? && survey.misdirected.is_empty() {
                 let ids: Vec<NodeId> = survey.brokers.iter().map(|broker| broker.id).collect();
-                let (code, message) = (ErrorCode::BROKER_ID_NOT_REGISTERED, format!("the brokers are {ids:?}"));
+                let code = ErrorCode::BROKER_ID_NOT_REGISTERED;
+                let message = format!("the brokers are {ids:?}");
                 return Err(ClientError::with_message(code, format!("drain broker {id}"), Some(&message)));
             }
             survey.brokers.push(BalancerBroker { id: *id, rack: None, role: ReplicaPlacementEligibility::Leaving });
@@ -158,12 +161,13 @@ impl BalancerClusterModel {
         let with_role = |role| -> Vec<NodeId> {
             self.brokers.iter().filter(|broker| broker.role == role).map(|broker| broker.id).collect()
         };
-        let (leaving, open) =
-            (with_role(ReplicaPlacementEligibility::Leaving), with_role(ReplicaPlacementEligibility::Open));
+        let leaving = with_role(ReplicaPlacementEligibility::Leaving);
+        let open = with_role(ReplicaPlacementEligibility::Open);
         let refused =
             |code, message: String| ClientError::with_message(code, format!("drain {leaving:?}"), Some(&message));
         let plan = plan::drain(&self.brokers, &self.partitions).map_err(|TooFewBrokers { partition }| {
-            let (name, factor) = (&self.names[partition], self.partitions[partition].replicas.len());
+            let name = &self.names[partition];
+            let factor = self.partitions[partition].replicas.len();
             let message = format!(
                 "{name} has {factor} replicas, but only brokers {open:?} can accept new ones: add a broker, or \
                  reassign it to fewer replicas"

@@ -26,7 +26,8 @@ impl PlannedReplicaPlacement {
         for partition in (0..may_change.len()).filter(|partition| may_change[*partition]) {
             self.offer(partition, &mut offers);
         }
-        let (band, mut givers) = (self.band(&led), self.open.clone());
+        let band = self.band(&led);
+        let mut givers = self.open.clone();
         loop {
             givers.sort_by_key(|broker| -led[*broker]);
             let chain = givers.iter().find_map(|from| {
@@ -75,7 +76,8 @@ impl PlannedReplicaPlacement {
     /// Searches breadth-first for the brokers to which `from` can pass leadership. Maps each broker to its predecessor
     /// in the chain and the chain's length.
     fn reach(&self, from: usize, offers: &mut PreferredLeaderCandidates) -> BTreeMap<usize, (usize, usize)> {
-        let (mut reached, mut next) = (BTreeMap::new(), VecDeque::from([(from, 1)]));
+        let mut reached = BTreeMap::new();
+        let mut next = VecDeque::from([(from, 1)]);
         while let Some((giver, steps)) = next.pop_front().filter(|_| reached.len() + 1 < self.open.len()) {
             for (taker, partitions) in &mut offers[giver] {
                 if *taker != from && !reached.contains_key(taker) && self.last_led(giver, partitions).is_some() {

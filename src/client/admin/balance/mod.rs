@@ -162,7 +162,8 @@ impl Admin {
             for id in leaving {
                 report.notes.extend(self.cordon_if_possible(*id).await?);
             }
-            let (mut mover, mut moves) = (ReassignmentExecutor::new(self, options), report.moves.clone());
+            let mut mover = ReassignmentExecutor::new(self, options);
+            let mut moves = report.moves.clone();
             for round in 1.. {
                 mover.run(&survey, &moves, false).await?;
                 // A topic may have been created before the cordon took effect.

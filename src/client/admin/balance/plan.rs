@@ -276,8 +276,10 @@ impl PlannedReplicaPlacement {
     /// the target disk usage, then to the broker with the fewest replicas among those with room, then to the broker
     /// with the fewest bytes.
     fn successor(&self, partition: usize, band: &MeanBrokerLoad) -> Option<usize> {
-        let (replicas, size) = (self.replicas(partition), self.sizes[partition]);
-        let (min_bytes, max_bytes) = (band.mean() - band.slack(), band.mean() + band.slack());
+        let replicas = self.replicas(partition);
+        let size = self.sizes[partition];
+        let min_bytes = band.mean() - band.slack();
+        let max_bytes = band.mean() + band.slack();
         let rank = |to: &usize| {
             let staying = replicas.iter().filter(|other| self.roles[**other] != ReplicaPlacementEligibility::Leaving);
             let in_rack = staying.filter(|other| self.racks[**other] == self.racks[*to]).count();

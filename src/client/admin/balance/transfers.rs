@@ -33,7 +33,8 @@ impl PlannedReplicaPlacement {
         if self.is_even(&self.bytes) {
             return false;
         }
-        let (band, mut has_moved) = (self.band(&self.bytes), false);
+        let band = self.band(&self.bytes);
+        let mut has_moved = false;
         loop {
             let pairs = self.pairs(&self.bytes);
             let mut sweep = |step: &dyn Fn(&mut PlannedReplicaPlacement, usize, usize) -> bool| {
@@ -85,15 +86,18 @@ impl PlannedReplicaPlacement {
     fn give_bytes(&mut self, from: usize, to: usize, band: &MeanBrokerLoad, limit: ReplicaTransferLimit) -> bool {
         // Computes the number of bytes to transfer and the largest replica size worth moving.
         let wanted = |layout: &PlannedReplicaPlacement| {
-            let (high, low) = (layout.bytes[from], layout.bytes[to]);
-            let (amount, max_size) = (limit.amount(band, high, low), high - low - band.slack().max(1));
+            let high = layout.bytes[from];
+            let low = layout.bytes[to];
+            let amount = limit.amount(band, high, low);
+            let max_size = high - low - band.slack().max(1);
             let max_size =
                 if limit == ReplicaTransferLimit::ToMean { max_size.min(amount + band.slack()) } else { max_size };
             (amount > 0 && band.warrants_transfer(high, low, TARGET_PERCENT)).then_some((amount, max_size))
         };
         let Some((_, max_size)) = wanted(self) else { return false };
         let mut candidates = BTreeSet::from_iter(self.candidates(from, to, 1, max_size));
-        let (counts, mut has_moved) = (self.band(&self.counts), false);
+        let counts = self.band(&self.counts);
+        let mut has_moved = false;
         while let Some((amount, max_size)) = wanted(self) {
             // Moving replicas of this size balances the replica counts along with the bytes.
             let ideal = amount / limit.amount(&counts, self.counts[from], self.counts[to]).max(1);
@@ -134,9 +138,11 @@ impl PlannedReplicaPlacement {
 
     /// Balances two brokers' replica counts by moving the smallest replicas, which are the cheapest to copy.
     fn give_replicas(&mut self, from: usize, to: usize, limit: ReplicaTransferLimit) -> bool {
-        let (counts, bytes) = (self.band(&self.counts), self.band(&self.bytes));
+        let counts = self.band(&self.counts);
+        let bytes = self.band(&self.bytes);
         let is_wanted = |layout: &PlannedReplicaPlacement| {
-            let (high, low) = (layout.counts[from], layout.counts[to]);
+            let high = layout.counts[from];
+            let low = layout.counts[to];
             limit.amount(&counts, high, low) > 0 && counts.warrants_transfer(high, low, TARGET_PERCENT)
         };
         // Finds the largest replica size that leaves neither broker further outside the byte band than it was.
@@ -145,7 +151,8 @@ impl PlannedReplicaPlacement {
                 bytes.excess(layout.bytes[broker] + change, TARGET_PERCENT)
                     <= bytes.excess(layout.bytes[broker], TARGET_PERCENT)
             };
-            let (mut fits, mut too_much) = (0, layout.bytes[from] + 1);
+            let mut fits = 0;
+            let mut too_much = layout.bytes[from] + 1;
             while too_much - fits > 1 {
                 let size = fits + (too_much - fits) / 2;
                 *(if keeps(from, -size) && keeps(to, size) { &mut fits } else { &mut too_much }) = size;

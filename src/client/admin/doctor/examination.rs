@@ -167,7 +167,8 @@ impl<'a> DiagnosticsCollector<'a> {
     }
 
     async fn try_address(&self, host: &str, port: u16) -> ConnectivityCheck {
-        let (connector, stage) = (self.network.connector(), Mutex::new(ConnectStage::default()));
+        let connector = self.network.connector();
+        let stage = Mutex::new(ConnectStage::default());
         let on_progress = |reached| *stage.lock() = reached;
         let options = self.network.config().connections();
         let failure = tokio::select! {
@@ -208,7 +209,8 @@ impl<'a> DiagnosticsCollector<'a> {
     }
 
     async fn quorum(&self) -> Result<QuorumDiagnostics> {
-        let (began, since) = (self.clock().now(), self.clock().monotonic());
+        let began = self.clock().now();
+        let since = self.clock().monotonic();
         let quorum = self.with_timeout("DescribeQuorum", self.admin.describe_quorum()).await?;
         let within = self.clock().monotonic().saturating_sub(since);
         Ok(QuorumDiagnostics { quorum, at: began + within.as_millis() as Timestamp / 2, within })
@@ -371,7 +373,8 @@ impl<'a> DiagnosticsCollector<'a> {
         };
         for topic in &mut diagnostics.topics {
             let found = topic.partitions().filter_map(|(name, _)| {
-                let (start, end) = (*starts.get(&name)?, *ends.get(&name)?);
+                let start = *starts.get(&name)?;
+                let end = *ends.get(&name)?;
                 let stable = stable.get(&name).copied().unwrap_or(end);
                 Some((name.partition, PartitionOffsets { start, end, stable }))
             });
@@ -524,7 +527,8 @@ mod tests {
 
     #[tokio::test]
     async fn unresponsive_address_delays_the_report_by_only_a_few_seconds() {
-        let (broker, silent) = (FakeBroker::new(1), FakeBroker::new(1));
+        let broker = FakeBroker::new(1);
+        let silent = FakeBroker::new(1);
         broker.on(|_: ApiVersionsRequest, _| {
             let mut versions = all_versions();
             versions.api_keys.retain(|api| api.api_key == ApiKey::Metadata as i16);

@@ -80,7 +80,8 @@ fn describe(observed: &QuorumDiagnostics, report: &mut DiagnosticReport) {
 }
 
 fn clock(leader_time: Timestamp, observed: &QuorumDiagnostics, report: &mut DiagnosticReport) {
-    let (difference, leader) = (leader_time - observed.at, observed.quorum.leader);
+    let difference = leader_time - observed.at;
+    let leader = observed.quorum.leader;
     if difference.abs() > MAX_CLOCK_SKEW_MS + observed.within.as_millis() as i64 {
         let direction = if difference > 0 { "ahead of" } else { "behind" };
         report.warning(

@@ -35,7 +35,8 @@ pub(super) fn add_findings(
     if topics.is_empty() {
         return;
     }
-    let (topics, left) = (truncated_list(topics), counted(usize::try_from(lag).unwrap_or(0), "job"));
+    let topics = truncated_list(topics);
+    let left = counted(usize::try_from(lag).unwrap_or(0), "job");
     if lag == 0 {
         report.fine(DiagnosticCode::GroupLag, format!("Share group {id} has no jobs left in {topics}."));
     } else if described.members.is_empty() {

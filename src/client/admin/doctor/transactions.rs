@@ -16,7 +16,8 @@ pub(super) fn add_findings(diagnostics: &ClusterDiagnostics, report: &mut Diagno
         producers.entry(transaction.producer).or_default().push(transaction);
     }
     for (producer, transactions) in producers {
-        let (first, topic) = (transactions[0], &transactions[0].partition.topic);
+        let first = transactions[0];
+        let topic = &transactions[0].partition.topic;
         let places = truncated_list(
             transactions.iter().map(|open| format!("{} from offset {}", open.partition, open.first_offset)),
         );

@@ -100,7 +100,8 @@ impl Admin {
         within: Duration,
     ) -> HashMap<TopicPartition, Range<Offset>> {
         let at = |time| partitions.iter().map(|partition| (partition.clone(), time)).collect::<Vec<_>>();
-        let (earliest, latest) = (at(EARLIEST), at(LATEST));
+        let earliest = at(EARLIEST);
+        let latest = at(LATEST);
         let (starts, ends) = tokio::join!(
             self.offsets_soon(&earliest, false, within),
             self.offsets_soon(&latest, read_committed, within)

@@ -215,7 +215,9 @@ mod tests {
         fn scan_finds_latest_state_despite_delayed_writes_and_open_transactions(events in prop::collection::vec(0..7, 0..40)) {
             let mut log = Log::default();
             let mut in_flight = Vec::new();
-            let (mut open, mut committed, mut newest) = (None, None, None);
+            let mut open = None;
+            let mut committed = None;
+            let mut newest = None;
             for (time, event) in (0..).zip(events) {
                 match event {
                     0 | 1 => in_flight.push(log.next_status(event == 0)),

@@ -128,7 +128,8 @@ fn range(members: &[&AssignorMember], topics: &BTreeMap<String, usize>, shares: 
         if subscribers.is_empty() {
             continue;
         }
-        let (per_member, remainder) = (count / subscribers.len(), count % subscribers.len());
+        let per_member = count / subscribers.len();
+        let remainder = count % subscribers.len();
         let mut next = 0;
         for (index, member) in subscribers.iter().enumerate() {
             for _ in 0..per_member + usize::from(index < remainder) {

@@ -52,7 +52,9 @@ impl FetchedBatch {
         };
         // Every record is parsed once here, so that reading them later cannot fail.
         let mut records = batch.records(&body);
-        let (mut start, mut index, mut count) = (0, 0, 0);
+        let mut start = 0;
+        let mut index = 0;
+        let mut count = 0;
         loop {
             let at = (records.position(), records.index());
             let Some(record) = records.next().transpose()? else { break };
@@ -63,8 +65,11 @@ impl FetchedBatch {
                 count += 1;
             }
         }
-        let (next_offset, end) = (batch.next_offset(), body.len());
-        let (topic_id, partition, batch) = (Uuid::ZERO, partition.clone(), bytes);
+        let next_offset = batch.next_offset();
+        let end = body.len();
+        let topic_id = Uuid::ZERO;
+        let partition = partition.clone();
+        let batch = bytes;
         let fetched = FetchedBatch { topic_id, partition, batch, body, start, index, count, end, next_offset };
         Ok((count > 0).then_some(fetched))
     }

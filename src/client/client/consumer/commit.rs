@@ -110,7 +110,8 @@ impl Consumer {
         if self.config.auto_commit.is_none() {
             return events;
         }
-        let (commit, arrived) = (self.commit_now(), self.arrived.clone());
+        let commit = self.commit_now();
+        let arrived = self.arrived.clone();
         let ended = Arc::new(AtomicBool::new(false));
         let over = ended.clone();
         let task = self.network.spawn(async move {
@@ -139,7 +140,8 @@ impl Consumer {
 
     /// Returns the identity for commits, plus the shared group state if the consumer is a group member.
     fn committing(&self) -> Option<(ConsumerGroupMetadata, Option<Arc<SharedGroupState>>)> {
-        let (GroupMembershipDriver { link, .. }, id) = (self.group.as_ref()?, self.config.group_id.as_ref()?);
+        let GroupMembershipDriver { link, .. } = self.group.as_ref()?;
+        let id = self.config.group_id.as_ref()?;
         Some(match self.subscription.is_shared() {
             true => (link.committer(), Some(link.clone())),
             false => (ConsumerGroupMetadata::anyone(id), None),
@@ -187,8 +189,10 @@ impl Consumer {
     ) -> impl Future<Output = Result<()>> + Send + use<> {
         let no_group = || ClientError::invalid("group.id is not set: set it to commit offsets");
         let committing = self.check_open().and_then(|()| self.committing().ok_or_else(no_group));
-        let (network, config) = (self.network.clone(), self.config.clone());
-        let (assignment, commit_lock) = (self.assignment.clone(), self.committing.clone());
+        let network = self.network.clone();
+        let config = self.config.clone();
+        let assignment = self.assignment.clone();
+        let commit_lock = self.committing.clone();
         async move {
             let (committer, member) = committing?;
             let mut saved_metadata = commit_lock.lock().await;

@@ -61,7 +61,9 @@ impl Fetcher {
         assignment: Arc<Mutex<Assignment>>,
         arrived: Arc<Notify>,
     ) -> Fetcher {
-        let (sessions, busy, refreshing) = (Arc::default(), Arc::default(), Arc::default());
+        let sessions = Arc::default();
+        let busy = Arc::default();
+        let refreshing = Arc::default();
         Fetcher { network, config, assignment, arrived, sessions, sizes: Arc::default(), busy, refreshing }
     }
 
@@ -142,7 +144,9 @@ impl Fetcher {
                 continue;
             }
             let params = PartitionFetchParams { topic_id, from: partition.fetch_from, leader_epoch };
-            let (name, stamp, from_leader) = (name.clone(), partition.stamp, preferred.is_none());
+            let name = name.clone();
+            let stamp = partition.stamp;
+            let from_leader = preferred.is_none();
             requests.entry(node).or_default().push(PartitionFetchRequest { name, stamp, params, from_leader });
         }
         recreated.iter().for_each(|name| assignment.on_topic_recreated(name, self.config.offset_reset));
@@ -329,7 +333,8 @@ impl Fetcher {
             let aborted = answer.aborted_transactions.iter().flatten();
             aborted.map(|transaction| (transaction.producer_id, transaction.first_offset)).collect()
         });
-        let (partition, from) = (requested.name.clone(), requested.params.from);
+        let partition = requested.name.clone();
+        let from = requested.params.from;
         let reading = FetchDecodeOptions { partition, from, check_crcs: self.config.check_crcs, aborted };
         // The records are checked and decompressed before the lock is taken.
         let fetched = FetchedPartition::read(reading, answer.records.as_deref().unwrap_or(&bytes::Bytes::new()));
@@ -397,7 +402,8 @@ impl Fetcher {
                 if partition.out_of_range() {
                     failure = partition.reset(self.config.offset_reset, self.network.connector().clock.now()).err();
                     if failure.is_none() {
-                        let (name, offset) = (&requested.name, requested.params.from);
+                        let name = &requested.name;
+                        let offset = requested.params.from;
                         tracing::warn!(
                             "offset {offset} is out of range for {name}: resuming according to auto.offset.reset"
                         );

@@ -154,7 +154,8 @@ impl Consumer {
         topics.sort();
         topics.dedup();
         let group = self.config.group_id.clone().filter(|_| self.subscription.is_shared());
-        let (connector, config) = (self.network.connector().clone(), self.network.config().clone());
+        let connector = self.network.connector().clone();
+        let config = self.network.config().clone();
         self.network.spawn(async move {
             let question = DiagnosisScope { topics, group, reader: Some(reader.clone()) };
             let report = examine(&connector, &config, &question).await;

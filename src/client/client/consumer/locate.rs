@@ -46,7 +46,9 @@ impl Fetcher {
     pub(super) fn locate(&self) {
         let now = self.now();
         let view = self.network.view();
-        let (mut unknown, mut resets, mut unvalidated) = (Vec::new(), Vec::new(), Vec::new());
+        let mut unknown = Vec::new();
+        let mut resets = Vec::new();
+        let mut unvalidated = Vec::new();
         for partition in self.assignment.lock().iter_mut() {
             if partition.locating || now < partition.not_before {
                 continue;
@@ -57,7 +59,8 @@ impl Fetcher {
                 ConsumerPosition::Reset(timestamp) => resets.push((sought, timestamp)),
                 ConsumerPosition::At(_) => match view.leader(&partition.name.topic, partition.name.partition) {
                     Some((leader, leader_epoch)) if partition.needs_validation(leader_epoch) => {
-                        let (from, epoch) = (partition.fetch_from, partition.fetched_epoch);
+                        let from = partition.fetch_from;
+                        let epoch = partition.fetched_epoch;
                         unvalidated.push(UnvalidatedFetchPosition { sought, from, epoch, leader, leader_epoch });
                     }
                     _ => continue,
@@ -84,7 +87,8 @@ impl Fetcher {
     where
         F: Future<Output = ()> + Send + 'static,
     {
-        let (this, search) = (self.clone(), search(self.clone()));
+        let this = self.clone();
+        let search = search(self.clone());
         self.network.spawn(async move {
             search.await;
             for (name, stamp) in &sought {
@@ -165,7 +169,8 @@ impl Fetcher {
         offsets::list_offsets_each(&self.network, &wanted, self.config.read_committed, |results| {
             for (name, result) in results {
                 let Some(stamp) = stamps.get(&name) else { continue };
-                let (what, sought) = (name.to_string(), (name, *stamp));
+                let what = name.to_string();
+                let sought = (name, *stamp);
                 match result {
                     Ok(listed) => {
                         self.network.troubles().passed(&what);

@@ -123,7 +123,8 @@ impl Consumer {
         let config = Arc::new(ConsumerConfig::new(values)?);
         let connections = NetworkConfig::new(&connector, values)?;
         let network = NetworkClient::new(connector, connections);
-        let (assignment, arrived) = (Arc::new(Mutex::new(Assignment::default())), Arc::new(Notify::new()));
+        let assignment = Arc::new(Mutex::new(Assignment::default()));
+        let arrived = Arc::new(Notify::new());
         let waiting_call = arrived.clone();
         network.supervisor().on_failure(move |_| waiting_call.notify_one());
         let group = config
@@ -363,7 +364,9 @@ impl Consumer {
         &self,
         partitions: &[TopicPartition],
     ) -> impl Future<Output = Result<HashMap<TopicPartition, CommittedOffset>>> + Send + use<> {
-        let (network, config, partitions) = (self.network.clone(), self.config.clone(), partitions.to_vec());
+        let network = self.network.clone();
+        let config = self.config.clone();
+        let partitions = partitions.to_vec();
         async move {
             let Some(group) = &config.group_id else {
                 return Err(ClientError::invalid("group.id is not set: nothing is committed"));
@@ -380,7 +383,9 @@ impl Consumer {
         &self,
         wanted: &HashMap<TopicPartition, Timestamp>,
     ) -> impl Future<Output = Result<HashMap<TopicPartition, ListedOffset>>> + Send + use<> {
-        let (network, config, wanted) = (self.network.clone(), self.config.clone(), wanted.clone());
+        let network = self.network.clone();
+        let config = self.config.clone();
+        let wanted = wanted.clone();
         async move { offsets::list_offsets(&network, &wanted, config.read_committed, config.api_timeout).await }
     }
 

@@ -20,7 +20,8 @@ impl Consumer {
     /// `default.api.timeout.ms` is very short.
     pub fn assign_topics<'a>(&'a mut self, topics: &'a [String]) -> BoxFuture<'a, Result<Vec<Arc<str>>>> {
         Box::pin(async move {
-            let (create, within) = (self.config.allow_auto_create, self.config.api_timeout);
+            let create = self.config.allow_auto_create;
+            let within = self.config.api_timeout;
             let mut whole = Vec::new();
             for topic in topics {
                 let name: Arc<str> = topic.as_str().into();

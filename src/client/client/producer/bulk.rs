@@ -137,8 +137,10 @@ impl<'a> BulkProducer<'a> {
         if let Some(transactions) = &producer.accumulator.transactions {
             transactions.check_accepts()?;
         }
-        let (runs, _patience) = (BulkDeliveryTracker::default(), producer.accumulator.patience());
-        let (topic, batch_size) = (topic.clone(), AdaptiveBatchSize::new(&producer.config));
+        let runs = BulkDeliveryTracker::default();
+        let _patience = producer.accumulator.patience();
+        let topic = topic.clone();
+        let batch_size = AdaptiveBatchSize::new(&producer.config);
         Ok(BulkProducer {
             producer,
             topic,
@@ -275,7 +277,8 @@ impl<'a> BulkProducer<'a> {
     }
 
     fn no_partition(&self, record: &ProducerRecord<'_>) -> ClientError {
-        let (topic, known) = (&self.topic, self.partition_count());
+        let topic = &self.topic;
+        let known = self.partition_count();
         ClientError::invalid(match record.partition {
             Some(partition) if partition < 0 => format!("partition is {partition}: it must be at least 0"),
             Some(partition) => format!("{topic} has no partition {partition}: it has {known}"),

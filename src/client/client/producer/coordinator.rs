@@ -97,7 +97,8 @@ impl TransactionManager {
 
     /// Sends one of the state machine's requests and returns the response.
     pub(crate) async fn send(&self, network: &NetworkClient, mut call: VersionedTxnRequest) -> Result<TxnResponse> {
-        let (request, timeout) = (&mut call.request, network.config().request_timeout);
+        let request = &mut call.request;
+        let timeout = network.config().request_timeout;
         if let TxnRequest::Features(request) = request {
             return network.call_any(request).await.map(TxnResponse::Features);
         }

@@ -301,7 +301,8 @@ impl RecordDeliveryFuture {
         mark_observed: bool,
         on_pending: impl FnOnce(&mut Vec<Waker>),
     ) -> Option<Result<DeliveredRecord>> {
-        let (mut batch, mut index) = (self.batch.clone(), self.index);
+        let mut batch = self.batch.clone();
+        let mut index = self.index;
         loop {
             let part = {
                 let mut state = batch.state.lock();

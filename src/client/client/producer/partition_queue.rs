@@ -64,7 +64,8 @@ impl CompressionRatio {
     }
 
     fn note(&self, uncompressed: usize, compressed: usize) {
-        let (seen, known) = (compressed as f32 / uncompressed.max(1) as f32, self.get());
+        let seen = compressed as f32 / uncompressed.max(1) as f32;
+        let known = self.get();
         // The estimate falls slowly but rises immediately, because an oversized batch costs more than an underfilled
         // one.
         let next = if seen > known { seen } else { known * 0.9 + seen * 0.1 };

@@ -369,7 +369,8 @@ impl ProduceBatchScheduler {
 
     /// Builds the produce request for one broker's batches, and returns it with the highest version that it may use.
     pub(crate) fn message(&self, sent: &[InFlightBatch]) -> (ProduceRequest, i16) {
-        let (mut topics, mut max_version) = (Vec::<TopicProduceData>::new(), i16::MAX);
+        let mut topics = Vec::<TopicProduceData>::new();
+        let mut max_version = i16::MAX;
         for InFlightBatch { slot, topic_id, sealed, .. } in sent {
             let queue = &self.all[*slot].queue;
             let data = PartitionProduceData {

@@ -157,7 +157,8 @@ impl ProducerBacklog {
             // send.
             taken: taken(),
         };
-        let (size, limit) = (held.size(), config.buffer_memory);
+        let size = held.size();
+        let limit = config.buffer_memory;
         let mut lines = self.lines.lock();
         if lines.bytes > 0 && lines.bytes + size > limit {
             drop(lines);

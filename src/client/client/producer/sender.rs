@@ -138,7 +138,8 @@ impl ProducerSender {
         self.brokers.begin_turn();
         // Loop, because a request carries only one batch per partition.
         loop {
-            let (brokers, network) = (&mut self.brokers, &self.network);
+            let brokers = &mut self.brokers;
+            let network = &self.network;
             let requests = self.machine.requests(now, &view, |node| brokers.may_send(network, node, now));
             if requests.is_empty() {
                 break;

@@ -239,7 +239,8 @@ async fn random_failures_do_not_lose_duplicate_or_reorder_records() {
 
 #[tokio::test]
 async fn an_isolated_former_leader_is_replaced_by_the_new_one() {
-    let (old, new) = (FakeBroker::new(1), FakeBroker::new(1));
+    let old = FakeBroker::new(1);
+    let new = FakeBroker::new(1);
     old.join("new", &new);
     let newcomer = || MetadataResponseBroker { node_id: 2, host: "new".into(), port: 9092, rack: None };
     old.on(move |request: MetadataRequest, _| {

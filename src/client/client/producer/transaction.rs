@@ -276,7 +276,8 @@ impl TxnStateMachine {
         } else if offsets.is_empty() {
             self.done(waiting, Ok(()));
         } else {
-            let (committer, offsets) = (committer.clone(), offsets.clone());
+            let committer = committer.clone();
+            let offsets = offsets.clone();
             self.current.offsets.push_back(PendingTxnOffsetCommit { waiting, committer, offsets, is_added: false });
         }
         waiting.ticket

@@ -96,7 +96,8 @@ impl ShareFetchDemand {
         if 2 * available >= wanted {
             return None;
         }
-        let (records, mut waits) = (wanted - available, true);
+        let records = wanted - available;
+        let mut waits = true;
         if let Some(position) = position {
             let turn = self.rich.iter().position(|(_, want)| *want == 0);
             if turn != Some(position) {

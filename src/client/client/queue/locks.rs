@@ -152,7 +152,9 @@ impl AcquisitionLocks {
             let partition = *partition;
             let decided = std::mem::take(&mut locked.decided);
             reports.extend(decided.from(0).map(|run| {
-                let (first, last, kind) = (run.first, run.last, *run.value);
+                let first = run.first;
+                let last = run.last;
+                let kind = *run.value;
                 AcknowledgedRange { partition, first, last, kind }
             }));
             if may_renew {

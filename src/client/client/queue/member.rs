@@ -24,10 +24,12 @@ const LEADER_REFRESH_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Sends heartbeats until the queue is closed or fails.
 pub(super) fn start(inner: &Arc<ShareConsumerInner>) -> JoinHandle<()> {
-    let (weak, network) = (Arc::downgrade(inner), inner.network.clone());
+    let weak = Arc::downgrade(inner);
+    let network = inner.network.clone();
     let what = format!("group {}", inner.config.group_id);
     inner.network.spawn(async move {
-        let (mut member, mut failures) = (ShareMembership::default(), 0);
+        let mut member = ShareMembership::default();
+        let mut failures = 0;
         while let Some(inner) = Weak::upgrade(&weak) {
             let mut news = inner.news.subscribe();
             if inner.state.lock().is_over() {

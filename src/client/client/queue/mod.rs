@@ -268,7 +268,8 @@ impl ShareConsumer {
     /// Fails if the group or its topics cannot be read. The queue is then unusable.
     pub fn wait(&self, idle: Option<Duration>) -> BoxFuture<'_, Result<ShareConsumerPollStatus>> {
         Box::pin(async move {
-            let (inner, clock) = (&*self.inner, &self.inner.network.connector().clock);
+            let inner = &*self.inner;
+            let clock = &self.inner.network.connector().clock;
             let began = clock.monotonic();
             let mut waiting = None;
             loop {

@@ -31,7 +31,8 @@ type InFlightShareRequest<T> = Option<BoxFuture<'static, Result<T>>>;
 
 /// Starts reading from a broker. The task exits when this member has no partitions left on that broker.
 pub(super) fn start(inner: &Arc<ShareConsumerInner>, node: NodeId) -> JoinHandle<()> {
-    let (weak, network) = (Arc::downgrade(inner), inner.network.clone());
+    let weak = Arc::downgrade(inner);
+    let network = inner.network.clone();
     let what = format!("group {} at broker {node}", inner.config.group_id);
     inner.network.spawn(async move {
         let mut failures = 0;
@@ -106,7 +107,8 @@ async fn read(weak: &Weak<ShareConsumerInner>, node: NodeId) -> Result<()> {
         InFlightShareRequest<ShareFetchResponse>,
         InFlightShareRequest<ShareAcknowledgeResponse>,
     ) = (None, None);
-    let (mut reported, mut partitions) = (Vec::new(), ShareFetchPartitionCache::default());
+    let mut reported = Vec::new();
+    let mut partitions = ShareFetchPartitionCache::default();
     // Whether another request was sent after the current fetch. On Strandline brokers, this makes the fetch return
     // early.
     let mut is_overtaken = false;
@@ -175,7 +177,8 @@ async fn read(weak: &Weak<ShareConsumerInner>, node: NodeId) -> Result<()> {
             response = answered(&mut reporting) => {
                 reporting = None;
                 let Some(inner) = weak.upgrade() else { return Ok(()) };
-                let (response, now) = (response?, network.connector().clock.monotonic());
+                let response = response?;
+                let now = network.connector().clock.monotonic();
                 if inner.reported(node, &std::mem::take(&mut reported), &response, now) {
                     network.connector().clock.sleep(network.config().retry.after(1)).await;
                 }
@@ -329,8 +332,9 @@ impl ShareConsumerInner {
                 (AcknowledgeType::Renew, ErrorCode::NONE) => state.locks.renewed(node, *report, true, now),
                 (AcknowledgeType::Renew, code) => {
                     state.locks.renewed(node, *report, false, now);
-                    let (group, index, AcknowledgedRange { first, last, .. }) =
-                        (&self.config.group_id, report.partition.1, report);
+                    let group = &self.config.group_id;
+                    let index = report.partition.1;
+                    let AcknowledgedRange { first, last, .. } = report;
                     tracing::warn!(
                         "group {group}: the locks of jobs {first} to {last} of partition {index} were not renewed, so \
                          they may run again: {code}"
@@ -350,7 +354,9 @@ impl ShareConsumerInner {
                 (AcknowledgeType::HandBack, _) => {}
                 _ => {
                     state.counts.late += jobs;
-                    let (index, first, last) = (report.partition.1, report.first, report.last);
+                    let index = report.partition.1;
+                    let first = report.first;
+                    let last = report.last;
                     tracing::warn!(
                         "group {}: the broker did not confirm the acknowledgement of jobs {first} to {last} of partition \
                          {index}, so they may run again if their topic still exists: {code}",

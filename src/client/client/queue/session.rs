@@ -37,7 +37,8 @@ pub(super) struct ShareSession {
 
 impl ShareSession {
     pub(super) fn new(group_id: &str, member_id: &str) -> ShareSession {
-        let (group_id, member_id) = (Str::from(group_id), Str::from(member_id));
+        let group_id = Str::from(group_id);
+        let member_id = Str::from(member_id);
         ShareSession { group_id, member_id, epoch: 0, partitions: BTreeSet::new() }
     }
 
@@ -155,7 +156,8 @@ pub(super) fn delivered(
         let bytes = records.slice(at..at + batch.size_in_bytes());
         at += batch.size_in_bytes();
         for (range, next) in acquired.iter().zip(&mut next) {
-            let (first, last) = (batch.base_offset().max(*next), batch.last_offset().min(range.last_offset));
+            let first = batch.base_offset().max(*next);
+            let last = batch.last_offset().min(range.last_offset);
             if first > last || batch.is_control() {
                 continue;
             }

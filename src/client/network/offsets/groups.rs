@@ -262,7 +262,8 @@ pub fn commit_request(
 pub fn check_committed(group: &str, response: &OffsetCommitResponse) -> Result<()> {
     for topic in &response.topics {
         for answer in &topic.partitions {
-            let (name, index) = (&topic.name, answer.partition_index);
+            let name = &topic.name;
+            let index = answer.partition_index;
             // Report a deleted topic with the same error, whether the request used topic ids or names.
             let code = match answer.error_code {
                 ErrorCode::UNKNOWN_TOPIC_ID => ErrorCode::UNKNOWN_TOPIC_OR_PARTITION,

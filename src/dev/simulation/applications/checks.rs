@@ -174,8 +174,10 @@ impl Simulation {
     /// Returns the offsets and values of all records of a partition.
     fn log(&self, at: usize) -> BTreeMap<Offset, String> {
         let partition = self.cluster.brokers[at].partition().unwrap();
-        let (reader, end) = (partition.log_reader(), partition.high_watermark());
-        let (mut found, mut offset) = (BTreeMap::new(), 0);
+        let reader = partition.log_reader();
+        let end = partition.high_watermark();
+        let mut found = BTreeMap::new();
+        let mut offset = 0;
         while offset < end {
             let records = reader.read(offset, 1 << 20, end, true).unwrap().records;
             for batch in batches(&records).map(Result::unwrap) {
@@ -196,7 +198,8 @@ impl Simulation {
         let mut values = Vec::new();
         for broker in self.cluster.brokers.iter().filter(|broker| broker.id().topic == topic) {
             let partition = broker.partition().unwrap();
-            let (stable, end) = (partition.last_stable_offset(), partition.log_end_offset());
+            let stable = partition.last_stable_offset();
+            let end = partition.log_end_offset();
             assert_eq!(stable, end, "a transaction hangs in {}", broker.id());
             let from = PartitionReadParams {
                 offset: 0,
@@ -244,7 +247,8 @@ impl Simulation {
                 None => assert!(!self.producers.contains_key(&sent.client), "{} has no result", sent.value),
             }
         }
-        let (orders, invoices) = (self.visible(ORDERS), self.visible(INVOICES));
+        let orders = self.visible(ORDERS);
+        let invoices = self.visible(INVOICES);
         self.check_transactions(orders.iter().chain(&invoices).collect());
         let orders: BTreeSet<String> = orders.into_iter().collect();
         let missing: Vec<_> = orders.difference(&self.programs.read).collect();

@@ -374,7 +374,8 @@ impl Simulation {
         let Some(consumer) = self.consumers.get_mut(&id) else { return };
         let Some(interval) = consumer.auto_commit.filter(|_| consumer.next_commit <= now) else { return };
         consumer.next_commit = now + interval;
-        let (committer, offsets) = (self.committer(id), self.consumers[&id].positions());
+        let committer = self.committer(id);
+        let offsets = self.consumers[&id].positions();
         // If a commit is in progress, the next one will include these offsets.
         if offsets.is_empty() || self.consumers[&id].turn.is_some() || self.removal(id).is_some() {
             return;
@@ -417,7 +418,8 @@ impl Simulation {
             let Some(consumer) = simulation.consumers.get(&id) else {
                 return then(simulation, Err(ClientError::Closed("consumer")));
             };
-            let (offsets, began) = (offsets.unwrap_or_else(|| consumer.positions()), simulation.now());
+            let offsets = offsets.unwrap_or_else(|| consumer.positions());
+            let began = simulation.now();
             let then: Then = Box::new(move |simulation, result| {
                 then(simulation, result);
                 simulation.next_turn(id);
@@ -451,7 +453,8 @@ impl Simulation {
         if commit.offsets.is_empty() {
             return (commit.then)(self, Ok(()));
         }
-        let (committer, offsets) = (commit.committer.clone(), commit.offsets.clone());
+        let committer = commit.committer.clone();
+        let offsets = commit.offsets.clone();
         self.commit_once(id, committer, offsets, move |simulation, result| match result {
             Ok(()) => (commit.then)(simulation, Ok(())),
             Err(error) => simulation.handle_commit_error(id, commit, error),
@@ -461,7 +464,8 @@ impl Simulation {
     /// Retries or fails a commit after an error.
     fn handle_commit_error(&mut self, id: usize, mut commit: Commit, error: ClientError) {
         let Some(consumer) = self.consumers.get(&id) else { return (commit.then)(self, Err(error)) };
-        let (retry, waited) = (consumer.settings.retry, self.now() - commit.began);
+        let retry = consumer.settings.retry;
+        let waited = self.now() - commit.began;
         commit.failures += 1;
         let rest = retry.spread(commit.failures, 0.5);
         if error.retriable() && waited + rest < commit.within {

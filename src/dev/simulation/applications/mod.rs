@@ -292,7 +292,8 @@ impl Simulation {
         if self.is_calm {
             return;
         }
-        let (node, now) = (self.cluster.one_of(NODES), self.now());
+        let node = self.cluster.one_of(NODES);
+        let now = self.now();
         match self.cluster.one_of(12) {
             0 => self.kill(node),
             1..4 => {

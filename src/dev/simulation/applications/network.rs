@@ -206,7 +206,8 @@ impl Simulation {
     /// Has the broker handle the next request on a connection.
     fn serve(&mut self, id: u64) {
         let Some(connection) = self.network.connections.get_mut(&id) else { return };
-        let (node, now) = (connection.line.node, self.cluster.clock.monotonic());
+        let node = connection.line.node;
+        let now = self.cluster.clock.monotonic();
         if connection.response.is_some() || connection.received.is_empty() {
             return;
         }
@@ -233,7 +234,8 @@ impl Simulation {
             self.network.connections.get_mut(&id).unwrap().response = Some(response);
             return;
         };
-        let (latency, now) = (self.latency(), self.now());
+        let latency = self.latency();
+        let now = self.now();
         self.network.held.remove(&id);
         let connection = self.network.connections.get_mut(&id).unwrap();
         connection.answered_until = connection.answered_until.max(now + latency);

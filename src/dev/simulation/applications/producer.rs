@@ -151,7 +151,8 @@ impl Simulation {
             requests.iter().for_each(|request| *in_flight.entry(request.node).or_default() += 1);
             outgoing.extend(requests);
         }
-        let (identity, call) = (machine.identity_request(now), machine.transaction_call(now));
+        let identity = machine.identity_request(now);
+        let call = machine.transaction_call(now);
         let wake_at = machine.wake_at(now);
         let wants_metadata = machine.take_news().wants_metadata;
         let mut calls = std::mem::take(&mut producer.calls);
@@ -218,7 +219,8 @@ impl Simulation {
     ) {
         let line = ConnectionKey { client: id, node: node as usize, purpose: Purpose::Main };
         self.call(line, (&request, most), REQUEST_TIMEOUT, move |simulation, answer| {
-            let (now, wrong) = (simulation.now(), simulation.wrong);
+            let now = simulation.now();
+            let wrong = simulation.wrong;
             let Some(producer) = simulation.producers.get_mut(&id) else { return };
             let answer = answer.map_err(|error| match wrong {
                 // Injected bug: substitute an error which guarantees that the batch is not in the log.
@@ -244,7 +246,8 @@ impl Simulation {
         let is_init = matches!(request, TxnRequest::Init(_));
         let known = self.producers[&id].coordinators[which];
         let latency = self.latency();
-        let (now, current) = (self.now(), self.places[partition].node);
+        let now = self.now();
+        let current = self.places[partition].node;
         let Some(node) = known else {
             // Look up the coordinator first.
             return self.at(now + latency, move |simulation| {
@@ -281,7 +284,8 @@ impl Simulation {
     }
 
     fn call_answered(&mut self, id: usize, which: usize, answer: Result<TxnResponse>) {
-        let (now, wrong) = (self.now(), self.wrong);
+        let now = self.now();
+        let wrong = self.wrong;
         let Some(producer) = self.producers.get_mut(&id) else { return };
         let code = answer.as_ref().map_or(ErrorCode::NOT_COORDINATOR, TxnResponse::error);
         if matches!(code, ErrorCode::NOT_COORDINATOR | ErrorCode::COORDINATOR_NOT_AVAILABLE) {

@@ -188,7 +188,8 @@ impl Simulation {
 
     fn join(&mut self, node: usize, version: i16, request: JoinGroupRequest) -> Later<JoinGroupResponse> {
         let member_id = request.member_id.to_string();
-        let (fresh_id, image) = (self.fresh_id(), self.cluster.image.clone());
+        let fresh_id = self.fresh_id();
+        let image = self.cluster.image.clone();
         let join = join_group::to_coordinator(request, version, ("client".into(), "/client".into()), fresh_id);
         let pending = self.ask_groups(node, |groups, token, now| groups.join(token.into(), join, &image, now));
         map(pending, move |reply: Result<JoinGroupReply, _>| {
@@ -235,7 +236,8 @@ impl Simulation {
         request: ConsumerGroupHeartbeatRequest,
     ) -> Later<ConsumerGroupHeartbeatResponse> {
         let member_id = request.member_id.clone();
-        let (fresh_id, image) = (self.fresh_id(), self.cluster.image.clone());
+        let fresh_id = self.fresh_id();
+        let image = self.cluster.image.clone();
         let client = ("client".into(), "/client".into());
         let beat = consumer_group_heartbeat::to_coordinator(request, version, client, fresh_id);
         let topics = TopicResolver { image: &image, may_describe: &|_| true };
@@ -579,7 +581,8 @@ impl Simulation {
 
     fn produce(&mut self, node: usize, version: i16, request: ProduceRequest) -> Later<ProduceResponse> {
         let deadline = self.now() + std::time::Duration::from_millis(request.timeout_ms as u64);
-        let (mut responses, mut waiting) = (Vec::new(), Vec::new());
+        let mut responses = Vec::new();
+        let mut waiting = Vec::new();
         for topic in request.topic_data {
             let mut results = Vec::new();
             for data in topic.partition_data {

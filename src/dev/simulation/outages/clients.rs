@@ -87,7 +87,8 @@ impl Client {
     /// Pipelines random requests for a partition's end offset, and checks that the offset never decreases. Returns how
     /// often it increased.
     pub(super) async fn watch_end_offset(&mut self, partition: i32, rounds: usize) -> usize {
-        let (mut newest, mut grown) = (0, 0);
+        let mut newest = 0;
+        let mut grown = 0;
         for _ in 0..rounds {
             let kinds = [Reading::Fetch(500), Reading::Fetch(0), Reading::ListOffsets];
             let readings = [(); 3].map(|()| kinds[self.wires.one_of(kinds.len())]);

@@ -139,8 +139,8 @@ impl Cluster {
 
     /// Reads a partition's end offset while records are being written to it. Returns how often the offset increased.
     async fn read_while_written(&self, leaders: &[NodeId]) -> usize {
-        let (mut reader, mut writer) =
-            (Client::connect(&self.wires, leaders[0]).await, Client::connect(&self.wires, leaders[0]).await);
+        let mut reader = Client::connect(&self.wires, leaders[0]).await;
+        let mut writer = Client::connect(&self.wires, leaders[0]).await;
         let writing = async {
             for _ in 0..10 {
                 pass(self.wires.one_of(300)).await;
@@ -153,7 +153,8 @@ impl Cluster {
     /// Chooses the links to cut in an outage: all links, the links of one broker, or a random subset.
     fn links(&self) -> BTreeSet<Link> {
         let all = REPLICAS.into_iter().flat_map(|from| REPLICAS.map(|to| (from, to))).filter(|(from, to)| from != to);
-        let (kind, one) = (self.wires.one_of(4), REPLICAS[self.wires.one_of(REPLICAS.len())]);
+        let kind = self.wires.one_of(4);
+        let one = REPLICAS[self.wires.one_of(REPLICAS.len())];
         let is_cut = |(from, to): &Link| match kind {
             0 => *from == one || *to == one,
             1 => self.wires.one_of(2) == 0,
@@ -166,10 +167,12 @@ impl Cluster {
 /// Runs one seed. Returns how often a reader saw the end offset grow.
 async fn run(seed: u64) -> usize {
     let cluster = Cluster::start(seed, &REPLICAS).await;
-    let (mut leaders, mut grown) = (cluster.until_healed("the start").await, 0);
+    let mut leaders = cluster.until_healed("the start").await;
+    let mut grown = 0;
     for _ in 0..3 {
         grown += cluster.read_while_written(&leaders).await;
-        let (links, length) = (cluster.links(), OUTAGES[cluster.wires.one_of(OUTAGES.len())]);
+        let links = cluster.links();
+        let length = OUTAGES[cluster.wires.one_of(OUTAGES.len())];
         let outage = format!("{links:?} were cut for {length} ms, with seed {seed}");
         cluster.wires.cut(links);
         cluster.write(&leaders, 1).await;

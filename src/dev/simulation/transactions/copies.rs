@@ -25,7 +25,9 @@ impl Simulation {
         let managers: Option<Vec<_>> = self.cluster.brokers.iter().map(|broker| broker.manager()).collect();
         let Some(managers) = managers else { return };
         let copy: SharedFs = Arc::new(MemoryFs::new());
-        let (mut open, mut epochs, mut ends) = (Vec::new(), BTreeMap::new(), BTreeMap::new());
+        let mut open = Vec::new();
+        let mut epochs = BTreeMap::new();
+        let mut ends = BTreeMap::new();
         for (broker, cut) in self.cluster.brokers.iter().zip(BrokerSnapshot::of_all(&managers)) {
             let disk = broker.disk();
             for partition in cut.write(disk.as_ref(), Path::new(COPY), None, None).unwrap() {
@@ -80,7 +82,9 @@ fn transactions(fs: &SharedFs, partition: &TopicPartition, now: i64) -> Vec<usiz
     };
     let log = Log::open(options).unwrap().0;
     assert_eq!(log.last_stable_offset(), log.log_end_offset(), "a transaction hangs in the copy of {partition}");
-    let (reader, mut offset, mut numbers) = (log.reader(), 0, Vec::new());
+    let reader = log.reader();
+    let mut offset = 0;
+    let mut numbers = Vec::new();
     while offset < log.log_end_offset() {
         let read = reader.read(offset, 1 << 20, Offset::MAX, true).unwrap();
         let found = committed(&read.records, reader.aborted_in(offset, &read.records));

@@ -138,7 +138,8 @@ impl Simulation {
         self.read();
         for broker in &self.cluster.brokers {
             let partition = broker.partition().unwrap();
-            let (stable, end) = (partition.last_stable_offset(), partition.log_end_offset());
+            let stable = partition.last_stable_offset();
+            let end = partition.log_end_offset();
             assert_eq!(stable, end, "a transaction hangs in {}", broker.id());
         }
         let mut last = [-1; PROGRAMS.len()];

@@ -171,7 +171,8 @@ impl Simulation {
         number: usize,
         partition: usize,
     ) -> Result<(), ErrorCode> {
-        let (broker, sequence) = (DATA[partition], self.written[number].records[partition]);
+        let broker = DATA[partition];
+        let sequence = self.written[number].records[partition];
         let guard = self.guard(program, producer, broker, sequence)?;
         let producer = BatchProducerFields { id: producer.id, epoch: producer.epoch, base_sequence: sequence };
         let mut builder = BatchBuilder::new(BatchOptions { producer, transactional: true, ..BatchOptions::default() });

@@ -70,7 +70,8 @@ impl<'a> Compiler<'a> {
     /// position.
     pub(crate) fn compile(&mut self, id: TypeId, column: &DataType, all: &DataType) -> Result<View, Misfit> {
         use DataType::*;
-        let (schema, column) = (self.schema, flat(column));
+        let schema = self.schema;
+        let column = flat(column);
         let known = schema.get(id);
         let logical = Logical::of_avro(known);
         let misfit = || {
@@ -78,7 +79,8 @@ impl<'a> Compiler<'a> {
             let meaning: String = meanings.flat_map(|name| [" with ", name]).collect();
             Misfit::Type(format!("the column is {column}, but the schema has {}{meaning}", schema.described(id)))
         };
-        let (is_text, is_binary) = (column.is_string(), column.is_binary());
+        let is_text = column.is_string();
+        let is_binary = column.is_binary();
         let fits = match (&known.kind, logical, &column) {
             (.., Union(kinds, _)) => return self.kinds(id, kinds, all),
             (Kind::Union(branches), ..) => return self.union(id, branches, &column, all)?.ok_or_else(misfit),
@@ -141,7 +143,9 @@ impl<'a> Compiler<'a> {
     /// Compiles each type in a mixed-type column. The column matches if any of its types does; rows of the other types
     /// fail.
     fn kinds(&mut self, id: TypeId, kinds: &UnionFields, all: &DataType) -> Result<View, Misfit> {
-        let (mut views, mut fits, mut first) = (Vec::new(), false, None);
+        let mut views = Vec::new();
+        let mut fits = false;
+        let mut first = None;
         // If other numbers already match the field, no new schema version is proposed, so decimals must be converted.
         let before = (self.converts_decimals, self.converts_zones);
         self.converts_decimals |=
@@ -195,7 +199,9 @@ impl<'a> Compiler<'a> {
                 return Ok(Some(View::Branches(views.collect::<Result<_, _>>()?)));
             }
         }
-        let (mut fitting, mut nearest, mut lacking) = (Vec::new(), None::<Vec<Change>>, None);
+        let mut fitting = Vec::new();
+        let mut nearest = None::<Vec<Change>>;
+        let mut lacking = None;
         let choices = || {
             all.iter()
                 .map(|branch| schema.kind(*branch))
@@ -268,11 +274,11 @@ impl<'a> Compiler<'a> {
         all: &DataType,
         has_choice: bool,
     ) -> Result<View, Misfit> {
-        let (schema, name) = (self.schema, &record.named.name);
+        let schema = self.schema;
+        let name = &record.named.name;
         let mut by_name: HashMap<&String, usize> = columns.iter().map(|column| column.name()).zip(0..).collect();
-        let (mut fields, whole) = (Vec::new(), |column: &FieldRef| {
-            retyped(column, merged_part(all, Some(column.name()), column.data_type()))
-        });
+        let mut fields = Vec::new();
+        let whole = |column: &FieldRef| retyped(column, merged_part(all, Some(column.name()), column.data_type()));
         let only_absent =
             |column: &FieldRef| absent_id(column.data_type()).filter(|_| has_choice).map(|_| View::Kinds(Vec::new()));
         for field in &record.fields {
@@ -289,7 +295,8 @@ impl<'a> Compiler<'a> {
                 )?;
                 continue;
             };
-            let (column, changes) = (&columns[index], self.changes.len());
+            let column = &columns[index];
+            let changes = self.changes.len();
             let is_text =
                 branches(schema, field.schema).any(|branch| matches!(schema.kind(branch), Kind::String | Kind::Bytes));
             let all = if is_text && may_be_text(column) { DataType::Utf8 } else { whole(column).data_type().clone() };

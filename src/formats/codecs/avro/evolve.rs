@@ -21,7 +21,8 @@ pub(crate) fn changed(
 ) -> Result<(String, Option<String>), String> {
     let text = schema.text();
     let mut value = Document::parse(text.as_bytes())?.root().clone();
-    let (taken, mut replaces) = (&mut HashSet::new(), None);
+    let taken = &mut HashSet::new();
+    let mut replaces = None;
     let mut seen = HashSet::new();
     for Change { record, column, is_new, reason } in changes {
         // The same record type may be used by several columns, or by dicts of several shapes.

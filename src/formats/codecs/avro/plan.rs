@@ -162,7 +162,8 @@ pub(crate) fn whole(
     cells: &mut [Cells],
     lacks: &mut Vec<String>,
 ) -> Decoded<Whole> {
-    let (targets, root) = (Targets::new(fields), schema.root());
+    let targets = Targets::new(fields);
+    let root = schema.root();
     let is_choice = branches(schema, root).count() > 1;
     let mut top = |id: TypeId| {
         let kind = schema.kind(id);
@@ -200,7 +201,8 @@ pub(crate) fn compile(schema: &AvroSchema, id: TypeId, cells: &mut Cells) -> Dec
         }
         _ => None,
     };
-    let (union, is_choice) = (id, branches(schema, id).count() > 1);
+    let union = id;
+    let is_choice = branches(schema, id).count() > 1;
     let mut compile_branch = |id: TypeId| match (schema.kind(id), &branch_columns, &mut cells.store) {
         (Kind::Null, ..) => Ok(Read::Null),
         (kind, Some(targets), Store::Struct(columns)) => {
@@ -223,11 +225,13 @@ pub(crate) fn compile(schema: &AvroSchema, id: TypeId, cells: &mut Cells) -> Dec
 /// Compiles a type that is neither null nor a union. An integer without a logical type is assumed to be in the column's
 /// time unit.
 fn single(schema: &AvroSchema, id: TypeId, cells: &mut Cells) -> Decoded<Read> {
-    let (known, kind) = (schema.get(id), cells.kind().clone());
+    let known = schema.get(id);
+    let kind = cells.kind().clone();
     let logical = Logical::of_avro(known);
     let is_integer = matches!(known.kind, Kind::Int | Kind::Long);
     let scaled = |own, unit, range| {
-        let (own, unit) = (per_second(own), per_second(unit));
+        let own = per_second(own);
+        let unit = per_second(unit);
         Ok(Read::Scaled { times: (unit / own).max(1), by: (own / unit).max(1), range })
     };
     let day = |unit| 0..=86_400 * per_second(unit) - 1;

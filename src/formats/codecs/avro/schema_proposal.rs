@@ -80,7 +80,8 @@ async fn find(
         Ok(DeclaredRows::viewed(Arc::new(declared), columns, view, alone).writing_null(writes_null))
     };
     let invalid = |problem: String| Error::Invalid(format!("the columns do not match subject {subject}: {problem}"));
-    let (all, merged_fields) = (merged(&kind), fields.iter().map(|field| merged_field(field)).collect::<Vec<_>>());
+    let all = merged(&kind);
+    let merged_fields = fields.iter().map(|field| merged_field(field)).collect::<Vec<_>>();
     let new =
         |name: &Name| generate_schema(&merged_fields.iter().collect::<Vec<_>>(), name, alone).map_err(Error::Invalid);
     let mut replaces = None;

@@ -34,7 +34,8 @@ impl Input<'_, '_> {
     /// Writes a union branch's value as JSON, tagged with the branch name if another branch could produce the same
     /// JSON.
     pub(crate) fn branch_json(&mut self, union: TypeId, id: TypeId, out: &mut Vec<u8>, depth: usize) -> Decoded {
-        let (schema, own) = (self.schema, json_kinds(self.schema.get(id)));
+        let schema = self.schema;
+        let own = json_kinds(self.schema.get(id));
         let all = if let (Kind::Union(all), 1..) = (schema.kind(union), own) { all.as_slice() } else { &[] };
         let similar = all.iter().position(|other| *other != id && json_kinds(schema.get(*other)) & own != 0);
         self.budget.work(similar.unwrap_or(all.len()))?;

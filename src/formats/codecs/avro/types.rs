@@ -76,7 +76,8 @@ pub(crate) fn branch_names(kind: &Kind) -> (&str, String) {
 
 /// Groups types by name, in order of first occurrence.
 fn grouped<'a>(named: impl Iterator<Item = (String, TypeInSchema<'a>)>) -> Vec<(String, Vec<TypeInSchema<'a>>)> {
-    let (mut groups, mut indexes) = (Vec::<(String, Vec<TypeInSchema<'a>>)>::new(), HashMap::new());
+    let mut groups = Vec::<(String, Vec<TypeInSchema<'a>>)>::new();
+    let mut indexes = HashMap::new();
     for (name, schema_type) in named {
         let index = *indexes.entry(name.clone()).or_insert(groups.len());
         if index == groups.len() {
@@ -119,7 +120,10 @@ fn key((schema, id): TypeInSchema<'_>) -> (usize, TypeId) {
 }
 
 fn without_union(types: &[TypeInSchema<'_>], enclosing: &mut Records) -> DataType {
-    let (mut items, mut values, mut records, mut kinds) = (Vec::new(), Vec::new(), Vec::new(), Vec::new());
+    let mut items = Vec::new();
+    let mut values = Vec::new();
+    let mut records = Vec::new();
+    let mut kinds = Vec::new();
     for (schema, id) in types.iter().copied() {
         let known = schema.get(id);
         match (Logical::of_avro(known), &known.kind) {

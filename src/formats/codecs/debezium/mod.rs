@@ -104,7 +104,8 @@ impl MetadataColumns {
             }
         }
         if let Some(index) = self.time {
-            let (range, cells) = (range_of(cells[index].kind()), &mut cells[index]);
+            let range = range_of(cells[index].kind());
+            let cells = &mut cells[index];
             match (time, &mut cells.store) {
                 (None, _) => cells.push_null(),
                 (Some(time), Store::I64(values)) if range.contains(&time) => {
@@ -155,7 +156,8 @@ impl Plan {
     ) -> Decoded<Plan> {
         let root = branches(schema, schema.root()).next().ok_or(NO_CHANGE)?;
         let Kind::Record(record) = schema.kind(root) else { return Err(NO_CHANGE) };
-        let (own, targets) = (MetadataColumns::find(columns), Targets::new(columns));
+        let own = MetadataColumns::find(columns);
+        let targets = Targets::new(columns);
         let mut row = |id: TypeId| -> Decoded<Option<Row>> {
             match branches(schema, id).collect::<Vec<_>>()[..] {
                 [] => Ok(None),
@@ -165,7 +167,9 @@ impl Plan {
                 _ => Err("its rows have several types"),
             }
         };
-        let (mut before, mut after, mut steps) = (None, None, Vec::new());
+        let mut before = None;
+        let mut after = None;
+        let mut steps = Vec::new();
         for field in &record.fields {
             steps.push(match field.name.as_str() {
                 "before" => {
@@ -222,7 +226,9 @@ impl Plan {
     pub(crate) fn read(&self, schema: &ParsedSchema, data: &[u8], cells: &mut [Cells], row: usize) -> Decoded<usize> {
         let grown = match (self, schema) {
             (Plan::Avro { record, steps, before, after, own }, ParsedSchema::Avro(schema)) => {
-                let (mut operation, mut time, mut input) = (None, None, avro::Input::new(schema, data));
+                let mut operation = None;
+                let mut time = None;
+                let mut input = avro::Input::new(schema, data);
                 let mut rows = [None; 2];
                 // A nullable envelope that is null has no fields to read.
                 let steps = if input.branch(schema.root())? == *record { steps.as_slice() } else { &[] };
@@ -258,7 +264,10 @@ impl Plan {
                 input.budget.end()
             }
             (Plan::Protobuf { numbers, row: plan, own }, ParsedSchema::Protobuf(schema)) => {
-                let (mut before, mut after, mut operation, mut time) = (None, None, None, None);
+                let mut before = None;
+                let mut after = None;
+                let mut operation = None;
+                let mut time = None;
                 let mut reader = Reader::new(data);
                 while let Some((number, value)) = reader.field()? {
                     match value {
@@ -292,7 +301,8 @@ impl Plan {
 
 /// Reads the event's `source` record and returns its `ts_ms` field.
 fn source_time(input: &mut avro::Input<'_, '_>, id: TypeId) -> Decoded<Option<i64>> {
-    let (schema, id) = (input.schema, input.branch(id)?);
+    let schema = input.schema;
+    let id = input.branch(id)?;
     let Kind::Record(source) = schema.kind(id) else {
         input.skip(id, 0)?;
         return Ok(None);

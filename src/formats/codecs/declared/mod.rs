@@ -218,7 +218,8 @@ impl DeclaredSchema {
         Box::pin(async move {
             let subject = subject(registry, topic, is_key, self.types.name.as_deref());
             let files = self.declaration.imports.iter().map(|(path, text)| (path, text));
-            let (mut known, mut id) = (Vec::<Reference>::new(), 0);
+            let mut known = Vec::<Reference>::new();
+            let mut id = 0;
             for (name, text) in files.chain([(&subject, &self.declaration.text)]) {
                 let mut definition = Definition::new(self.kind, text);
                 let imports = strandline_registry::protobuf::ProtoFile::from_base64(text)

@@ -49,7 +49,8 @@ pub(super) fn restricted(nodes: &mut Vec<Node>, id: usize, model: &Value) -> usi
         ),
         (Type::Union(branches), _) => {
             // The model lists the branches in the same order as the union, except for null.
-            let (mut branches, mut models) = (branches.clone(), model["anyOf"].as_array().into_iter().flatten());
+            let mut branches = branches.clone();
+            let mut models = model["anyOf"].as_array().into_iter().flatten();
             for branch in &mut branches {
                 if !matches!(nodes[*branch].kind, Type::Null) {
                     *branch = restricted(nodes, *branch, models.next().unwrap_or(model));

@@ -291,7 +291,8 @@ impl Compiler {
                 (_, Kind::Record(own)) => {
                     let mut fields = Vec::new();
                     for field in &own.fields {
-                        let (default, mut bytes) = (field.default.as_ref().unwrap_or(&Value::Null), Vec::new());
+                        let default = field.default.as_ref().unwrap_or(&Value::Null);
+                        let mut bytes = Vec::new();
                         // A model's field may have a default that the generated schema cannot express, so do not
                         // substitute null.
                         let missing = put_default(schema, field.schema, default, &mut bytes, &mut { MAX_DEFAULT })
@@ -415,7 +416,8 @@ impl Compiler {
     }
 
     fn json_type(&mut self, schema: &JsonSchema, node: json::Node<'_>, name: &str) -> Result<Type, String> {
-        let (value, is_generated) = (node.value, self.defaults.is_some());
+        let value = node.value;
+        let is_generated = self.defaults.is_some();
         let inner = |this: &mut Compiler, value| this.json(schema, json::Node { value, ..node });
         let limit = |name: &str| value[name].as_i64().filter(|_| is_generated).map(i128::from);
         Ok(match (name, value[EXACT].as_str().and_then(exact_type)) {

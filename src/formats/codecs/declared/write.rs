@@ -221,7 +221,9 @@ impl<'a> Writer<'a> {
         parts: &dyn CompositeDatum,
         write: &mut dyn FnMut(&mut Self, Datum<'_>, Datum<'_>) -> EncodeResult,
     ) -> EncodeResult {
-        let (start, is_json, mut count) = (self.out.len(), self.form == Json, 0);
+        let start = self.out.len();
+        let is_json = self.form == Json;
+        let mut count = 0;
         self.out.extend(is_json.then_some(open));
         parts.each(&mut |key, part| {
             self.out.extend((is_json && count > 0).then_some(b','));
@@ -293,7 +295,9 @@ impl<'a> Writer<'a> {
 
     /// Writes a Protobuf field with its tag. A list of numbers uses the packed encoding.
     fn tagged(&mut self, number: u32, is_group: bool, id: usize, datum: Datum<'_>) -> EncodeResult {
-        let (node, tag, before) = (&self.nodes[id], u64::from(number) << 3, self.out.len());
+        let node = &self.nodes[id];
+        let tag = u64::from(number) << 3;
+        let before = self.out.len();
         match (&node.kind, datum) {
             (Type::List(item), Datum::List(parts)) if wire_type(&self.nodes[*item]) == BYTES => {
                 return self.collection([0; 2], parts, &mut |this, _, part| this.tagged(number, is_group, *item, part));
@@ -329,8 +333,11 @@ impl<'a> Writer<'a> {
     /// missing.
     fn record(&mut self, id: usize, record: &'a Record, parts: &dyn CompositeDatum) -> EncodeResult {
         self.out.extend((self.form == Json).then_some(b'{'));
-        let (fields, start, first) = (&record.fields, self.out.len(), self.written.len());
-        let (mut next, mut is_sorted) = (0, true);
+        let fields = &record.fields;
+        let start = self.out.len();
+        let first = self.written.len();
+        let mut next = 0;
+        let mut is_sorted = true;
         let place = |name: &str| match record.by_name.get(name).map(|at| &fields[*at].missing) {
             Some(Missing::Refused) => FieldLookup::Required,
             Some(_) => FieldLookup::Optional,
@@ -340,7 +347,8 @@ impl<'a> Writer<'a> {
         let walked = parts.each_field(&place, &mut |name, part| {
             let Datum::Text(name) = name else { return Err(format!(" has the name {name}: names must be text")) };
             let is_next = fields.get(next).is_some_and(|field| field.name == name);
-            let (found, from) = (if is_next { Some(next) } else { record.by_name.get(name).copied() }, self.out.len());
+            let found = if is_next { Some(next) } else { record.by_name.get(name).copied() };
+            let from = self.out.len();
             let written = match (found, record.others, part) {
                 (Some(at), ..) if self.try_write_direct(&fields[at], part) => Ok(()),
                 (Some(at), ..) => self.field(&fields[at], part, first, fields),
@@ -371,7 +379,8 @@ impl<'a> Writer<'a> {
     /// Reorders the output after `start` into schema order, and adds the missing fields. `written[first..]` lists the
     /// record's fields.
     fn sort(&mut self, fields: &'a [Field], start: usize, first: usize) -> EncodeResult {
-        let (bytes, mut written) = (self.out.split_off(start), self.written.split_off(first));
+        let bytes = self.out.split_off(start);
+        let mut written = self.written.split_off(first);
         written.sort_unstable_by_key(|(at, range)| (*at, range.start));
         let mut written =
             written.into_iter().map(|(at, span)| (at, &bytes[span.start - start..span.end - start])).peekable();
@@ -511,7 +520,9 @@ impl<'a> Writer<'a> {
     /// Writes a union value. Prefers the branch that the value names, then the first branch of the value's own type,
     /// then the first branch that accepts it with coercion.
     fn union(&mut self, id: usize, branches: &'a [usize], datum: Datum<'_>) -> EncodeResult {
-        let (nodes, start, fit) = (self.nodes, self.out.len(), self.fit);
+        let nodes = self.nodes;
+        let start = self.out.len();
+        let fit = self.fit;
         let null = branches.iter().position(|branch_id| matches!(nodes[*branch_id].kind, Type::Null));
         let has_choice = branches.len() > 1 + usize::from(null.is_some());
         let branch = |this: &mut Self, at: usize, datum: Datum<'_>| {
@@ -541,7 +552,8 @@ impl<'a> Writer<'a> {
                     return branch(self, at, datum);
                 }
                 // A scan returns a union as a struct with one field per branch, of which at most one is non-null.
-                let (mut names, mut values) = (0, 0);
+                let mut names = 0;
+                let mut values = 0;
                 let as_struct = parts.each(&mut |name, part| {
                     let at = if let Datum::Text(name) = name { named(name) } else { None }.ok_or_else(String::new)?;
                     (names, values) = (names + 1, values + usize::from(!matches!(part, Datum::Null)));
@@ -555,7 +567,8 @@ impl<'a> Writer<'a> {
             }
             _ => {}
         }
-        let (is_nested, mut inner) = (matches!(datum, Datum::List(_) | Datum::Map(..)), None);
+        let is_nested = matches!(datum, Datum::List(_) | Datum::Map(..));
+        let mut inner = None;
         for attempt in [TypeCoercion::Own, fit].into_iter().skip(usize::from(!has_choice || fit == TypeCoercion::Own)) {
             for at in (0..branches.len()).filter(|at| Some(*at) != null) {
                 self.fit = attempt;

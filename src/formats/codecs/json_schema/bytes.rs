@@ -31,7 +31,8 @@ impl ByteColumns {
     /// Returns [`OVERFLOW`] if the object has non-binary values in binary columns, and adds those columns to
     /// `overflows`.
     pub(crate) fn check(&self, object: &[u8], own: &Fields, overflows: &mut HashSet<Path>) -> Decoded {
-        let (mut members, mut found) = (None, Vec::new());
+        let mut members = None;
+        let mut found = Vec::new();
         for (index, column) in &self.0 {
             let own = own.find(column.name()).map_or(&DataType::Null, |(_, own)| own.data_type());
             if has_other_bytes(column.data_type(), own) {

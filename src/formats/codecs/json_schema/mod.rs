@@ -92,7 +92,8 @@ pub(crate) fn exact_type(name: &str) -> Option<DataType> {
         return exact_types().find(|(known, _)| known == name).map(|(_, kind)| kind);
     };
     let (digits, scale) = numbers.strip_suffix(')')?.split_once(',')?;
-    let (digits, scale) = (digits.parse::<u8>().ok()?.clamp(1, MAX_DIGITS), scale.parse::<u8>().ok()?);
+    let digits = digits.parse::<u8>().ok()?.clamp(1, MAX_DIGITS);
+    let scale = scale.parse::<u8>().ok()?;
     Some(if scale <= digits { DataType::Decimal128(digits, scale as i8) } else { DataType::Utf8 })
 }
 

@@ -49,8 +49,9 @@ impl RowLayout {
     /// and no `value` property.
     pub(crate) fn for_columns(schema: &JsonSchema, columns: &[&Field]) -> RowLayout {
         let Some(column) = columns.iter().find(|column| column.name() == VALUE) else { return RowLayout::Object };
-        let (parts, mark, is_declared) =
-            (parts(schema, schema.root()), Mark::from_column(column), declares_value(schema));
+        let parts = parts(schema, schema.root());
+        let mark = Mark::from_column(column);
+        let is_declared = declares_value(schema);
         if is_single(schema) {
             return if columns.len() == 1 && (mark.is_some() || !is_declared) {
                 RowLayout::Single
@@ -116,9 +117,11 @@ impl<'a> Texts<'a> {
             (_, own) if own.is_string() => (is_any(kind) && column.extension_type_name() != Some(JSON))
                 .then(|| Texts::Here(nodes(), *scanned == true)),
             (DataType::Struct(known), DataType::Struct(columns)) => {
-                let (indexes, nodes) = (by_name(known), nodes());
+                let indexes = by_name(known);
+                let nodes = nodes();
                 let places = columns.iter().filter_map(|column| {
-                    let (name, index) = (column.name(), *indexes.get(column.name().as_str())?);
+                    let name = column.name();
+                    let index = *indexes.get(column.name().as_str())?;
                     let own = || within(schema, &nodes, &|part| part["properties"].get(name).into_iter().collect());
                     Some((
                         name.clone(),

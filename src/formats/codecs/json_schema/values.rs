@@ -182,7 +182,8 @@ impl Preparer {
         if needs.quoted.is_empty() && alone.is_none() {
             return Ok(Cow::Borrowed(data));
         }
-        let (mut out, mut done) = (alone.map(|name| format!("{{\"{name}\":").into_bytes()).unwrap_or_default(), 0);
+        let mut out = alone.map(|name| format!("{{\"{name}\":").into_bytes()).unwrap_or_default();
+        let mut done = 0;
         for part in needs.quoted {
             let start = part.as_ptr() as usize - json.as_ptr() as usize;
             out.extend_from_slice(&json[done..start]);
@@ -224,7 +225,8 @@ impl Preparer {
 
 /// Writes JSON as a quoted string, removing insignificant whitespace.
 fn quote(json: &[u8], out: &mut Vec<u8>) {
-    let (mut in_string, mut is_escaped) = (false, false);
+    let mut in_string = false;
+    let mut is_escaped = false;
     out.push(b'"');
     for byte in json.iter().copied() {
         in_string ^= byte == b'"' && !is_escaped;

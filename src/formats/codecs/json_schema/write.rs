@@ -88,7 +88,8 @@ pub async fn framing(
     } else {
         known.map_or(RowLayout::Object, |known| RowLayout::for_columns(known, columns))
     };
-    let (mut is_loose, mut changes) = (false, Vec::new());
+    let mut is_loose = false;
+    let mut changes = Vec::new();
     let wider = |column: &&Field| {
         let root = known.filter(|_| settings.registers && !is_empty(column))?.root().value;
         Some((root, widened(&root["properties"][column.name()], column)?))
@@ -136,7 +137,8 @@ pub async fn framing(
     let schema = JsonSchema::parse(&generated.to_string(), &[]).map(ParsedSchema::Json).map_err(Error::Invalid)?;
     let invalid = |problem: String| Error::Invalid(format!("the columns do not match subject {subject}: {problem}"));
     let done = |id: i32, reader: Arc<ParsedSchema>| {
-        let (mut prefix, roles) = (Vec::new(), SchemaPair { old: "the latest version", new_reads: false });
+        let mut prefix = Vec::new();
+        let roles = SchemaPair { old: "the latest version", new_reads: false };
         put_prefix(&mut prefix, id, None);
         let needs_rows = |reader: &JsonSchema| reader.has_conditions() || Restorer::new(reader, columns, top).is_some();
         let is_checked = is_loose
@@ -253,7 +255,9 @@ fn is_nested(parts: &[Node<'_>]) -> bool {
 
 /// Returns `node` and every subschema reachable from it through `$ref`, `allOf`, `anyOf` and `oneOf`.
 pub(crate) fn parts<'a>(schema: &'a JsonSchema, node: Node<'a>) -> Vec<Node<'a>> {
-    let (mut found, mut at, mut targets) = (vec![node], 0, HashSet::new());
+    let mut found = vec![node];
+    let mut at = 0;
+    let mut targets = HashSet::new();
     while let Some(node) = found.get(at).copied().filter(|_| found.len() < MAX_PARTS) {
         let target = node.value["$ref"].as_str().and_then(|name| schema.resolve(name, node.document));
         found.extend(target.filter(|target| targets.insert(address(target.value))));
@@ -291,7 +295,8 @@ pub(super) fn check_strings(parts: &[Node<'_>], generated: &Value) -> Result<(),
     if own.is_some_and(|own| marked.contains(&own)) || allows_text {
         return Ok(());
     }
-    let (own, known) = (own.unwrap_or("text"), marked.first().copied().unwrap_or("text"));
+    let own = own.unwrap_or("text");
+    let known = marked.first().copied().unwrap_or("text");
     Err(format!(
         "the column has {own}, but the schema has {known}: cast it, or register a version with a different {EXACT:?}"
     ))

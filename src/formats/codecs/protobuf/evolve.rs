@@ -24,7 +24,8 @@ pub(crate) type Columns<'a> = [(&'a str, &'a DataType)];
 pub(crate) fn named(fields: &Fields) -> Vec<(&str, &DataType)> {
     let mut added = Added { syntax: Syntax::Proto3, is_result: false, imports: Vec::new() };
     let columns = fields.iter().map(|field| {
-        let (name, kind) = (field.name().as_str(), field.data_type());
+        let name = field.name().as_str();
+        let kind = field.data_type();
         let is_text = may_be_text(field)
             && (has_null(field) && !is_result(field)
                 || field_type(&mut Message::default(), name, kind, &mut added).is_err());

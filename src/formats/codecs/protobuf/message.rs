@@ -87,11 +87,14 @@ pub(crate) async fn choose<E: From<Error>>(
 
 /// Returns all messages in a file, including nested messages but excluding map entries.
 fn candidates(schema: &ProtoSchema, fits: impl Fn(&[usize]) -> bool) -> Vec<Candidate<'_>> {
-    let (file, mut all, mut parts) = (schema.file(), Vec::new(), HashSet::new());
+    let file = schema.file();
+    let mut all = Vec::new();
+    let mut parts = HashSet::new();
     let mut pending = vec![(Vec::new(), file.package.clone(), &file.messages)];
     while let Some((parent_path, scope, messages)) = pending.pop() {
         for (index, message) in messages.iter().enumerate().filter(|(_, message)| !message.is_map_entry()) {
-            let (path, name) = ([&parent_path[..], &[index]].concat(), full(&scope, &message.name));
+            let path = [&parent_path[..], &[index]].concat();
+            let name = full(&scope, &message.name);
             let types = schema.fields(&name, message).filter_map(|field| message_of(schema, field, &name));
             parts.extend(types.filter(|type_name| *type_name != name));
             pending.push((path.clone(), name.clone(), &message.messages));

@@ -48,7 +48,8 @@ impl<'s> Input<'s> {
         self.budget.work(bytes.len() + message.fields.len())?;
         let fields: HashMap<u32, &Field> =
             self.schema.fields(name, message).map(|field| (field.number.unsigned_abs(), field)).collect();
-        let (mut out, mut reader) = (Vec::new(), Reader::new(bytes));
+        let mut out = Vec::new();
+        let mut reader = Reader::new(bytes);
         // The singular fields, keyed by `oneof` or field number, with the concatenated bytes of their occurrences.
         type Single<'a> = (u32, Value<'a>, Vec<u8>);
         let mut singles: HashMap<(Option<usize>, u32), Single<'_>> = HashMap::new();
@@ -301,7 +302,8 @@ fn put(out: &mut Vec<u8>, number: u32, value: Value<'_>) {
 /// Returns fields 1 and 2 of a message: a map entry's key and value, or a time's seconds and nanoseconds.
 #[inline]
 pub(crate) fn entry_of(bytes: &[u8]) -> Decoded<[Option<Value<'_>>; 2]> {
-    let (mut found, mut reader) = ([None; 2], Reader::new(bytes));
+    let mut found = [None; 2];
+    let mut reader = Reader::new(bytes);
     while let Some((number, value)) = next(&mut reader)? {
         if let 1 | 2 = number {
             found[number as usize - 1] = Some(value);

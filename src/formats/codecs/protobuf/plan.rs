@@ -114,7 +114,9 @@ impl Plan {
         cells: &mut [Cells],
         lacks: &mut Vec<String>,
     ) -> Decoded<Plan> {
-        let (mut columns, mut by_number, mut bits) = (Vec::new(), ByNumber::default(), None::<ByNumber>);
+        let mut columns = Vec::new();
+        let mut by_number = ByNumber::default();
+        let mut bits = None::<ByNumber>;
         let mut seen = (HashSet::new(), HashSet::new());
         let targets = targets.for_fields(schema.fields(scope, message).map(|field| field.name.as_str()));
         for (position, field) in schema.fields(scope, message).enumerate() {
@@ -181,7 +183,8 @@ impl Plan {
     #[inline]
     pub(crate) fn has_conflict(&self, bytes: &[u8]) -> Decoded<bool> {
         let Some(bits) = &self.bits else { return Ok(false) };
-        let (mut seen, mut reader) = (0u64, Reader::new(bytes));
+        let mut seen = 0u64;
+        let mut reader = Reader::new(bytes);
         while let Some((number, _)) = next(&mut reader)? {
             let bit = bits.get(number).map_or(0, |bit| 1 << bit);
             if seen & bit != 0 {

@@ -65,7 +65,8 @@ pub async fn protobuf_rows<E: From<Error>>(
             || fields.iter().all(|column| is_untyped(column))
     };
     let needed: Fields = fields.iter().filter(needs_field).map(|field| merged_field(field)).collect();
-    let (named, is_pipeline_result) = (named(&needed), fields.iter().all(|column| is_result(column)));
+    let named = named(&needed);
+    let is_pipeline_result = fields.iter().all(|column| is_result(column));
     let compile_at = |schema: &ProtoSchema, path: &[usize]| {
         let (scope, message) = schema.message_at(path).ok_or("its schema has no message")?;
         compile_message(schema, &scope, message, &fields, &DataType::Struct(all.clone()), None)
@@ -144,7 +145,8 @@ fn compile_message(
     }
     let mut members = Vec::with_capacity(columns.len());
     for (index, column) in columns.iter().enumerate() {
-        let (name, kind) = (column.name(), flat(column.data_type()));
+        let name = column.name();
+        let kind = flat(column.data_type());
         let field = schema.fields(scope, message).find(|field| field.name == *name);
         let top = top.unwrap_or(column);
         if field.is_none() && is_untyped(column) {

@@ -18,7 +18,8 @@ use crate::texts::{fraction, moment, text};
 type Sent<'a> = HashMap<u32, Vec<Value<'a>>>;
 
 fn sent(bytes: &[u8]) -> Decoded<Sent<'_>> {
-    let (mut sent, mut reader) = (Sent::new(), Reader::new(bytes));
+    let mut sent = Sent::new();
+    let mut reader = Reader::new(bytes);
     while let Some((number, value)) = next(&mut reader)? {
         sent.entry(number).or_default().push(value);
     }

@@ -12,7 +12,8 @@ fn read(text: &str, options: &CsvOptions) -> Read {
     let mut records = Vec::new();
     for batch in csv.records(Box::new(text.as_bytes()))? {
         let batch = batch.unwrap();
-        let (keys, values) = (batch.column(0).as_string::<i64>(), batch.column(1).as_string::<i64>());
+        let keys = batch.column(0).as_string::<i64>();
+        let values = batch.column(1).as_string::<i64>();
         let key = |row| keys.is_valid(row).then(|| keys.value(row).to_owned());
         records.extend((0..batch.num_rows()).map(|row| (key(row), values.value(row).to_owned())));
     }

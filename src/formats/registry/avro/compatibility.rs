@@ -24,7 +24,9 @@ const MAX_DEPTH: usize = 150;
 
 /// Returns the reasons `reader` cannot read records written with `writer`. Empty if the schemas are compatible.
 pub fn differences(reader: &AvroSchema, writer: &AvroSchema, roles: SchemaPair<'_>) -> Vec<Difference> {
-    let (compared, order, found) = (HashSet::new(), Vec::new(), Vec::new());
+    let compared = HashSet::new();
+    let order = Vec::new();
+    let found = Vec::new();
     let mut check = Check { reader, writer, roles, compared, order, found, left: MAX_PAIRS, depth: 0 };
     check.types(reader.root(), writer.root(), "");
     if check.left == 0 {
@@ -61,7 +63,8 @@ impl Check<'_> {
 
     /// Compares a pair in isolation, returning its differences without adding them to `found`.
     fn compare_isolated(&mut self, reader: TypeId, writer: TypeId, path: &str) -> Vec<Difference> {
-        let (compared, found) = (self.order.len(), std::mem::take(&mut self.found));
+        let compared = self.order.len();
+        let found = std::mem::take(&mut self.found);
         self.types(reader, writer, path);
         // Compatible pairs stay memoized. Incompatible pairs must be compared again in each union branch.
         if !self.found.is_empty() {
@@ -88,7 +91,8 @@ impl Check<'_> {
     }
 
     fn kinds(&mut self, reader: TypeId, writer: TypeId, path: &str) {
-        let (ours, theirs) = (self.reader.kind(reader), self.writer.kind(writer));
+        let ours = self.reader.kind(reader);
+        let theirs = self.writer.kind(writer);
         match (ours, theirs) {
             (_, Kind::Union(branches)) => {
                 for branch in branches {
@@ -116,7 +120,8 @@ impl Check<'_> {
                 let missing: Vec<&str> =
                     theirs.symbols.iter().filter(|s| !known.contains(s)).map(String::as_str).collect();
                 if !missing.is_empty() {
-                    let (reader, writer) = (self.roles.reader(), self.roles.writer());
+                    let reader = self.roles.reader();
+                    let writer = self.roles.writer();
                     let problem = format!(
                         "{reader} lacks the symbols {} of enum {}, which {writer} has",
                         missing.join(", "),
@@ -133,15 +138,19 @@ impl Check<'_> {
             }
             (Kind::Fixed(ours), Kind::Fixed(theirs)) => {
                 if self.names(&ours.named, &theirs.named, path) && ours.size != theirs.size {
-                    let (reader, writer) = (self.roles.reader(), self.roles.writer());
-                    let (name, ours, theirs) = (&ours.named.name, ours.size, theirs.size);
+                    let reader = self.roles.reader();
+                    let writer = self.roles.writer();
+                    let name = &ours.named.name;
+                    let ours = ours.size;
+                    let theirs = theirs.size;
                     let problem = format!("fixed {name} has {ours} bytes in {reader} and {theirs} in {writer}");
                     self.add("FIXED_SIZE_MISMATCH", &format!("{path}/size"), problem, KEEP, KEEP);
                 }
             }
             (ours, theirs) if is_promoted(ours, theirs) => {}
             _ => {
-                let (reader_type, writer_type) = (self.reader.described(reader), self.writer.described(writer));
+                let reader_type = self.reader.described(reader);
+                let writer_type = self.writer.described(writer);
                 let problem = format!(
                     "{} has {reader_type} here, and {} has {writer_type}",
                     self.roles.reader(),
@@ -181,7 +190,8 @@ impl Check<'_> {
             return self.found.extend(found);
         }
         self.spend(branches.len());
-        let (missing, union) = (self.writer.described(writer), self.reader.described(reader));
+        let missing = self.writer.described(writer);
+        let union = self.reader.described(reader);
         let problem = format!("{} has {missing} here, and {} has {union}", self.roles.writer(), self.roles.reader());
         self.add(
             "MISSING_UNION_BRANCH",
@@ -195,7 +205,8 @@ impl Check<'_> {
     fn names(&mut self, ours: &Named, theirs: &Named, path: &str) -> bool {
         let is_same = is_same_name(ours, theirs);
         if !is_same {
-            let (reader, writer) = (self.roles.reader(), self.roles.writer());
+            let reader = self.roles.reader();
+            let writer = self.roles.writer();
             let problem = format!("the type is called {} in {reader} and {} in {writer}", ours.name, theirs.name);
             let advice = format!("keep the name, or add \"aliases\": [\"{}\"]", theirs.name);
             self.add("NAME_MISMATCH", &format!("{path}/name"), problem, &advice, "keep the name");
@@ -212,8 +223,10 @@ impl Check<'_> {
                 Some(written) => self.types(field.schema, written.schema, &format!("{path}/type")),
                 None if field.default.is_some() => {}
                 None => {
-                    let (reader, writer) = (self.roles.reader(), self.roles.writer());
-                    let (name, record) = (&field.name, &ours.named.name);
+                    let reader = self.roles.reader();
+                    let writer = self.roles.writer();
+                    let name = &field.name;
+                    let record = &ours.named.name;
                     let problem =
                         format!("field {name:?} of {record} has no default in {reader}, and {writer} lacks the field");
                     self.add(
@@ -257,7 +270,8 @@ mod tests {
 
     #[test]
     fn difference_message_suggests_fix() {
-        let (old, new) = (record(r#"{"name":"a","type":"int"}"#), record(r#"{"name":"b","type":"int"}"#));
+        let old = record(r#"{"name":"a","type":"int"}"#);
+        let new = record(r#"{"name":"b","type":"int"}"#);
         let backward = differences(&new, &old, SchemaPair { old: "version 3", new_reads: true });
         assert_eq!(
             backward[0].message,
@@ -276,7 +290,8 @@ mod tests {
                 format!(r#"{{"type":"record","name":"T","fields":[{{"name":"next","type":["null","T"]}}{extra}]}}"#);
             AvroSchema::parse(&text, &[]).unwrap()
         };
-        let (old, new) = (next(""), next(r#",{"name":"n","type":"int"}"#));
+        let old = next("");
+        let new = next(r#",{"name":"n","type":"int"}"#);
         let found = differences(&new, &old, SchemaPair { old: "version 1", new_reads: true });
         assert_eq!(found.iter().map(|found| found.path.as_str()).collect::<Vec<_>>(), ["/fields/1"]);
         assert_eq!(differences(&new, &new, SchemaPair { old: "version 1", new_reads: true }), []);

@@ -218,7 +218,8 @@ impl Parser {
         depth: usize,
     ) -> Result<TypeId, String> {
         let named = self.named(object, namespace)?;
-        let (name, is_error) = (named.name.clone(), object["type"] == "error");
+        let name = named.name.clone();
+        let is_error = object["type"] == "error";
         // Define the record before its fields, which may refer to it.
         let id = self.define(Kind::Record(Record { named, fields: Vec::new(), is_error }), properties)?;
         let Some(Value::Array(list)) = object.get("fields") else {
@@ -310,7 +311,8 @@ fn strings(value: &Value, what: &str) -> Result<Vec<String>, String> {
 
 /// Converts lenient JSON to strict JSON by removing comments and quoting `NaN` and `Infinity`.
 fn strict_json(text: &str) -> Vec<u8> {
-    let (mut rest, mut out) = (text.as_bytes(), Vec::new());
+    let mut rest = text.as_bytes();
+    let mut out = Vec::new();
     let after = |rest: &[u8], end: &[u8]| memchr::memmem::find(&rest[2..], end).map(|at| at + 2 + end.len());
     while let Some(first) = rest.first() {
         let word = ["NaN", "Infinity", "-Infinity"].into_iter().find(|word| rest.starts_with(word.as_bytes()));

@@ -24,7 +24,9 @@ impl RegistryClient {
             largest: MAX_RESPONSE_BYTES,
         };
         let retries = self.settings.retries;
-        let (mut problem, mut delay, mut requested) = ("it has no address".to_owned(), retries.first, Duration::ZERO);
+        let mut problem = "it has no address".to_owned();
+        let mut delay = retries.first;
+        let mut requested = Duration::ZERO;
         let mut spent = Duration::ZERO;
         let mut attempt_start = self.clock.monotonic();
         for attempt in 0..=retries.max_retries {
@@ -87,7 +89,8 @@ impl RegistryClient {
                 headers.extend(settings.headers.iter().map(|(name, value)| (name.as_str(), value.reveal().to_owned())));
                 headers.extend(token.map(|token| ("authorization", token.to_owned())));
             }
-            let (proxy, tls) = (settings.proxy.as_ref(), settings.tls.as_ref());
+            let proxy = settings.proxy.as_ref();
+            let tls = settings.tls.as_ref();
             let (response, headers) = self.connections.exchange(proxy, tls, &url, &headers, content).await?;
             let is_moved =
                 matches!(response.status, 307 | 308) || matches!(response.status, 301..=303) && content.body.is_none();

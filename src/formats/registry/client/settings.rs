@@ -226,12 +226,14 @@ if url.contains('@') {
             )));
         }
         let mut notices: Vec<String> = keys.keys().filter_map(|key| unknown(key)).collect();
-        let (proxy, issuer) = (proxy(&keys)?, issuer(&keys, &mut notices)?);
+        let proxy = proxy(&keys)?;
+        let issuer = issuer(&keys, &mut notices)?;
         let mut all = urls.iter().chain(proxy.as_ref().map(|proxy| &proxy.url)).chain(&issuer);
         let tls = all.any(|url| url.is_secure).then(|| tls(&keys, kafka)).transpose()?;
         let timeout = Duration::from_secs_f64(number(&keys, "timeout", 30.0)?);
         let millis = |key, default| number(&keys, key, default).map(|millis| Duration::from_secs_f64(millis / 1000.0));
-        let (first, longest) = (millis("retries.wait.ms", 300.0)?, millis("retries.max.wait.ms", 20_000.0)?);
+        let first = millis("retries.wait.ms", 300.0)?;
+        let longest = millis("retries.max.wait.ms", 20_000.0)?;
         // By default, an unresponsive server is reported within a minute.
         let is_configured = keys.contains_key("timeout") || keys.contains_key("max.retries");
         let budget = if is_configured { Duration::MAX } else { Duration::from_secs(25) };
@@ -248,8 +250,8 @@ if url.contains('@') {
             }
         };
         let strategy = |key| keys.get(key).map_or(Ok(SubjectNames::default()), |name| SubjectNames::parse(key, name));
-        let (subjects, key_subjects) =
-            (strategy("value.subject.name.strategy")?, strategy("key.subject.name.strategy")?);
+        let subjects = strategy("value.subject.name.strategy")?;
+        let key_subjects = strategy("key.subject.name.strategy")?;
         let registers = keys.get("auto.register.schemas").is_none_or(|text| !text.trim().eq_ignore_ascii_case("false"));
         Ok(Some(Settings {
             urls,

@@ -35,7 +35,8 @@ pub fn differences(
     roles: SchemaPair<'_>,
     is_lenient: bool,
 ) -> Vec<Difference> {
-    let (comparing, patterns) = (HashSet::new(), Patterns::new(MAX_PAIRS));
+    let comparing = HashSet::new();
+    let patterns = Patterns::new(MAX_PAIRS);
     let mut check = Check { reader, writer, roles, is_lenient, comparing, patterns, left: MAX_PAIRS, depth: 0 };
     let mut found = check.nodes(reader.root(), writer.root(), "#");
     if check.left == 0 {
@@ -115,7 +116,8 @@ impl<'a> Check<'a> {
                 .iter()
                 .any(|other| matches!(other, Part::Choice { schemas, is_exact: false } if schemas.len() >= ours.len()))
         {
-            let (reader, writer) = (self.roles.reader(), self.roles.writer());
+            let reader = self.roles.reader();
+            let writer = self.roles.writer();
             let problem = format!("{writer} has anyOf, so a value may match several choices, and {reader} has oneOf");
             return vec![self.difference("COMBINED_TYPE_CHANGED", path, problem, "keep anyOf", "keep oneOf")];
         }
@@ -138,7 +140,8 @@ impl<'a> Check<'a> {
         }
         let found = match part {
             Part::Never => {
-                let (reader, writer) = (self.roles.reader(), self.roles.writer());
+                let reader = self.roles.reader();
+                let writer = self.roles.writer();
                 let problem = format!("{reader} allows no value here, and {writer} does");
                 vec![self.difference("SCHEMA_REMOVED", path, problem, "allow what was allowed", "leave the value out")]
             }
@@ -208,14 +211,16 @@ impl<'a> Check<'a> {
         if schemas.len() == 1 {
             return only;
         }
-        let (reader, writer) = (self.roles.reader(), self.roles.writer());
+        let reader = self.roles.reader();
+        let writer = self.roles.writer();
         let problem = format!("none of the choices in {reader} accepts what {writer} allows");
         let reads = "keep the existing choices, and add others";
         vec![self.difference("COMBINED_TYPE_SUBSCHEMAS_CHANGED", path, problem, reads, "keep to these choices")]
     }
 
     fn plain(&mut self, ours: &Plain<'a>, theirs: &Plain<'a>, path: &str) -> Vec<Difference> {
-        let (reader, writer) = (self.roles.reader(), self.roles.writer());
+        let reader = self.roles.reader();
+        let writer = self.roles.writer();
         if let Some(values) = theirs.values() {
             let listed: Option<HashSet<&Value>> = ours.values().map(HashSet::from_iter);
             self.spend((values.len() + listed.as_ref().map_or(0, HashSet::len)) / 16);
@@ -232,7 +237,8 @@ impl<'a> Check<'a> {
             let problem = format!("{reader} allows only {} values, and {writer} any", values.len());
             return vec![self.difference("ENUM_ARRAY_CHANGED", path, problem, "allow any", "list the same values")];
         }
-        let (our_types, their_types) = (ours.types(), theirs.types());
+        let our_types = ours.types();
+        let their_types = theirs.types();
         let types = match (&our_types, &their_types) {
             (None, _) => their_types.clone().unwrap_or_default(),
             (Some(ours), Some(theirs)) if theirs.iter().all(|kind| has_type(ours, kind)) => theirs.clone(),
@@ -271,8 +277,10 @@ impl<'a> Check<'a> {
     }
 
     fn properties(&mut self, ours: &Plain<'a>, theirs: &Plain<'a>, path: &str) -> Vec<Difference> {
-        let (reader, writer) = (self.roles.reader(), self.roles.writer());
-        let (known, written) = (object(ours, "properties"), object(theirs, "properties"));
+        let reader = self.roles.reader();
+        let writer = self.roles.writer();
+        let known = object(ours, "properties");
+        let written = object(theirs, "properties");
         self.spend(known.iter().chain(&written).map(|(_, properties)| properties.len()).sum::<usize>() / 16);
         let mut found = Vec::new();
         for (name, schema) in known.iter().flat_map(|(_, known)| known.iter()) {
@@ -329,7 +337,8 @@ impl<'a> Check<'a> {
                 found.extend(differences);
             }
         }
-        let (ours, theirs) = (others(ours), others(theirs));
+        let ours = others(ours);
+        let theirs = others(theirs);
         let differences = self.nodes(ours, theirs, &format!("{path}/additionalProperties"));
         if ours.value.as_bool() == Some(false) && !differences.is_empty() {
             let problem = format!("{reader} allows no other properties, and {writer} does");
@@ -359,7 +368,8 @@ impl<'a> Check<'a> {
     }
 
     fn required(&mut self, ours: &Plain<'a>, theirs: &Plain<'a>, path: &str) -> Vec<Difference> {
-        let (needed, given) = (strings(ours.get("required")), strings(theirs.get("required")));
+        let needed = strings(ours.get("required"));
+        let given = strings(theirs.get("required"));
         let known = object(ours, "properties").map(|(_, known)| known);
         // Other registries ignore a required name that is not listed in `properties`.
         let is_needed = |name: &str| match known {
@@ -371,7 +381,8 @@ impl<'a> Check<'a> {
         let missing = needed.into_iter().filter(|name| !given.contains(name) && is_needed(name));
         let missing: Vec<&str> = missing.take(self.left).collect();
         self.spend(missing.iter().map(|name| 1 + name.len() / 256).sum());
-        let (reader, writer) = (self.roles.reader(), self.roles.writer());
+        let reader = self.roles.reader();
+        let writer = self.roles.writer();
         missing
             .into_iter()
             .map(|name| {
@@ -384,7 +395,8 @@ impl<'a> Check<'a> {
     }
 
     fn dependencies(&mut self, ours: &Plain<'a>, theirs: &Plain<'a>, path: &str) -> Vec<Difference> {
-        let (reader, writer) = (self.roles.reader(), self.roles.writer());
+        let reader = self.roles.reader();
+        let writer = self.roles.writer();
         let mut found = Vec::new();
         for keyword in ["dependencies", "dependentRequired", "dependentSchemas"] {
             let Some((document, ours)) = object(ours, keyword) else { continue };
@@ -414,7 +426,8 @@ impl<'a> Check<'a> {
     }
 
     fn items(&mut self, ours: &Plain<'a>, theirs: &Plain<'a>, path: &str) -> Vec<Difference> {
-        let ((first, rest), (old_first, old_rest)) = (items(ours), items(theirs));
+        let (first, rest) = items(ours);
+        let (old_first, old_rest) = items(theirs);
         if let (Some(one), Some(other)) = (has_positions(ours), has_positions(theirs))
             && one != other
         {
@@ -424,7 +437,8 @@ impl<'a> Check<'a> {
         }
         let mut found = Vec::new();
         for index in 0..first.len().max(old_first.len()) {
-            let (ours, theirs) = (first.get(index).unwrap_or(&rest), old_first.get(index).unwrap_or(&old_rest));
+            let ours = first.get(index).unwrap_or(&rest);
+            let theirs = old_first.get(index).unwrap_or(&old_rest);
             found.extend(self.nodes(*ours, *theirs, &format!("{path}/items/{index}")));
         }
         found.extend(self.nodes(rest, old_rest, &format!("{path}/items")));

@@ -48,7 +48,8 @@ pub(super) fn tightened(reader: &Plain<'_>, writer: &Plain<'_>, types: &[&str]) 
             (Value::Bool(false), _) | (Value::Bool(true), Some(Value::Bool(true))) => continue,
             (Value::Bool(true), _) | (_, None) => added,
             (limit, Some(old)) => {
-                let (limit, old) = (limit.as_f64().unwrap_or_default(), old.as_f64().unwrap_or_default());
+                let limit = limit.as_f64().unwrap_or_default();
+                let old = old.as_f64().unwrap_or_default();
                 let fits = if *side == Side::Upper { limit >= old } else { limit <= old };
                 if fits {
                     continue;

@@ -85,7 +85,8 @@ impl JsonSchema {
     /// Returns whether two schemas are the same JSON. A registry may have rounded a stored schema's numbers to doubles,
     /// so extra digits are only compared if both schemas have some.
     pub(crate) fn is_same(&self, other: &JsonSchema) -> bool {
-        let (own, other) = (&self.documents[0].1, &other.documents[0].1);
+        let own = &self.documents[0].1;
+        let other = &other.documents[0].1;
         own.root() == other.root() && (own.has_only_doubles() || other.has_only_doubles() || own == other)
     }
 

@@ -61,7 +61,8 @@ impl<'a> Patterns<'a> {
             return Some(vec![whole]);
         }
         let mut at_start = |part: &str, must| self.part(&format!("^(?:{part})"), is_ascii, must);
-        let (mut rest, mut parts) = (pattern.strip_prefix('^')?, Vec::new());
+        let mut rest = pattern.strip_prefix('^')?;
+        let mut parts = Vec::new();
         while let Some(inner) = rest.strip_prefix("(?=").or_else(|| rest.strip_prefix("(?!")) {
             let end = outermost(inner, b')')?;
             parts.push(at_start(&inner[..end], rest.starts_with("(?="))?);
@@ -100,7 +101,9 @@ impl<'a> Patterns<'a> {
 
 /// Returns the position of the first `delimiter` outside groups, character classes and escapes.
 fn outermost(pattern: &str, delimiter: u8) -> Option<usize> {
-    let (mut depth, mut in_class, mut is_escaped) = (0usize, false, false);
+    let mut depth = 0usize;
+    let mut in_class = false;
+    let mut is_escaped = false;
     pattern.bytes().position(|byte| {
         match byte {
             _ if is_escaped => is_escaped = false,

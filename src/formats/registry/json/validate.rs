@@ -239,8 +239,9 @@ impl<'a, 'v> Run<'_, 'a, 'v> {
     /// Returns whether a value satisfies an assertion keyword, which has no subschemas. Returns true for other
     /// keywords.
     fn holds(&mut self, node: Node<'a>, (keyword, wanted): (&str, Node<'a>), value: &Value) -> bool {
-        let (schema, document, wanted) =
-            (&self.validator.schema.documents[node.document].1, self.document, wanted.value);
+        let schema = &self.validator.schema.documents[node.document].1;
+        let document = self.document;
+        let wanted = wanted.value;
         let list = wanted.as_array().map(Vec::as_slice).unwrap_or_default();
         let numbers = || document.number(value).zip(schema.number(wanted));
         let order = || numbers().map(|(own, limit)| own.compare(&limit));

@@ -18,7 +18,8 @@ use crate::difference::{Difference, SchemaPair};
 /// Returns the reasons `reader` cannot read records written with `writer`. Empty if the schemas are compatible.
 pub fn differences(reader: &ProtoSchema, writer: &ProtoSchema, roles: SchemaPair<'_>) -> Vec<Difference> {
     let mut check = Check { reader, writer, roles, compared: HashSet::new(), waiting: Vec::new(), found: Vec::new() };
-    let (ours, theirs) = (&reader.file().package, &writer.file().package);
+    let ours = &reader.file().package;
+    let theirs = &writer.file().package;
     if ours != theirs {
         let problem = format!("the package is {ours:?} in {} and {theirs:?} in {}", roles.reader(), roles.writer());
         check.found.push(Difference::new("PACKAGE_CHANGED", "", problem, "keep the package"));
@@ -114,7 +115,8 @@ impl Check<'_> {
                     self.messages(&message.messages, &written.messages, &scopes, &path);
                 }
                 None => {
-                    let (reader, writer) = (self.roles.reader(), self.roles.writer());
+                    let reader = self.roles.reader();
+                    let writer = self.roles.writer();
                     let problem = format!("{reader} lacks message {}, which {writer} has", written.name);
                     self.add(
                         "MESSAGE_REMOVED",
@@ -129,7 +131,8 @@ impl Check<'_> {
     }
 
     fn message(&mut self, ours: &Message, theirs: &Message, scopes: &Scopes, path: &str) {
-        let (reader, writer) = (self.roles.reader(), self.roles.writer());
+        let reader = self.roles.reader();
+        let writer = self.roles.writer();
         let written: HashMap<i32, &Field> = theirs.fields.iter().map(|field| (field.number, field)).collect();
         let known: HashMap<i32, &Field> = ours.fields.iter().map(|field| (field.number, field)).collect();
         for field in &ours.fields {
@@ -150,7 +153,8 @@ impl Check<'_> {
         let stays = |old: &&Field| known.get(&old.number).is_some_and(|field| field.oneof.is_some());
         let staying: HashSet<usize> = theirs.fields.iter().filter(stays).filter_map(|old| old.oneof).collect();
         for old in theirs.fields.iter().filter(|old| !known.contains_key(&old.number)) {
-            let (name, path) = (&old.name, format!("{path}/{}", old.number));
+            let name = &old.name;
+            let path = format!("{path}/{}", old.number);
             if old.label == Some(Label::Required) {
                 let problem = format!("field {name} is required in {writer}, and {reader} lacks it");
                 self.add("REQUIRED_FIELD_REMOVED", &path, problem, "keep it", "make it optional");
@@ -184,7 +188,8 @@ impl Check<'_> {
         name: &str,
         path: &str,
     ) {
-        let (reader, writer) = (self.roles.reader(), self.roles.writer());
+        let reader = self.roles.reader();
+        let writer = self.roles.writer();
         match (shape(self.reader, ours, &scopes.0), shape(self.writer, theirs, &scopes.1)) {
             (Shape::Scalar(our_set), Shape::Scalar(their_set)) => {
                 if our_set != their_set {
@@ -194,7 +199,8 @@ impl Check<'_> {
                     && let (Some(label), Some(written)) = (label, written)
                     && label != written
                 {
-                    let (label, written) = (label.word(), written.word());
+                    let label = label.word();
+                    let written = written.word();
                     let problem = format!("field {name} is {label} in {reader} and {written} in {writer}");
                     self.add("FIELD_NUMERIC_LABEL_CHANGED", path, problem, NEW_NUMBER, NEW_NUMBER);
                 }
@@ -222,9 +228,11 @@ impl Check<'_> {
             let package = schema.package_of(name);
             name.strip_prefix(package).map_or(name, |rest| rest.trim_start_matches('.')).to_owned()
         };
-        let (reader, writer) = (self.reader, self.writer);
+        let reader = self.reader;
+        let writer = self.writer;
         if local(reader, ours) != local(writer, theirs) {
-            let (in_reader, in_writer) = (self.roles.reader(), self.roles.writer());
+            let in_reader = self.roles.reader();
+            let in_writer = self.roles.writer();
             let problem = format!("field {field} is a {ours} in {in_reader} and a {theirs} in {in_writer}");
             return self.add("FIELD_NAMED_TYPE_CHANGED", path, problem, NEW_NUMBER, NEW_NUMBER);
         }

@@ -24,7 +24,8 @@ impl ProtoSchema {
 
     /// Returns the file as a descriptor.
     pub fn descriptor(&self) -> Vec<u8> {
-        let (file, mut out) = (self.file(), Vec::new());
+        let file = self.file();
+        let mut out = Vec::new();
         put_bytes(&mut out, 1, b"default");
         if !file.package.is_empty() {
             put_bytes(&mut out, 2, file.package.as_bytes());
@@ -249,7 +250,8 @@ fn enum_type(enum_def: &Enum) -> Vec<u8> {
 
 /// Returns a field's default JSON name.
 pub fn json_name(field: &str) -> String {
-    let (mut name, mut is_first) = (String::new(), false);
+    let mut name = String::new();
+    let mut is_first = false;
     for c in field.chars() {
         match c {
             '_' => is_first = true,

@@ -37,7 +37,9 @@ fn number(value: u64) -> i32 {
 
 fn decode_file(bytes: &[u8]) -> Decoded<ProtoFile> {
     let mut file = ProtoFile::default();
-    let (mut public, mut weak, mut edition) = (Vec::new(), Vec::new(), 0);
+    let mut public = Vec::new();
+    let mut weak = Vec::new();
+    let mut edition = 0;
     let mut messages = Vec::new();
     for field in wire::fields(bytes) {
         match field? {
@@ -84,7 +86,8 @@ fn decode_message(bytes: &[u8], has_labels: bool, depth: usize) -> Decoded<Messa
     if depth > MAX_DEPTH {
         return Err("messages are nested too deeply");
     }
-    let (mut message, mut fields) = (Message::default(), Vec::new());
+    let mut message = Message::default();
+    let mut fields = Vec::new();
     for field in wire::fields(bytes) {
         let (field, Value::Bytes(bytes)) = field? else { continue };
         match field {
@@ -154,7 +157,8 @@ fn decode_range(bytes: &[u8]) -> Decoded<(i32, i32)> {
 }
 
 fn decode_field(bytes: &[u8]) -> Decoded<RawField> {
-    let (mut code, mut type_name) = (0, String::new());
+    let mut code = 0;
+    let mut type_name = String::new();
     let field = Field::new("", 0, Some(Label::Optional), FieldType::Scalar(Scalar::Int32));
     let mut raw = RawField { field, extendee: String::new(), is_own_oneof: false };
     let mut own = Vec::new();

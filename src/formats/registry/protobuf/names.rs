@@ -154,7 +154,8 @@ impl ProtoSchema {
                 .map(|option| ProtoOption { name: format!("({})", option.name), value: option.value.clone() })
                 .collect()
         };
-        let (file, mut found) = (self.file(), Vec::new());
+        let file = self.file();
+        let mut found = Vec::new();
         let mut add = |scope: &str, name: &str, options: &[ProtoOption]| {
             let options = custom(options);
             if !options.is_empty() {
@@ -220,7 +221,8 @@ impl ProtoSchema {
         let place = self.types.get(name)?;
         let file = &self.files[place.file].1;
         let (last, around) = place.path.split_last()?;
-        let (mut messages, mut enums) = (&file.messages, &file.enums);
+        let mut messages = &file.messages;
+        let mut enums = &file.enums;
         for index in around {
             let message = messages.get(*index)?;
             (messages, enums) = (&message.messages, &message.enums);

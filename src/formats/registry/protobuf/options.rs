@@ -122,8 +122,11 @@ pub(super) fn custom(options: &[ProtoOption]) -> Vec<(String, String)> {
             continue;
         };
         // Parser state: the current field name, whether each enclosing message is in a list, and the previous token.
-        let (mut name, mut in_list, mut last) = (String::new(), Vec::new(), TokenKind::Sign(','));
-        let (mut is_list, mut sign) = (false, "");
+        let mut name = String::new();
+        let mut in_list = Vec::new();
+        let mut last = TokenKind::Sign(',');
+        let mut is_list = false;
+        let mut sign = "";
         for token in tokens(inside).unwrap_or_default() {
             let value = match &token.kind {
                 TokenKind::Word(word) if !is_list && !matches!(last, TokenKind::Sign(':' | '-')) => {
@@ -160,13 +163,16 @@ pub(super) fn custom(options: &[ProtoOption]) -> Vec<(String, String)> {
 
 /// Decodes Confluent's `Meta` into the text of a message literal.
 fn decode_meta(bytes: &[u8]) -> Result<String, &'static str> {
-    let (mut parts, mut params, mut reader) = (Vec::new(), Vec::new(), Reader::new(bytes));
+    let mut parts = Vec::new();
+    let mut params = Vec::new();
+    let mut reader = Reader::new(bytes);
     while let Some(field) = reader.field()? {
         match field {
             (1, Value::Bytes(text)) => parts.push(format!("doc : {}", quoted(text))),
             (3, Value::Bytes(text)) => parts.push(format!("tags : {}", quoted(text))),
             (2, Value::Bytes(entry)) => {
-                let (mut pair, mut entry) = ([&[][..]; 2], Reader::new(entry));
+                let mut pair = [&[][..]; 2];
+                let mut entry = Reader::new(entry);
                 while let Some(field) = entry.field()? {
                     if let (number @ (1 | 2), Value::Bytes(text)) = field {
                         pair[number as usize - 1] = text;

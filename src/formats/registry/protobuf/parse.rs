@@ -531,10 +531,12 @@ fn kind(word: &str) -> FieldType {
 /// Checks that the numbers and names of fields are unique and not reserved.
 fn check(message: &Message) -> Result<(), String> {
     let name = &message.name;
-    let (mut numbers, mut names) = (HashMap::new(), HashSet::new());
+    let mut numbers = HashMap::new();
+    let mut names = HashSet::new();
     for field in &message.fields {
         if let Some(other) = numbers.insert(field.number, &field.name) {
-            let (one, number) = (&field.name, field.number);
+            let one = &field.name;
+            let number = field.number;
             return Err(format!("fields {other} and {one} of message {name} both have the number {number}"));
         }
         if !names.insert(&field.name) {

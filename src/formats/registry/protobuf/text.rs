@@ -62,7 +62,8 @@ impl<'a> Inner<'a> {
         let mut by_name: HashMap<&String, usize> = messages.iter().map(|message| &message.name).zip(0..).collect();
         let added =
             extensions.iter().zip(0..).flat_map(|(block, at)| block.fields.iter().map(move |field| (field, Some(at))));
-        let (mut groups, mut bodies) = (HashMap::new(), HashMap::new());
+        let mut groups = HashMap::new();
+        let mut bodies = HashMap::new();
         for (field, extension) in fields.iter().map(|field| (field, None)).chain(added) {
             if let FieldType::Group(name) = &field.kind
                 && let Some(index) = by_name.remove(name)
@@ -160,7 +161,8 @@ impl Writer {
     fn message_body(&mut self, message: &Message) -> fmt::Result {
         self.options(&message.options)?;
         self.reserved(&message.reserved, &message.reserved_names, ((1 << 29) - 1, "max"))?;
-        let (mut next, mut with_options) = (0, message.range_options.iter().peekable());
+        let mut next = 0;
+        let mut with_options = message.range_options.iter().peekable();
         while next < message.extension_ranges.len() {
             let own = with_options.next_if(|(indexes, _)| indexes.start == next);
             let (end, options) = own

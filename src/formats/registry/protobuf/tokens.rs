@@ -138,7 +138,8 @@ impl Lexer<'_> {
     fn text(&mut self, quote: char) -> Result<Vec<u8>, String> {
         let no_end = || format!("line {}: a string has no closing quote", self.line);
         let bytes = self.rest.as_bytes();
-        let (mut text, mut at) = (Vec::new(), 1);
+        let mut text = Vec::new();
+        let mut at = 1;
         loop {
             match *bytes.get(at).ok_or_else(no_end)? {
                 b'\n' => return Err(no_end()),

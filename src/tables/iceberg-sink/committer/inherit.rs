@@ -63,7 +63,9 @@ impl TopicTables {
             tracing::warn!(table, "the store has no table of the origin: this one begins with the topic's records");
             return Ok(());
         };
-        let (modes, mode, undone) = (Modes::load(&earlier.metadata), self.full_mode(mode), &origin.undone);
+        let modes = Modes::load(&earlier.metadata);
+        let mode = self.full_mode(mode);
+        let undone = &origin.undone;
         let limited = |(index, next): (i32, Offset)| {
             let end = next.min(origin.end_of(index).unwrap_or(0));
             let end = undone.aborted.get(&index).map_or(end, |first| end.min(*first));
@@ -120,11 +122,13 @@ impl Table {
     /// Copies the rows of `from` that are within `limits` into this table, and commits them along with the schema of
     /// `from`.
     async fn copy_rows(&mut self, from: &Table, limits: &RowLimits, shutdown: &Shutdown, now: Timestamp) -> Result<()> {
-        let (name, partitioning) = (commit_name(self.next_version()), self.metadata.partitioning());
+        let name = commit_name(self.next_version());
+        let partitioning = self.metadata.partitioning();
         let mut files = DataFileSet::new(self.folder().clone(), name.clone(), columns(&from.metadata), partitioning);
         for entry in from.entries(&from.manifests()).await? {
-            let (content, schema, limits) =
-                (from.folder().get(&entry.file.path).await?, from.metadata.schema(), limits.clone());
+            let content = from.folder().get(&entry.file.path).await?;
+            let schema = from.metadata.schema();
+            let limits = limits.clone();
             let copying = shutdown.blocking(move || rows_before(content, &limits, schema, partitioning, FULL));
             for written in copying.await.ok_or(TableError::Stopping)?? {
                 let name = format!("data/{name}-{}.parquet", files.files.len());

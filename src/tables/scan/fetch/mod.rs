@@ -100,7 +100,9 @@ impl KafkaFetchSource {
     /// # Errors
     /// Errors of the cluster.
     pub fn local_start(&self, partition: i32) -> std::result::Result<Offset, ScanError> {
-        let (network, name, within) = (self.network.clone(), self.name(partition), self.within);
+        let network = self.network.clone();
+        let name = self.name(partition);
+        let within = self.within;
         self.wait(async move { local_start(&network, &name, within).await })
     }
 

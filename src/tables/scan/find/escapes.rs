@@ -41,7 +41,9 @@ pub fn readable(text: &str) -> Cow<'_, str> {
         let digits = text.get(at..at + 6)?.strip_prefix(r"\u")?;
         u16::from_str_radix(digits, 16).ok()
     };
-    let (mut shown, mut copied, mut at) = (String::new(), 0, 0);
+    let mut shown = String::new();
+    let mut copied = 0;
+    let mut at = 0;
     while let Some(next) = text[at..].find('\\').map(|next| at + next) {
         let units: Vec<u16> = [unit(next), unit(next + 6)].into_iter().map_while(|unit| unit).collect();
         match char::decode_utf16(units).next() {

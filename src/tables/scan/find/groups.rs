@@ -83,7 +83,8 @@ impl GroupOffsetsByTopic {
 
     /// Returns the groups that are past a hit, and the other groups that read its topic.
     pub fn of(&self, hit: &SearchHit) -> [Vec<&str>; 2] {
-        let (mut past, mut waiting) = (Vec::new(), Vec::new());
+        let mut past = Vec::new();
+        let mut waiting = Vec::new();
         for (id, offsets) in self.by_topic.get(hit.partition.topic.as_str()).into_iter().flatten() {
             let is_past = offsets.get(&hit.partition.partition).is_some_and(|offset| *offset > hit.offset);
             if is_past { &mut past } else { &mut waiting }.push(id.as_str());

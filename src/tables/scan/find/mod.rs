@@ -71,7 +71,8 @@ pub struct SearchResult {
 impl SearchResult {
     /// Returns a sentence for each reason why hits may be missing. `option` is the name of the limit.
     pub fn warnings(&self, option: &str) -> Vec<String> {
-        let (topics, count) = (self.unreadable.join(", "), self.hits.len());
+        let topics = self.unreadable.join(", ");
+        let count = self.hits.len();
         let unreadable = format!("skipped topics that this client is not authorized to read: {topics}");
         let more =
             format!("more records match: showing the oldest {count}; increase {option}, or choose a later start");
@@ -368,7 +369,8 @@ impl TopicSearcher {
         let body = batch.body(DECOMPRESSED_LIMIT)?;
         let may_match = self.matcher.may_be_in(body.as_bytes());
         for record in body.iter() {
-            let (record, matcher) = (record?, &self.matcher);
+            let record = record?;
+            let matcher = &self.matcher;
             let is_wanted = (part.range.start..part.range.end).contains(&record.offset)
                 && times.contains(record.timestamp)
                 && record.timestamp <= self.newest;

@@ -482,7 +482,8 @@ impl TopicTailReader {
         self.returned_at = Some(self.now());
         for batch in self.gathered.take(made.num_rows()) {
             self.positions.insert(batch.partition().partition, batch.next_offset());
-            let (leader_epoch, topic_id) = (batch.leader_epoch(), self.topic_id);
+            let leader_epoch = batch.leader_epoch();
+            let topic_id = self.topic_id;
             let committed = CommittedOffset { leader_epoch, topic_id, ..CommittedOffset::new(batch.next_offset()) };
             self.given.insert(TopicPartition::clone(batch.partition()), committed);
         }

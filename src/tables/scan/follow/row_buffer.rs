@@ -50,7 +50,8 @@ impl FetchedBatchBuffer {
 
     /// Takes the first `rows` rows.
     pub(super) fn take(&mut self, mut rows: usize) -> Vec<FetchedBatch> {
-        let (since, mut taken) = (self.since, Vec::new());
+        let since = self.since;
+        let mut taken = Vec::new();
         for mut batch in std::mem::take(self).batches {
             let count = batch.len();
             if rows > 0 {

@@ -98,7 +98,8 @@ impl ObjectStoreCursor {
                 }
             };
             let end = bytes.end.min(bytes.start + PART);
-            let (files, object) = (self.source.files.clone(), self.segment(segment).object.clone());
+            let files = self.source.files.clone();
+            let object = self.segment(segment).object.clone();
             let request = self.source.runtime.spawn(async move { files.read(&object, bytes.start..end).await });
             self.requests.push_back(RemoteSegmentRangeRead { segment, is_last: end == bytes.end, bytes: request });
             self.remaining = (end < bytes.end).then_some((segment, end..bytes.end));
@@ -112,7 +113,8 @@ impl ObjectStoreCursor {
         if start <= segment.start && segment.end <= end {
             return Ok(0..segment.bytes);
         }
-        let (source, of_task) = (self.source.clone(), segment.clone());
+        let source = self.source.clone();
+        let of_task = segment.clone();
         let tail = self.wait(self.source.runtime.spawn(async move { source.tail(&of_task).await }))?;
         Ok(tail.position_before(start)..tail.position_after(end).unwrap_or(segment.bytes))
     }
@@ -143,7 +145,9 @@ impl ObjectStoreCursor {
         let checked = self.checked.filter(|(index, _)| *index == part.segment);
         let mut next = checked.map_or(segment.start, |(_, next)| next);
         let object_end = names::end_of(&segment.object).unwrap_or(Offset::MAX);
-        let (mut at, mut needed, mut needed_end) = (0, 0..0, self.range.start);
+        let mut at = 0;
+        let mut needed = 0..0;
+        let mut needed_end = self.range.start;
         for batch in batches(&part.bytes) {
             let damaged = |what: &dyn std::fmt::Display| {
                 CorruptSegment(format!("{} is damaged at offset {next}: {what}", segment.object))
@@ -175,7 +179,8 @@ impl ObjectStoreCursor {
 
     /// Returns the aborted transactions with records between these offsets, each by its producer and its first offset.
     fn aborted(&self, start: Offset, end: Offset) -> Result<Vec<(i64, Offset)>, ScanError> {
-        let (source, partition) = (self.source.clone(), self.range.partition);
+        let source = self.source.clone();
+        let partition = self.range.partition;
         let found = self.wait(self.source.runtime.spawn(async move {
             RemoteLog { state: &source.partitions[&partition], reader: &source }.aborted(start, end).await
         }))?;

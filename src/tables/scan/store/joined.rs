@@ -58,10 +58,12 @@ impl ObjectStoreThenBrokerSource {
 
     /// Returns the part of a partition in the store, which must have the records up to `end`.
     fn stored(&self, partition: i32, end: Offset) -> Result<ObjectStoreSource, ScanError> {
-        let (topic, topic_id) = (self.brokers.topic().to_owned(), self.brokers.topic_id());
+        let topic = self.brokers.topic().to_owned();
+        let topic_id = self.brokers.topic_id();
         let cluster_id = self.brokers.cluster_id().unwrap_or_default();
         let name = RemotePartitionDir { cluster_id, topic, topic_id, partition };
-        let (files, wanted) = (self.files.clone(), name.clone());
+        let files = self.files.clone();
+        let wanted = name.clone();
         let reading = self.runtime.spawn(async move { files.newest_state(&wanted).await });
         let found = self.runtime.block_on(reading).map_err(|error| ScanError::Store(error.to_string()))?;
         let failed = |reason: &dyn std::fmt::Display| ScanError::Store(format!("{}: {reason}", self.files.url()));

@@ -59,7 +59,8 @@ impl ObjectStoreSource {
         topic_id: Uuid,
         partitions: BTreeMap<i32, RemoteLogState>,
     ) -> ObjectStoreSource {
-        let (partitions, tails) = (Arc::new(partitions), Arc::default());
+        let partitions = Arc::new(partitions);
+        let tails = Arc::default();
         ObjectStoreSource { files, runtime, topic: topic.into(), topic_id, partitions, tails }
     }
 
@@ -118,7 +119,8 @@ impl ScanSource for ObjectStoreSource {
 
     fn offsets_for_time(&self, partitions: &[i32], timestamp: Timestamp) -> Result<BTreeMap<i32, Offset>, ScanError> {
         let look_up = |partition: &i32| {
-            let (this, partition) = (self.clone(), *partition);
+            let this = self.clone();
+            let partition = *partition;
             self.runtime.spawn(async move {
                 let Some(state) = this.partitions.get(&partition) else { return Ok((partition, None)) };
                 let found = RemoteLog { state, reader: &this }.find_time(timestamp).await;

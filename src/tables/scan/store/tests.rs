@@ -68,7 +68,8 @@ fn offsets(source: &ObjectStoreSource, read_committed: bool) -> Vec<Offset> {
 #[test]
 fn aborted_records_are_left_out_before_their_marker_is_copied() {
     // Each batch has a segment of its own.
-    let (mut log, runtime) = (log(300), Runtime::new().unwrap());
+    let mut log = log(300);
+    let runtime = Runtime::new().unwrap();
     let producer = BatchProducerFields { id: 7, epoch: 0, base_sequence: 0 };
     append(&mut log, 150, BatchOptions::default());
     append(&mut log, 150, BatchOptions { producer, transactional: true, ..BatchOptions::default() });
@@ -82,7 +83,8 @@ fn aborted_records_are_left_out_before_their_marker_is_copied() {
 
 #[test]
 fn records_after_the_end_of_a_shortened_segment_are_left_out() {
-    let (mut log, runtime) = (log(15 << 20), Runtime::new().unwrap());
+    let mut log = log(15 << 20);
+    let runtime = Runtime::new().unwrap();
     (0..6).for_each(|_| append(&mut log, 3 << 20, BatchOptions::default()));
     // The third batch is in two parts.
     for end in [1, 2, 3, 4] {
@@ -92,11 +94,13 @@ fn records_after_the_end_of_a_shortened_segment_are_left_out() {
 
 #[test]
 fn a_damaged_object_is_an_error_and_not_fewer_or_other_rows() {
-    let (mut log, runtime) = (log(1_000), Runtime::new().unwrap());
+    let mut log = log(1_000);
+    let runtime = Runtime::new().unwrap();
     (0..9).for_each(|_| append(&mut log, 150, BatchOptions::default()));
     let source = copied(&log, 8, &runtime);
     let segment = &source.partitions[&0].segments[0];
-    let (objects, path) = (source.files.store().objects(), Path::from(&*segment.object));
+    let objects = source.files.store().objects();
+    let path = Path::from(&*segment.object);
     let whole = runtime.block_on(async { objects.get(&path).await?.bytes().await }).unwrap();
     // Each byte of the batches, except for the leader epochs, which no row has.
     let size = segment.bytes as usize / 4;
@@ -112,7 +116,8 @@ fn a_damaged_object_is_an_error_and_not_fewer_or_other_rows() {
 
 #[test]
 fn only_the_part_of_a_segment_between_start_and_end_is_requested() {
-    let (mut log, runtime) = (log(30 << 20), Runtime::new().unwrap());
+    let mut log = log(30 << 20);
+    let runtime = Runtime::new().unwrap();
     (0..31).for_each(|_| append(&mut log, 1 << 20, BatchOptions::default()));
     let source = copied(&log, 29, &runtime);
     for (start, end) in [(0, 1), (12, 15), (28, 29)] {

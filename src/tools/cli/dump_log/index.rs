@@ -50,7 +50,8 @@ fn io_failure(path: &Path, error: &io::Error) -> Failure {
 pub(super) fn dump_offsets(path: &Path, fields: &mut Fields<'_>, findings: &mut Findings) -> Result<(), Failure> {
     let (base, bytes) = read(path, offset_index::ENTRY_LEN, findings)?;
     let mut segment = segment_beside(path, base, findings)?;
-    let (mut count, mut previous) = (0, None::<offset_index::OffsetIndexEntry>);
+    let mut count = 0;
+    let mut previous = None::<offset_index::OffsetIndexEntry>;
     for entry in OffsetIndex::new(base, &bytes).entries() {
         count += 1;
         fields.begin("entry", "")?;
@@ -64,7 +65,8 @@ pub(super) fn dump_offsets(path: &Path, fields: &mut Fields<'_>, findings: &mut 
         let Some(segment) = &mut segment else { continue };
         match segment.find(|position, _| position >= u64::from(entry.position))? {
             Some((position, batch)) if position == u64::from(entry.position) => {
-                let (first, last) = (batch.base_offset(), batch.last_offset());
+                let first = batch.base_offset();
+                let last = batch.last_offset();
                 if !(first..=last).contains(&entry.offset) {
                     findings.wrong.push(format!(
                         "the entry of offset {} has position {position}, where offsets {first} to {last} are",
@@ -83,7 +85,8 @@ pub(super) fn dump_offsets(path: &Path, fields: &mut Fields<'_>, findings: &mut 
 pub(super) fn dump_times(path: &Path, fields: &mut Fields<'_>, findings: &mut Findings) -> Result<(), Failure> {
     let (base, bytes) = read(path, time_index::ENTRY_LEN, findings)?;
     let mut segment = segment_beside(path, base, findings)?;
-    let (mut count, mut previous) = (0, None::<time_index::TimeIndexEntry>);
+    let mut count = 0;
+    let mut previous = None::<time_index::TimeIndexEntry>;
     for entry in TimeIndex::new(base, &bytes).entries() {
         count += 1;
         fields.begin("entry", "")?;

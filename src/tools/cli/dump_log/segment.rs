@@ -51,7 +51,8 @@ impl Segment {
         if !self.read()? {
             return Ok(None);
         }
-        let (position, left) = (self.position, self.len - self.position);
+        let position = self.position;
+        let left = self.len - self.position;
         let batch = match Batch::parse(&self.buffer) {
             // Only a prefix of a truncated batch was read, so report the bytes left in the file instead of the buffer's
             // size.
@@ -122,7 +123,8 @@ pub(super) fn dump(path: &Path, depth: Depth, fields: &mut Fields<'_>, findings:
         fields.end()?;
     }
     let mut check = OffsetOrderCheck::new(base);
-    let (mut batches, mut records) = (0u64, 0u64);
+    let mut batches = 0u64;
+    let mut records = 0u64;
     let mut segment = Segment::open(path, depth.max_bytes)?;
     while let Some((position, batch)) = segment.next()? {
         let batch = match batch {
@@ -175,7 +177,8 @@ fn dump_records(
     findings: &mut Findings,
 ) -> Result<u64, Failure> {
     let batch = body.batch();
-    let (mut count, mut max_timestamp) = (0, batch.max_timestamp());
+    let mut count = 0;
+    let mut max_timestamp = batch.max_timestamp();
     for record in body.iter() {
         match record {
             Ok(record) => {
@@ -304,7 +307,8 @@ impl OffsetOrderCheck {
 
     /// Checks a batch's offsets. Set `records` if its records will then be checked individually.
     fn batch(&mut self, batch: &Batch<'_>, records: bool, position: u64, findings: &mut Findings) {
-        let (base, last) = (batch.base_offset(), batch.last_offset());
+        let base = batch.base_offset();
+        let last = batch.last_offset();
         if base <= self.end {
             findings.wrong.push(format!(
                 "at position {position}: the batch begins at offset {base}: it must begin after {}",

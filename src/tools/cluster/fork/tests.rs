@@ -47,7 +47,8 @@ async fn cluster(fs: SharedFs, brokers: i32) -> LocalCluster {
 
 fn connector() -> ConnectionFactory {
     let runtime = tokio::runtime::Handle::current();
-    let (transport, clock) = (TcpTransport::shared(), SystemClock::shared());
+    let transport = TcpTransport::shared();
+    let clock = SystemClock::shared();
     ConnectionFactory { transport, clock, runtime, tokens: None, security: ClientSecurity::default() }
 }
 
@@ -74,7 +75,8 @@ fn producer(cluster: &LocalCluster, own: &[(&str, &str)]) -> Producer {
 
 async fn send(producer: &Producer, topic: &str, numbers: Range<u32>) {
     for number in numbers {
-        let (value, partition) = (number.to_string(), Some((number % 2) as i32));
+        let value = number.to_string();
+        let partition = Some((number % 2) as i32);
         let record = ProducerRecord { topic, partition, value: Some(value.as_bytes()), ..ProducerRecord::default() };
         producer.send_async(&record).await.unwrap().await.unwrap();
     }
@@ -87,7 +89,8 @@ async fn numbers(cluster: &LocalCluster, topic: &str) -> Vec<u32> {
         let leader = cluster.wait_leader(topic, index, &Default::default(), PATIENCE).await.unwrap();
         let partition = cluster.broker(leader).unwrap().open_partition(topic, index).await.unwrap();
         let reader = partition.log_reader();
-        let (mut offset, end) = (reader.log_start_offset(), partition.last_stable_offset());
+        let mut offset = reader.log_start_offset();
+        let end = partition.last_stable_offset();
         assert_eq!(end, partition.log_end_offset(), "{topic}-{index} has an open transaction");
         let aborted = reader.aborted_transactions(offset, end);
         while offset < end {

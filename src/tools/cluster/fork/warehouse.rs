@@ -85,7 +85,8 @@ impl Warehouses<'_> {
         for table in self.list(&tables)?.iter().filter(|table| ids.iter().any(|id| table.name.contains(id))) {
             // The original keeps committing, so share the metadata files first. Every file that they reference already
             // exists, and is picked up by the second pass.
-            let (table, is_version) = (tables.join(&table.name), |name: &str| name.ends_with(".metadata.json"));
+            let table = tables.join(&table.name);
+            let is_version = |name: &str| name.ends_with(".metadata.json");
             self.share(&table, &is_version)?;
             self.share(&table, &|name| name.ends_with(".avro") || name.ends_with(".parquet"))?;
         }

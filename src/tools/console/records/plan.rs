@@ -90,7 +90,8 @@ impl Plan {
                 plan.scans.extend(position.map(|position| PartitionScan::new(index, position, position)));
                 continue;
             };
-            let (start, end) = (start.offset.min(end.offset), end.offset);
+            let start = start.offset.min(end.offset);
+            let end = end.offset;
             let first = match search.start {
                 Start::Newest | Start::Beginning => start,
                 Start::Offset => at,

@@ -116,7 +116,8 @@ impl Reader {
     ) -> Reader {
         let count = scans.len().max(1);
         let chunk = (TOTAL_FETCH_BYTES / count).clamp(*CHUNK.start(), *CHUNK.end());
-        let (network, topic) = (console.admin().network().clone(), topic.name.clone());
+        let network = console.admin().network().clone();
+        let topic = topic.name.clone();
         Reader {
             context: FetchContext {
                 network,
@@ -271,7 +272,8 @@ impl Chunk {
                 if record.offset < start || record.offset >= end {
                     continue;
                 }
-                let (offset, timestamp) = (record.offset, record.timestamp);
+                let offset = record.offset;
+                let timestamp = record.timestamp;
                 let shown = filter.matches(&record).then(|| Record::new(name.partition, &record, limits));
                 chunk.items.push(Item { offset, timestamp, record: shown });
             }

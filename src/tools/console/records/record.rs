@@ -74,7 +74,8 @@ pub(super) struct Data {
 impl Data {
     /// Keeps the first `max_bytes` bytes. Text is truncated at a character boundary.
     pub(super) fn new(bytes: &[u8], max_bytes: usize) -> Data {
-        let (size, is_cut) = (bytes.len(), bytes.len() > max_bytes);
+        let size = bytes.len();
+        let is_cut = bytes.len() > max_bytes;
         let shown = &bytes[..size.min(max_bytes)];
         let text = match str::from_utf8(shown) {
             Ok(text) => Some(text),
@@ -150,7 +151,8 @@ impl Encoded {
 /// Replaces the records' keys and values with decoded JSON where the registry has their schemas. Others keep their raw
 /// bytes.
 pub(super) async fn decode(records: &mut [Record], topic: &str, registry: &RegistryClient, limits: TruncationLimits) {
-    let (key_subject, value_subject) = (format!("{topic}-key"), format!("{topic}-value"));
+    let key_subject = format!("{topic}-key");
+    let value_subject = format!("{topic}-value");
     for record in records {
         if let Some(encoded) = record.encoded_key.take()
             && let Ok(Some((data, schema))) = encoded.decode(registry, &key_subject, limits).await

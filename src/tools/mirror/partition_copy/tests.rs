@@ -122,7 +122,8 @@ proptest! {
         start in 0..3i64,
         steps in prop::collection::vec((0..8u8, 0..3usize, 1..4i64), 0..120),
     ) {
-        let (mut source, mut target) = (Source::default(), Target::default());
+        let mut source = Source::default();
+        let mut target = Target::default();
         source.write(None, 3);
         let mut partition_copies = [0, 1].map(|_| PartitionCopy::new(SPEC, start, 0));
         let expected = |source: &Source, end| {

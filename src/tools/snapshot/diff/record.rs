@@ -46,8 +46,10 @@ fn text(bytes: Option<&Vec<u8>>) -> String {
 impl Record {
     /// Reads one row of a scan batch.
     pub(super) fn from_row(batch: &RecordBatch, row: usize) -> Record {
-        let (times, headers) = (batch.column(TIMESTAMP), batch.column(HEADERS).as_list::<i32>().value(row));
-        let (names, values) = (headers.as_struct().column(0).as_string::<i32>(), headers.as_struct().column(1));
+        let times = batch.column(TIMESTAMP);
+        let headers = batch.column(HEADERS).as_list::<i32>().value(row);
+        let names = headers.as_struct().column(0).as_string::<i32>();
+        let values = headers.as_struct().column(1);
         Record {
             partition: batch.column(PARTITION).as_primitive::<Int32Type>().value(row),
             offset: batch.column(OFFSET).as_primitive::<Int64Type>().value(row),
@@ -88,7 +90,8 @@ impl DiffOptions {
 
     /// Returns the parts in which two records differ, the most important one first.
     fn parts(&self, pair: [&Record; 2]) -> Vec<Part> {
-        let ([ours, theirs], mut parts) = (pair, Vec::new());
+        let [ours, theirs] = pair;
+        let mut parts = Vec::new();
         if !self.has_equal_values(ours, theirs) {
             parts.push(("value".to_owned(), pair.map(|record| Some(text(record.value.as_ref())))));
         }

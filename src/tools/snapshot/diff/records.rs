@@ -126,7 +126,8 @@ fn unshared(ours: Range<Offset>, theirs: Range<Offset>, shared: &[Range<Offset>]
         let begins_equally = ours.start == theirs.start || range.start >= ours.start.max(theirs.start);
         begins_equally && range.end <= ours.end.min(theirs.end)
     };
-    let (mut from, mut unshared) = (ours.start.min(theirs.start), Vec::new());
+    let mut from = ours.start.min(theirs.start);
+    let mut unshared = Vec::new();
     for range in shared.iter().filter(is_visible) {
         unshared.push(from..range.start);
         from = from.max(range.end);
@@ -153,7 +154,8 @@ fn compare_rows(
             theirs.take(step)?;
             continue;
         }
-        let (our, their) = (ours.offset(), theirs.offset());
+        let our = ours.offset();
+        let their = theirs.offset();
         // Compaction and transactions leave gaps, so the offset may be missing on one side.
         let (is_ours, is_theirs) = match (our, their) {
             (None, None) => return Ok(()),

@@ -36,7 +36,8 @@ fn api_table_rows_match_their_message_files() {
         }
     }
     for api in ApiKey::ALL {
-        let (request, response) = (format!("{api}Request"), format!("{api}Response"));
+        let request = format!("{api}Request");
+        let response = format!("{api}Response");
         assert_eq!(for_api(*api, Names), (*api, request.as_str(), response.as_str()));
     }
 }

@@ -185,7 +185,8 @@ fn frame_can_be_consumed_by_partial_writes() {
 fn str_looks_up_compares_and_formats_like_a_string() {
     let map = std::collections::HashMap::from([(Str::from_static("tide"), 1)]);
     assert_eq!(map.get("tide"), Some(&1));
-    let (ebb, flood) = (Str::from("ebb"), Str::from("flood"));
+    let ebb = Str::from("ebb");
+    let flood = Str::from("flood");
     assert!(ebb < flood);
     assert_eq!(format!("{ebb:?} {flood}"), "\"ebb\" flood");
 }
@@ -208,7 +209,8 @@ proptest! {
     ) {
         for version in [OLD, FLEXIBLE] {
             let mut encoder = Encoder::new();
-            let (h, i) = (Str::from(h.as_str()), i.clone().map(Bytes::from));
+            let h = Str::from(h.as_str());
+            let i = i.clone().map(Bytes::from);
             a.write(&mut encoder, version).unwrap();
             b.write(&mut encoder, version).unwrap();
             c.write(&mut encoder, version).unwrap();

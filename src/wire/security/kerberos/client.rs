@@ -92,7 +92,8 @@ impl KerberosInitiator {
 
     /// Starts a login to the broker on `host`. Returns the client state and its first message.
     pub(crate) async fn begin(self: &Arc<Self>, host: &str) -> Result<(KerberosSaslClient, Vec<u8>), OAuthTokenError> {
-        let (initiator, host) = (self.clone(), self.host.as_deref().unwrap_or(host).to_owned());
+        let initiator = self.clone();
+        let host = self.host.as_deref().unwrap_or(host).to_owned();
         // The library blocks on DNS and the KDC.
         let beginning = tokio::task::spawn_blocking(move || {
             let mut outcomes = initiator.outcomes.lock();
@@ -134,11 +135,12 @@ impl KerberosInitiator {
         };
         let name = self.principal.as_deref().map(|principal| library.principal(principal)).transpose()?;
         let own = library.credential(name.as_ref(), GssCredentialUsage::Initiate, &store)?;
-        let (mut context, service) = (Context::new(library), library.service(&self.service, host)?);
+        let mut context = Context::new(library);
+        let service = library.service(&self.service, host)?;
         let (token, is_proved) = context.initiate(&own, &service, &[])?;
         let stage = if is_proved { KerberosClientStage::Offer } else { KerberosClientStage::Proof };
-        let (target, has_keytab) =
-            (format!("{}/{host}", self.service), matches!(self.tickets, KerberosTicketSource::Keytab { .. }));
+        let target = format!("{}/{host}", self.service);
+        let has_keytab = matches!(self.tickets, KerberosTicketSource::Keytab { .. });
         Ok((KerberosSaslClient { context, own, service, target, stage, has_keytab, outcome: outcome.clone() }, token))
     }
 

@@ -207,8 +207,10 @@ impl GssApiLibrary {
     }
 
     fn name(&'static self, text: &str, form: &'static [u8]) -> Result<Name, KerberosError> {
-        let (mut minor, mut name) = (0, Name(self, null_mut()));
-        let (text, form) = (GssBuffer::from_bytes(text.as_bytes()), GssOid::from_bytes(form));
+        let mut minor = 0;
+        let mut name = Name(self, null_mut());
+        let text = GssBuffer::from_bytes(text.as_bytes());
+        let form = GssOid::from_bytes(form);
         // SAFETY: all pointers are valid during the call, and the library copies the text and the form.
         let major = unsafe { (self.gss_import_name)(&mut minor, &text, &form, &mut name.1) };
         self.check(major, minor).map(|_| name)
@@ -226,9 +228,12 @@ impl GssApiLibrary {
             store.iter().map(|(key, value)| GssKeyValuePair { key: key.as_ptr(), value: value.as_ptr() }).collect();
         let pairs = GssKeyValueSet { count: pairs.len() as u32, elements: pairs.as_ptr() };
         let store = if store.is_empty() { null() } else { &raw const pairs };
-        let (mechanism, name) = (GssOid::from_bytes(KERBEROS), name.map_or(null_mut(), |name| name.1));
+        let mechanism = GssOid::from_bytes(KERBEROS);
+        let name = name.map_or(null_mut(), |name| name.1);
         let only = GssOidSet { count: 1, elements: &mechanism };
-        let (mut minor, mut found, usage) = (0, Credential(self, null_mut()), usage as c_int);
+        let mut minor = 0;
+        let mut found = Credential(self, null_mut());
+        let usage = usage as c_int;
         let acquire = self.gss_acquire_cred_from;
         // SAFETY: all pointers are valid during the call. The name, the store and the last two results may be null.
         let major =
@@ -325,8 +330,12 @@ impl Context {
         service: &Name,
         token: &[u8],
     ) -> Result<(Vec<u8>, bool), KerberosError> {
-        let (library, mechanism, input) = (self.0, GssOid::from_bytes(KERBEROS), GssBuffer::from_bytes(token));
-        let (mut minor, mut flags, mut output) = (0, 0, GssBuffer::empty());
+        let library = self.0;
+        let mechanism = GssOid::from_bytes(KERBEROS);
+        let input = GssBuffer::from_bytes(token);
+        let mut minor = 0;
+        let mut flags = 0;
+        let mut output = GssBuffer::empty();
         // SAFETY: the owners of the handles outlive the call, all pointers are valid during it, and only optional
         // arguments are null.
         let major = unsafe {
@@ -360,8 +369,11 @@ impl Context {
         own: &Credential,
         token: &[u8],
     ) -> Result<(Vec<u8>, Option<String>), KerberosError> {
-        let (library, input) = (self.0, GssBuffer::from_bytes(token));
-        let (mut minor, mut client, mut output) = (0, Name(library, null_mut()), GssBuffer::empty());
+        let library = self.0;
+        let input = GssBuffer::from_bytes(token);
+        let mut minor = 0;
+        let mut client = Name(library, null_mut());
+        let mut output = GssBuffer::empty();
         // SAFETY: the owners of the handles outlive the call, all pointers are valid during it, and only optional
         // arguments are null.
         let major = unsafe {
@@ -396,7 +408,9 @@ impl Context {
 
     /// Wraps a message with an integrity checksum, without encrypting it.
     pub(super) fn wrap(&mut self, message: &[u8]) -> Result<Vec<u8>, KerberosError> {
-        let (mut minor, input, mut output) = (0, GssBuffer::from_bytes(message), GssBuffer::empty());
+        let mut minor = 0;
+        let input = GssBuffer::from_bytes(message);
+        let mut output = GssBuffer::empty();
         // SAFETY: the library validates the handle, all pointers are valid during the call, and only an optional
         // argument is null.
         let major = unsafe { (self.0.gss_wrap)(&mut minor, self.1, 0, 0, &input, null_mut(), &mut output) };
@@ -406,7 +420,9 @@ impl Context {
 
     /// Verifies a wrapped message and returns its content.
     pub(super) fn open(&mut self, wrapped: &[u8]) -> Result<Vec<u8>, KerberosError> {
-        let (mut minor, input, mut output) = (0, GssBuffer::from_bytes(wrapped), GssBuffer::empty());
+        let mut minor = 0;
+        let input = GssBuffer::from_bytes(wrapped);
+        let mut output = GssBuffer::empty();
         // SAFETY: the library validates the handle, all pointers are valid during the call, and only optional arguments
         // are null.
         let major = unsafe { (self.0.gss_unwrap)(&mut minor, self.1, &input, &mut output, null_mut(), null_mut()) };

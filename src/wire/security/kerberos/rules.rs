@@ -51,7 +51,8 @@ impl KerberosPrincipalRules {
     /// Parses the rules.
     pub(super) fn parse(texts: &[String]) -> Result<KerberosPrincipalRules, SecurityConfigError> {
         let compiled = |pattern| Regex::new(pattern).map_err(|cause| SecurityConfigError(cause.to_string()));
-        let (form, numbers) = (compiled(RULE)?, compiled(r"\$(\d+)")?);
+        let form = compiled(RULE)?;
+        let numbers = compiled(r"\$(\d+)")?;
         let rule = |text: &String| match text.trim() {
             "DEFAULT" => Ok(None),
             text => form

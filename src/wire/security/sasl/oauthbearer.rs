@@ -54,7 +54,8 @@ pub fn read(message: &[u8]) -> Result<OAuthInitialResponse, SaslError> {
         return Err(syntax_error.into());
     }
     let pairs = rest.strip_suffix(&SEPARATOR.repeat(2)).ok_or(syntax_error)?;
-    let (mut token, mut extensions) = (None, Vec::new());
+    let mut token = None;
+    let mut extensions = Vec::new();
     for pair in pairs.split(SEPARATOR) {
         let (key, value) = pair.split_once('=').ok_or(syntax_error)?;
         if key == "auth" {
@@ -81,7 +82,8 @@ mod tests {
 
     #[test]
     fn a_token_is_sent_with_extensions() {
-        let (token, extensions) = (Secret::new("vF9dft4qmT"), vec![("host".to_owned(), "a=b".to_owned())]);
+        let token = Secret::new("vF9dft4qmT");
+        let extensions = vec![("host".to_owned(), "a=b".to_owned())];
         let message = OAuthBearerClient::first(&token, &extensions);
         assert_eq!(message, b"n,,\x01auth=Bearer vF9dft4qmT\x01host=a=b\x01\x01");
         assert_eq!(read(&message), Ok(OAuthInitialResponse { token, extensions }));

@@ -148,7 +148,8 @@ impl SaslServerExchange {
                 Ok(hello) => {
                     let known = if hello.is_token {
                         accounts.delegation_token(hash, &hello.user, now).map(|token| {
-                            let (user, expires) = (token.owner, Some(token.expires));
+                            let user = token.owner;
+                            let expires = Some(token.expires);
                             (ClaimedScramIdentity { user, expires, is_delegated: true }, token.credential)
                         })
                     } else {
@@ -235,14 +236,16 @@ pub fn credential(
     user: &str,
     password: &Secret,
 ) -> Option<scram::StoredScramCredential> {
-    let (salt, iterations) = (salt(user), NonZeroU32::new(scram::MIN_ITERATIONS)?);
+    let salt = salt(user);
+    let iterations = NonZeroU32::new(scram::MIN_ITERATIONS)?;
     let salted = hash.salted(password, &salt, iterations);
     Some(scram::StoredScramCredential::of_salted(hash, &salted, salt, iterations.get()))
 }
 
 /// Returns a dummy credential for an unknown user, so that the challenge does not reveal whether the user exists.
 fn dummy_credential(user: &str) -> scram::StoredScramCredential {
-    let (iterations, no_key) = (scram::MIN_ITERATIONS, vec![0; 32]);
+    let iterations = scram::MIN_ITERATIONS;
+    let no_key = vec![0; 32];
     scram::StoredScramCredential { salt: salt(user), iterations, stored_key: no_key.clone(), server_key: no_key }
 }
 
@@ -372,7 +375,8 @@ mod tests {
         let token = [("tokenauth", "true")];
         for mechanism in [SaslMechanism::ScramSha256, SaslMechanism::ScramSha512] {
             let log_in = |now, id, secret, extensions| log_in_at(now, mechanism, id, secret, extensions).unwrap();
-            let (message, user) = (Vec::new(), "app".to_owned());
+            let message = Vec::new();
+            let user = "app".to_owned();
             let accepted = SaslResponse::Accepted { message, user, expires: Some(9), is_delegated: true };
             assert_eq!(log_in(9, "id", "secret", &token), accepted);
             let refusals = [

@@ -25,7 +25,8 @@ fn exercise(which: u8, file: &[u8]) {
             let Ok(mut epochs) = LeaderEpochs::decode(file) else { return };
             assert_eq!(LeaderEpochs::decode(epochs.encode().as_bytes()).as_ref(), Ok(&epochs));
             assert!(epochs.entries().is_sorted_by(|a, b| a.epoch < b.epoch && a.start_offset <= b.start_offset));
-            let (first, last) = (epochs.entries().first().copied(), epochs.latest());
+            let first = epochs.entries().first().copied();
+            let last = epochs.latest();
             for epoch in [-1, 0, last.unwrap_or(0), i32::MAX] {
                 epochs.end_offset_for(epoch, i64::MAX);
             }

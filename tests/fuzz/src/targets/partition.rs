@@ -51,7 +51,8 @@ pub fn run(bytes: &[u8]) {
         }
         read(&log);
         exercise_writes(&mut log);
-        let (start, end) = (log.log_start_offset(), log.log_end_offset());
+        let start = log.log_start_offset();
+        let end = log.log_end_offset();
         if log.close(NOW).is_ok() {
             drop(log);
             let (log, report) = open(true, end, start).expect("what was closed can be opened");
@@ -120,7 +121,8 @@ fn with_valid_crcs(content: &[u8]) -> Vec<u8> {
 
 fn read(log: &Log) {
     let reader = log.reader();
-    let (start, end) = (reader.log_start_offset(), reader.log_end_offset());
+    let start = reader.log_start_offset();
+    let end = reader.log_end_offset();
     assert!(0 <= start && start <= end && reader.last_stable_offset() <= end);
     assert!(log.topic_id().is_ok());
     walk(&reader, start, end);

@@ -36,7 +36,8 @@ fn exercise(batch: &Batch<'_>, scratch: &mut Vec<u8>) {
         return;
     };
     assert!(body.as_bytes().len() <= LIMIT.max(batch.size_in_bytes()));
-    let (mut read, mut failed) = (0, false);
+    let mut read = 0;
+    let mut failed = false;
     for record in body.iter() {
         match record {
             Ok(record) => {

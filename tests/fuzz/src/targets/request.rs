@@ -26,7 +26,8 @@ impl ForRequest for Digest {
     type Output = ();
 
     fn run<R: Request>(mut self) {
-        let (version, rest) = (self.version, self.decoder.rest());
+        let version = self.version;
+        let rest = self.decoder.rest();
         let Ok(request) = within(self.cost, || R::from_bytes(rest.clone(), version)) else { return };
         // A decoded request must survive an encode-decode round trip. A NaN (possible in `AlterClientQuotas`) would
         // fail this comparison, because it is not equal to itself.

@@ -45,7 +45,8 @@ pub fn token(bytes: &[u8]) {
     within((1 << 20) + 256 * bytes.len(), || {
         let _ = jaas::parse(token);
         let expected = ExpectedJwtClaims { subject_claim: "sub".to_owned(), skew: 30, ..ExpectedJwtClaims::default() };
-        let (keys, now) = (jwt::keys(set.as_bytes()).unwrap_or_default(), 1_700_000_000_000);
+        let keys = jwt::keys(set.as_bytes()).unwrap_or_default();
+        let now = 1_700_000_000_000;
         let unsigned = jwt::check_claims(token, &expected, now);
         if let Ok(accepted) = jwt::check(token, &keys, &expected, now) {
             assert_eq!(Ok(accepted), unsigned, "a signature changes no claim");

@@ -24,7 +24,8 @@ pub fn run(text: &[u8]) {
             (Some(Type::List), _) => assert!(raw::items(value).is_some()),
             (Some(Type::Text), own) => assert_eq!(own.unwrap().as_str(), raw::string(value).as_deref()),
             (Some(Type::Double), Ok(_)) => {
-                let (double, mut written) = (number::exact(value).unwrap(), Vec::new());
+                let double = number::exact(value).unwrap();
+                let mut written = Vec::new();
                 write::double(double, Style::Value.into(), &mut written);
                 assert_eq!(str::from_utf8(value).unwrap().parse(), Ok(double));
                 assert_eq!(number::exact(&written), Some(double));

@@ -192,7 +192,8 @@ impl ClusterSnapshotRecovery<'_> {
         records: &[C::Record],
     ) -> Result<(), SnapshotRecoveryError> {
         let partition = TopicPartition::new(topic.name, partition_for(key, self.count(topic)));
-        let (dir, image) = (self.root.join(partition.to_string()), self.image);
+        let dir = self.root.join(partition.to_string());
+        let image = self.image;
         self.file_cache.fs().create_dir_all(&dir).map_err(StorageError::io("making", &dir))?;
         if let (Some(log), Some(topic)) = (self.log(&partition)?, image.topic(topic.name)) {
             log.set_topic_id(topic.id)?;
@@ -206,14 +207,16 @@ impl ClusterSnapshotRecovery<'_> {
         group: &str,
         starts: &BTreeMap<TopicPartition, Offset>,
     ) -> Result<(), SnapshotRecoveryError> {
-        let (mut topics, now) = (ShareStatePartitionMetadata::default(), self.now);
+        let mut topics = ShareStatePartitionMetadata::default();
+        let now = self.now;
         for (id, start) in starts {
             let Some(topic_id) = self.image.topic(&id.topic).map(|topic| topic.id) else { continue };
             topics.initialized.entry(topic_id).or_insert_with(|| (id.topic.clone(), [].into())).1.insert(id.partition);
             let key = SharePartitionKey { group_id: group.to_owned(), topic_id, partition: id.partition };
             let update = ShareUpdate { leader_epoch: -1, start: *start, done: 0, batches: Vec::new() };
             let snapshot = ShareSnapshot { epoch: 0, state_epoch: 0, created_at: now, written_at: now, update };
-            let (text, value) = (key.text(), ShareStateRecordValue::Snapshot(snapshot));
+            let text = key.text();
+            let value = ShareStateRecordValue::Snapshot(snapshot);
             self.append_for::<ShareCoordinatorShard>(&SHARE_STATE, &text, &[share::ShareStateRecord { key, value }])?;
         }
         let records = [
@@ -278,7 +281,8 @@ pub fn expiring_groups(
     values: &ConfigValues,
     now: Timestamp,
 ) -> Result<Vec<String>, SnapshotRecoveryError> {
-    let (mut recovery, mut groups) = (ClusterSnapshotRecovery::new(fs.clone(), root, image, now), Vec::new());
+    let mut recovery = ClusterSnapshotRecovery::new(fs.clone(), root, image, now);
+    let mut groups = Vec::new();
     for index in 0..recovery.count(&OFFSETS) {
         let shard = recovery.replayed::<GroupCoordinatorShard>(
             &TopicPartition::new(OFFSETS.name, index),

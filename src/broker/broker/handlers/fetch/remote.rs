@@ -16,7 +16,8 @@ type RemoteReadResult = (usize, Result<RemoteRecords, ErrorCode>);
 
 /// Adds records from the object store to a fetch.
 pub(super) async fn read(fetch: &mut ConsumerFetch<'_>) {
-    let (partitions, remote) = (fetch.read_params.partitions, std::mem::take(&mut fetch.read.remote));
+    let partitions = fetch.read_params.partitions;
+    let remote = std::mem::take(&mut fetch.read.remote);
     // Release the bytes that the local pass reserved for each remote read.
     fetch.read.bytes -= remote.iter().map(|(_, wanted)| wanted.max_bytes).sum::<usize>();
     let read_one = |(index, wanted): (usize, RemoteFetch)| {

@@ -100,7 +100,8 @@ impl RemoteSegmentCache {
             return;
         }
         let Some(sender) = self.shared.ahead.begin(&segment.object, position, len) else { return };
-        let (shared, object) = (self.shared.clone(), segment.object.clone());
+        let shared = self.shared.clone();
+        let object = segment.object.clone();
         self.shared.shutdown.spawn(async move {
             let read = tokio::select! {
                 read = shared.read_to_memory(&object, position, len) => read,

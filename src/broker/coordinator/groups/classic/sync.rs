@@ -103,7 +103,8 @@ pub(crate) fn sync(
             if group.is_leader(&request.member_id) {
                 let assignments: BTreeMap<String, Bytes> = request.assignments.into_iter().collect();
                 let record = GroupRecord::group(&group.group_id, group.snapshot(Some(&assignments)));
-                let (group_id, generation_id) = (group.group_id.clone(), group.generation_id);
+                let group_id = group.group_id.clone();
+                let generation_id = group.generation_id;
                 cx.write(
                     vec![record],
                     GroupPostWriteActions::AssignmentReceived { group_id, generation_id, assignments },

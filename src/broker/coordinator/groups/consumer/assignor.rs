@@ -82,7 +82,9 @@ fn range(
         if members == 0 {
             continue;
         }
-        let (per_member, remainder, mut next) = (count / members, count % members, 0);
+        let per_member = count / members;
+        let remainder = count % members;
+        let mut next = 0;
         for (index, id) in (0..).zip(subscribers) {
             let end = next + per_member + i32::from(index < remainder);
             if let Some(partitions) = assigned.get_mut(id).filter(|_| end > next) {
@@ -260,7 +262,8 @@ mod tests {
             }
             if uniform && alike {
                 let counts: Vec<usize> = assigned.values().map(count).collect();
-                let (most, fewest) = (counts.iter().max().unwrap(), counts.iter().min().unwrap());
+                let most = counts.iter().max().unwrap();
+                let fewest = counts.iter().min().unwrap();
                 prop_assert!(most - fewest <= 1, "{:?}", counts);
             }
         }

@@ -371,7 +371,8 @@ fn find(
     request: &ConsumerHeartbeat,
     config: &ConsumerGroupConfig,
 ) -> Result<ConsumerGroupMember, HeartbeatError> {
-    let (id, joins) = (&request.member_id, request.epoch == 0);
+    let id = &request.member_id;
+    let joins = request.epoch == 0;
     let unknown = || {
         HeartbeatError::new(
             ErrorCode::UNKNOWN_MEMBER_ID,
@@ -406,7 +407,8 @@ fn find(
         check_size(&change.group, config)?;
         return Ok(ConsumerGroupMember::default());
     };
-    let (epoch, previous) = (member.current.epoch, member.current.previous_epoch);
+    let epoch = member.current.epoch;
+    let previous = member.current.previous_epoch;
     let has_lost_response = request.epoch == previous
         && request
             .owned

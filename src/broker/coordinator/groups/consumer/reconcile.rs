@@ -73,7 +73,8 @@ fn towards_target(
     // If the member reported its owned partitions, it has already revoked any that are not listed.
     let must_revoke = revoked.keys().any(|lost| owned.is_none_or(|owned| owned.contains(lost)));
     if must_revoke {
-        let (epoch, previous_epoch) = (current.epoch, current.epoch);
+        let epoch = current.epoch;
+        let previous_epoch = current.epoch;
         return ConsumerMemberAssignment {
             epoch,
             previous_epoch,

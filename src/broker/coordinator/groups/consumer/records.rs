@@ -239,7 +239,8 @@ pub(crate) fn encode(
     record: &ConsumerGroupRecord,
     codes: MemberStateEncoding,
 ) -> Result<(i16, Bytes, Option<Bytes>), EncodeError> {
-    let (group, part) = (|| group_key(group_id), |id: &str| member_key(group_id, id));
+    let group = || group_key(group_id);
+    let part = |id: &str| member_key(group_id, id);
     Ok(match record {
         ConsumerGroupRecord::Group(value) => {
             let value = value.map(|(epoch, metadata_hash)| GroupValue { epoch, metadata_hash });

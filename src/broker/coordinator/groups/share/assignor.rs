@@ -75,7 +75,8 @@ fn assign_pool<'a>(
     let members_each =
         (readers.len() * max_per_member / pool.len()).min(readers.len()).max(readers.len().div_ceil(pool.len()));
     let slots = pool.len() * members_each;
-    let (base_quota, with_one_more) = (slots / readers.len(), slots % readers.len());
+    let base_quota = slots / readers.len();
+    let with_one_more = slots % readers.len();
     let mut users: BTreeMap<(Uuid, i32), usize> = pool.iter().map(|partition| (*partition, 0)).collect();
     let mut held: Vec<BTreeSet<(Uuid, i32)>> = vec![BTreeSet::new(); readers.len()];
     // Members keep their partitions up to their quota. The first `with_one_more` members to exceed it may keep one

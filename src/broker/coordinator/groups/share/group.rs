@@ -236,7 +236,8 @@ impl ShareGroupChange {
     /// Moves one member to its target assignment. Other members are unaffected.
     pub fn advance(&mut self, member_id: &str) {
         let Some(member) = self.group.members.get(member_id) else { return };
-        let (epoch, known) = (self.group.assignment_epoch, &member.current);
+        let epoch = self.group.assignment_epoch;
+        let known = &member.current;
         let mut assigned =
             self.group.target.get(member_id).map(|target| PartitionsByTopic::clone(target)).unwrap_or_default();
         if epoch != self.group.epoch {

@@ -157,7 +157,8 @@ impl ShareGroupRecord {
 
 /// Encodes a record as its key type, key and value.
 pub(crate) fn encode(group_id: &str, record: &ShareGroupRecord) -> Result<(i16, Bytes, Option<Bytes>), EncodeError> {
-    let (group, member) = (|| group_key(group_id), |id: &str| member_key(group_id, id));
+    let group = || group_key(group_id);
+    let member = |id: &str| member_key(group_id, id);
     Ok(match record {
         ShareGroupRecord::Group(value) => {
             let value = value.map(|(epoch, metadata_hash)| GroupValue { epoch, metadata_hash });

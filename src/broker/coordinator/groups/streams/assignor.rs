@@ -122,7 +122,8 @@ struct TaskAssignmentBuilder<'a> {
 
 impl<'a> TaskAssignmentBuilder<'a> {
     fn new(members: &'a BTreeMap<String, StreamsAssignorMember>) -> TaskAssignmentBuilder<'a> {
-        let (mut owners, mut states) = (BTreeMap::new(), BTreeMap::<&StreamsTaskId, Vec<(bool, i64, &str)>>::new());
+        let mut owners = BTreeMap::new();
+        let mut states = BTreeMap::<&StreamsTaskId, Vec<(bool, i64, &str)>>::new();
         for (id, member) in members {
             owners.extend(member.owned.active.iter().map(|task| (task, id.as_str())));
             for task in member.owned.standby.iter() {
@@ -197,7 +198,8 @@ impl<'a> TaskAssignmentBuilder<'a> {
             if !is_active && self.process_has(member.process, task) {
                 continue;
             }
-            let (load, count) = (self.load(member.process), member.count());
+            let load = self.load(member.process);
+            let count = member.count();
             let is_better =
                 best.is_none_or(|(best_load, best_count, _)| is_less(load, best_load) && count < best_count);
             if is_better {

@@ -198,7 +198,8 @@ pub fn heartbeat(
         change.group.soft.first_assignment_at = Some(now.saturating_add(config.initial_delay_ms));
     }
     let configs = config.assignment_configs();
-    let (validated, hash) = (validated_topology(&change.group), topics_hash(change, sizes));
+    let validated = validated_topology(&change.group);
+    let hash = topics_hash(change, sizes);
     let known = &change.group.epoch;
     if affects_assignment
         || (known.validated_topology, known.metadata_hash, &known.configs) != (validated, hash, &configs)
@@ -319,7 +320,8 @@ fn find(
     request: &StreamsHeartbeat,
     config: &StreamsGroupConfig,
 ) -> Result<StreamsMember, HeartbeatError> {
-    let (id, joins) = (&request.member_id, request.epoch == 0);
+    let id = &request.member_id;
+    let joins = request.epoch == 0;
     let predecessor = request.instance_id.as_deref().and_then(|instance| change.group.static_member(instance));
     let predecessor = predecessor.map(|(id, member)| (id.clone(), StreamsMember::clone(member)));
     if let (Some((holder, member)), Some(instance)) = (predecessor, &request.instance_id)
@@ -495,7 +497,8 @@ fn check_tasks(group: &StreamsGroup, owned: Option<&StreamsTaskAssignment>) -> R
 
 /// Stores a member's restore progress and any shutdown request.
 fn report(change: &mut StreamsGroupChange, request: &StreamsHeartbeat) {
-    let (id, soft) = (&request.member_id, &mut change.group.soft);
+    let id = &request.member_id;
+    let soft = &mut change.group.soft;
     if request.offsets.is_some() || request.ends.is_some() {
         let restored = Arc::make_mut(soft.restored.entry(id.clone()).or_default());
         if let Some(offsets) = &request.offsets {
@@ -572,7 +575,8 @@ fn leave(
     if request.epoch == LEAVE_GROUP_EPOCH {
         change.remove(id, now);
     } else if let Some(member) = change.group.members.get(id) {
-        let (epoch, previous_epoch) = (STATIC_MEMBER_LEAVE_EPOCH, member.current.epoch);
+        let epoch = STATIC_MEMBER_LEAVE_EPOCH;
+        let previous_epoch = member.current.epoch;
         let current = StreamsMemberAssignment { epoch, previous_epoch, ..member.current.clone() };
         change.write(StreamsGroupRecord::Current(id.clone(), Some(current)));
     }

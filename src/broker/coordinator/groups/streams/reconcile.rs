@@ -34,7 +34,8 @@ fn towards_target(
     member: &StreamsMember,
     owned: Option<&StreamsTaskAssignment>,
 ) -> StreamsMemberAssignment {
-    let (current, held) = (&member.current, &member.current.assigned);
+    let current = &member.current;
+    let held = &member.current.assigned;
     let none = StreamsTaskAssignment::default();
     let target = group.target.get(member_id).map_or(&none, |target| &**target);
     let is_kept = |task: &&StreamsTaskId| target.standby.contains(*task) || target.active.contains(*task);
@@ -52,7 +53,8 @@ fn towards_target(
     // A demoted active task becomes a standby immediately, because its state is already local.
     assigned.standby.extend(revoked.active.keys().filter(|task| target.standby.contains(*task)).cloned());
     if !revoked.is_empty() && owned.is_none_or(|owned| revoked.overlaps(owned)) {
-        let (epoch, previous_epoch) = (current.epoch, current.epoch);
+        let epoch = current.epoch;
+        let previous_epoch = current.epoch;
         return StreamsMemberAssignment {
             epoch,
             previous_epoch,

@@ -205,7 +205,8 @@ impl StreamsGroupRecord {
 
 /// Encodes a record as its key type, key and value.
 pub(crate) fn encode(group_id: &str, record: &StreamsGroupRecord) -> Result<(i16, Bytes, Option<Bytes>), EncodeError> {
-    let (group, member) = (|| group_key(group_id), |id: &str| member_key(group_id, id));
+    let group = || group_key(group_id);
+    let member = |id: &str| member_key(group_id, id);
     Ok(match record {
         StreamsGroupRecord::Group(value) => {
             let value = value.as_ref().map(|value| GroupValue {

@@ -185,7 +185,8 @@ fn repartition_counts(
         decided.insert(topic.name.to_string(), topic.partitions);
     }
     loop {
-        let (mut is_complete, mut has_progress) = (true, false);
+        let mut is_complete = true;
+        let mut has_progress = false;
         for subtopology in subtopologies {
             let internal =
                 subtopology.repartition_source_topics.iter().filter_map(|topic| decided.get(&*topic.name).copied());

@@ -122,8 +122,10 @@ fn settle(world: &mut World, image: &MetadataImage, readers: &mut [&mut Reader])
 
 #[test]
 fn new_member_gets_partitions_only_after_they_are_revoked() {
-    let (mut world, image) = (World::new(), image_of_size(2, 0));
-    let (mut a, mut b) = (Reader::new("a", &["t"]), Reader::new("b", &["t"]));
+    let mut world = World::new();
+    let image = image_of_size(2, 0);
+    let mut a = Reader::new("a", &["t"]);
+    let mut b = Reader::new("b", &["t"]);
     assert_eq!(a.beat(&mut world, &image).unwrap().epoch, 2);
     assert_eq!(a.partitions(), [0, 1]);
     a.beat(&mut world, &image).unwrap();
@@ -144,8 +146,10 @@ fn new_member_gets_partitions_only_after_they_are_revoked() {
 
 #[test]
 fn delayed_assignment_is_computed_by_a_coordinator_timer() {
-    let (mut world, image) = (World::new(), image_of_size(2, 0));
-    let (mut a, mut b) = (Reader::new("a", &["t"]), Reader::new("b", &["t"]));
+    let mut world = World::new();
+    let image = image_of_size(2, 0);
+    let mut a = Reader::new("a", &["t"]);
+    let mut b = Reader::new("b", &["t"]);
     a.beat(&mut world, &image).unwrap();
     let joined = b.beat(&mut world, &image).unwrap();
     assert_eq!(world.group_state(), "Assigning");
@@ -159,7 +163,8 @@ fn delayed_assignment_is_computed_by_a_coordinator_timer() {
 
 #[test]
 fn leaving_or_timed_out_member_releases_its_partitions() {
-    let (mut world, image) = (World::new(), image_of_size(3, 0));
+    let mut world = World::new();
+    let image = image_of_size(3, 0);
     let mut readers = ["a", "b", "c"].map(|id| Reader::new(id, &["t"]));
     let [a, b, c] = &mut readers;
     settle(&mut world, &image, &mut [a, b, c]);
@@ -175,8 +180,10 @@ fn leaving_or_timed_out_member_releases_its_partitions() {
 
 #[test]
 fn member_that_never_revokes_is_removed_after_rebalance_timeout() {
-    let (mut world, image) = (World::new(), image_of_size(2, 0));
-    let (mut a, mut b) = (Reader::new("a", &["t"]), Reader::new("b", &["t"]));
+    let mut world = World::new();
+    let image = image_of_size(2, 0);
+    let mut a = Reader::new("a", &["t"]);
+    let mut b = Reader::new("b", &["t"]);
     settle(&mut world, &image, &mut [&mut a]);
     b.beat(&mut world, &image).unwrap();
     world.wait(1_000);
@@ -194,7 +201,8 @@ fn member_that_never_revokes_is_removed_after_rebalance_timeout() {
 
 #[test]
 fn previous_epoch_is_accepted_after_a_lost_response() {
-    let (mut world, image) = (World::new(), image_of_size(2, 0));
+    let mut world = World::new();
+    let image = image_of_size(2, 0);
     let mut a = Reader::new("a", &["t"]);
     settle(&mut world, &image, &mut [&mut a]);
     let before = a.clone();
@@ -216,9 +224,11 @@ fn previous_epoch_is_accepted_after_a_lost_response() {
 
 #[test]
 fn returning_static_member_gets_its_partitions_back() {
-    let (mut world, image) = (World::new(), image_of_size(2, 0));
+    let mut world = World::new();
+    let image = image_of_size(2, 0);
     let static_request = |reader: &Reader| ConsumerHeartbeat { instance_id: Some("i".to_owned()), ..reader.request() };
-    let (mut a, mut b) = (Reader::new("a", &["t"]), Reader::new("b", &["t"]));
+    let mut a = Reader::new("a", &["t"]);
+    let mut b = Reader::new("b", &["t"]);
     a.epoch = world.consumer_heartbeat(static_request(&a), &image).unwrap().epoch;
     settle(&mut world, &image, &mut [&mut a, &mut b]);
     let other = Reader::new("a2", &["t"]);
@@ -235,7 +245,8 @@ fn returning_static_member_gets_its_partitions_back() {
 
 #[test]
 fn group_configs_override_broker_timeouts() {
-    let (mut world, mut image) = (World::new(), image_of_size(1, 0));
+    let mut world = World::new();
+    let mut image = image_of_size(1, 0);
     for (name, value) in [("consumer.heartbeat.interval.ms", "9000"), ("consumer.session.timeout.ms", "1")] {
         let config = ConfigRecord {
             resource_type: ResourceType::Group as i8,
@@ -259,7 +270,8 @@ fn group_configs_override_broker_timeouts() {
 
 #[test]
 fn regex_subscription_matches_whole_topic_names() {
-    let (mut world, image) = (World::new(), image_of_size(1, 1));
+    let mut world = World::new();
+    let image = image_of_size(1, 1);
     let reader = Reader::new("a", &[]);
     let request = ConsumerHeartbeat { expression: Some("[a-t]".to_owned()), ..reader.request() };
     let reply = world.consumer_heartbeat(request.clone(), &image).unwrap();
@@ -270,7 +282,8 @@ fn regex_subscription_matches_whole_topic_names() {
 
 #[test]
 fn subscription_change_takes_effect_with_the_next_heartbeat() {
-    let (mut world, image) = (World::new(), image_of_size(2, 1));
+    let mut world = World::new();
+    let image = image_of_size(2, 1);
     let mut a = Reader::new("a", &["t"]);
     settle(&mut world, &image, &mut [&mut a]);
     let topics = Some(BTreeSet::from(["u".to_owned()]));
@@ -282,8 +295,10 @@ fn subscription_change_takes_effect_with_the_next_heartbeat() {
 
 #[test]
 fn old_epoch_commit_succeeds_only_for_partitions_held_since_then() {
-    let (mut world, image) = (World::new(), image_of_size(2, 0));
-    let (mut a, mut b) = (Reader::new("a", &["t"]), Reader::new("b", &["t"]));
+    let mut world = World::new();
+    let image = image_of_size(2, 0);
+    let mut a = Reader::new("a", &["t"]);
+    let mut b = Reader::new("b", &["t"]);
     settle(&mut world, &image, &mut [&mut a]);
     let old = a.epoch;
     settle(&mut world, &image, &mut [&mut a, &mut b]);
@@ -296,7 +311,8 @@ fn old_epoch_commit_succeeds_only_for_partitions_held_since_then() {
 
 #[test]
 fn empty_group_changes_type_and_keeps_its_offsets() {
-    let (mut world, image) = (World::new(), image_of_size(1, 0));
+    let mut world = World::new();
+    let image = image_of_size(1, 0);
     let id = world.stable("g", 1).remove(0);
     let refused = Reader::new("a", &["t"]).beat(&mut world, &image).unwrap_err();
     assert_eq!(refused.code, ErrorCode::GROUP_ID_NOT_FOUND);
@@ -359,7 +375,8 @@ proptest! {
 
     #[test]
     fn partitions_never_have_two_owners_and_are_eventually_assigned(events in proptest::collection::vec(event(), 1..80)) {
-        let (mut world, mut sizes) = (World::new(), (3, 2));
+        let mut world = World::new();
+        let mut sizes = (3, 2);
         let mut readers: Vec<Reader> =
             (0..4).map(|id| Reader::new(&id.to_string(), if id % 2 == 0 { &["t", "u"] } else { &["t"] })).collect();
         let mut last_beat = BTreeMap::new();

@@ -215,7 +215,8 @@ fn deleting_a_topic_deletes_its_offsets() {
 #[test]
 fn metadata_update_deletes_offsets_of_recreated_topics() {
     let mut world = World::new();
-    let (old, new) = (Uuid([1; 16]), Uuid([2; 16]));
+    let old = Uuid([1; 16]);
+    let new = Uuid([2; 16]);
     for (topic, topic_id) in [("t", old), ("u", old), ("v", Uuid::ZERO), ("w", Uuid::ZERO)] {
         let mut request = world.commit_of("g", "", -1, topic, 5);
         request.topics[0].topic_id = topic_id;
@@ -235,7 +236,8 @@ fn replayed_transactional_offsets_apply_only_on_commit() {
     let mut world = World::new();
     world.commit("g", "", -1, "t", 5);
     world.commit("g", "", -1, "t", 6);
-    let (first, second) = (world.log[0].clone(), world.log[1].clone());
+    let first = world.log[0].clone();
+    let second = world.log[1].clone();
     let mut shard = GroupCoordinatorShard::new(config());
     let [one, other] = [1, 2].map(|id| ProducerIdAndEpoch { id, epoch: 0 });
     let offset = |shard: &GroupCoordinatorShard| {
@@ -266,7 +268,8 @@ impl World {
     }
 
     fn end(&mut self, producer: i64, committed: bool) {
-        let (token, producer) = (self.token(), ProducerIdAndEpoch { id: producer, epoch: 0 });
+        let token = self.token();
+        let producer = ProducerIdAndEpoch { id: producer, epoch: 0 };
         let end = CoordinatorEndTxnMarker { producer, committed, coordinator_epoch: 0, version: 0 };
         let step = self.shard.end_transaction(token.into(), end);
         self.take(step);

@@ -21,7 +21,9 @@ enum Event {
 }
 
 fn event() -> impl Strategy<Value = Event> {
-    let (group, topic, pick) = (0u8..2, 0u8..3, 0usize..8);
+    let group = 0u8..2;
+    let topic = 0u8..3;
+    let pick = 0usize..8;
     let moments = prop_oneof![Just(1i64), Just(DELAY), Just(9_999), Just(61_000), Just(8 * 24 * 3_600_000)];
     prop_oneof![
         3 => (group.clone(), proptest::option::of(0u8..2)).prop_map(|(group, instance)| Event::Ask { group, instance }),
@@ -116,8 +118,8 @@ fn persistent_state(group: &ClassicGroup) -> impl PartialEq + std::fmt::Debug + 
         (m.member_id.clone(), m.group_instance_id.clone(), m.assignment.clone(), m.session_timeout_ms)
     };
     let members: Vec<_> = group.members().values().map(member).collect();
-    let (protocol_type, protocol) =
-        (group.protocol_type().map(str::to_owned), group.protocol_name().map(str::to_owned));
+    let protocol_type = group.protocol_type().map(str::to_owned);
+    let protocol = group.protocol_name().map(str::to_owned);
     (group.state(), group.generation_id(), protocol_type, protocol, group.leader().to_owned(), members)
 }
 

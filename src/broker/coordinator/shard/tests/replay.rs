@@ -122,12 +122,14 @@ fn bytes_of(hex: &str) -> Bytes {
 fn records_written_by_kafka_round_trip_byte_for_byte() {
     let mut shard = GroupCoordinatorShard::new(config());
     for (key, value) in WRITTEN_BY_KAFKA {
-        let (key, value) = (bytes_of(key), Some(bytes_of(value)));
+        let key = bytes_of(key);
+        let value = Some(bytes_of(value));
         let record = GroupRecord::decode(key.clone(), value.clone()).unwrap().unwrap();
         assert_eq!(record.encode().unwrap(), (key.clone(), value.clone()));
         shard.replay(key, value, None).unwrap();
     }
-    let (empty, active) = (shard.group("h").unwrap(), shard.group("g").unwrap());
+    let empty = shard.group("h").unwrap();
+    let active = shard.group("g").unwrap();
     assert_eq!(
         (empty.state(), empty.generation_id(), empty.protocol_type()),
         (ClassicGroupState::Empty, 2, Some("consumer"))

@@ -34,7 +34,8 @@ impl World {
 
     /// Sends a consumer heartbeat. The reply may wait for replication.
     fn send_beat(&mut self, request: &ConsumerHeartbeat) -> PendingRequestId {
-        let (token, image) = (self.token(), self.image.clone());
+        let token = self.token();
+        let image = self.image.clone();
         let topics = TopicResolver { image: &image, may_describe: &|_| true };
         let step = self.shard.consumer_heartbeat(token.into(), request, topics, self.now);
         self.take(step);
@@ -75,7 +76,8 @@ fn offset_with_unreplicated_commit_does_not_expire() {
 fn offset_with_unreplicated_transactional_commit_does_not_expire() {
     let mut world = lagging();
     world.wait(RETENTION - CHECK / 2);
-    let (token, request) = (world.token(), world.commit_of("g", "", -1, "t", 10));
+    let token = world.token();
+    let request = world.commit_of("g", "", -1, "t", 10);
     let producer = ProducerIdAndEpoch { id: 1, epoch: 0 };
     let step =
         world.shard.commit_in_transaction(token.into(), request, (producer, TxnVerificationGuard::Open), world.now);
@@ -83,8 +85,8 @@ fn offset_with_unreplicated_transactional_commit_does_not_expire() {
     world.wait(2 * CHECK);
     world.replicate();
     assert_eq!((world.commit_error(token), world.offset("g", "t")), (ErrorCode::NONE, Some(5)));
-    let (token, end) =
-        (world.token(), CoordinatorEndTxnMarker { producer, committed: true, coordinator_epoch: 0, version: 0 });
+    let token = world.token();
+    let end = CoordinatorEndTxnMarker { producer, committed: true, coordinator_epoch: 0, version: 0 };
     let step = world.shard.end_transaction(token.into(), end);
     world.take(step);
     assert_eq!(world.offset("g", "t"), Some(10));

@@ -48,7 +48,8 @@ fn count(reply: &ShareHeartbeatReply) -> Option<usize> {
 
 #[test]
 fn first_heartbeat_waits_for_share_state_and_returns_partitions() {
-    let (mut world, image) = (World::new(), image_of_size(2, 0));
+    let mut world = World::new();
+    let image = image_of_size(2, 0);
     let a = world.send_share("a", 0, &image);
     assert!(world.waits(a));
     assert_eq!(world.create_states(), [(0, ShareStartPosition::Reset), (1, ShareStartPosition::Reset)]);
@@ -67,7 +68,8 @@ fn first_heartbeat_waits_for_share_state_and_returns_partitions() {
 
 #[test]
 fn unsubscribed_topic_is_removed_before_the_next_assignment() {
-    let (mut world, image) = (World::new(), image_of_size(2, 0));
+    let mut world = World::new();
+    let image = image_of_size(2, 0);
     let joining = world.send_share("a", 0, &image);
     world.create_states();
     let joined = world.shared(joining).unwrap();
@@ -88,7 +90,8 @@ fn unsubscribed_topic_is_removed_before_the_next_assignment() {
 
 #[test]
 fn heartbeat_stops_waiting_for_a_slow_share_coordinator() {
-    let (mut world, image) = (World::new(), image_of_size(1, 0));
+    let mut world = World::new();
+    let image = image_of_size(1, 0);
     let a = world.send_share("a", 0, &image);
     world.wait(2_000);
     let early = world.shared(a).unwrap();
@@ -100,7 +103,8 @@ fn heartbeat_stops_waiting_for_a_slow_share_coordinator() {
 
 #[test]
 fn share_group_survives_restart_and_new_partitions_start_at_zero() {
-    let (mut world, image) = (World::new(), image_of_size(1, 0));
+    let mut world = World::new();
+    let image = image_of_size(1, 0);
     let a = world.send_share("a", 0, &image);
     world.create_states();
     let epoch = world.shared(a).unwrap().epoch;

@@ -118,7 +118,8 @@ fn tasks_are_assigned_once_all_topology_topics_exist() {
     let named: Vec<_> = missing.missing.iter().map(|topic| (&*topic.name, topic.partitions)).collect();
     assert_eq!(named, [("counts", 2), ("words", 2)]);
 
-    let (image, mut b) = (image(&["lines", "words", "counts"]), Thread::new("b"));
+    let image = image(&["lines", "words", "counts"]);
+    let mut b = Thread::new("b");
     b.beat(&mut world, &image).unwrap();
     settle(&mut world, &image, &mut [&mut a, &mut b]);
     let mut all = [a.active(), b.active()].concat();
@@ -128,8 +129,10 @@ fn tasks_are_assigned_once_all_topology_topics_exist() {
 
 #[test]
 fn tasks_survive_a_restart_and_move_when_a_thread_leaves() {
-    let (mut world, image) = (World::new(), image(&["lines", "words", "counts"]));
-    let (mut a, mut b) = (Thread::new("a"), Thread::new("b"));
+    let mut world = World::new();
+    let image = image(&["lines", "words", "counts"]);
+    let mut a = Thread::new("a");
+    let mut b = Thread::new("b");
     settle_all(&mut world, &image, &mut a, &mut b);
     let before = (a.active(), b.active());
     world.restart();
@@ -154,7 +157,8 @@ fn settle_all(world: &mut World, image: &MetadataImage, a: &mut Thread, b: &mut 
 
 #[test]
 fn heartbeat_rejects_topology_that_differs_from_the_group() {
-    let (mut world, image) = (World::new(), image(&["lines", "words", "counts"]));
+    let mut world = World::new();
+    let image = image(&["lines", "words", "counts"]);
     Thread::new("a").beat(&mut world, &image).unwrap();
     let mut other = Thread::new("b");
     other.program.subtopologies.pop();

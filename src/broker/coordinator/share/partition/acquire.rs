@@ -196,7 +196,8 @@ impl SharePartition {
             acquired.add(AcquiredOffsetRange { first, last, count: count + 1 }, std::mem::take(&mut starts_range));
         }
         if last >= self.end && !acquired.is_closed && self.has_room() {
-            let (first, mut last) = (first.max(self.end), last);
+            let first = first.max(self.end);
+            let mut last = last;
             if wanted.is_strict {
                 let room = self.rules.max_locks - (self.end - self.start);
                 last = last.min(first + (wanted.records - acquired.records).min(room) - 1);

@@ -149,7 +149,8 @@ fn handed_back_delivery_does_not_count_towards_the_limit() {
 #[test]
 fn poison_record_does_not_cause_its_neighbors_to_be_archived() {
     let mut harness = Harness::new(rules(), &[(0, 99)]);
-    let (mut accepted, bad) = (BTreeSet::new(), 42);
+    let mut accepted = BTreeSet::new();
+    let bad = 42;
     while harness.partition.start() < 100 {
         let ranges = harness.acquire("a", ANY);
         assert!(!ranges.is_empty(), "only {accepted:?}");
@@ -370,10 +371,12 @@ proptest! {
         let batches = [(0, 9), (10, 10), (11, 30), (31, 59)];
         let mut harness = Harness::new(rules(), &batches);
         harness.holds_writes = true;
-        let (mut stored, mut stored_start) = (DeliveryStatesByOffset::default(), 0);
+        let mut stored = DeliveryStatesByOffset::default();
+        let mut stored_start = 0;
         let mut locked: BTreeMap<Offset, &str> = BTreeMap::new();
         let mut waiting: BTreeMap<u64, Vec<Offset>> = BTreeMap::new();
-        let (mut accepted, mut given_up) = (BTreeSet::new(), BTreeSet::new());
+        let mut accepted = BTreeSet::new();
+        let mut given_up = BTreeSet::new();
         let mut token = 0;
         let mut seen = 0;
         for event in events {

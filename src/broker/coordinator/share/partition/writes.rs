@@ -72,7 +72,8 @@ impl SharePartition {
         self.writes.is_forced = false;
         let mut changes = std::mem::take(&mut self.writes.next);
         changes.ranges = merge_ranges(changes.ranges);
-        let (mut batches, mut newly_done) = (Vec::new(), 0);
+        let mut batches = Vec::new();
+        let mut newly_done = 0;
         for (first, last) in &changes.ranges {
             for run in self.records.within((*first).max(self.start), *last) {
                 let mut count = run.value.count;
@@ -137,10 +138,13 @@ impl SharePartition {
 
     /// Finalizes the `Deciding` records in a range after a successful write.
     fn settle(&mut self, first: Offset, last: Offset, step: &mut SharePartitionEffects) {
-        let (mut done, limit) = (0, self.rules.delivery_limit);
+        let mut done = 0;
+        let limit = self.rules.delivery_limit;
         self.records.change(first.max(self.start), last, |run| {
             let InFlightRecordState::Deciding(_, state) = run.value.state else { return };
-            let (first, last, count) = (run.first, run.last, run.value.count);
+            let first = run.first;
+            let last = run.last;
+            let count = run.value.count;
             run.value.state = InFlightRecordState::Done(state);
             match state {
                 ShareRecordState::Archiving => {

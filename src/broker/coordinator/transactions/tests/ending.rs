@@ -33,7 +33,8 @@ fn settle_replies_after_the_last_marker() {
     assert!(world.settles("a"), "an open transaction is no change");
     world.holds_markers = true;
     world.end("a", producer, true, 2).unwrap();
-    let (first, second) = (world.settle("a"), world.settle("a"));
+    let first = world.settle("a");
+    let second = world.settle("a");
     let marker = world.markers.pop_front().unwrap();
     let step = world.shard.on_answer(TxnCoordinatorRpcResult::Marked(marker), world.now);
     world.take(step);

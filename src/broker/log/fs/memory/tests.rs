@@ -47,7 +47,8 @@ fn sync_volume_syncs_all_files_and_directories() {
 #[test]
 fn recreated_directory_shares_no_files_with_the_renamed_one() {
     let fs = MemoryFs::new();
-    let (root, dir) = (Path::new("/"), Path::new("/d"));
+    let root = Path::new("/");
+    let dir = Path::new("/d");
     let make = |bytes| {
         fs.create_dir_all(dir).unwrap();
         write(&fs, "/d/a", bytes).sync().unwrap();

@@ -37,7 +37,8 @@ fn checked(result: i32) -> io::Result<()> {
 pub(super) fn stat(path: &Path) -> io::Result<FileStat> {
     let file =
         fs::OpenOptions::new().access_mode(FILE_READ_ATTRIBUTES).custom_flags(FILE_FLAG_BACKUP_SEMANTICS).open(path)?;
-    let (data, mut info) = (file.metadata()?, BY_HANDLE_FILE_INFORMATION::default());
+    let data = file.metadata()?;
+    let mut info = BY_HANDLE_FILE_INFORMATION::default();
     // SAFETY: the file is open, and `info` is valid for writes.
     checked(unsafe { GetFileInformationByHandle(file.as_raw_handle(), &mut info) })?;
     let number = folded_file_id(&file).unwrap_or(u64::from(info.nFileIndexHigh) << 32 | u64::from(info.nFileIndexLow));
@@ -51,7 +52,8 @@ pub(super) fn stat(path: &Path) -> io::Result<FileStat> {
 
 /// Folds the file's 128-bit id, if available, into 64 bits. On ReFS, the legacy 64-bit file index is not unique.
 fn folded_file_id(file: &fs::File) -> Option<u64> {
-    let (mut id, size) = (FILE_ID_INFO::default(), size_of::<FILE_ID_INFO>() as u32);
+    let mut id = FILE_ID_INFO::default();
+    let size = size_of::<FILE_ID_INFO>() as u32;
     // SAFETY: the file is open, `id` is the struct type for `FileIdInfo`, and `size` is its size.
     checked(unsafe { GetFileInformationByHandleEx(file.as_raw_handle(), FileIdInfo, (&raw mut id).cast(), size) })
         .ok()?;

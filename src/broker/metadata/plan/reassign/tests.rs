@@ -204,7 +204,8 @@ fn preferred_leaders_are_elected_in_batches() {
         let target = partition + 2;
         apply_reassignment(&mut image, &ReassignmentTarget { partition, ..move_to(&[target, 1]) });
     }
-    let (records, all) = (prefer_leaders(&image, 2), prefer_leaders(&image, 9));
+    let records = prefer_leaders(&image, 2);
+    let all = prefer_leaders(&image, 9);
     assert_eq!((records.len(), all.len()), (2, 3));
     apply(&mut image, records);
     let rest = prefer_leaders(&image, 2);

@@ -115,7 +115,8 @@ proptest! {
     fn new_brokers_get_their_share_with_few_moves(
         sizes in prop::collection::vec(500..1_500_u64, 200..300), old in 3..6, new in 1..4_usize,
     ) {
-        let (brokers, before) = (brokers(vec![0; old as usize + new]), striped(sizes, 3, old));
+        let brokers = brokers(vec![0; old as usize + new]);
+        let before = striped(sizes, 3, old);
         let plan = balance(&brokers, &before);
         let after = applied(&before, &plan);
         for quantity in [bytes, replicas, leaders] {
@@ -138,11 +139,13 @@ proptest! {
                 return Ok(());
             }
         };
-        let (after, mut fewer_racks) = (applied(&before, &plan), 0);
+        let after = applied(&before, &plan);
+        let mut fewer_racks = 0;
         for (old, new) in before.iter().zip(&after) {
             prop_assert_eq!((going(new), new.replicas.iter().collect::<BTreeSet<_>>().len()), (0, old.replicas.len()));
             prop_assert!(going(old) > 0 || old == new);
-            let (had, has) = (racks(&brokers, &old.replicas), racks(&brokers, &new.replicas));
+            let had = racks(&brokers, &old.replicas);
+            let has = racks(&brokers, &new.replicas);
             prop_assert!(has >= had.min(racks(&brokers, &remaining)), "{old:?} {new:?}");
             fewer_racks += usize::from(has < had);
         }
@@ -154,7 +157,8 @@ proptest! {
 
 #[test]
 fn drain_keeps_a_balanced_cluster_balanced() {
-    let (mut brokers, before) = (brokers([0; 6]), striped((0..300).map(|index| 500 + index * 7 % 1_000), 3, 6));
+    let mut brokers = brokers([0; 6]);
+    let before = striped((0..300).map(|index| 500 + index * 7 % 1_000), 3, 6);
     brokers[5].role = ReplicaPlacementEligibility::Leaving;
     let after = applied(&before, &drain(&brokers, &before).unwrap());
     for quantity in [bytes, replicas, leaders] {
@@ -166,14 +170,16 @@ fn drain_keeps_a_balanced_cluster_balanced() {
 #[test]
 fn balance_swaps_two_replicas_if_no_single_move_helps() {
     let on = |id, bytes| BalancerPartition { replicas: vec![id], bytes };
-    let (brokers, before) = (brokers([0, 0]), [on(0, 600), on(0, 600), on(1, 400), on(1, 400)]);
+    let brokers = brokers([0, 0]);
+    let before = [on(0, 600), on(0, 600), on(1, 400), on(1, 400)];
     assert_eq!(sums(&brokers, &applied(&before, &balance(&brokers, &before)), bytes), [1_000, 1_000]);
 }
 
 #[test]
 fn leadership_is_passed_along_a_chain_of_brokers() {
     let on = |replicas: [NodeId; 2]| BalancerPartition { replicas: replicas.to_vec(), bytes: 0 };
-    let (brokers, before) = (brokers([0; 3]), [on([0, 1]), on([0, 1]), on([1, 2])]);
+    let brokers = brokers([0; 3]);
+    let before = [on([0, 1]), on([0, 1]), on([1, 2])];
     let mut layout = PlannedReplicaPlacement::new(&brokers, &before);
     layout.even_leaders(&[true; 3]);
     assert_eq!(sums(&brokers, &applied(&before, &layout.plan(&before)), leaders), [1, 1, 1]);
@@ -181,7 +187,8 @@ fn leadership_is_passed_along_a_chain_of_brokers() {
 
 #[test]
 fn absurd_sizes_do_not_overflow() {
-    let (brokers, before) = (brokers([0; 4]), striped([u64::MAX; 12], 3, 3));
+    let brokers = brokers([0; 4]);
+    let before = striped([u64::MAX; 12], 3, 3);
     assert_eq!(sums(&brokers, &applied(&before, &balance(&brokers, &before)), replicas), [9; 4]);
 }
 
@@ -189,9 +196,11 @@ fn absurd_sizes_do_not_overflow() {
 /// --nocapture`.
 #[test]
 fn a_large_cluster_is_planned_in_a_second() {
-    let (mut random, clock) = (StdRng::seed_from_u64(1), SystemClock::shared());
+    let mut random = StdRng::seed_from_u64(1);
+    let clock = SystemClock::shared();
     let sizes: Vec<u64> = (0..100_000).map(|_| 1 << random.random_range(10..30)).collect();
-    let (brokers, before) = (brokers((0..30).map(|id| id % 3)), striped(sizes, 3, 24));
+    let brokers = brokers((0..30).map(|id| id % 3));
+    let before = striped(sizes, 3, 24);
     let began = clock.monotonic();
     let plan = balance(&brokers, &before);
     let took = clock.monotonic() - began;

@@ -562,7 +562,8 @@ impl GroupMembership for ClassicMember {
 
     fn leave(&mut self, reason: &'static str, now: Duration) -> GroupMemberEffects {
         self.begin_leaving(reason, now);
-        let (settings, tickets) = (self.common.settings.clone(), self.common.tickets);
+        let settings = self.common.settings.clone();
+        let tickets = self.common.tickets;
         let pending_leaves = std::mem::take(&mut self.pending_leaves);
         *self = ClassicMember::new(settings);
         (self.common.tickets, self.pending_leaves) = (tickets, pending_leaves);

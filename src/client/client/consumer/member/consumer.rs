@@ -180,7 +180,8 @@ impl ConsumerMember {
     }
 
     fn send_heartbeat(&mut self) {
-        let (joins, settings) = (self.phase == GroupMemberPhase::Joining, &self.common.settings);
+        let joins = self.phase == GroupMemberPhase::Joining;
+        let settings = &self.common.settings;
         let report = self.report();
         let is_complete = self.reported.is_none();
         let last = self.reported.as_ref();

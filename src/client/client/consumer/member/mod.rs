@@ -173,7 +173,8 @@ pub struct LeaveGroupParams {
 impl LeaveGroupParams {
     /// Builds the request for the given API version.
     pub fn request(&self, version: i16) -> LeaveGroupRequest {
-        let (group_id, member_id) = (self.group.as_str().into(), self.member_id.as_str().into());
+        let group_id = self.group.as_str().into();
+        let member_id = self.member_id.as_str().into();
         if version < BATCHED_LEAVE_VERSION {
             return LeaveGroupRequest { group_id, member_id, ..Default::default() };
         }

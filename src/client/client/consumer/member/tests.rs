@@ -149,7 +149,8 @@ fn lost_connection() -> ClientError {
 #[test]
 fn leave_group_request_layout_depends_on_version() {
     let leave = LeaveGroupParams { group: "g".to_owned(), member_id: "m".to_owned(), reason: "closed" };
-    let (old, new) = (leave.request(2), leave.request(5));
+    let old = leave.request(2);
+    let new = leave.request(5);
     assert_eq!((&*old.member_id, old.members.len()), ("m", 0));
     assert_eq!((&*new.member_id, &*new.members[0].member_id), ("", "m"));
 }

@@ -269,8 +269,10 @@ impl PartitionProduceState {
 
     fn build(&mut self, waiting: UnsentBatch) -> PartitionSendAction {
         let UnsentBatch { mut builder, delivery, created, reserved, .. } = waiting;
-        let (count, uncompressed) = (builder.record_count(), builder.uncompressed_size());
-        let (identity, base_sequence) = (self.identity, self.next_sequence);
+        let count = builder.record_count();
+        let uncompressed = builder.uncompressed_size();
+        let identity = self.identity;
+        let base_sequence = self.next_sequence;
         if let Some(ProducerIdAndEpoch { id, epoch }) = identity {
             builder.set_producer(BatchProducerFields { id, epoch, base_sequence });
         }
@@ -284,7 +286,8 @@ impl PartitionProduceState {
         self.last_sent = order;
         self.next_sequence = increment_sequence(base_sequence, count);
         self.in_flight.insert(order);
-        let (attempts, may_be_written) = (1, false);
+        let attempts = 1;
+        let may_be_written = false;
         PartitionSendAction::Batch(SealedBatch {
             delivery,
             bytes,

@@ -162,10 +162,12 @@ fn sizes_of_batches(may_grow: bool, millis: u64, too_large: usize) -> Vec<usize>
     let deliveries: Vec<RecordDeliveryFuture> = (0..3000).map(|number| bench.send(&format!("{number:1000}"))).collect();
     let done = Arc::new(std::sync::atomic::AtomicUsize::new(0));
     for delivery in &deliveries {
-        let (delivery, done) = (delivery.clone(), done.clone());
+        let delivery = delivery.clone();
+        let done = done.clone();
         delivery.clone().on_batch_done(move || _ = done.fetch_add(delivery.is_done().into(), Ordering::Relaxed));
     }
-    let (mut sizes, mut end) = (Vec::new(), 0);
+    let mut sizes = Vec::new();
+    let mut end = 0;
     while let Some((_, sent)) = bench.next() {
         assert_eq!(seen(&sent), (0, end, format!("{end:1000}")));
         bench.pass(millis);

@@ -39,7 +39,8 @@ pub(super) struct ProducerConnectionStates {
 
 impl ProducerConnectionStates {
     pub(super) fn new(config: &ProducerConfig) -> ProducerConnectionStates {
-        let (all, unconnected) = (HashMap::new(), Vec::new());
+        let all = HashMap::new();
+        let unconnected = Vec::new();
         ProducerConnectionStates { all, max_in_flight: config.max_in_flight, unconnected, wake_at: None }
     }
 

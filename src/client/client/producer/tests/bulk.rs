@@ -100,14 +100,16 @@ async fn bulk_sends_that_share_batches_report_only_their_own_records() {
     let log = serve(&broker, Box::new(|_, _| None));
     let (connector, clock) = connector(&broker);
     let producer = producer(&connector, &[("batch.size", "500"), ("linger.ms", "1000")]);
-    let (mut one, mut two) = (bulk(&clock, &producer).await, bulk(&clock, &producer).await);
+    let mut one = bulk(&clock, &producer).await;
+    let mut two = bulk(&clock, &producer).await;
     for number in 0..10 {
         assert!(one.send(number, &record("one", 0), NOW).unwrap());
         if number % 2 == 1 {
             assert!(two.send(number / 2, &record("two", 0), NOW).unwrap());
         }
     }
-    let (one, two) = (finish(&clock, one).await, finish(&clock, two).await);
+    let one = finish(&clock, one).await;
+    let two = finish(&clock, two).await;
     assert_eq!(one.written[&0], PartitionWriteSummary { count: 10, first_offset: Some(0), last_offset: Some(13) });
     assert_eq!(two.written[&0], PartitionWriteSummary { count: 5, first_offset: Some(2), last_offset: Some(14) });
     assert_eq!(log.lock().values[&0].len(), 15);

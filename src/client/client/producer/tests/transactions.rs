@@ -91,7 +91,8 @@ fn serve_old(
     let handler_state = state.clone();
     broker.on(move |request: EndTxnRequest, _| {
         let mut state = handler_state.lock();
-        let (added, written) = (std::mem::take(&mut state.added), std::mem::take(&mut state.written));
+        let added = std::mem::take(&mut state.added);
+        let written = std::mem::take(&mut state.written);
         let written = written.into_iter().filter(|(partition, _)| request.committed && added.contains(partition));
         state.committed.extend(written.map(|(_, value)| value));
         ScriptedResponse::Reply(EndTxnResponse::default())

@@ -38,7 +38,8 @@ fn a_snapshot_replaces_an_older_one_and_is_restored() {
             broker.snapshot(path, None).await.unwrap();
         }
         assert_eq!(fs.list(Path::new("/backups")).unwrap().len(), 2, "no workspace is left");
-        let (values, now) = (broker.broker_values().unwrap(), broker.now());
+        let values = broker.broker_values().unwrap();
+        let now = broker.now();
         let options = RestoreOptions { nodes: vec![broker.members.first().id], durable: true, ..Default::default() };
         broker.stop_all().await.unwrap();
         for path in paths {

@@ -81,7 +81,8 @@ impl Coordinator for Classic {
                     let error_code = ErrorCode::UNKNOWN_MEMBER_ID;
                     return GroupMemberResponse::Join(JoinGroupResponse { error_code, ..Default::default() });
                 }
-                let (protocol, instance) = (&request.protocols[0], None);
+                let protocol = &request.protocols[0];
+                let instance = None;
                 let assignor = PartitionAssignor::from_name(&protocol.name).unwrap();
                 let member = read_subscription(assignor, &id, instance, protocol.metadata.clone()).unwrap();
                 self.members = BTreeSet::from([id.clone()]);
@@ -376,7 +377,8 @@ impl<M: GroupMembership, C: Coordinator> World<M, C> {
                 );
                 return;
             }
-            let (error, names) = (ClientError::kafka(code, "commit"), names.iter().collect::<Vec<_>>());
+            let error = ClientError::kafka(code, "commit");
+            let names = names.iter().collect::<Vec<_>>();
             let (verdict, step) = self.member.commit_refused(&committer, &names, error, self.now);
             self.take(step);
             match verdict {

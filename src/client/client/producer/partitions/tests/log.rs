@@ -203,7 +203,8 @@ impl Simulation {
         if !self.invalid_indexes(message).is_empty() {
             return Err(ErrorCode::INVALID_RECORD);
         }
-        let (epoch, base_sequence) = (batch.producer_epoch(), batch.base_sequence());
+        let epoch = batch.producer_epoch();
+        let base_sequence = batch.base_sequence();
         if let Some(last) = self.log.last() {
             let known = self.log.iter().enumerate().rev().take(self.remembered);
             let mut known = known.filter(|(_, entry)| entry.epoch == epoch);
