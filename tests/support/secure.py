@@ -190,6 +190,6 @@ def start_secure(folder: Path, keys: Keys, *, is_kafka: bool = True, realm: Real
     return SecureBroker(Broker(name, f"localhost:{ports['PLAINTEXT']}", data_dir, log, process), keys, ports)
 
 
-def sentence(error: BaseException) -> str:
+def rejection_message(error: BaseException) -> str:
     """Return an error's message with port numbers masked."""
     return re.sub(r":\d+", ":PORT", str(error))

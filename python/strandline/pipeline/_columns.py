@@ -13,7 +13,7 @@ from strandline._sql.hints import MOVED_COLUMNS
 from strandline.pipeline._fields import at_path
 from strandline.pipeline._keyed import as_bytes, identities
 from strandline.pipeline._partition_buffer import EXACT, KEY, OWN, TEXT, TIME, TOMBSTONE, visible
-from strandline.pipeline._specs import OF_RECORDS, PipelineError, source_of
+from strandline.pipeline._specs import RECORD_COLUMNS, PipelineError, source_of
 from strandline.pipeline._times import is_text, is_time, millis_of, parse_times
 
 if TYPE_CHECKING:
@@ -28,7 +28,7 @@ def _found(table: pa.Table, column: str) -> str | None:
     if column in table.column_names:
         return column
     field = column.removeprefix("value.")
-    return field if field in table.column_names and field not in OF_RECORDS else None
+    return field if field in table.column_names and field not in RECORD_COLUMNS else None
 
 
 def _with_paths(table: pa.Table, names: list[str]) -> pa.Table:
@@ -132,7 +132,7 @@ def _warn_of_hidden_fields(spec: Spec, name: str, columns: list[str]) -> None:
         if "window_end" in columns and "window_end" in used and not is_meant and not spec.sql.reads_windows:
             message = f"the column window_end of input {name!r} is a field, not the end of its window"
             warnings.warn(f"{message}: omit or rename the field with columns=", stacklevel=1)
-    for column in OF_RECORDS:
+    for column in RECORD_COLUMNS:
         if column not in columns or (field := f"value.{column}") not in columns:
             continue
         if column == "timestamp" and is_timed:

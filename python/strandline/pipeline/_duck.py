@@ -11,7 +11,7 @@ import pyarrow.compute as pc
 
 from strandline._base.arrow import as_table
 from strandline._sending import duck
-from strandline.pipeline._specs import OF_RECORDS, PipelineError
+from strandline.pipeline._specs import RECORD_COLUMNS, PipelineError
 from strandline.scan._arrays import alike_names, has, parts_of, replaced
 
 if TYPE_CHECKING:
@@ -24,7 +24,7 @@ def for_sql(name: str, table: pa.Table, read: frozenset[str] | None) -> pa.Table
     A field hides a record's column whose name differs only in case.
     """
     names = Counter(column.lower() for column in table.column_names)
-    table = table.select([it for it in table.column_names if names[it.lower()] == 1 or it not in OF_RECORDS])
+    table = table.select([it for it in table.column_names if names[it.lower()] == 1 or it not in RECORD_COLUMNS])
     # The names of the other columns count too, because DuckDB would rename one, perhaps to a name that is read.
     fields = [it if read is None or it.name.lower() in read else it.with_type(pa.null()) for it in table.schema]
     for first, other in alike_names(fields):

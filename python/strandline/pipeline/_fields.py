@@ -12,7 +12,7 @@ import pyarrow.compute as pc
 
 from strandline._sending.frames import written
 from strandline._strandline import _join_types
-from strandline.pipeline._specs import OF_RECORDS
+from strandline.pipeline._specs import RECORD_COLUMNS
 from strandline.pipeline._times import is_text
 from strandline.scan._arrays import parts_of
 
@@ -28,13 +28,13 @@ _NO_COMMON_TYPE = (pa.ArrowTypeError, pa.ArrowInvalid, pa.ArrowNotImplementedErr
 
 def column_names(fields: list[str]) -> list[str]:
     """Return the names that a scan gives to the columns of these fields."""
-    taken = dict.fromkeys(OF_RECORDS)
+    taken = dict.fromkeys(RECORD_COLUMNS)
     for name in fields:
         column = name
         while column in taken:
             column = f"value.{column}"
         taken[column] = None
-    return list(taken)[len(OF_RECORDS) :]
+    return list(taken)[len(RECORD_COLUMNS) :]
 
 
 def paths(fields: Iterable[pa.Field], prefix: str = "") -> Iterator[str]:

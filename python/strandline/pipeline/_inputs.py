@@ -30,7 +30,7 @@ from strandline.pipeline._fields import (
     retyped,
 )
 from strandline.pipeline._partition_buffer import ERROR, KEY, OFFSET, PARTITION, STAMP, TOMBSTONE, count_before
-from strandline.pipeline._specs import OF_RECORDS, PipelineError, Rows, Table, source_of
+from strandline.pipeline._specs import RECORD_COLUMNS, PipelineError, Rows, Table, source_of
 from strandline.pipeline._watermarks import Upstream, topic_of
 from strandline.scan import _formats as formats, _reading as reading
 
@@ -235,7 +235,7 @@ class Reader:
                     self._with_known_fields(self._without_errors(_table(scan._native)))
         if self._infers and self.fields is not None and not self._has_searched:
             self._has_searched = True
-            if self._named - {*OF_RECORDS, *paths(self.fields), *paths(self.fields, "value.")}:
+            if self._named - {*RECORD_COLUMNS, *paths(self.fields), *paths(self.fields, "value.")}:
                 self.search()
 
     def search(self) -> bool:
@@ -321,7 +321,9 @@ class Reader:
             kept = [it for it in found if it.name in wanted or f"value.{it.name}" in wanted]
             # The key of a table comes from its records until a value has it.
             keys = [] if isinstance(self.input, Rows) else [source_of(self.input.options, self.input.key)]
-            kept += [pa.field(it, pa.null()) for it in keys if it not in (*OF_RECORDS, *found.names) and "." not in it]
+            kept += [
+                pa.field(it, pa.null()) for it in keys if it not in (*RECORD_COLUMNS, *found.names) and "." not in it
+            ]
             # A text takes any value, and shows that the values have fields.
             found = pa.schema(kept or [found.field(0).with_type(pa.string())])
         known = self.fields
@@ -444,15 +446,15 @@ class Reader:
         if self.options["value_format"] != "json":
             return table.rename_columns(["error" if it == "value.error" else it for it in table.column_names])
         names = iter(self.field_columns().names)
-        return table.rename_columns([it if it in OF_RECORDS else next(names) for it in table.column_names])
+        return table.rename_columns([it if it in RECORD_COLUMNS else next(names) for it in table.column_names])
 
     def _with_known_fields(self, table: pa.Table) -> pa.Table:
         """Add the columns that other versions of the registry's schema had, and remember new ones."""
-        own, known = [name for name in table.column_names if name in (*OF_RECORDS, TOMBSTONE)], self.field_columns()
+        own, known = [name for name in table.column_names if name in (*RECORD_COLUMNS, TOMBSTONE)], self.field_columns()
         scanned = table.schema
         table = concat([table.select(own).slice(0, 0), empty_table(known), table])
         self._warn_of_texts(of_several_types(known, scanned, table.schema))
-        unprefixed = {f"value.{name}": name for name in OF_RECORDS}
+        unprefixed = {f"value.{name}": name for name in RECORD_COLUMNS}
         fields = [it.with_name(unprefixed.get(it.name, it.name)) for it in table.schema if it.name not in own]
         if fields and pa.schema(fields) != self.fields:
             self.fields, self._empty = pa.schema(fields), None

@@ -12,7 +12,7 @@ import pyarrow.compute as pc
 
 from strandline import errors
 from strandline._base.arrow import empty_table, integer, text
-from strandline._jobs.arrivals import POLL_INTERVAL, MAX_POLL_INTERVAL
+from strandline._jobs.arrivals import MAX_POLL_INTERVAL, POLL_INTERVAL
 from strandline._jobs.display import newest_rows
 from strandline._jobs.identity import AFTER_RENAME
 from strandline._jobs.pace import MicroBatchPace

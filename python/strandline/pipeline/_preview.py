@@ -29,7 +29,7 @@ from strandline.pipeline._merge import ranked
 from strandline.pipeline._partition_buffer import ERROR, KEY, NEVER, OFFSET, PARTITION, REASON, STAMP, TOMBSTONE
 from strandline.pipeline._query import mistakes, to_table
 from strandline.pipeline._sessions import windows_of
-from strandline.pipeline._specs import OF_RECORDS, PipelineError, source_of
+from strandline.pipeline._specs import RECORD_COLUMNS, PipelineError, source_of
 from strandline.pipeline._starts import continued, first_ranges, fixed
 from strandline.pipeline._tables import KeptTable
 from strandline.pipeline._times import as_dates, cast, is_text, parse_times
@@ -121,16 +121,16 @@ def _as_read(spec: Spec, name: str, table: pa.Table) -> pa.Table:
         for at, column in enumerate(table.column_names):
             if isinstance(options["parse_dates"], list) and column not in options["parse_dates"]:
                 continue
-            if column not in OF_RECORDS and (dates := as_dates(table[at])) is not None:
+            if column not in RECORD_COLUMNS and (dates := as_dates(table[at])) is not None:
                 table = table.set_column(at, column, dates)
     wanted = named | {*column_names(fields.names if fields else [])}
-    for column in OF_RECORDS:
+    for column in RECORD_COLUMNS:
         # The frame's column is a field, if the input names that.
         if f"value.{column}" in wanted - {*table.column_names} and column in table.column_names:
             table = table.append_column(f"value.{column}", table[column])
             table = table if column in named else table.drop_columns(column)
     if fields is not None:
-        table = _with_schema(name, table, fields, [*OF_RECORDS, main] if name in spec.tables else [*OF_RECORDS])
+        table = _with_schema(name, table, fields, [*RECORD_COLUMNS, main] if name in spec.tables else [*RECORD_COLUMNS])
     own = {PARTITION: pa.repeat(0, count), OFFSET: row_numbers(count), STAMP: pa.repeat(-NEVER, count)}
     own[ERROR] = pa.nulls(count, pa.string())
     missing = named - {*table.column_names}

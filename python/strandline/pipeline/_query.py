@@ -29,7 +29,7 @@ from strandline.pipeline._duck import durations, for_sql, of_relation
 from strandline.pipeline._fields import at_path, concat
 from strandline.pipeline._outputs import with_placeholders
 from strandline.pipeline._partition_buffer import END, EXACT, OWN, START, TIME, floor, visible
-from strandline.pipeline._specs import OF_RECORDS, PipelineError
+from strandline.pipeline._specs import RECORD_COLUMNS, PipelineError
 from strandline.pipeline._sql import parsed
 from strandline.pipeline._times import as_dates, millis_of
 from strandline.pipeline._windows import in_their_windows
@@ -434,7 +434,7 @@ class Query:
 
 def _column_at(table: pa.Table, name: Path) -> Any:
     """Return the field of the values that a name in SQL means, which may begin with that of its table."""
-    columns = {it.lower(): it for it in table.column_names if it not in OF_RECORDS}
+    columns = {it.lower(): it for it in table.column_names if it not in RECORD_COLUMNS}
     for first, *inner in filter(None, (name, name[1:])):
         if first in columns:
             return at_path(table, ".".join([columns[first], *inner])) if inner else table[columns[first]]

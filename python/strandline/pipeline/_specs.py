@@ -11,7 +11,7 @@ from zoneinfo import ZoneInfo, ZoneInfoNotFoundError
 
 from strandline._base.arguments import convert
 from strandline._jobs.identity import JobId
-from strandline._jobs.topics import RECORD_COLUMNS as OF_RECORDS
+from strandline._jobs.topics import RECORD_COLUMNS as RECORD_COLUMNS
 from strandline._schemas import for_scan, is_by_topic
 from strandline.errors import PipelineError as PipelineError
 from strandline.pipeline._grid import DAY, Grid

@@ -6,7 +6,7 @@ from typing import Any
 import pytest
 
 import strandline as sl
-from support.secure import STORE, SecureBroker, run, sentence
+from support.secure import STORE, SecureBroker, rejection_message, run
 from support.waiting import until
 
 
@@ -35,7 +35,7 @@ def refused(kafka: SecureBroker, listener: str, **security: Any) -> str:
         pytest.raises(sl.KafkaError) as error,
     ):
         client.admin().list_topics()
-    return f"{type(error.value).__name__}: {message(error.value)}"
+    return f"{type(error.value).__name__}: {rejection_message(error.value)}"
 
 
 def login(mechanism: str = "PLAIN", user: str = "app", password: str = "secret") -> dict[str, str]:

@@ -176,7 +176,7 @@ def test_pipeline_accepts_preferred_names(cluster: sl.Cluster, topic: sl.Topic) 
 
 
 @pytest.mark.parametrize(
-    ("call", "sentence"),
+    ("call", "message"),
     [
         (lambda c: c.consumer(start="latest", auto_offset_reset="latest"), "start and auto_offset_reset are aliases"),
         (lambda c: c.consumer(start=5), "start is 5: it must be 'earliest' or 'latest'"),

@@ -61,7 +61,7 @@ WRONG = {"security_protocol": "SASL_PLAINTEXT", "sasl_mechanism": "PLAIN", "sasl
 
 
 @pytest.mark.parametrize(
-    ("server", "config", "sentence"),
+    ("server", "config", "message"),
     [
         (
             "login",

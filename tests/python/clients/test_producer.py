@@ -135,7 +135,7 @@ def test_send_rejects_negative_timestamp(cluster: sl.Cluster, topic: sl.Topic) -
 
 
 @pytest.mark.parametrize(
-    ("headers", "sentence"),
+    ("headers", "message"),
     [
         (5, "headers is int"),
         ("ab", "one of the headers is str"),

@@ -86,7 +86,7 @@ def test_settings_for_other_libraries_are_ignored_with_warning(secure: sl.Cluste
 
 
 @pytest.mark.parametrize(
-    ("settings", "sentence"),
+    ("settings", "message"),
     [
         ({"sasl.mechansim": "PLAIN"}, r"did you mean sasl\.mechanism\?"),
         ({"ssl.truststore.file": "ca.pem"}, r"ssl\.truststore\.file is not a valid setting"),

@@ -222,7 +222,7 @@ def test_export_falls_back_to_hidden_temp_file_and_cleans_it_up(files: Lake, mon
 
 
 @pytest.mark.parametrize(
-    ("options", "sentence", "corrected"),
+    ("options", "message", "corrected"),
     [
         ({"format": "csv"}, 'it must be "parquet" or "delta"', {"format": "delta"}),
         ({"key": "n"}, 'key requires format="delta"', {"key": "n", "format": "delta"}),

@@ -163,7 +163,7 @@ def test_apply_needs_no_cluster_and_reports_rejected_rows() -> None:
 
 
 @pytest.mark.parametrize(
-    ("options", "sentence"),
+    ("options", "message"),
     [
         ({"window": "soon"}, "window is 'soon': it must be a duration"),
         ({"window": None, "lateness": "1s"}, "need a window"),

@@ -131,7 +131,7 @@ def test_sql_may_read_an_attached_database_and_not_write_to_it(tmp_path: Path) -
 
 
 @pytest.mark.parametrize(
-    ("query", "rows", "options", "sentence"),
+    ("query", "rows", "options", "message"),
     [
         ("SELECT count(*) AS ts FROM events", [{"ts": 1}, {"ts": 1001}, {"ts": 2001}], {}, "group by window_start"),
         ("SELECT amuont FROM events", [{"ts": 1}], {}, "its next call may fail"),

@@ -115,7 +115,7 @@ def test_start_and_end_are_offsets_times_or_words(either: sl.Topic, cluster: sl.
 
 
 @pytest.mark.parametrize(
-    ("options", "sentence"),
+    ("options", "message"),
     [
         ({"start": "soon"}, "start is 'soon': it must be an offset"),
         ({"columns": ["offset", "size"]}, 'there is no column "size": the columns are partition, offset'),

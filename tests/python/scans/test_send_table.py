@@ -378,7 +378,7 @@ def test_each_failed_row_is_reported_and_affects_no_other(
 
 
 @pytest.mark.parametrize(
-    ("data", "options", "sentence"),
+    ("data", "options", "message"),
     [
         (FLIGHTS, {"key": "carier"}, 'key: there is no column "carier": the columns are carrier, to, delay'),
         (FLIGHTS, {"value": ["to", "fro"]}, 'value: there is no column "fro"'),

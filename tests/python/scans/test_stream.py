@@ -325,7 +325,7 @@ def test_nothing_is_left_of_closed_clusters(topic: sl.Topic) -> None:
 
 
 @pytest.mark.parametrize(
-    ("options", "sentence"),
+    ("options", "message"),
     [
         ({"max_wait": -1}, "max_wait is -1: it must be a non-negative number of seconds"),
         ({"partitions": [0], "group_id": "g"}, 'because group "g" assigns the partitions'),

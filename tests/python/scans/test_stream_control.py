@@ -44,7 +44,7 @@ def test_a_transaction_commits_the_offsets_of_a_stream(cluster: sl.Cluster) -> N
     assert written(cluster, "once-out") == list(range(6))
 
 
-@pytest.mark.parametrize(("options", "sentence"), [({}, "has no group"), ({"group_id": "own"}, "commit=False")])
+@pytest.mark.parametrize(("options", "message"), [({}, "has no group"), ({"group_id": "own"}, "commit=False")])
 def test_a_stream_that_cannot_be_exactly_once_is_refused(cluster: sl.Cluster, options: Any, message: str) -> None:
     send(cluster, [1], topic="refused")
     with (

@@ -126,7 +126,7 @@ def test_cli_reads_client_settings_from_command_config(secure: sl.Cluster, tmp_p
 
 
 def test_security_settings_are_validated_at_connect(tmp_path: Path) -> None:
-    def sentence(**config: object) -> str:
+    def message(**config: object) -> str:
         with pytest.raises(sl.KafkaError) as error:
             sl.connect("localhost:9", **config)
         return str(error.value)

@@ -46,7 +46,7 @@ def test_password_can_be_set_changed_and_deleted(secure: sl.Cluster) -> None:
 
 
 @pytest.mark.parametrize(
-    ("arguments", "error", "sentence"),
+    ("arguments", "error", "message"),
     [
         ({"password": ""}, sl.errors.InvalidRequestError, "the password of user bob is empty"),
         ({"mechanisms": ["PLAIN"]}, sl.errors.InvalidRequestError, "PLAIN does not support setting passwords"),

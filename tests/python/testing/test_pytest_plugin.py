@@ -172,7 +172,7 @@ def test_options_are_read_from_pyproject(pytester: pytest.Pytester) -> None:
 
 
 @pytest.mark.parametrize(
-    ("option", "sentence"),
+    ("option", "message"),
     [
         ("strandline_config = ['num.partitions']", "strandline_config: 'num.partitions' is not KEY=VALUE"),
         (

@@ -85,7 +85,7 @@ def test_restart_writes_only_rows_that_differ_from_the_topic(cluster: sl.Cluster
 
 @pytest.mark.usefixtures("orders")
 @pytest.mark.parametrize(
-    ("query", "options", "sentence"),
+    ("query", "options", "message"),
     [
         (TOTALS, {}, "the query returns 3 rows: set key="),
         ("SELECT 'x' AS k, amount FROM orders", {"key": "k"}, 'multiple result rows have the key {"k":"x"}'),
