@@ -315,6 +315,6 @@ class Explorer:
         """
         expect, failures = self._options.expect, list(filter(self._fails, repeats))
         result = min([result, *failures], key=lambda candidate: candidate.verdict == "stuck")
-        summary = judge.sentence(expect, self._expected, result.lost, result.doubled) or "the program is stuck"
+        summary = judge.summarize(expect, self._expected, result.lost, result.doubled) or "the program is stuck"
         is_loss = bool(result.lost) and expect != "at_most_once"
         return Finding(result, summary, len(failures), len(repeats), hint(schedule, result, is_loss))

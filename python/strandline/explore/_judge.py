@@ -79,7 +79,7 @@ def breaks(expect: Expectation, lost: list[object], doubled: list[object]) -> bo
     return bool((lost and expect != "at_most_once") or (doubled and expect != "at_least_once"))
 
 
-def sentence(expect: Expectation, expected: list[object], lost: list[object], doubled: list[object]) -> str:
+def summarize(expect: Expectation, expected: list[object], lost: list[object], doubled: list[object]) -> str:
     """Describe how the guarantee was violated, such as "order 0 is lost"."""
     known = set(map(_key, expected))
     duplicated = [item for item in doubled if _key(item) in known and expect != "at_least_once"]

@@ -90,7 +90,7 @@ def test_outcomes_are_multisets_of_any_plain_values() -> None:
     ],
 )
 def test_only_violations_of_the_expected_guarantee_are_reported(expect: judge.Expectation, summary: str) -> None:
-    assert judge.sentence(expect, ["a", "b", "c"], ["a"], ["b", "c", "c"]) == summary
+    assert judge.summarize(expect, ["a", "b", "c"], ["a"], ["b", "c", "c"]) == summary
     assert judge.breaks(expect, ["a"], []) == (expect != "at_most_once")
     assert judge.breaks(expect, [], ["b"]) == (expect != "at_least_once")
 

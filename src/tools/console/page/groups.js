@@ -83,10 +83,10 @@ function chart(points, width) {
   const area = `${x(first)},${y(0)} ${line} ${x(last).toFixed(1)},${y(0)}`;
   const label = (text, x, y, anchor) => svg("text", { x, y, "text-anchor": anchor }, text);
   const clock = (at) => new Date(at).toTimeString().slice(0, 8);
-  const sentence = `Lag since ${clock(first)}: now ${number(points.at(-1).lag)}, at most ${number(most)} records`;
+  const summary = `Lag since ${clock(first)}: now ${number(points.at(-1).lag)}, at most ${number(most)} records`;
   return svg(
     "svg",
-    { viewBox: `0 0 ${width} ${height}`, class: "chart", role: "img", "aria-label": sentence },
+    { viewBox: `0 0 ${width} ${height}`, class: "chart", role: "img", "aria-label": summary },
     ...[0, 0.5, 1].map((part) => svg("line", { x1: left, x2: width - 4, y1: y(part * most), y2: y(part * most) })),
     label(number(most), left - 8, y(most) + 4, "end"),
     label("0", left - 8, y(0) + 4, "end"),

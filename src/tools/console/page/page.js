@@ -76,11 +76,11 @@ function health(cluster) {
   const such = examples.length ? [`Such as ${examples.join(", ")}`] : [];
   const title = [...such, ...problems.map(({ text }) => text)].join("\n") || null;
   const state = leaderless || problems.some((problem) => problem.is_severe) ? "bad" : wrong.length ? "warn" : "good";
-  const sentence = wrong.length ? wrong.join(", ") : "Healthy";
+  const summary = wrong.length ? wrong.join(", ") : "Healthy";
   const down = cluster.jobs_down;
   const jobs = `${counted(down.length, "job")} failed or lost: ${down.slice(0, 3).join(", ")}${down.length > 3 ? ", …" : ""}`;
   return [
-    (wrong.length > 0 || down.length === 0) && h("span", { class: `state ${state}`, title }, sentence),
+    (wrong.length > 0 || down.length === 0) && h("span", { class: `state ${state}`, title }, summary),
     down.length > 0 && h("a", { class: "state bad", href: "#/jobs" }, jobs),
     h("span", { class: "counts" }, counts.join(", ")),
   ];
