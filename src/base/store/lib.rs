@@ -228,7 +228,7 @@ impl Store {
     /// Removes the empty directories under `path`, `path` itself if empty, and its empty ancestors. Does nothing for
     /// non-local stores.
     /// An empty directory is harmless, so errors are ignored.
-    pub async fn remove_empty_folders(&self, path: &Path) {
+    pub async fn remove_empty_dirs(&self, path: &Path) {
         fn remove(dir: &FilePath) {
             let inside = std::fs::read_dir(dir).into_iter().flatten().flatten();
             inside

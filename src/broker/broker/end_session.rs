@@ -31,7 +31,7 @@ async fn remove(groups: &GroupCoordinator, id: &str, member_id: &str) -> Result<
     let kind = |shard: &GroupCoordinatorShard| (shard.share_group(id).is_some(), shard.streams_group(id).is_some());
     let group_id = id.to_owned();
     let member_id = member_id.to_owned();
-    match groups.look(id, kind).await? {
+    match groups.read(id, kind).await? {
         (true, _) => {
             let leave = ShareHeartbeat { group_id, member_id, epoch: LEAVE_GROUP_EPOCH, ..Default::default() };
             let left = groups.ask(id, |shard, token, now| {

@@ -155,7 +155,7 @@ pub(super) fn decode(bytes: &[u8]) -> Result<SnapshotContent, ControllerError> {
     let mut initial_voters = Vec::new();
     let mut offset = 0;
     for batch in batches(bytes) {
-        let fail = |source| ControllerError::Batch { offset: offset, source };
+        let fail = |source| ControllerError::Batch { offset, source };
         let batch = batch.map_err(fail)?;
         batch.verify_crc().map_err(fail)?;
         let body = batch.body(MAX_BATCH).map_err(fail)?;

@@ -239,7 +239,7 @@ impl Server {
                 shutdown: shutdown.clone(),
                 max_idle,
                 reader,
-                permit: permit,
+                permit,
             };
             shutdown.spawn(connection::serve(session, Box::new(stream), peer));
             let pause = if is_client { broker.access().count_connection() } else { Duration::ZERO };

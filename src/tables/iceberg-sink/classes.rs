@@ -38,7 +38,7 @@ impl Class {
     /// Returns the type of a value that is nested in `lists` lists, or `None` if the value is not valid JSON.
     #[inline]
     pub(super) fn of_value(value: &[u8], lists: usize) -> Option<Class> {
-        match Leaf::of(value)? {
+        match Leaf::of_value(value)? {
             Leaf::Json => Some(JSON),
             Leaf::List if lists >= MAX_DEPTH => Some(JSON),
             Leaf::List => {

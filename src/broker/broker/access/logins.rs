@@ -59,7 +59,7 @@ impl AccessControl {
         connection: &Arc<Connection>,
         frame: &Bytes,
     ) -> Option<ResponseActionFuture> {
-        match login.judge(frame, is_allowed_before_login, self.node.socket_clock.monotonic()) {
+        match login.classify_frame(frame, is_allowed_before_login, self.node.socket_clock.monotonic()) {
             session::SaslFrameKind::Request => None,
             session::SaslFrameKind::Forbidden(reason) => {
                 Some(Box::pin(std::future::ready(ResponseAction::Close(reason))))

@@ -78,7 +78,7 @@ impl GroupCoordinator {
         read: impl FnOnce(&GroupCoordinatorShard) -> R,
     ) -> Result<R, ErrorCode> {
         let partition = self.partition_of(group_id).await?;
-        self.runtime.shard(partition).await?.look(read)
+        self.runtime.shard(partition).await?.read(read)
     }
 
     /// Returns all groups that this broker coordinates and that pass the filters.
@@ -89,7 +89,7 @@ impl GroupCoordinator {
         let mut groups = Vec::new();
         for shard in self.runtime.shards_in_use().await? {
             // A partition that has just moved to another broker is listed there.
-            groups.extend(shard.look(|shard| shard.list(states, types)).unwrap_or_default());
+            groups.extend(shard.read(|shard| shard.list(states, types)).unwrap_or_default());
         }
         Ok(groups)
     }
@@ -98,7 +98,7 @@ impl GroupCoordinator {
     pub(crate) fn progress(&self) -> Vec<GroupMetricsSnapshot> {
         let shards = self.runtime.loaded();
         // The groups of a shard that has just been unloaded are reported by the next leader.
-        let groups = shards.iter().flat_map(|shard| shard.look(GroupCoordinatorShard::progress).unwrap_or_default());
+        let groups = shards.iter().flat_map(|shard| shard.read(GroupCoordinatorShard::progress).unwrap_or_default());
         let mut groups: Vec<GroupMetricsSnapshot> = groups.collect();
         groups.sort_unstable_by(|a, b| a.group_id.cmp(&b.group_id));
         groups

@@ -81,7 +81,7 @@ impl GroupCoordinator {
         let clock = &self.metadata.node.socket_clock;
         let started_at = clock.monotonic();
         loop {
-            let forming = self.look(group_id, |shard| {
+            let forming = self.read(group_id, |shard| {
                 shard.group(group_id).filter(|group| group.is_forming()).map(|group| group.members().len())
             });
             let Ok(Some(members)) = forming.await else { return };

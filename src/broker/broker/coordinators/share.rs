@@ -285,7 +285,7 @@ impl ShareStatePersister {
     pub(crate) async fn summary_here(&self, key: &SharePartitionKey) -> Result<ShareStateSummary, ErrorCode> {
         let index = state_partition_for(&self.metadata, key)?;
         let none = ShareStateSummary { state_epoch: 0, leader_epoch: 0, start: -1, done: -1 };
-        self.runtime.shard(index).await?.look(|shard| {
+        self.runtime.shard(index).await?.read(|shard| {
             shard.state(key).map_or(none, |state| ShareStateSummary {
                 state_epoch: state.state_epoch,
                 leader_epoch: state.leader_epoch,

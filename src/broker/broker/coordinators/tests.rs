@@ -138,7 +138,7 @@ fn unloaded_shard_fails_requests_and_stops_writing() {
     let end = partition.log_end_offset();
     let mut reply = shard.ask(PendingRequestId(2), |groups, token, now| groups.commit(token.into(), commit(42), now));
     assert!(reply.try_recv().is_err(), "the request is sent to the next coordinator");
-    assert_eq!(shard.look(committed), Err(ErrorCode::NOT_COORDINATOR));
+    assert_eq!(shard.read(committed), Err(ErrorCode::NOT_COORDINATOR));
     assert_eq!(partition.log_end_offset(), end);
 }
 
@@ -169,11 +169,11 @@ async fn each_commit_has_its_own_replication_timeout() {
     clock.advance(Duration::from_millis(600));
     assert_eq!(error(second.await), ErrorCode::COORDINATOR_NOT_AVAILABLE);
     assert_eq!(error(third.await), ErrorCode::COORDINATOR_NOT_AVAILABLE);
-    assert_eq!(shard.look(committed), Ok(None));
+    assert_eq!(shard.read(committed), Ok(None));
     // Shrink the ISR to this replica, so that writes need no follower.
     partition.apply(&PartitionSpec { isr: vec![1], partition_epoch: 1, ..spec(1, 0) }, Duration::ZERO);
     assert_eq!(error(send(4).await), ErrorCode::NONE);
-    assert_eq!(shard.look(committed), Ok(Some(4)));
+    assert_eq!(shard.read(committed), Ok(Some(4)));
     shard.end();
     reporting.await.unwrap();
 }

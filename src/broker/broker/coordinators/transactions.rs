@@ -128,7 +128,7 @@ impl TransactionCoordinator {
         read: impl FnOnce(&TxnCoordinatorShard) -> R,
     ) -> Result<R, ErrorCode> {
         let partition = self.partition_of(transactional_id)?;
-        self.runtime.shard(partition).await?.look(read)
+        self.runtime.shard(partition).await?.read(read)
     }
 
     /// Returns the transactional ids that this broker coordinates and that the filter accepts.
@@ -140,7 +140,7 @@ impl TransactionCoordinator {
         let mut listed = Vec::new();
         for shard in self.runtime.shards_in_use().await? {
             // A partition that has just moved to another broker is listed there.
-            listed.extend(shard.look(|shard| shard.list(filter, now)).unwrap_or_default());
+            listed.extend(shard.read(|shard| shard.list(filter, now)).unwrap_or_default());
         }
         Ok(listed)
     }
@@ -164,7 +164,7 @@ impl TransactionCoordinator {
         }
         let id = request.transactional_id.clone();
         if verify_only {
-            let verified = self.look(&id, |shard| shard.verify(&request)).await;
+            let verified = self.read(&id, |shard| shard.verify(&request)).await;
             return verified.and_then(|verified| verified).unwrap_or_else(all);
         }
         let joined = self.ask(&id, |shard, token, now| shard.join(token, &request, now)).await;

@@ -32,7 +32,7 @@ pub(super) async fn handle(
         if !seen.insert(group_id.clone()) {
             continue;
         }
-        results.push(match groups.look(&group_id, |shard| shard.describe(&group_id)).await {
+        results.push(match groups.read(&group_id, |shard| shard.describe(&group_id)).await {
             Err(error_code) => DescribedGroup { error_code, group_id, ..Default::default() },
             Ok(group) => DescribedGroup {
                 authorized_operations: context

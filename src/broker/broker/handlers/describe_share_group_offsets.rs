@@ -57,7 +57,7 @@ async fn describe(
         return count(context.part(), context, group);
     }
     let group_id = group.group_id;
-    let known = groups.look(&group_id, |shard| shard.share_group(&group_id).map(|group| group.states.clone())).await;
+    let known = groups.read(&group_id, |shard| shard.share_group(&group_id).map(|group| group.states.clone())).await;
     let error_code = match &known {
         Ok(Some(_)) => ErrorCode::NONE,
         Ok(None) => ErrorCode::GROUP_ID_NOT_FOUND,

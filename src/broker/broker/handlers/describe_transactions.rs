@@ -30,7 +30,7 @@ pub(super) async fn handle(
             () if !context.authorize(Operation::Describe, AuthorizerResource::transactional_id(&transactional_id)) => {
                 Err(ErrorCode::TRANSACTIONAL_ID_AUTHORIZATION_FAILED)
             }
-            () => transactions.look(&transactional_id, |shard| shard.describe(&transactional_id)).await,
+            () => transactions.read(&transactional_id, |shard| shard.describe(&transactional_id)).await,
         };
         states.push(match described.and_then(|found| found.ok_or(ErrorCode::TRANSACTIONAL_ID_NOT_FOUND)) {
             Err(error_code) => TransactionState { error_code, transactional_id, ..Default::default() },

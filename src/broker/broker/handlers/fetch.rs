@@ -95,7 +95,7 @@ pub(super) async fn handle(
         _ => (request.replica_id, -1),
     };
     if node >= 0 {
-        context.is_of_follower();
+        context.mark_as_follower();
     }
     let is_denied = node >= 0 && !context.authorize(Operation::ClusterAction, AuthorizerResource::CLUSTER);
     if node >= 0 && !is_denied && metadata.read(|image| image.broker(node).is_some()) {

@@ -26,7 +26,7 @@ pub(super) async fn find<G>(
             continue;
         }
         let group =
-            match groups.look(&group_id, |shard| get_group(shard, &group_id).ok_or(shard.has_group(&group_id))).await {
+            match groups.read(&group_id, |shard| get_group(shard, &group_id).ok_or(shard.has_group(&group_id))).await {
                 Err(error) => Err((error, None)),
                 Ok(Err(exists)) => {
                     let message = match exists {

@@ -78,7 +78,7 @@ async fn one_group(
     let topics = request.topics.map_or(OffsetFetchSelection::All, named);
     let group_id = &request.group_id;
     let require_stable = request.require_stable;
-    match groups.look(group_id, |shard| fetch(shard, group_id, &topics, require_stable)).await {
+    match groups.read(group_id, |shard| fetch(shard, group_id, &topics, require_stable)).await {
         Err(error_code) => OffsetFetchResponse { error_code, ..Default::default() },
         Ok(fetched) => {
             let fetched = fetched.into_iter().filter(|(name, _)| may_describe(name));
@@ -144,7 +144,7 @@ async fn fetch_group(
         shard.check_fetch(&group.group_id, member)?;
         Ok(fetch(shard, &group.group_id, &topics, require_stable))
     };
-    let fetched = groups.look(&group.group_id, fetch).await.flatten();
+    let fetched = groups.read(&group.group_id, fetch).await.flatten();
     let mut answer = OffsetFetchResponseGroup { group_id: group.group_id, ..Default::default() };
     match fetched {
         Err(code) => answer.error_code = code,

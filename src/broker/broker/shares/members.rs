@@ -35,7 +35,7 @@ impl SharePartitionManager {
         });
         let Some(coordinator) = coordinator else { return false };
         if coordinator == self.node.id {
-            let has = self.groups.look(group_id, |shard| {
+            let has = self.groups.read(group_id, |shard| {
                 shard.share_group(group_id).is_some_and(|group| group.members.contains_key(member_id))
             });
             return has.await.unwrap_or(true);

@@ -343,7 +343,7 @@ impl Fetcher {
             last_stable: answer.last_stable_offset,
             log_start: answer.log_start_offset,
         };
-        self.sessions.lock().entry(node).or_default().note(&requested.name, marks);
+        self.sessions.lock().entry(node).or_default().record_watermarks(&requested.name, marks);
         let preferred = Some(answer.preferred_read_replica).filter(|replica| *replica >= 0 && *replica != node);
         let awaits_metadata = preferred.is_some_and(|replica| !self.look_up_replica(replica));
         let mut assignment = self.assignment.lock();

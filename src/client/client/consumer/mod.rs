@@ -422,7 +422,7 @@ impl Consumer {
                 } => {}
                 () = clock.sleep(timeout) => {}
             }
-            self.end();
+            self.shut_down();
         })
     }
 
@@ -441,7 +441,7 @@ impl Consumer {
 
 impl Drop for Consumer {
     fn drop(&mut self) {
-        self.end();
+        self.shut_down();
     }
 }
 

@@ -202,7 +202,7 @@ impl RecordAccumulator {
                 inner.full.push_back(full);
                 self.wake.notify_one();
             }
-            inner.open = Some(self.begin(topic, queue, bound, batch_size)?);
+            inner.open = Some(self.open_batch(topic, queue, bound, batch_size)?);
             if !std::mem::replace(&mut inner.listed, true) {
                 self.listed.lock().push(queue.clone());
                 self.wake.notify_one();

@@ -196,7 +196,7 @@ impl<'a> BulkProducer<'a> {
     fn append(&mut self, number: u64, record: &ProducerRecord<'_>) -> std::result::Result<(), RecordAppendRejection> {
         let BulkProducer { producer, topic, queues, runs, batch_size, .. } = self;
         let view = || producer.network.view().topics.get(&**topic).cloned();
-        let taken = |batch: &Arc<BatchDeliveryHandle>, index, _| runs.note(batch, index, number);
+        let taken = |batch: &Arc<BatchDeliveryHandle>, index, _| runs.track_record(batch, index, number);
         producer.accumulator.append_to_topic(queues, record, batch_size.bytes, view, taken)
     }
 

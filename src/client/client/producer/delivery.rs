@@ -312,7 +312,7 @@ impl RecordDeliveryFuture {
                         return None;
                     }
                     BatchDeliveryState::Done(outcome, observed) => {
-                        let result = self.judge(outcome, index);
+                        let result = self.record_result(outcome, index);
                         if mark_observed && result.is_err() {
                             observed.insert(index);
                         }

@@ -257,7 +257,7 @@ impl Chunk {
         filter: &Filter,
         limits: TruncationLimits,
     ) -> Result<Chunk> {
-        let Range { start: start, end } = offsets;
+        let Range { start, end } = offsets;
         let batch_error = |cause: BatchError| ClientError::Batch { partition: name.clone(), cause };
         let mut aborted = AbortedProducers::new(fetched.aborted);
         let mut chunk = Chunk { items: Vec::new(), next: fetched.next_offset.min(end), bytes: fetched.batches.len() };

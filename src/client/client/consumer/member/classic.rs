@@ -150,7 +150,7 @@ impl ClassicMember {
 
     /// Runs any timers that are due and returns the accumulated effects.
     fn advance(&mut self, now: Duration) -> GroupMemberEffects {
-        if self.is_active() && self.common.is_forgotten(now) {
+        if self.is_active() && self.common.has_poll_timed_out(now) {
             self.begin_leaving("no poll for max.poll.interval.ms", now);
             self.remove(MemberRemovalReason::NotPolled);
         }
@@ -222,7 +222,7 @@ impl ClassicMember {
     }
 
     fn ask(&mut self, stage: RebalanceStage, request: GroupMemberRequest) {
-        let ticket = self.common.ask(request);
+        let ticket = self.common.enqueue_request(request);
         self.rebalance = RebalanceProgress::Requested { stage, ticket, is_sent: false };
     }
 
@@ -348,7 +348,7 @@ impl ClassicMember {
             member_id: self.member_id.as_str().into(),
             group_instance_id: self.instance_id(),
         };
-        self.heartbeat = Some(self.common.ask(GroupMemberRequest::Heartbeat(request)));
+        self.heartbeat = Some(self.common.enqueue_request(GroupMemberRequest::Heartbeat(request)));
         self.heartbeat_at = now + self.common.settings.heartbeat_interval;
     }
 
@@ -449,7 +449,7 @@ impl ClassicMember {
             {
                 let group = self.common.settings.group.clone();
                 let params = LeaveGroupParams { group, member_id: member_id.clone(), reason: farewell.reason };
-                farewell.ticket = Some(self.common.ask(GroupMemberRequest::Leave(params)));
+                farewell.ticket = Some(self.common.enqueue_request(GroupMemberRequest::Leave(params)));
                 farewell.attempts += 1;
             }
         }
@@ -505,8 +505,8 @@ impl GroupMembership for ClassicMember {
             self.rebalance = RebalanceProgress::Due;
         }
         match std::mem::replace(&mut self.rebalance, RebalanceProgress::Due) {
-            RebalanceProgress::Due => self.begin(topics),
-            RebalanceProgress::Assigned(assignment) => self.take(assignment, topics),
+            RebalanceProgress::Due => self.start_rebalance(topics),
+            RebalanceProgress::Assigned(assignment) => self.apply_assignment(assignment, topics),
             other => self.rebalance = other,
         }
         self.advance(now)

@@ -155,7 +155,7 @@ impl ConsumerMember {
         if self.phase == GroupMemberPhase::Out && self.is_wanted && !self.is_lost {
             (self.phase, self.reported) = (GroupMemberPhase::Joining, None);
         }
-        if self.is_active() && self.common.is_forgotten(now) {
+        if self.is_active() && self.common.has_poll_timed_out(now) {
             self.remove(MemberRemovalReason::NotPolled);
             self.begin_leaving(now);
         }
@@ -200,7 +200,7 @@ impl ConsumerMember {
             server_assignor: settings.remote_assignor.as_deref().filter(|_| is_complete).map(Str::from),
             topic_partitions: owned.map(by_topic),
         };
-        let ticket = self.common.ask(GroupMemberRequest::ConsumerHeartbeat(request));
+        let ticket = self.common.enqueue_request(GroupMemberRequest::ConsumerHeartbeat(request));
         self.heartbeat = Some(InFlightHeartbeat { ticket, joins, is_sent: false, was_listed: self.may_be_listed });
         self.reported = Some(report);
         self.is_unconfirmed &= !confirms;
@@ -319,7 +319,7 @@ impl ConsumerMember {
             instance_id: settings.instance_id.as_deref().map(Str::from),
             ..Default::default()
         };
-        let ticket = Some(self.common.ask(GroupMemberRequest::ConsumerHeartbeat(request)));
+        let ticket = Some(self.common.enqueue_request(GroupMemberRequest::ConsumerHeartbeat(request)));
         self.phase = GroupMemberPhase::Leaving { ticket, attempts: attempts + 1, at };
     }
 

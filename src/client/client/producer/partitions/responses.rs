@@ -57,7 +57,7 @@ impl ProduceBatchScheduler {
             });
             let mut results = topics.flat_map(|topic| &topic.partition_responses);
             match results.find(|result| result.index == queue.partition) {
-                Some(result) => self.judge(now, slot, sealed, result),
+                Some(result) => self.handle_partition_response(now, slot, sealed, result),
                 None => {
                     let context = format!("{}: no answer", self.all[slot].name());
                     let error = ClientError::kafka(ErrorCode::UNKNOWN_SERVER_ERROR, context);

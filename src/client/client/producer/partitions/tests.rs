@@ -84,7 +84,7 @@ impl Bench {
                 let seen = seen(&sent);
                 return (sent, seen);
             }
-            self.pass(20);
+            self.advance_ms(20);
         }
         panic!("there is no request");
     }
@@ -170,7 +170,7 @@ fn sizes_of_batches(may_grow: bool, millis: u64, too_large: usize) -> Vec<usize>
     let mut end = 0;
     while let Some((_, sent)) = bench.next() {
         assert_eq!(seen(&sent), (0, end, format!("{end:1000}")));
-        bench.pass(millis);
+        bench.advance_ms(millis);
         sizes.push(sent[0].sealed.bytes.len());
         let result = if sizes.len() == too_large { Err(ErrorCode::MESSAGE_TOO_LARGE) } else { Ok(end.into()) };
         end += if result.is_ok() { sent[0].sealed.count } else { 0 };
@@ -204,12 +204,12 @@ fn bulk_rows_expire_only_after_partition_stops_progressing() {
     let deliveries = ["0", "1", "2", "3"].map(|value| bench.send(value));
     for index in 0..3 {
         let (_, sent) = bench.next().unwrap();
-        bench.pass(4000);
+        bench.advance_ms(4000);
         bench.answer(sent, Ok(index));
     }
     assert!(!deliveries[3].is_done());
 
-    bench.pass(5001);
+    bench.advance_ms(5001);
     assert!(matches!(error(&deliveries[3]), ClientError::Timeout { .. }));
 }
 
@@ -219,13 +219,13 @@ fn batches_after_expired_batch_keep_sequence_numbers() {
     bench.begin();
     let first = bench.send("1");
     let sent = bench.all();
-    bench.pass(2500);
+    bench.advance_ms(2500);
     let others = [bench.send("2"), bench.send("3")];
     let later = bench.all();
     assert_eq!(later.iter().map(|sent| seen(sent)).collect::<Vec<_>>(), [(0, 2, "2".into()), (0, 3, "3".into())]);
     // The leader has appended all three batches, but times out waiting for its followers.
     sent.into_iter().chain(later).for_each(|sent| bench.answer(sent, Err(ErrorCode::REQUEST_TIMED_OUT)));
-    bench.pass(2600);
+    bench.advance_ms(2600);
     assert!(matches!(error(&first), ClientError::Timeout { .. }));
     let next = bench.send("4");
     for (sequence, value) in [(2, "2"), (3, "3"), (4, "4")] {
@@ -392,7 +392,7 @@ fn failure_of_last_batch_bumps_epoch() {
     bench.begin();
     let last = bench.send("1");
     let sent = bench.all().remove(0);
-    bench.pass(6000);
+    bench.advance_ms(6000);
     bench.lose(sent);
     assert!(last.result().unwrap().is_err());
     bench.send("2");

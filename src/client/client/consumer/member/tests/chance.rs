@@ -398,7 +398,7 @@ impl<M: GroupMembership, C: Coordinator> World<M, C> {
 
     fn random_step(&mut self) {
         match self.chance.below(100) {
-            0..30 => self.pass(),
+            0..30 => self.advance_time(),
             30..60 => self.send(),
             60..85 => self.poll(),
             85..93 => self.commit(),
@@ -416,7 +416,7 @@ impl<M: GroupMembership, C: Coordinator> World<M, C> {
         self.fails = false;
         for _ in 0..RECOVERY_STEPS {
             self.send();
-            self.pass();
+            self.advance_time();
             self.poll();
             self.commit();
         }
@@ -424,7 +424,7 @@ impl<M: GroupMembership, C: Coordinator> World<M, C> {
         self.leave();
         while !self.member.has_left() {
             self.send();
-            self.pass();
+            self.advance_time();
         }
         assert!(!self.coordinator.lists_members(), "it has left");
     }

@@ -124,7 +124,7 @@ impl Simulation {
     }
 
     fn advance(&mut self, millis: u64) {
-        self.bench.pass(millis);
+        self.bench.advance_ms(millis);
         while let Some((node, sent)) = self.bench.next() {
             self.messages.push_back(Message { node, batch: sent[0].sealed.bytes.clone(), sent: Some(sent) });
         }
