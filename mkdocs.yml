@@ -141,6 +141,7 @@ nav:
       - reference/python/errors.md
       - strandline.testing: reference/python/testing.md
       - strandline.explore: reference/python/explore.md
+      - reference/python/aliases.md
       - Classes:
           - Admin: reference/python/admin.md
           - AsyncAdmin: reference/python/async-admin.md
@@ -163,7 +164,6 @@ nav:
           - Disk: reference/python/disk.md
           - Export: reference/python/export.md
           - Group: reference/python/group.md
-          - Job: reference/python/job.md
           - Jobs: reference/python/jobs.md
           - JobStatus: reference/python/job-status.md
           - Capture: reference/python/capture.md
@@ -177,6 +177,7 @@ nav:
           - PipelineStatus: reference/python/pipeline-status.md
           - Producer: reference/python/producer.md
           - Queue: reference/python/queue.md
+          - QueueMessage: reference/python/queue-message.md
           - RecordMetadata: reference/python/record-metadata.md
           - Request: reference/python/request.md
           - RequestFault: reference/python/request-fault.md

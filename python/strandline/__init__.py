@@ -57,6 +57,7 @@ from strandline._strandline import (
     Message,
     Network,
     Producer,
+    QueueMessage,
     RecordMetadata,
     RequestFault,
     Topic,
@@ -71,7 +72,7 @@ from strandline.queue import AsyncQueue, Queue
 from strandline.results import Differences, Hits, Jobs, Metrics, Request, Requests
 from strandline.scan import Scan, committed
 from strandline.stream import Stream, merge
-from strandline.types import TopicPartition, Worked
+from strandline.types import ProcessResult, TopicPartition, Worked
 
 _aliases.install()
 
@@ -153,8 +154,10 @@ __all__ = [
     "Pipeline",
     "PipelineError",
     "PipelineStatus",
+    "ProcessResult",
     "Producer",
     "Queue",
+    "QueueMessage",
     "RecordMetadata",
     "Request",
     "RequestFault",

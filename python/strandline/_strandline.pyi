@@ -49,14 +49,15 @@ from strandline.types import (
     Diagnosis,
     GroupDescription,
     GroupListing,
-    JobCounts,
     LogDir,
     MovePlan,
     MoveProgress,
     OffsetAndTimestamp,
+    ProcessResult,
+    QueueMessageCounts,
     Quota,
     Reassignment,
-    Redriven,
+    RedriveResult,
     SentTable,
     TimeSpan,
     TopicDescription,
@@ -65,7 +66,6 @@ from strandline.types import (
     TransactionDescription,
     TransactionListing,
     User,
-    Worked,
 )
 from strandline.typing import (
     ArrowArray,
@@ -129,6 +129,7 @@ __all__ = [
     "Job",
     "Message",
     "NativeAsyncJobs",
+    "NativeAsyncQueueMessages",
     "NativeBatch",
     "NativeBatches",
     "NativeIndex",
@@ -136,11 +137,13 @@ __all__ = [
     "NativeMirror",
     "NativeObjects",
     "NativeQueue",
+    "NativeQueueMessages",
     "NativeScan",
     "NativeSearch",
     "NativeStream",
     "Network",
     "Producer",
+    "QueueMessage",
     "RecordMetadata",
     "RequestFault",
     "Topic",
@@ -1182,16 +1185,17 @@ class _Connected:
         Parameters
         ----------
         *topics : str, Topic or list of str or Topic
-            Topics to take jobs from.
+            Topics to take messages from.
         group_id : str
             Share group to join. Each message is delivered to one member at a time.
         acknowledgement : {"explicit", "implicit"}, default "implicit"
-            How jobs are acknowledged when you iterate over the queue. Has no effect on `process`.
+            How messages are acknowledged when you iterate over the queue. Has no effect on `process`.
 
-            - `"explicit"`: a job is accepted only by `job.accept()` or at the end of a `with job:` block.
-              Advancing the loop past an unacknowledged job raises `InvalidRequestError`.
-            - `"implicit"`: a job is also accepted when the loop advances or exits with `break` or `return`,
-              even if your code has not finished processing the job.
+            - `"explicit"`: a message is accepted only by `message.accept()` or at the end of a
+              `with message:` block. Advancing the loop past an unacknowledged message raises
+              `InvalidRequestError`.
+            - `"implicit"`: a message is also accepted when the loop advances or exits with `break` or `return`,
+              even if your code has not finished processing the message.
         start : {"earliest", "latest"}, optional
             Where a new group starts reading. The value is saved in the group's configuration. Defaults to
             the group's existing setting, or `"earliest"` if it has none.
@@ -1211,7 +1215,7 @@ class _Connected:
         Returns
         -------
         Queue
-            The queue. Iterate over it or call `process` to receive jobs.
+            The queue. Iterate over it or call `process` to receive messages.
 
         Raises
         ------
@@ -1226,8 +1230,8 @@ class _Connected:
         ...         _ = producer.send("orders", "tea")
         ...         _ = producer.send("orders", "jam")
         ...     with cluster.queue("orders", group_id="packers") as queue:
-        ...         with queue.next() as job:
-        ...             print(job.value)
+        ...         with queue.next() as message:
+        ...             print(message.value)
         b'tea'
         """
     def async_queue(
@@ -1246,16 +1250,17 @@ class _Connected:
         Parameters
         ----------
         *topics : str, Topic or list of str or Topic
-            Topics to take jobs from.
+            Topics to take messages from.
         group_id : str
             Share group to join. Each message is delivered to one member at a time.
         acknowledgement : {"explicit", "implicit"}, default "implicit"
-            How jobs are acknowledged when you iterate over the queue. Has no effect on `process`.
+            How messages are acknowledged when you iterate over the queue. Has no effect on `process`.
 
-            - `"explicit"`: a job is accepted only by `job.accept()` or at the end of a `with job:` block.
-              Advancing the loop past an unacknowledged job raises `InvalidRequestError`.
-            - `"implicit"`: a job is also accepted when the loop advances or exits with `break` or `return`,
-              even if your code has not finished processing the job.
+            - `"explicit"`: a message is accepted only by `message.accept()` or at the end of a
+              `with message:` block. Advancing the loop past an unacknowledged message raises
+              `InvalidRequestError`.
+            - `"implicit"`: a message is also accepted when the loop advances or exits with `break` or `return`,
+              even if your code has not finished processing the message.
         start : {"earliest", "latest"}, optional
             Where a new group starts reading. The value is saved in the group's configuration. Defaults to
             the group's existing setting, or `"earliest"` if it has none.
@@ -1275,7 +1280,7 @@ class _Connected:
         Returns
         -------
         AsyncQueue
-            The queue. Use `async for` or await `process` to receive jobs.
+            The queue. Use `async for` or await `process` to receive messages.
 
         Raises
         ------
@@ -1859,7 +1864,7 @@ class Cluster(_Connected):
     def end_session(self, group_id: str, member_id: str) -> None:
         """Remove a member from its group immediately, as if its session had timed out.
 
-        Its partitions are reassigned to the other members, and any queue jobs that it has locked are
+        Its partitions are reassigned to the other members, and any queue messages that it has locked are
         released. If the member is still running, it rejoins after its next heartbeat or commit.
 
         Parameters
@@ -4059,13 +4064,13 @@ class _Consumers:
         """
 
 @final
-class Job(Message):
+class QueueMessage(Message):
     """A `Message` delivered by a `Queue` and locked for one worker.
 
-    No other group member receives the job while it is locked. The lock is renewed automatically until
-    you acknowledge the job with `accept`, `release` or `reject`.
+    No other group member receives the message while it is locked. The lock is renewed automatically until
+    you acknowledge the message with `accept`, `release` or `reject`.
 
-    A `with job:` block accepts the job on success and releases it on an exception, unless you have
+    A `with message:` block accepts the message on success and releases it on an exception, unless you have
     already acknowledged it.
 
     Examples
@@ -4075,8 +4080,8 @@ class Job(Message):
     ...     with cluster.producer() as producer:
     ...         _ = producer.send("mails", "welcome")
     ...     with cluster.queue("mails", group_id="senders") as queue:
-    ...         with queue.next() as job:
-    ...             print(job.value, job.deliveries)
+    ...         with queue.next() as message:
+    ...             print(message.value, message.deliveries)
     b'welcome' 1
     """
     @property
@@ -4084,39 +4089,39 @@ class Job(Message):
         """The number of times this message has been delivered to the group, including this delivery."""
     @property
     def decided(self) -> bool:
-        """Whether the job has been accepted, released or rejected."""
+        """Whether the message has been accepted, released or rejected."""
     def accept(self) -> bool:
-        """Mark the job as successfully processed, so that it is not redelivered.
+        """Mark the message as successfully processed, so that it is not redelivered.
 
         Returns
         -------
         bool
-            `False` if the lock had already expired, in which case the job is redelivered. A lock expires
+            `False` if the lock had already expired, in which case the message is redelivered. A lock expires
             when this process cannot reach the cluster for about 30 seconds.
 
         Raises
         ------
         InvalidRequestError
-            If the job has already been released or rejected.
+            If the message has already been released or rejected.
         """
     def release(self) -> bool:
-        """Return the job to the queue for redelivery to any member, including this one.
+        """Return the message to the queue for redelivery to any member, including this one.
 
         Returns
         -------
         bool
-            `False` if the lock had already expired, in which case the job is redelivered. A lock expires
+            `False` if the lock had already expired, in which case the message is redelivered. A lock expires
             when this process cannot reach the cluster for about 30 seconds.
         """
     def reject(self) -> bool:
-        """Mark the job as permanently failed, so that it is not redelivered.
+        """Mark the message as permanently failed, so that it is not redelivered.
 
-        If the group has a dead-letter topic, the broker copies the job there.
+        If the group has a dead-letter topic, the broker copies the message there.
 
         Returns
         -------
         bool
-            `False` if the lock had already expired, in which case the job is redelivered. A lock expires
+            `False` if the lock had already expired, in which case the message is redelivered. A lock expires
             when this process cannot reach the cluster for about 30 seconds.
         """
     @property
@@ -4132,6 +4137,8 @@ class Job(Message):
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None, /
     ) -> None: ...
+
+Job = QueueMessage
 
 @final
 class Consumer(_Consumers):
@@ -4251,7 +4258,7 @@ class Consumer(_Consumers):
         backoff: Duration = 1.0,
         dead_letter: TopicName | None = None,
         progress: Progress = False,
-    ) -> Worked:
+    ) -> ProcessResult:
         """Process messages in a thread pool, with retries and at-least-once delivery.
 
         Runs until `close`, Ctrl-C or SIGTERM, or until the end of the topics if `stop_at_end` is set. On
@@ -4287,7 +4294,7 @@ class Consumer(_Consumers):
 
         Returns
         -------
-        Worked
+        ProcessResult
             The number of messages that succeeded (`done`) and that exhausted their retries (`failed`).
 
         Examples
@@ -4301,7 +4308,7 @@ class Consumer(_Consumers):
         ...     options = {"group_id": "sum", "start": "earliest", "stop_at_end": True}
         ...     with cluster.consumer("numbers", **options) as consumer:
         ...         consumer.process(lambda message: seen.append(int(message.value)), workers=4)
-        Worked(done=6, failed=0)
+        ProcessResult(done=6, failed=0)
         >>> [number for number in seen if number % 2 == 0]
         [0, 2, 4]
         """
@@ -4427,7 +4434,7 @@ class AsyncConsumer(_Consumers):
         backoff: Duration = 1.0,
         dead_letter: TopicName | None = None,
         progress: Progress = False,
-    ) -> Coroutine[Any, Any, Worked]:
+    ) -> Coroutine[Any, Any, ProcessResult]:
         """Process messages concurrently, with retries and at-least-once delivery.
 
         This is the asyncio version of `Consumer.process`, with the same retry and commit behavior.
@@ -4457,7 +4464,7 @@ class AsyncConsumer(_Consumers):
 
         Returns
         -------
-        Worked
+        ProcessResult
             The number of messages that succeeded (`done`) and that exhausted their retries (`failed`).
         """
     def _poll(self, inbox: list[Message] | None, seconds: float) -> Coroutine[Any, Any, bool]: ...
@@ -6417,7 +6424,7 @@ class _Admins:
             If the node does not exist.
         """
     def count_jobs(self, *args: Any, **kwargs: Any) -> Any:
-        """Count a queue's waiting, locked and failed jobs.
+        """Count a queue's waiting, locked and failed messages.
 
         Parameters
         ----------
@@ -6428,8 +6435,8 @@ class _Admins:
 
         Returns
         -------
-        dict of TopicPartition to JobCounts
-            The job counts for each partition.
+        dict of TopicPartition to QueueMessageCounts
+            The message counts for each partition.
 
         Raises
         ------
@@ -6453,7 +6460,7 @@ class _Admins:
 
         Returns
         -------
-        Redriven
+        RedriveResult
             The number of records sent and skipped.
         """
     def count_records(self, *args: Any, **kwargs: Any) -> Any:
@@ -6719,10 +6726,10 @@ class Admin(_Admins):
     def latest_offsets(self, partitions: Partitions) -> dict[TopicPartition, int]: ...
     def count_jobs(
         self, group_id: str | None = None, *, group: str | None = None
-    ) -> dict[TopicPartition, JobCounts]: ...
+    ) -> dict[TopicPartition, QueueMessageCounts]: ...
     def redrive(
         self, group_id: str | None = None, dead_letter: TopicName | None = None, *, group: str | None = None
-    ) -> Redriven: ...
+    ) -> RedriveResult: ...
     def _estimate_records(self, ranges: OffsetRanges) -> dict[TopicPartition, tuple[int, bool]]: ...
     def _preconnect_all(self) -> None: ...
     def _preconnect(self, partitions: Partitions) -> None: ...
@@ -6943,10 +6950,10 @@ class AsyncAdmin(_Admins):
     def latest_offsets(self, partitions: Partitions) -> Coroutine[Any, Any, dict[TopicPartition, int]]: ...
     def count_jobs(
         self, group_id: str | None = None, *, group: str | None = None
-    ) -> Coroutine[Any, Any, dict[TopicPartition, JobCounts]]: ...
+    ) -> Coroutine[Any, Any, dict[TopicPartition, QueueMessageCounts]]: ...
     def redrive(
         self, group_id: str | None = None, dead_letter: TopicName | None = None, *, group: str | None = None
-    ) -> Coroutine[Any, Any, Redriven]: ...
+    ) -> Coroutine[Any, Any, RedriveResult]: ...
     def count_records(self, ranges: OffsetRanges) -> Coroutine[Any, Any, dict[TopicPartition, int]]: ...
     def offsets_for_times(
         self, timestamps: Moments
@@ -7205,52 +7212,55 @@ class NativeQueue:
         """The topics and the group."""
     @property
     def counts(self) -> tuple[int, int, int, int]:
-        """How many jobs were accepted, released, rejected, and decided too late."""
+        """How many messages were accepted, released, rejected, and decided too late."""
     @property
     def ended(self) -> bool:
         """Whether the queue was stopped or closed."""
     def stop(self) -> None:
-        """Return no more jobs. Those in work can still be accepted."""
-    def next(self, timeout: Duration | None) -> Job | None:
-        """Wait for the next job up to `timeout` seconds, or without limit; `None` if there is none."""
-    def next_later(self, timeout: Duration | None) -> Coroutine[Any, Any, Job | None]:
+        """Return no more messages. Those in work can still be accepted."""
+    def next(self, timeout: Duration | None) -> QueueMessage | None:
+        """Wait for the next message up to `timeout` seconds, or without limit; `None` if there is none."""
+    def next_later(self, timeout: Duration | None) -> Coroutine[Any, Any, QueueMessage | None]:
         """Like `next`, for asyncio."""
     def begin_run(self, has_dead_letters: bool) -> None:
         """Note that `run` begins. The queue is closed when it ends."""
-    def take_last(self) -> Job | None:
-        """Return a job that has arrived with its last delivery, also after `stop`."""
+    def take_last(self) -> QueueMessage | None:
+        """Return a message that has arrived with its last delivery, also after `stop`."""
     def flush(self) -> None:
         """Wait until the brokers have answered all decisions so far."""
     def flush_later(self) -> Coroutine[Any, Any, None]:
         """Like `flush`, for asyncio."""
     def release_unfinished(self) -> None:
-        """Release the last jobs of loops that have ended without a decision."""
+        """Release the last messages of loops that have ended without a decision."""
     def hand_back(self) -> None:
-        """Hand all undecided jobs back, so that their deliveries do not count, and return no more."""
-    def jobs(self) -> NativeJobs:
+        """Hand all undecided messages back, so that their deliveries do not count, and return no more."""
+    def jobs(self) -> NativeQueueMessages:
         """Return the iterator of a loop."""
-    def jobs_later(self) -> NativeAsyncJobs:
+    def jobs_later(self) -> NativeAsyncQueueMessages:
         """Like `jobs`, for asyncio."""
     def producer(self) -> Producer:
         """Create a producer for dead letters."""
     def producer_later(self) -> AsyncProducer:
         """Create a producer for dead letters, for asyncio."""
     def close(self) -> None:
-        """Report the finished jobs, release the others and leave the group."""
+        """Report the finished messages, release the others and leave the group."""
     def close_later(self) -> Coroutine[Any, Any, None]:
         """Like `close`, for asyncio."""
 
 @final
-class NativeJobs:
+class NativeQueueMessages:
     """The iterator of `Queue`."""
     def __iter__(self) -> Self: ...
-    def __next__(self) -> Job: ...
+    def __next__(self) -> QueueMessage: ...
 
 @final
-class NativeAsyncJobs:
+class NativeAsyncQueueMessages:
     """The iterator of `AsyncQueue`."""
     def __aiter__(self) -> Self: ...
-    def __anext__(self) -> Coroutine[Any, Any, Job]: ...
+    def __anext__(self) -> Coroutine[Any, Any, QueueMessage]: ...
+
+NativeJobs = NativeQueueMessages
+NativeAsyncJobs = NativeAsyncQueueMessages
 
 @final
 class NativeBatches:

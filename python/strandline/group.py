@@ -1,4 +1,4 @@
-"""Inspect a group's members, committed offsets, lag and queued jobs.
+"""Inspect a group's members, committed offsets, lag and queued messages.
 
 Examples
 --------
@@ -23,7 +23,7 @@ if TYPE_CHECKING:
     from typing_extensions import disjoint_base
 
     from strandline._strandline import Admin
-    from strandline.types import GroupDescription, JobCounts, Redriven, TopicPartition
+    from strandline.types import GroupDescription, QueueMessageCounts, RedriveResult, TopicPartition
     from strandline.typing import TopicName
 else:
 
@@ -99,7 +99,7 @@ class Group:
         -------
         dict of TopicPartition to Lag
             The `committed` offset, `end` offset and number of unread `records` in each partition. For a
-            queue, `committed` is the first unfinished offset, and `records` counts the unfinished jobs.
+            queue, `committed` is the first unfinished offset, and `records` counts the unfinished messages.
 
         Examples
         --------
@@ -139,13 +139,13 @@ class Group:
         records = self._admin.count_records(ranges) if ranges else {}
         return {name: Lag(*ranges[name], records[name]) for name in existing}
 
-    def jobs(self) -> dict[TopicPartition, JobCounts]:
-        """Count a queue's waiting, locked and failed jobs.
+    def jobs(self) -> dict[TopicPartition, QueueMessageCounts]:
+        """Count a queue's waiting, locked and failed messages.
 
         Returns
         -------
-        dict of TopicPartition to JobCounts
-            The job counts for each partition.
+        dict of TopicPartition to QueueMessageCounts
+            The message counts for each partition.
 
         Raises
         ------
@@ -162,11 +162,11 @@ class Group:
         ...     with cluster.queue("emails", group_id="senders") as queue:
         ...         _ = queue.next().reject()
         ...     cluster.group("senders").jobs()["emails", 0]
-        JobCounts(start=1, lag=2, waiting=2, locked=0, given_up=1)
+        QueueMessageCounts(start=1, lag=2, waiting=2, locked=0, given_up=1)
         """
         return self._admin.count_jobs(self._group_id)
 
-    def redrive(self, dead_letter: TopicName) -> Redriven:
+    def redrive(self, dead_letter: TopicName) -> RedriveResult:
         """Resend the group's dead-letter records to their original partitions.
 
         Each record is sent once, with progress tracked in the consumer group `GROUP.redrive`. The records
@@ -179,19 +179,19 @@ class Group:
 
         Returns
         -------
-        Redriven
+        RedriveResult
             The number of records sent and skipped.
         """
         return self._admin.redrive(self._group_id, dead_letter)
 
-    def _lag_of(self, jobs: dict[TopicPartition, JobCounts]) -> dict[TopicPartition, Lag]:
+    def _lag_of(self, jobs: dict[TopicPartition, QueueMessageCounts]) -> dict[TopicPartition, Lag]:
         ends = self._admin.latest_offsets(list(jobs)) if jobs else {}
         return {name: Lag(counts.start, ends[name], counts.lag) for name, counts in jobs.items()}
 
     def _fetch_summary(
         self,
-    ) -> tuple[GroupDescription, dict[TopicPartition, Lag], dict[TopicPartition, JobCounts] | None]:
-        """Return the group's description, its lag, and its job counts if it is a share group."""
+    ) -> tuple[GroupDescription, dict[TopicPartition, Lag], dict[TopicPartition, QueueMessageCounts] | None]:
+        """Return the group's description, its lag, and its message counts if it is a share group."""
         described = self.describe()
         if described.protocol_type != "share":
             return described, self._lag(for_display=True), None
@@ -208,7 +208,10 @@ class Group:
             return f"Group '{self._group_id}': {error}"
 
     def _sentence(
-        self, described: GroupDescription, lag: dict[TopicPartition, Lag], jobs: dict[TopicPartition, JobCounts] | None
+        self,
+        described: GroupDescription,
+        lag: dict[TopicPartition, Lag],
+        jobs: dict[TopicPartition, QueueMessageCounts] | None,
     ) -> str:
         members, partitions = len(described.members), len(lag)
         behind = sum(partition_lag.records for partition_lag in lag.values())

@@ -124,7 +124,6 @@ class Stream:
         return self._native.end_offsets()
 
     end_offsets = latest_offsets
-    """Alias for `latest_offsets`."""
 
     def seek(self, offsets: Mapping[int, int] | Mapping[str, int]) -> None:
         """Seek to the given offsets, for example to reprocess records after an aborted transaction.

@@ -110,7 +110,7 @@ Settings: TypeAlias = Configs | PathName
 Format: TypeAlias = Literal["binary", "text", "utf8", "int16", "int32", "int64", "float32", "float64"]
 """A scalar format for decoding keys or values.
 
-Numbers are big-endian, as written by Kafka's serializers. `"utf8"` is an alias for `"text"`.
+Numbers are big-endian, as written by Kafka's serializers.
 """
 
 
@@ -190,7 +190,7 @@ ValueFormat: TypeAlias = Literal["json", "json-schema", "avro", "protobuf"]
 
 
 KeyReading: TypeAlias = Format | Literal["auto", "json", "schema", "avro", "protobuf", "json-schema"]
-"""A format for decoding keys. `"avro"`, `"protobuf"` and `"json-schema"` are aliases for `"schema"`."""
+"""A format for decoding keys."""
 
 ValueReading: TypeAlias = KeyReading | Literal["debezium"]
 """A format for decoding values."""

@@ -184,7 +184,7 @@ def test_a_queue_gives_each_job_to_one_worker() -> None:
         send(cluster, "emails", *map(str, range(20)))
         done: list[int] = []
 
-        def work(job: sl.Job) -> None:
+        def work(job: sl.QueueMessage) -> None:
             done.append(int(job.value))
             if len(done) == 20:
                 queue.stop()

@@ -63,7 +63,7 @@ def _stop_all() -> None:
 
 
 class Run(Generic[StatusT]):
-    """A job running in a background thread, as returned by `start`. `LivePipeline` is an alias.
+    """A job running in a background thread, as returned by `start`.
 
     The job runs until you call `stop()` or leave the ``with`` block. If the job fails, every method raises its error. A
     notebook displays the job's newest rows, throughput and lag, and keeps them current.

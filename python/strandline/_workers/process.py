@@ -26,7 +26,7 @@ if TYPE_CHECKING:
 
     from strandline._strandline import Consumer
     from strandline.scan import Progress
-    from strandline.types import CommittedOffset, Worked
+    from strandline.types import CommittedOffset, ProcessResult
 
     _Order: TypeAlias = Literal["key", "partition", "none"]
     _Change: TypeAlias = Literal["assigned", "revoked", "lost"]
@@ -334,7 +334,7 @@ def process(
     backoff: float,
     dead_letter: str | None,
     progress: Progress,
-) -> Worked:
+) -> ProcessResult:
     """See `Consumer.process`."""
     processor = Processor(consumer, Rules(handler, workers, retries, backoff), order)
     return processor.run(dead_letter, consumer._producer, progress, "messages", "messages")
@@ -350,7 +350,7 @@ async def process_later(
     backoff: float,
     dead_letter: str | None,
     progress: Progress,
-) -> Worked:
+) -> ProcessResult:
     """See `AsyncConsumer.process`."""
     processor = Processor(consumer, Rules(handler, workers, retries, backoff), order)
     return await processor.run_later(dead_letter, consumer._producer, progress, "messages", "messages")

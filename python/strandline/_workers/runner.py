@@ -15,7 +15,7 @@ from strandline._workers.dead_letters import DeadLetters
 from strandline._workers.pool import Tasks, Threads
 from strandline._workers.reporting import HandlerWait
 from strandline._workers.schedule import M
-from strandline.types import Worked
+from strandline.types import ProcessResult
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
@@ -80,7 +80,9 @@ class Runner(Generic[M]):
         """Classify a message after its final attempt: `True` for done, `False` for failed, `None` for neither."""
         return is_done
 
-    def run(self, dead_letter: str | None, producer: Callable[[], Any], progress: Progress, *names: str) -> Worked:
+    def run(
+        self, dead_letter: str | None, producer: Callable[[], Any], progress: Progress, *names: str
+    ) -> ProcessResult:
         """Run the loop with threads. `names` are the progress bar's label and unit."""
         supervisor = self.supervisor or Supervisor(self.control, self._watch)
         with terminable(self.control), _closing_clients(self.control):
@@ -90,11 +92,11 @@ class Runner(Generic[M]):
                     supervisor.run(self._loop)
             finally:
                 complete(self._close())
-        return Worked(self.pool.done, self.pool.failed)
+        return ProcessResult(self.pool.done, self.pool.failed)
 
     async def run_later(
         self, dead_letter: str | None, producer: Callable[[], Any], progress: Progress, *names: str
-    ) -> Worked:
+    ) -> ProcessResult:
         """Run the loop with asyncio tasks."""
         with terminable(self.control), _closing_clients(self.control):
             try:
@@ -108,7 +110,7 @@ class Runner(Generic[M]):
                 await self._close()
         if self.control.error is not None:
             raise self.control.error
-        return Worked(self.pool.done, self.pool.failed)
+        return ProcessResult(self.pool.done, self.pool.failed)
 
     def _watch(self) -> None:
         """Log a slow shutdown. This runs outside the loop, which may be blocked in a request."""

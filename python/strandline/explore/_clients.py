@@ -157,6 +157,6 @@ def install() -> None:
     _watch(_strandline.Consumer, "poll", "_poll", "__next__")
     _watch(_strandline.AsyncConsumer, "poll", "_poll", "__anext__")
     _watch(_strandline.NativeQueue, "next", "next_later")
-    _watch(_strandline.NativeJobs, "__next__")
-    _watch(_strandline.NativeAsyncJobs, "__anext__")
+    _watch(_strandline.NativeQueueMessages, "__next__")
+    _watch(_strandline.NativeAsyncQueueMessages, "__anext__")
     _watch(_strandline.NativeStream, "next")

@@ -7,9 +7,9 @@ Examples
 ...     with cluster.producer() as producer:
 ...         for name in ("ada", "grace", "edith"):
 ...             _ = producer.send("emails", name)
-...     for job in cluster.queue("emails", group_id="senders", acknowledgement="explicit", idle_timeout=1):
-...         with job:
-...             print("to", job.value.decode())
+...     for message in cluster.queue("emails", group_id="senders", acknowledgement="explicit", idle_timeout=1):
+...         with message:
+...             print("to", message.value.decode())
 to ada
 to grace
 to edith
@@ -29,31 +29,31 @@ if TYPE_CHECKING:
 
     from typing_extensions import Self
 
-    from strandline._strandline import Job, NativeQueue
-    from strandline.queue._runner import JobRunner
+    from strandline._strandline import NativeQueue, QueueMessage
+    from strandline.queue._runner import QueueRunner
     from strandline.scan import Progress
-    from strandline.types import Worked
+    from strandline.types import ProcessResult
     from strandline.typing import Duration, TopicName
 
 __all__ = ["AsyncQueue", "Queue"]
 
-# How long `close` waits for the in-flight jobs of `process`, in seconds.
+# How long `close` waits for the in-flight messages of `process`, in seconds.
 _CLOSE_TIMEOUT = 30.0
 
 
 class Counts(NamedTuple):
-    """The number of jobs that a queue has acknowledged, by outcome.
+    """The number of messages that a queue has acknowledged, by outcome.
 
     Attributes
     ----------
     accepted : int
-        Jobs marked as successfully processed.
+        Messages marked as successfully processed.
     released : int
-        Jobs returned for redelivery.
+        Messages returned for redelivery.
     rejected : int
-        Jobs marked as permanently failed.
+        Messages marked as permanently failed.
     late : int
-        Acknowledgements that came too late for the broker to apply. These jobs may be redelivered.
+        Acknowledgements that came too late for the broker to apply. These messages may be redelivered.
     """
 
     accepted: int
@@ -70,7 +70,7 @@ class _Base:
     def __init__(self, native: NativeQueue) -> None:
         """Wrap the result of `Cluster.queue`."""
         self._native = native
-        self._runner: JobRunner | None = None
+        self._runner: QueueRunner | None = None
 
     @property
     def topics(self) -> list[str]:
@@ -84,33 +84,33 @@ class _Base:
 
     @property
     def counts(self) -> Counts:
-        """The number of jobs that this queue has accepted, released, rejected or acknowledged too late."""
+        """The number of messages that this queue has accepted, released, rejected or acknowledged too late."""
         return Counts(*self._native.counts)
 
     def stop(self) -> None:
-        """Stop iteration and `process` once in-flight jobs finish. Safe to call from any thread."""
+        """Stop iteration and `process` once in-flight messages finish. Safe to call from any thread."""
         self._native.stop()
         if self._runner is not None:
             self._runner.control.stop()
 
-    def _begin(self, handler: Callable[[Job], object], *numbers: Any, is_async: bool) -> JobRunner:
+    def _begin(self, handler: Callable[[QueueMessage], object], *numbers: Any, is_async: bool) -> QueueRunner:
         """Create the runner for a `process` call. `numbers` are the worker count, retry count and backoff."""
         # Import lazily, because the worker modules take longer to load than the rest of the package.
         from strandline._workers.pool import Rules
-        from strandline.queue._runner import JobRunner
+        from strandline.queue._runner import QueueRunner
 
         if self._runner is not None and self._runner.has_begun and not self._runner.ended.is_set():
             error_message = (
                 f"process is already running on {self!r}: give that call more workers, or create another queue"
             )
             raise InvalidRequestError(error_message)
-        self._runner = JobRunner(self._native, Rules(handler, *numbers), is_async=is_async)
+        self._runner = QueueRunner(self._native, Rules(handler, *numbers), is_async=is_async)
         return self._runner
 
     def _hand_back(self) -> None:
-        """Return unacknowledged jobs to the group before `close`.
+        """Return unacknowledged messages to the group before `close`.
 
-        Skip this while an `Exception` is being handled, because one of the jobs may have caused it.
+        Skip this while an `Exception` is being handled, because one of the messages may have caused it.
         """
         error = sys.exc_info()[1]
         if error is None:
@@ -130,27 +130,27 @@ class Queue(_Base):
     4.2 or later.
 
     All group members read from all partitions. Each message is locked for one member until it is
-    accepted, released or rejected, so a slow job does not block the others.
+    accepted, released or rejected, so a slow message does not block the others.
 
-    To handle jobs, call `process`, or create the queue with `acknowledgement="explicit"` and wrap the
-    loop body in `with job:`. If the body raises an exception, the job is released for redelivery.
-    Multiple threads can iterate over the same queue, and Ctrl-C interrupts the wait for a job.
+    To handle messages, call `process`, or create the queue with `acknowledgement="explicit"` and wrap the
+    loop body in `with message:`. If the body raises an exception, the message is released for redelivery.
+    Multiple threads can iterate over the same queue, and Ctrl-C interrupts the wait for a message.
 
-    With the default implicit acknowledgement, the current job is accepted when the loop advances or
-    exits through `break` or `return`, even if your code has not finished processing the job. If the
-    loop exits in any other way, the job is released.
+    With the default implicit acknowledgement, the current message is accepted when the loop advances or
+    exits through `break` or `return`, even if your code has not finished processing the message. If the
+    loop exits in any other way, the message is released.
     """
 
     __slots__ = ()
 
-    def __iter__(self) -> Iterator[Job]:
-        """Return an iterator that waits for jobs."""
+    def __iter__(self) -> Iterator[QueueMessage]:
+        """Return an iterator that waits for messages."""
         return self._native.jobs()
 
-    def next(self, timeout: Duration | None = None) -> Job | None:
-        """Wait for the next job.
+    def next(self, timeout: Duration | None = None) -> QueueMessage | None:
+        """Wait for the next message.
 
-        You must accept, release or reject the job. If you discard it without doing so, it is released.
+        You must accept, release or reject the message. If you discard it without doing so, it is released.
 
         Parameters
         ----------
@@ -160,60 +160,60 @@ class Queue(_Base):
 
         Returns
         -------
-        Job or None
-            The job, or `None` if the timeout expired or the queue was stopped or closed.
+        QueueMessage or None
+            The message, or `None` if the timeout expired or the queue was stopped or closed.
         """
         return self._native.next(timeout)
 
     def process(
         self,
-        handler: Callable[[Job], object],
+        handler: Callable[[QueueMessage], object],
         *,
         workers: int = 1,
         retries: int = 5,
         backoff: Duration = 1.0,
         dead_letter: TopicName | None = None,
         progress: Progress = False,
-    ) -> Worked:
-        """Process jobs in a thread pool until stopped, then close the queue.
+    ) -> ProcessResult:
+        """Process messages in a thread pool until stopped, then close the queue.
 
-        A job is accepted when `handler` returns, unless the handler has already acknowledged it. If the
-        handler raises an exception, the job is retried. After the last retry, it is sent to `dead_letter`,
-        or rejected if there is no dead-letter topic.
+        A message is accepted when `handler` returns, unless the handler has already acknowledged it. If the
+        handler raises an exception, the message is retried. After the last retry, it is sent to
+        `dead_letter`, or rejected if there is no dead-letter topic.
 
-        On Ctrl-C, SIGTERM, `stop` or `close`, in-flight jobs finish, and the rest are returned to the group
-        without increasing their delivery count. A second Ctrl-C returns the in-flight jobs too, without
-        waiting.
+        On Ctrl-C, SIGTERM, `stop` or `close`, in-flight messages finish, and the rest are returned to the
+        group without increasing their delivery count. A second Ctrl-C returns the in-flight messages too,
+        without waiting.
 
         Parameters
         ----------
         handler : callable
-            Function to call with each `Job`. Passing an `async` function raises `TypeError`; use
+            Function to call with each `QueueMessage`. Passing an `async` function raises `TypeError`; use
             `AsyncQueue.process` instead.
         workers : int, default 1
             Number of worker threads.
         retries : int, default 5
-            Maximum number of retries for a failed job.
+            Maximum number of retries for a failed message.
         backoff : float, str or timedelta, default 1.0
             Delay before the first retry, in seconds. The delay doubles with each retry, up to one minute.
         dead_letter : str or Topic, optional
-            Dead-letter topic for jobs that exhaust their retries, are rejected, or reach the group's
-            delivery limit. The `__dlq.errors.*` headers record each job's origin and error.
+            Dead-letter topic for messages that exhaust their retries, are rejected, or reach the group's
+            delivery limit. The `__dlq.errors.*` headers record each message's origin and error.
         progress : bool or callable, default False
             Pass `True` to show a tqdm progress bar, or a function to be called as `progress(done, failed)`
-            after each job.
+            after each message.
 
         Returns
         -------
-        Worked
-            The number of jobs that succeeded (`done`) and that exhausted their retries or were rejected
-            (`failed`). Released jobs are not counted.
+        ProcessResult
+            The number of messages that succeeded (`done`) and that exhausted their retries or were rejected
+            (`failed`). Released messages are not counted.
 
         Examples
         --------
         >>> import strandline as sl
-        >>> def send(job):
-        ...     if b"@" not in job.value:
+        >>> def send(message):
+        ...     if b"@" not in message.value:
         ...         raise ValueError("no address")
         >>> with sl.Cluster() as cluster:
         ...     with cluster.producer() as producer:
@@ -223,7 +223,7 @@ class Queue(_Base):
         ...     queue.process(send, workers=4, retries=1, backoff=0.1, dead_letter="emails.failed")
         ...     [failed] = cluster.consumer("emails.failed", start="earliest", stop_at_end=True)
         ...     failed.value, dict(failed.headers)["__dlq.errors.message"]
-        Worked(done=2, failed=1)
+        ProcessResult(done=2, failed=1)
         (b'grace', b"ValueError('no address')")
         """
         dead_letter = None if dead_letter is None else convert.topic("dead_letter", dead_letter)
@@ -231,12 +231,11 @@ class Queue(_Base):
         return runner.run(dead_letter, self._native.producer, progress, ", ".join(self.topics), "jobs")
 
     run = process
-    """Alias for `process`."""
 
     def close(self) -> None:
-        """Send pending acknowledgements, return unfinished jobs and leave the group.
+        """Send pending acknowledgements, return unfinished messages and leave the group.
 
-        During `process`, this first waits up to 30 seconds for in-flight jobs. Calling this method again
+        During `process`, this first waits up to 30 seconds for in-flight messages. Calling this method again
         has no effect.
         """
         if (runner := self._runner) is not None and runner.has_begun:
@@ -265,7 +264,7 @@ class AsyncQueue(_Base):
     """The asyncio version of `Queue`.
 
     Create one with `Cluster.async_queue` or `Client.async_queue`, and iterate with `async for`.
-    Cancelling a task that is waiting for a job never loses the job.
+    Cancelling a task that is waiting for a message never loses the message.
 
     Examples
     --------
@@ -274,23 +273,23 @@ class AsyncQueue(_Base):
     >>> async def main():
     ...     async with sl.Cluster() as cluster, cluster.async_producer() as producer:
     ...         await producer.send("emails", "ada")
-    ...         async for job in cluster.async_queue("emails", group_id="senders", acknowledgement="explicit"):
-    ...             with job:
-    ...                 return job.value
+    ...         async for message in cluster.async_queue("emails", group_id="senders", acknowledgement="explicit"):
+    ...             with message:
+    ...                 return message.value
     >>> asyncio.run(main())
     b'ada'
     """
 
     __slots__ = ()
 
-    def __aiter__(self) -> AsyncIterator[Job]:
-        """Return an iterator that waits for jobs."""
+    def __aiter__(self) -> AsyncIterator[QueueMessage]:
+        """Return an iterator that waits for messages."""
         return self._native.jobs_later()
 
-    async def next(self, timeout: Duration | None = None) -> Job | None:
-        """Wait for the next job.
+    async def next(self, timeout: Duration | None = None) -> QueueMessage | None:
+        """Wait for the next message.
 
-        You must accept, release or reject the job. If you discard it without doing so, it is released.
+        You must accept, release or reject the message. If you discard it without doing so, it is released.
 
         Parameters
         ----------
@@ -300,49 +299,49 @@ class AsyncQueue(_Base):
 
         Returns
         -------
-        Job or None
-            The job, or `None` if the timeout expired or the queue was stopped or closed.
+        QueueMessage or None
+            The message, or `None` if the timeout expired or the queue was stopped or closed.
         """
         return await self._native.next_later(timeout)
 
     async def process(
         self,
-        handler: Callable[[Job], Awaitable[object]],
+        handler: Callable[[QueueMessage], Awaitable[object]],
         *,
         workers: int = 1,
         retries: int = 5,
         backoff: Duration = 1.0,
         dead_letter: TopicName | None = None,
         progress: Progress = False,
-    ) -> Worked:
-        """Process jobs concurrently until stopped, then close the queue.
+    ) -> ProcessResult:
+        """Process messages concurrently until stopped, then close the queue.
 
-        On SIGTERM, `stop` or `close`, in-flight jobs finish first. Cancelling the calling task, for example
-        with Ctrl-C, cancels the running handlers and returns their jobs to the group.
+        On SIGTERM, `stop` or `close`, in-flight messages finish first. Cancelling the calling task, for
+        example with Ctrl-C, cancels the running handlers and returns their messages to the group.
 
         Parameters
         ----------
         handler : callable
-            Coroutine function to await with each `Job`. A regular function also works, but blocks the event
+            Coroutine function to await with each `QueueMessage`. A regular function also works, but blocks the event
             loop.
         workers : int, default 1
-            Maximum number of jobs to process concurrently.
+            Maximum number of messages to process concurrently.
         retries : int, default 5
-            Maximum number of retries for a failed job.
+            Maximum number of retries for a failed message.
         backoff : float, str or timedelta, default 1.0
             Delay before the first retry, in seconds. The delay doubles with each retry, up to one minute.
         dead_letter : str or Topic, optional
-            Dead-letter topic for jobs that exhaust their retries, are rejected, or reach the group's
-            delivery limit. The `__dlq.errors.*` headers record each job's origin and error.
+            Dead-letter topic for messages that exhaust their retries, are rejected, or reach the group's
+            delivery limit. The `__dlq.errors.*` headers record each message's origin and error.
         progress : bool or callable, default False
             Pass `True` to show a tqdm progress bar, or a function to be called as `progress(done, failed)`
-            after each job.
+            after each message.
 
         Returns
         -------
-        Worked
-            The number of jobs that succeeded (`done`) and that exhausted their retries or were rejected
-            (`failed`). Released jobs are not counted.
+        ProcessResult
+            The number of messages that succeeded (`done`) and that exhausted their retries or were rejected
+            (`failed`). Released messages are not counted.
         """
         dead_letter = None if dead_letter is None else convert.topic("dead_letter", dead_letter)
         runner = self._begin(handler, workers, retries, convert.seconds("backoff", backoff), is_async=True)
@@ -351,12 +350,11 @@ class AsyncQueue(_Base):
         )
 
     run = process
-    """Alias for `process`."""
 
     async def close(self) -> None:
-        """Send pending acknowledgements, return unfinished jobs and leave the group.
+        """Send pending acknowledgements, return unfinished messages and leave the group.
 
-        During `process`, this first waits up to 30 seconds for in-flight jobs. Calling this method again
+        During `process`, this first waits up to 30 seconds for in-flight messages. Calling this method again
         has no effect.
         """
         if (runner := self._runner) is not None and runner.has_begun:

@@ -1,7 +1,7 @@
-"""Detects whether an implicitly acknowledging loop finished its last job. Called by queue iterators.
+"""Detects whether an implicitly acknowledging loop finished its last message. Called by queue iterators.
 
 Python does not tell an iterator why its loop ended, but the bytecode instruction that drops the iterator reveals the
-reason. If that instruction is unrecognized, or the Python version is untested, the job is released.
+reason. If that instruction is unrecognized, or the Python version is untested, the message is released.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterator
     from types import CodeType, FrameType
 
-    from strandline._strandline import Job
+    from strandline._strandline import QueueMessage
 
 LOG = logging.getLogger("strandline")
 # Bytecode differs between versions, so add a version only after the loop tests have passed on it.
@@ -42,8 +42,8 @@ def advise(group_id: str) -> None:
         )
 
 
-def warn(job: Job) -> None:
-    """Log that the last job of a loop is not accepted."""
+def warn(job: QueueMessage) -> None:
+    """Log that the last message of a loop is not accepted."""
     LOG.warning(
         "%s-%s at offset %s is not accepted, because its loop has ended and may not have finished it (delivery %s): %s",
         *(job.topic, job.partition, job.offset, job.deliveries, _ADVICE),
@@ -51,30 +51,30 @@ def warn(job: Job) -> None:
 
 
 class _Caller(NamedTuple):
-    """A bytecode instruction that requested a job.
+    """A bytecode instruction that requested a message.
 
     It stores no frame, because a frame would keep the iterator alive.
     """
 
     code: CodeType
     offset: int
-    # Whether the caller receives the job through a generator, which hides the caller's exceptions from the queue.
+    # Whether the caller receives the message through a generator, which hides the caller's exceptions from the queue.
     is_hidden: bool
 
 
 class Loop:
-    """The code that is requesting jobs from a queue's iterator."""
+    """The code that is requesting messages from a queue's iterator."""
 
     def __init__(self) -> None:
-        """Record the instructions that are waiting for the job."""
+        """Record the instructions that are waiting for the message."""
         self._callers: list[_Caller] = []
         is_hidden = False
         for frame in _chain(sys._getframe().f_back) if IS_TESTED else ():
             self._callers.append(_Caller(frame.f_code, frame.f_lasti, is_hidden))
             is_hidden = is_hidden or bool(frame.f_code.co_flags & _GENERATORS)
 
-    def has_finished(self, job: Job) -> bool:
-        """Return whether the iterator is being dropped by a `break`, a `return`, or the iteration after this job."""
+    def has_finished(self, job: QueueMessage) -> bool:
+        """Return whether the iterator is being dropped by a `break`, a `return`, or the next iteration."""
         for frame in _chain(sys._getframe().f_back) if self._callers else ():
             instructions, current = _at(frame.f_code, frame.f_lasti)
             # If a generator is being closed, the reason is found in its caller's frame.
@@ -83,7 +83,7 @@ class Loop:
         return False
 
     def is_in_call(self) -> bool:
-        """Return whether the call that requested the job is also dropping the iterator, as in `next(iter(queue))`."""
+        """Return whether the call that requested the message also drops the iterator, as in `next(iter(queue))`."""
         frame = sys._getframe().f_back
         if frame is None or not self._callers or self._callers[0].code is not frame.f_code:
             return False
@@ -100,15 +100,15 @@ def _chain(frame: FrameType | None) -> Iterator[FrameType]:
         frame = frame.f_back
 
 
-def _has_finished(caller: _Caller, frame: FrameType, job: Job) -> bool:
+def _has_finished(caller: _Caller, frame: FrameType, job: QueueMessage) -> bool:
     """Return whether the frame is at a `break` or `return` in the caller's loop, or at its next iteration."""
     (steps, asked), (_, now) = _at(caller.code, caller.offset), _at(caller.code, frame.f_lasti)
     if steps[asked].opname == "FOR_ITER":
         # Since Python 3.12, an exhausted loop jumps to an `END_FOR`, and may drop its iterator after that.
         ends = [step.offset for step in steps[now - 1 : now + 1] if step.opname == "END_FOR"]
         if now == asked or steps[asked].argval in ends:
-            # A wrapper ended the loop. `islice` does so after the job was processed, but `takewhile` does so before the
-            # body receives the job.
+            # A wrapper ended the loop. `islice` does so after the message was processed, but `takewhile` does so before
+            # the body receives the message.
             return not caller.is_hidden and _has_variable(frame, job) and not _is_collecting()
     elif not any(step.opname == "GET_ANEXT" for step in steps[max(asked - 3, 0) : asked]):
         return False
@@ -118,8 +118,8 @@ def _has_finished(caller: _Caller, frame: FrameType, job: Job) -> bool:
     return _line(caller.code, frame.f_lasti) >= _line(caller.code, caller.offset)
 
 
-def _has_variable(frame: FrameType, job: Job) -> bool:
-    """Return whether a local variable of the frame holds the job, directly or in a tuple."""
+def _has_variable(frame: FrameType, job: QueueMessage) -> bool:
+    """Return whether a local variable of the frame holds the message, directly or in a tuple."""
     values = list(frame.f_locals.values())
     return any(item is job for value in values for item in (value if type(value) is tuple else (value,)))
 

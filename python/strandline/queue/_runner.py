@@ -1,11 +1,11 @@
-"""Implements `Queue.process` and `AsyncQueue.process`: runs handlers, and acknowledges each job by its outcome.
+"""Implements `Queue.process` and `AsyncQueue.process`: runs handlers, and acknowledges each message by its outcome.
 
-The native queue holds each job's lock until the job is acknowledged, and returns all remaining jobs on shutdown.
+The native queue keeps each message locked until it is acknowledged, and returns all remaining messages on shutdown.
 
-A job that crashes the process cannot be detected directly, but each crash uses up one of its delivery attempts. Once
-half of them are used, the job runs in isolation, including all its retries, so that neither it nor other jobs lose
-deliveries to each other's crashes. On its last delivery, the job is dead-lettered without running, because the group
-would discard it after another crash.
+A message that crashes the process cannot be detected directly, but each crash uses up one of its delivery attempts.
+Once half of them are used, the message runs in isolation, including all its retries, so that neither it nor other
+messages lose deliveries to each other's crashes. On its last delivery, the message is dead-lettered without running,
+because the group would discard it after another crash.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from contextlib import suppress
 from typing import TYPE_CHECKING
 
 from strandline._base.clock import monotonic
-from strandline._strandline import Job
+from strandline._strandline import QueueMessage
 from strandline._workers.control import TICK, Control
 from strandline._workers.runner import Runner
 from strandline.errors import ClosedError, InvalidRequestError
@@ -29,7 +29,7 @@ if TYPE_CHECKING:
 LOG = logging.getLogger("strandline")
 
 
-class JobRunner(Runner[Job]):
+class QueueRunner(Runner[QueueMessage]):
     """One call of `process` on a queue."""
 
     def __init__(self, native: NativeQueue, rules: Rules, *, is_async: bool) -> None:
@@ -38,14 +38,14 @@ class JobRunner(Runner[Job]):
         self.native = native
         self.group_id = native.names[1]
         self.has_begun = False
-        # Outcomes of jobs that their handlers released (`None`) or rejected (`False`), keyed by `id(job)` until they
-        # are counted.
+        # Outcomes of messages that their handlers released (`None`) or rejected (`False`), keyed by `id(job)` until
+        # they are counted.
         self._declined: dict[int, bool | None] = {}
-        # Set when no jobs are in flight anymore.
+        # Set when no messages are in flight anymore.
         self.ended = threading.Event()
 
     async def feed(self) -> None:
-        """Feed jobs to the pool until the queue is idle and all jobs are done."""
+        """Feed messages to the pool until the queue is idle and all messages are done."""
         native, pool, control = self.native, self.pool, self.control
         self.has_begun = True
         native.begin_run(self.dead_letters is not None)
@@ -58,7 +58,7 @@ class JobRunner(Runner[Job]):
             elif (job := await native.next_later(None) if pool.is_async else native.next(None)) is None:
                 if native.ended or pool.is_idle():
                     break
-                # The broker does not lock jobs far beyond a slow job, so more may arrive once that job finishes.
+                # The broker does not lock messages far beyond a slow one, so more may arrive once it finishes.
                 while not native.ended and not await pool.wait(pool.is_idle):
                     await self._rescue()
             elif job._is_last and self.dead_letters is not None:
@@ -77,7 +77,7 @@ class JobRunner(Runner[Job]):
         await self._rescue()
 
     def detach(self) -> None:
-        """Return the unacknowledged jobs to the group."""
+        """Return the unacknowledged messages to the group."""
         self.native.hand_back()
         self.ended.set()
 
@@ -90,42 +90,42 @@ class JobRunner(Runner[Job]):
             self.native.close()
 
     async def wait_later(self, seconds: float) -> None:
-        """Wait until no jobs are in flight. Can be awaited from any event loop."""
+        """Wait until no messages are in flight. Can be awaited from any event loop."""
         deadline = monotonic() + seconds
         while not self.ended.is_set() and monotonic() < deadline:
             await asyncio.sleep(TICK / 10)
 
-    async def _wait_for(self, job: Job) -> None:
-        """Fetch no other job until this one is acknowledged. A crash during its backoff would cost it a delivery."""
+    async def _wait_for(self, job: QueueMessage) -> None:
+        """Fetch nothing until this message is acknowledged. A crash during its backoff would cost it a delivery."""
         while not self.native.ended and not await self.pool.wait(lambda: job.decided or self.control.is_stopping):
             await self._rescue()
 
     async def _rescue(self) -> None:
-        """Dead-letter any prefetched jobs that are on their last delivery."""
+        """Dead-letter any prefetched messages that are on their last delivery."""
         while self.dead_letters is not None and not self.control.is_abandoned and (job := self.native.take_last()):
             await self._give_up_untried(job)
 
-    async def _give_up_untried(self, job: Job) -> None:
+    async def _give_up_untried(self, job: QueueMessage) -> None:
         reason = f"delivered {job.deliveries} times: its workers have crashed, lost its lock, or released it"
         await self._write_letter(job, reason)
         LOG.warning("%s-%s at offset %s was dead-lettered after being %s", job.topic, job.partition, job.offset, reason)
         self.pool.count_failed()
 
-    async def _write_letter(self, job: Job, reason: Exception | str) -> None:
+    async def _write_letter(self, job: QueueMessage, reason: Exception | str) -> None:
         if self.dead_letters is not None:
             await self.dead_letters.write(job, self.group_id, job.deliveries, reason)
             job._dead_lettered()
 
-    def is_decided(self, job: Job) -> bool:
-        """Return whether the handler has accepted, released or rejected the job."""
+    def is_decided(self, job: QueueMessage) -> bool:
+        """Return whether the handler has accepted, released or rejected the message."""
         return job.decided
 
-    def counts_as(self, job: Job, *, is_done: bool) -> bool | None:
-        """Classify a job: `True` for done, `False` for failed, `None` if its handler released it."""
+    def counts_as(self, job: QueueMessage, *, is_done: bool) -> bool | None:
+        """Classify a message: `True` for done, `False` for failed, `None` if its handler released it."""
         return self._declined.pop(id(job), is_done)
 
-    def _note_decision(self, job: Job) -> None:
-        """Record how the handler acknowledged a job, by probing: a job only allows the same acknowledgement again."""
+    def _note_decision(self, job: QueueMessage) -> None:
+        """Record how the handler acknowledged a message, by probing: only the same acknowledgement can be repeated."""
         with suppress(InvalidRequestError):
             job.accept()
             return
@@ -136,25 +136,25 @@ class JobRunner(Runner[Job]):
         else:
             self._declined[id(job)] = False
 
-    async def is_committed(self, _job: Job) -> bool:
-        """Return `False`, because jobs are never acknowledged in a transaction."""
+    async def is_committed(self, _job: QueueMessage) -> bool:
+        """Return `False`, because messages are never acknowledged in a transaction."""
         return False
 
-    def finish(self, job: Job) -> bool:
-        """Accept a job unless its handler acknowledged it. Return `False` if a rejected job must be dead-lettered."""
+    def finish(self, job: QueueMessage) -> bool:
+        """Accept a message unless its handler acknowledged it. Return `False` if it awaits dead-lettering."""
         if job.decided:
             self._note_decision(job)
             return not job._awaits_letter
         job.accept()
         return True
 
-    async def give_up(self, job: Job, error: Exception | None, _tries: int) -> None:
-        """Write a job to the dead-letter topic, or reject it if no such topic is set."""
+    async def give_up(self, job: QueueMessage, error: Exception | None, _tries: int) -> None:
+        """Write a message to the dead-letter topic, or reject it if no such topic is set."""
         if job.decided and not job._awaits_letter:
             self._note_decision(job)
             return
         if isinstance(error, ClosedError) and self.native.ended:
-            # The client was closed, along with the handler's producer. The job is not at fault, so return it to the
+            # The client was closed, along with the handler's producer. The message is not at fault, so return it to the
             # group.
             raise error
         if self.dead_letters is not None:
@@ -164,8 +164,8 @@ class JobRunner(Runner[Job]):
         place = f"{job.topic}-{job.partition} at offset {job.offset}"
         LOG.warning("%s was rejected because its last attempt failed", place, exc_info=error)
 
-    def crashed(self, job: Job) -> None:
-        """Release a job whose handler terminated the loop, so that it uses up a delivery as it would in a crash."""
+    def crashed(self, job: QueueMessage) -> None:
+        """Release a message whose handler terminated the loop, so that it uses up a delivery as it would in a crash."""
         if not job.decided:
             job.release()
 

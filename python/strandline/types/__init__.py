@@ -20,7 +20,14 @@ from strandline.types._cluster import (
     TopicStatus,
 )
 from strandline.types._doctor import Diagnosis, Finding
-from strandline.types._groups import GroupDescription, GroupListing, GroupMember, JobCounts, Redriven, Worked
+from strandline.types._groups import (
+    GroupDescription,
+    GroupListing,
+    GroupMember,
+    ProcessResult,
+    QueueMessageCounts,
+    RedriveResult,
+)
 from strandline.types._reassignments import BrokerLoad, Move, MovePlan, MoveProgress, Reassignment
 from strandline.types._records import (
     CommittedOffset,
@@ -33,8 +40,11 @@ from strandline.types._records import (
 from strandline.types._security import Acl, DelegationToken, Quota, User
 from strandline.types._transactions import TransactionDescription, TransactionListing
 
+# Aliases, which applications import and existing pickles refer to.
 Broker = BrokerInfo
-"""Alias for `BrokerInfo`."""
+JobCounts = QueueMessageCounts
+Redriven = RedriveResult
+Worked = ProcessResult
 
 __all__ = [
     "Acl",
@@ -58,8 +68,11 @@ __all__ = [
     "OffsetAndTimestamp",
     "PartitionDescription",
     "PartitionStatus",
+    "ProcessResult",
+    "QueueMessageCounts",
     "Quota",
     "Reassignment",
+    "RedriveResult",
     "Redriven",
     "ReplicaSize",
     "SentPartition",

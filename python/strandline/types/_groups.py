@@ -82,23 +82,23 @@ class GroupDescription(NamedTuple):
         return html.group(self)
 
 
-class JobCounts(NamedTuple):
-    """A queue's job counts for one partition, returned by `Group.jobs` and `Admin.count_jobs`.
+class QueueMessageCounts(NamedTuple):
+    """A queue's message counts for one partition, returned by `Group.jobs` and `Admin.count_jobs`.
 
     A count is `None` if the broker does not report it. Apache Kafka reports only `start` and `lag`.
 
     Attributes
     ----------
     start : int
-        Offset of the first unfinished job.
+        Offset of the first unfinished message.
     lag : int or None
-        Number of unfinished jobs, whether waiting or locked.
+        Number of unfinished messages, whether waiting or locked.
     waiting : int or None
-        Number of jobs waiting for a worker.
+        Number of messages waiting for a worker.
     locked : int or None
-        Number of jobs held by a worker.
+        Number of messages held by a worker.
     given_up : int or None
-        Number of jobs that have failed permanently since the partition leader started.
+        Number of messages that have failed permanently since the partition leader started.
     """
 
     start: int
@@ -108,8 +108,8 @@ class JobCounts(NamedTuple):
     given_up: int | None
 
 
-class Worked(NamedTuple):
-    """The result of `Consumer.process` or `Queue.process`. Released jobs are not counted.
+class ProcessResult(NamedTuple):
+    """The result of `Consumer.process` or `Queue.process`. Released messages are not counted.
 
     Attributes
     ----------
@@ -123,7 +123,7 @@ class Worked(NamedTuple):
     failed: int
 
 
-class Redriven(NamedTuple):
+class RedriveResult(NamedTuple):
     """The result of resending dead-letter records with `redrive`.
 
     Attributes

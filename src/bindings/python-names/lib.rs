@@ -89,9 +89,9 @@ names! {
     sql_command = "strandline._sql_command": of_command;
     stream = "strandline.stream": Stream;
     types = "strandline.types": Acl, BrokerInfo, BrokerLoad, ClusterDescription, CommittedOffset, ConfigEntry,
-        DelegationToken, Diagnosis, Finding, GroupDescription, GroupListing, GroupMember, JobCounts, LogDir, Move,
-        MovePlan, MoveProgress, OffsetAndTimestamp, PartitionDescription, PartitionStatus, Quota, Reassignment,
-        Redriven, ReplicaSize, SentPartition, SentTable, TimeSpan, TopicDescription, TopicPartition, TopicStatus,
-        TransactionDescription, TransactionListing, User;
+        DelegationToken, Diagnosis, Finding, GroupDescription, GroupListing, GroupMember, LogDir, Move, MovePlan,
+        MoveProgress, OffsetAndTimestamp, PartitionDescription, PartitionStatus, QueueMessageCounts, Quota,
+        Reassignment, RedriveResult, ReplicaSize, SentPartition, SentTable, TimeSpan, TopicDescription, TopicPartition,
+        TopicStatus, TransactionDescription, TransactionListing, User;
     view = "strandline.view": View;
 }

@@ -33,10 +33,15 @@ pub fn add_classes(module: &Bound<'_, PyModule>) -> PyResult<()> {
     module.add_class::<message::Message>()?;
     module.add_class::<producer::AsyncProducer>()?;
     module.add_class::<producer::Producer>()?;
-    module.add_class::<queue::Job>()?;
-    module.add_class::<queue::NativeAsyncJobs>()?;
-    module.add_class::<queue::NativeJobs>()?;
+    module.add_class::<queue::NativeAsyncQueueMessages>()?;
     module.add_class::<queue::NativeQueue>()?;
+    module.add_class::<queue::NativeQueueMessages>()?;
+    module.add_class::<queue::QueueMessage>()?;
     module.add_class::<transaction::AsyncTransaction>()?;
-    module.add_class::<transaction::Transaction>()
+    module.add_class::<transaction::Transaction>()?;
+
+    // Aliases, which applications may import.
+    module.add("Job", module.getattr("QueueMessage")?)?;
+    module.add("NativeAsyncJobs", module.getattr("NativeAsyncQueueMessages")?)?;
+    module.add("NativeJobs", module.getattr("NativeQueueMessages")?)
 }

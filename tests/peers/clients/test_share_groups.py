@@ -118,7 +118,7 @@ def test_librdkafkas_share_consumers_share_a_partition(bootstrap: str) -> Transc
 def test_our_queue(bootstrap: str) -> Transcript:
     tries: Counter[bytes | None] = Counter()
 
-    def handle(job: sl.Job) -> None:
+    def handle(job: sl.QueueMessage) -> None:
         tries[job.value] += 1
         if job.value == b"7" or (job.value == b"8" and tries[b"8"] < 3):
             raise ValueError(job.value)

@@ -2,9 +2,11 @@
 
 import ast
 import datetime as dt
+import inspect
 import pickle
 import re
 from collections.abc import Callable, Iterator
+from importlib import import_module
 from pathlib import Path
 from typing import Any
 
@@ -14,6 +16,7 @@ import pytest
 
 import strandline as sl
 from strandline import types, typing
+from strandline._base.aliases import _MODULES
 from strandline.explore import ExplorationError
 from strandline.testing import TopicFactory
 from support import ROOT
@@ -35,6 +38,18 @@ MEMBERS = {
     "list_offsets": "committed_offsets",
     "committed": "committed_offsets",
     "partitions": "num_partitions",
+}
+# Aliases that no signature or `older_names` decorator declares, as (alias, preferred name).
+UNDECLARED = {
+    ("isolation", "isolation_level"),
+    # Spark options.
+    ("path", "topic"),
+    ("subscribe", "topic"),
+    # Formats.
+    ('"avro"', '"schema"'),
+    ('"json-schema"', '"schema"'),
+    ('"protobuf"', '"schema"'),
+    ('"utf8"', '"text"'),
 }
 # Sample arguments for the preferred names, and for the other required parameters of the same functions.
 ARGUMENTS: dict[str, Any] = {
@@ -131,7 +146,7 @@ def test_preferred_names_work(tmp_path: Path) -> None:
             assert admin.committed_offsets(group_id="g") == consumer.committed_offsets(first) != {}
         assert admin.list_offsets(group="g") == admin.committed_offsets("g")
         queue = cluster.queue("t", group_id="q", start="earliest")
-        assert queue.process(lambda _: queue.stop()) == sl.Worked(done=1, failed=0)
+        assert queue.process(lambda _: queue.stop()) == sl.ProcessResult(done=1, failed=0)
 
 
 def test_aliases_behave_like_preferred_names(tmp_path: Path) -> None:
@@ -176,7 +191,7 @@ def test_pipeline_accepts_preferred_names(cluster: sl.Cluster, topic: sl.Topic) 
 
 
 @pytest.mark.parametrize(
-    ("call", "sentence"),
+    ("call", "message"),
     [
         (lambda c: c.consumer(start="latest", auto_offset_reset="latest"), "start and auto_offset_reset are aliases"),
         (lambda c: c.consumer(start=5), "start is 5: it must be 'earliest' or 'latest'"),
@@ -225,3 +240,82 @@ def test_broker_info_keeps_legacy_pickle_and_repr(cluster: sl.Cluster) -> None:
     assert pickle.loads(stored) == types.BrokerInfo(1, "h", 2)
     assert repr(types.BrokerInfo(1, "h", 2)) == "Broker(id=1, host='h', port=2, rack=None)"
     assert isinstance(cluster.admin().describe_cluster().brokers[0], types.Broker)
+
+
+@pytest.mark.parametrize(
+    ("module_name", "alias", "preferred"),
+    [
+        ("strandline", "Job", "QueueMessage"),
+        ("strandline", "Worked", "ProcessResult"),
+        ("strandline._strandline", "Job", "QueueMessage"),
+        ("strandline._strandline", "NativeAsyncJobs", "NativeAsyncQueueMessages"),
+        ("strandline._strandline", "NativeJobs", "NativeQueueMessages"),
+        ("strandline.types", "JobCounts", "QueueMessageCounts"),
+        ("strandline.types", "Redriven", "RedriveResult"),
+        ("strandline.types", "Worked", "ProcessResult"),
+    ],
+)
+@pytest.mark.filterwarnings("error")
+def test_queue_class_alias_is_the_same_class(module_name: str, alias: str, preferred: str) -> None:
+    module = import_module(module_name)
+    assert getattr(module, alias) is getattr(module, preferred)
+    assert getattr(module, alias).__name__ == preferred
+    assert {alias, preferred} <= set(module.__all__)
+
+
+@pytest.mark.parametrize(
+    ("stored", "expected"),
+    [
+        (b"\x80\x02cstrandline.types\nWorked\nK\x02K\x01\x86\x81.", types.ProcessResult(done=2, failed=1)),
+        (b"\x80\x02cstrandline.types\nRedriven\nK\x02K\x01\x86\x81.", types.RedriveResult(sent=2, skipped=1)),
+        (
+            b"\x80\x02cstrandline.types\nJobCounts\n(K\x01K\x02NNNt\x81.",
+            types.QueueMessageCounts(1, 2, None, None, None),
+        ),
+    ],
+    ids=["Worked", "Redriven", "JobCounts"],
+)
+def test_pickle_that_names_an_alias_loads(stored: bytes, expected: object) -> None:
+    loaded = pickle.loads(stored)
+    assert type(loaded) is type(expected)
+    assert loaded == expected
+
+
+def test_pickled_reference_to_job_class_loads() -> None:
+    assert pickle.loads(b"\x80\x02cstrandline\nJob\n.") is sl.QueueMessage
+
+
+def class_and_method_aliases() -> Iterator[tuple[str, str]]:
+    """Yield (alias, preferred name) for each public class or Python method that is bound to a second name."""
+    for module_name in ("strandline", "strandline.errors", "strandline.testing", "strandline.types"):
+        module = import_module(module_name)
+        for name in module.__all__:
+            cls = getattr(module, name)
+            if not inspect.isclass(cls):
+                continue
+            if name != cls.__name__:
+                yield name, cls.__name__
+            for member_name, member in vars(cls).items():
+                if inspect.isfunction(member) and not member_name.startswith("_") and member_name != member.__name__:
+                    yield member_name, member.__name__
+
+
+def aliases_in_python_source() -> Iterator[tuple[str, str]]:
+    """Yield (alias, preferred name) for each `strandline_` fixture and each keyword of an `older_names` decorator."""
+    for file in (ROOT / "python" / "pytest_strandline").glob("*.py"):
+        for name in re.findall(r"(?m)^def strandline_(\w+)", file.read_text()):
+            yield f"strandline_{name}", f"kafka_{name}"
+    for file in (ROOT / "python" / "strandline").rglob("*.py"):
+        for keywords in re.findall(r"@older_names\(([^)]*)\)", file.read_text()):
+            yield from re.findall(r'(\w+)="(\w+)"', keywords)
+
+
+def test_alias_table_lists_every_alias_once() -> None:
+    expected = {(alias, preferred) for alias, (preferred, _) in PARAMETERS.items()}
+    expected.update(MEMBERS.items(), _MODULES.items(), UNDECLARED)
+    expected.update(class_and_method_aliases(), aliases_in_python_source())
+
+    page = (ROOT / "docs" / "reference" / "python" / "aliases.md").read_text()
+    rows = re.findall(r"(?m)^\| (\w+) \| `(.+?)` \| `(.+?)` \|", page)
+    assert len(rows) == len(set(rows))
+    assert {(alias, preferred) for _, alias, preferred in rows} == expected

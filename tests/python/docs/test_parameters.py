@@ -25,7 +25,7 @@ INTERNAL_CONSTRUCTORS = {
         "Group",
         "Hits",
         "Jobs",
-        "Job",
+        "QueueMessage",
         "Metrics",
         "Queue",
         "Requests",

@@ -59,7 +59,7 @@ def test_future_returned_by_a_handler_determines_its_outcome(cluster: sl.Cluster
 
 
 def test_future_that_resolves_to_a_coroutine_is_rejected(cluster: sl.Cluster, topic: sl.Topic) -> None:
-    async def work(_: sl.Job) -> None: ...
+    async def work(_: sl.QueueMessage) -> None: ...
 
     with ThreadPoolExecutor() as pool, pytest.raises(TypeError, match="threads cannot await"):
         queue_of(cluster, topic, 1).run(lambda job: pool.submit(work, job))
@@ -67,7 +67,7 @@ def test_future_that_resolves_to_a_coroutine_is_rejected(cluster: sl.Cluster, to
 
 def test_future_returned_by_an_async_handler_is_awaited(cluster: sl.Cluster, topic: sl.Topic) -> None:
     async def main() -> Any:
-        async def work(_: sl.Job) -> Any:
+        async def work(_: sl.QueueMessage) -> Any:
             return pool.submit(int, "no number")
 
         queue = queue_of(cluster, topic, 1, "async_")
@@ -91,7 +91,7 @@ def test_handler_returning_unstarted_awaitable_or_generator_is_rejected(cluster:
         def __await__(self) -> Any:
             yield
 
-    async def wrapped(_: sl.Job) -> Any:
+    async def wrapped(_: sl.QueueMessage) -> Any:
         return (step for step in "abc")
 
     async def main() -> None:
@@ -148,7 +148,7 @@ def test_redelivered_job_runs_in_isolation_through_all_its_retries(
                 job.release()
     tries: list[int] = []
 
-    def handle(job: sl.Job) -> None:
+    def handle(job: sl.QueueMessage) -> None:
         tries.append(job.offset)
         if len(tries) == 1:
             raise LookupError

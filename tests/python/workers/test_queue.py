@@ -56,7 +56,7 @@ def test_loop_accepts_each_job_on_the_next_iteration(cluster: sl.Cluster, jobs: 
 
 
 def test_idle_timeout_ends_iteration_and_run(cluster: sl.Cluster, topic: sl.Topic) -> None:
-    async def main() -> list[sl.Job]:
+    async def main() -> list[sl.QueueMessage]:
         async with cluster.async_queue(topic.name, group_id=topic.name, idle_timeout=0.1) as queue:
             assert await queue.next(0.1) is None
             return [job async for job in queue]
@@ -127,7 +127,7 @@ def test_a_dropped_job_is_released(cluster: sl.Cluster, jobs: sl.Topic) -> None:
     with cluster.queue(jobs.name, group_id="drops") as queue:
         job = queue.next()
         assert isinstance(job, sl.Message)
-        assert repr(job).startswith(f"Job(deliveries=1, topic='{jobs.name}'")
+        assert repr(job).startswith(f"QueueMessage(deliveries=1, topic='{jobs.name}'")
         copy = pickle.loads(pickle.dumps(job))
         assert type(copy) is sl.Message
         assert copy == job
@@ -165,7 +165,7 @@ def test_workers_run_concurrently_and_dead_letter_failed_jobs(cluster: sl.Cluste
     together = threading.Barrier(4, timeout=30)
     reports: list[tuple[int, int]] = []
 
-    def handle(job: sl.Job) -> None:
+    def handle(job: sl.QueueMessage) -> None:
         number = int(job.value)
         tries[number] += 1
         if number < 4:
@@ -197,7 +197,7 @@ def test_stop_lets_in_flight_jobs_finish(cluster: sl.Cluster, jobs: sl.Topic) ->
     queue = cluster.queue(jobs.name, group_id="stops")
     done: list[int] = []
 
-    def handle(job: sl.Job) -> None:
+    def handle(job: sl.QueueMessage) -> None:
         queue.stop()
         control: Any = CURRENT.get()
         until("the loop stops", lambda: control.is_stopping)
@@ -253,7 +253,7 @@ def test_signal_shuts_down_workers_gracefully(cluster: sl.Cluster, jobs: sl.Topi
         process.send_signal(number)
         rest, errors = process.communicate(timeout=60)
     if number == signal.SIGINT:
-        assert (rest, errors, process.returncode) == ("ended\nWorked(done=1, failed=0)\n", "", 0)
+        assert (rest, errors, process.returncode) == ("ended\nProcessResult(done=1, failed=0)\n", "", 0)
     else:
         assert (rest, errors, process.returncode) == ("ended\n", "", -signal.SIGTERM)
     assert left(cluster, jobs, "interrupted") == 9
@@ -285,7 +285,7 @@ def test_async_workers_run_concurrently_and_retry_failed_jobs(run: Run, cluster:
         tries: Counter[int] = Counter()
         waiting = 0
 
-        async def handle(job: sl.Job) -> None:
+        async def handle(job: sl.QueueMessage) -> None:
             nonlocal waiting
             waiting += 1
             await async_until("five jobs are in work", lambda: waiting >= 5)
@@ -308,7 +308,7 @@ def test_a_cancelled_run_releases_its_jobs(run: Run, cluster: sl.Cluster, jobs: 
         group = f"cancelled-{asyncio.get_running_loop().__class__.__module__}"
         began = asyncio.Event()
 
-        async def handle(_job: sl.Job) -> None:
+        async def handle(_job: sl.QueueMessage) -> None:
             began.set()
             await asyncio.Event().wait()
 

@@ -47,7 +47,7 @@ def test_group_api_reports_job_counts(busy: sl.Cluster) -> None:
     group = busy.group("senders")
     described = group.describe()
     assert (described.protocol_type, [m.assignment for m in described.members]) == ("share", [[("emails", 0)]])
-    assert group.jobs() == {("emails", 0): sl.types.JobCounts(start=0, lag=7, waiting=6, locked=1, given_up=1)}
+    assert group.jobs() == {("emails", 0): sl.types.QueueMessageCounts(start=0, lag=7, waiting=6, locked=1, given_up=1)}
     assert [(*lag, lag.records) for lag in group.lag().values()] == [(0, 10, 7)]
     error_message = "Stable, 1 member, 1 partition, 7 jobs to do (6 waiting, 1 locked), 1 given up"
     assert repr(group) == f"Group 'senders': {error_message}"

@@ -26,17 +26,17 @@ def bar(items: Iterable[Any]) -> Iterator[Any]:
         yield item
 
 
-def work(job: sl.Job) -> int:
+def work(job: sl.QueueMessage) -> int:
     if job.offset == 1:
         raise LookupError
     return 1
 
 
-def stops(job: sl.Job) -> int:
+def stops(job: sl.QueueMessage) -> int:
     return next(iter([1][job.offset :]))
 
 
-def is_first(job: sl.Job) -> bool:
+def is_first(job: sl.QueueMessage) -> bool:
     return job.offset == 0
 
 
@@ -217,7 +217,7 @@ def test_run_counts_reflect_the_handlers_explicit_decisions(
 ) -> None:
     queue, calls = queue_of(cluster, topic, 2, prefix), []
 
-    def handler(job: sl.Job) -> None:
+    def handler(job: sl.QueueMessage) -> None:
         calls.append(job.offset)
         if len(calls) == 1:
             getattr(job, decision)()

@@ -170,7 +170,7 @@ def test_sigterm_terminates_a_process_forked_by_a_handler(cluster: sl.Cluster, t
     forking, codes = multiprocessing.get_context("fork"), []
     has_begun = forking.Event()
 
-    def handle(_: sl.Job) -> None:
+    def handle(_: sl.QueueMessage) -> None:
         child = forking.Process(target=lambda: (has_begun.set(), threading.Event().wait(120)))
         child.start()
         has_begun.wait(60)

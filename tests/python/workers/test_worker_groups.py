@@ -106,7 +106,7 @@ def test_a_slow_job_does_not_make_a_full_queue_seem_idle(cluster: sl.Cluster, to
     idle_timeout = 3
     is_full = threading.Event()
 
-    def handle(job: sl.Job) -> None:
+    def handle(job: sl.QueueMessage) -> None:
         # A broker delivers at most 2,000 jobs, counting from the oldest unfinished job.
         if job.offset == 1999:
             is_full.set()

@@ -303,10 +303,10 @@ def test_model_detects_a_key_that_continues_after_a_failure(
 def test_model_detects_a_stop_that_increases_delivery_counts(
     cluster: sl.Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    def releases(runner: jobs.JobRunner) -> None:
+    def releases(runner: jobs.QueueRunner) -> None:
         runner.native.close()
         runner.ended.set()
 
-    monkeypatch.setattr(jobs.JobRunner, "detach", releases)
+    monkeypatch.setattr(jobs.QueueRunner, "detach", releases)
     with pytest.raises(AssertionError, match="an orderly stop has used up a delivery"):
         explore(cluster, "run", 100, shrinks=False)

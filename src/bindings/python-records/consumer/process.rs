@@ -235,7 +235,7 @@ impl Consumer {
     ///
     /// Returns
     /// -------
-    /// Worked
+    /// ProcessResult
     ///     The number of messages that succeeded (`done`) and that exhausted their retries (`failed`).
     ///
     /// Examples
@@ -249,7 +249,7 @@ impl Consumer {
     /// ...     options = {"group_id": "sum", "start": "earliest", "stop_at_end": True}
     /// ...     with cluster.consumer("numbers", **options) as consumer:
     /// ...         consumer.process(lambda message: seen.append(int(message.value)), workers=4)
-    /// Worked(done=6, failed=0)
+    /// ProcessResult(done=6, failed=0)
     /// >>> [number for number in seen if number % 2 == 0]
     /// [0, 2, 4]
     #[pyo3(
@@ -323,7 +323,7 @@ impl AsyncConsumer {
     ///
     /// Returns
     /// -------
-    /// Worked
+    /// ProcessResult
     ///     The number of messages that succeeded (`done`) and that exhausted their retries (`failed`).
     #[pyo3(
         signature = (handler, *, workers=1, order="key", retries=5, backoff=1.0, dead_letter=None, progress=None),

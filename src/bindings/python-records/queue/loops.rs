@@ -1,14 +1,14 @@
-//! Iteration over a queue, and the outcome of a job that the loop body did not acknowledge.
+//! Iteration over a queue, and the outcome of a message that the loop body did not acknowledge.
 //!
 //! | the loop | explicit acknowledgement | implicit acknowledgement |
 //! |---|---|---|
-//! | asks for the next job | an error | accepted |
+//! | asks for the next message | an error | accepted |
 //! | ends with `break` or `return` | set aside | accepted |
 //! | ends with an exception | released | released |
 //! | ends for an unknown reason | set aside | set aside, with a warning |
 //!
-//! A job that is set aside is released unless the application acknowledges it in time. Only implicit mode needs to know
-//! why the loop exited, which `python/strandline/queue/_loops.py` determines.
+//! A message that is set aside is released unless the application acknowledges it in time. Only implicit mode needs to
+//! know why the loop exited, which `python/strandline/queue/_loops.py` determines.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -25,7 +25,7 @@ use strandline_python_runtime::errors;
 use strandline_python_runtime::loops::has_raised;
 
 use super::NativeQueue;
-use super::job::{Job, outcome_for_exception};
+use super::message::{QueueMessage, outcome_for_exception};
 
 /// The state of a loop over a queue.
 #[derive(Clone, Default)]
@@ -33,17 +33,17 @@ pub(super) struct Current(Arc<Mutex<Iteration>>);
 
 #[derive(Default)]
 struct Iteration {
-    job: Option<Py<Job>>,
-    /// The code object address and bytecode offset of the caller that requested the job.
+    job: Option<Py<QueueMessage>>,
+    /// The code object address and bytecode offset of the caller that requested the message.
     caller: Option<(usize, i64)>,
     /// The `Loop` object from `queue/_loops.py` that watches the caller. Always `None` in explicit mode.
     watcher: Option<Py<PyAny>>,
-    /// Whether a `for` loop over a stored iterator exited without an exception while this job was current.
+    /// Whether a `for` loop over a stored iterator exited without an exception while this message was current.
     has_left: bool,
 }
 
 impl Current {
-    pub(super) fn set(&self, py: Python<'_>, job: &Py<Job>) {
+    pub(super) fn set(&self, py: Python<'_>, job: &Py<QueueMessage>) {
         let mut turn = self.0.lock();
         turn.has_left = false;
         let before = turn.job.replace(job.clone_ref(py));
@@ -51,10 +51,10 @@ impl Current {
         drop(before);
     }
 
-    /// Starts the next iteration. In implicit mode, accepts the previous job unless the loop body acknowledged it.
+    /// Starts the next iteration. In implicit mode, accepts the previous message unless the loop body acknowledged it.
     ///
     /// # Errors
-    /// Fails in explicit mode if the previous job was not acknowledged.
+    /// Fails in explicit mode if the previous message was not acknowledged.
     pub(super) fn turn(&self, py: Python<'_>, queue: &NativeQueue) -> PyResult<()> {
         match (self.take_undecided(), queue.is_explicit) {
             (None, true) => Ok(()),
@@ -73,7 +73,7 @@ impl Current {
         }
     }
 
-    fn take_undecided(&self) -> Option<Py<Job>> {
+    fn take_undecided(&self) -> Option<Py<QueueMessage>> {
         let job = self.0.lock().job.take();
         job.filter(|job| !job.get().0.is_decided())
     }
@@ -82,7 +82,8 @@ impl Current {
         self.0.lock().watcher.as_ref().map(|watcher| watcher.bind(py).clone())
     }
 
-    /// Creates a watcher for the code that is requesting a job, unless the same call site requested the previous job.
+    /// Creates a watcher for the code that is requesting a message, unless the same call site requested the previous
+    /// message.
     fn watch(&self, py: Python<'_>) -> PyResult<()> {
         let caller = caller(py).ok();
         let turn = self.0.lock();
@@ -99,11 +100,11 @@ impl Current {
         Ok(())
     }
 
-    /// Settles the last job when the loop exits. Python drops a loop's iterator with the exception pending if the body
-    /// raised, and with no exception after `break` or `return`. However, a generator hides the exception, and a
+    /// Settles the last message when the loop exits. Python drops a loop's iterator with the exception pending if the
+    /// body raised, and with no exception after `break` or `return`. However, a generator hides the exception, and a
     /// reference from a variable or traceback delays the drop.
     fn end(&self) {
-        // Do not rely on the job being dropped: a traceback may keep it alive for a long time.
+        // Do not rely on the message being dropped: a traceback may keep it alive for a long time.
         let Some(job) = self.take_undecided() else { return };
         // In a forked child the queue does not exist.
         if job.get().0.queue.get().queue().is_err() {
@@ -120,12 +121,12 @@ impl Current {
             ended
         });
         if ended.flatten().is_none() {
-            // This fails only if the job was already acknowledged.
+            // This fails only if the message was already acknowledged.
             let _ = job.get().0.decide(ShareRecordOutcome::Release);
         }
     }
 
-    fn end_without_error(&self, job: &Bound<'_, Job>) -> PyResult<()> {
+    fn end_without_error(&self, job: &Bound<'_, QueueMessage>) -> PyResult<()> {
         let held = &job.get().0;
         let Some(watcher) = self.watcher(job.py()) else { return held.set_aside() };
         let has_left = self.0.lock().has_left;
@@ -133,7 +134,7 @@ impl Current {
             return accept(job);
         }
         held.set_aside()?;
-        // A call in progress may return the job to its caller. Otherwise release it soon, because a traceback could
+        // A call in progress may return the message to its caller. Otherwise release it soon, because a traceback could
         // keep it alive and locked.
         if !watcher.call_method0("is_in_call")?.is_truthy()? {
             held.release_soon()?;
@@ -154,8 +155,8 @@ impl Current {
     }
 }
 
-/// Accepts a job in implicit mode. The first call per queue logs a hint about explicit acknowledgement.
-fn accept(job: &Bound<'_, Job>) -> PyResult<()> {
+/// Accepts a message in implicit mode. The first call per queue logs a hint about explicit acknowledgement.
+fn accept(job: &Bound<'_, QueueMessage>) -> PyResult<()> {
     let held = &job.get().0;
     held.decide(ShareRecordOutcome::Accept)?;
     let native = held.queue.get();
@@ -183,7 +184,7 @@ fn caller(py: Python<'_>) -> PyResult<(usize, i64)> {
     Ok((code.as_ptr().addr(), frame.getattr(intern!(py, "f_lasti"))?.extract()?))
 }
 
-/// Settles the last job when all of the loop's iterators have been dropped.
+/// Settles the last message when all of the loop's iterators have been dropped.
 #[derive(Default)]
 struct Loop(Current);
 
@@ -221,24 +222,24 @@ impl Drop for LoopEntry {
 
 /// The iterator of `Queue`.
 #[pyclass(frozen, module = "strandline._strandline")]
-pub struct NativeJobs {
+pub struct NativeQueueMessages {
     queue: Py<NativeQueue>,
     place: LoopEntry,
 }
 
-impl NativeJobs {
+impl NativeQueueMessages {
     pub(super) fn new(queue: &Bound<'_, NativeQueue>) -> Self {
-        NativeJobs { queue: queue.clone().unbind(), place: LoopEntry::default() }
+        NativeQueueMessages { queue: queue.clone().unbind(), place: LoopEntry::default() }
     }
 }
 
 #[pymethods]
-impl NativeJobs {
+impl NativeQueueMessages {
     fn __iter__(&self, py: Python<'_>) -> Self {
-        NativeJobs { queue: self.queue.clone_ref(py), place: self.place.share() }
+        NativeQueueMessages { queue: self.queue.clone_ref(py), place: self.place.share() }
     }
 
-    fn __next__(&self, py: Python<'_>) -> PyResult<Option<Py<Job>>> {
+    fn __next__(&self, py: Python<'_>) -> PyResult<Option<Py<QueueMessage>>> {
         self.place.current().turn(py, self.queue.get())?;
         let job = NativeQueue::awaited(self.queue.bind(py), None)?;
         job.iter().for_each(|job| self.place.current().set(py, job));
@@ -248,21 +249,21 @@ impl NativeJobs {
 
 /// The iterator of `AsyncQueue`.
 #[pyclass(frozen, module = "strandline._strandline")]
-pub struct NativeAsyncJobs {
+pub struct NativeAsyncQueueMessages {
     queue: Py<NativeQueue>,
     place: LoopEntry,
 }
 
-impl NativeAsyncJobs {
+impl NativeAsyncQueueMessages {
     pub(super) fn new(queue: &Bound<'_, NativeQueue>) -> Self {
-        NativeAsyncJobs { queue: queue.clone().unbind(), place: LoopEntry::default() }
+        NativeAsyncQueueMessages { queue: queue.clone().unbind(), place: LoopEntry::default() }
     }
 }
 
 #[pymethods]
-impl NativeAsyncJobs {
+impl NativeAsyncQueueMessages {
     fn __aiter__(&self, py: Python<'_>) -> Self {
-        NativeAsyncJobs { queue: self.queue.clone_ref(py), place: self.place.share() }
+        NativeAsyncQueueMessages { queue: self.queue.clone_ref(py), place: self.place.share() }
     }
 
     fn __anext__(&self, py: Python<'_>) -> PyResult<Coroutine> {

@@ -1,10 +1,10 @@
-//! The native implementation of queues, which return the records of a share group as individual jobs.
+//! The native implementation of queues, which return the records of a share group as individual messages.
 //!
 //! The public classes, `strandline.Queue` and `strandline.AsyncQueue`, are written in Python
 //! (`python/strandline/queue/__init__.py`).
 
-mod job;
 mod loops;
+mod message;
 
 use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, OnceLock};
@@ -22,9 +22,9 @@ use strandline_config::ConfigScope;
 use strandline_python_names as names;
 use tokio::sync::watch;
 
-pub use self::job::Job;
 use self::loops::Current;
-pub use self::loops::{NativeAsyncJobs, NativeJobs};
+pub use self::loops::{NativeAsyncQueueMessages, NativeQueueMessages};
+pub use self::message::QueueMessage;
 use crate::producer::{AsyncProducer, Producer};
 use crate::slow_close::SlowClose;
 use strandline_python_runtime as runtime;
@@ -94,15 +94,15 @@ pub(crate) fn letter_configs(py: Python<'_>) -> PyResult<Bound<'_, PyDict>> {
 
 struct Opened {
     queue: ShareConsumer,
-    /// Whether `run` may still be processing jobs.
+    /// Whether `run` may still be processing messages.
     is_running: watch::Sender<bool>,
-    /// Jobs left unacknowledged by loops that have exited. If a loop exited because of Ctrl-C, `close` hands its job
-    /// back.
+    /// Messages left unacknowledged by loops that have exited. If a loop exited because of Ctrl-C, `close` hands its
+    /// message back.
     unfinished: Mutex<Vec<ShareConsumerRecordId>>,
 }
 
 impl Opened {
-    /// Releases the jobs in `unfinished`. The application is still using the queue, so their loops were not
+    /// Releases the messages in `unfinished`. The application is still using the queue, so their loops were not
     /// interrupted.
     fn release_unfinished(&self) {
         for id in std::mem::take(&mut *self.unfinished.lock()) {
@@ -110,14 +110,14 @@ impl Opened {
         }
     }
 
-    /// Removes a job from `unfinished`. Returns `false` if the job was already released.
+    /// Removes a message from `unfinished`. Returns `false` if the message was already released.
     fn reclaim(&self, id: ShareConsumerRecordId) -> bool {
         let mut unfinished = self.unfinished.lock();
         unfinished.iter().position(|known| *known == id).map(|at| unfinished.remove(at)).is_some()
     }
 
     async fn close_now(self: Arc<Self>, timeout: Duration) {
-        // If this times out, the brokers release the jobs when the connections close.
+        // If this times out, the brokers release the messages when the connections close.
         let closing = tokio::time::timeout(timeout, self.queue.close());
         let describe = || "the brokers, to acknowledge finished jobs and leave the group".to_owned();
         let _ = SlowClose::new("queue", timeout).wait(closing, describe).await;
@@ -125,7 +125,7 @@ impl Opened {
 }
 
 impl Close for Opened {
-    /// Closes the queue when its client closes, after waiting for the jobs that `run` is processing.
+    /// Closes the queue when its client closes, after waiting for the messages that `run` is processing.
     fn close(self: Arc<Self>, within: Duration) -> CloseFuture {
         Box::pin(async move {
             let began = Instant::now();
@@ -150,16 +150,16 @@ pub struct NativeQueue {
     source: Arc<ClusterSource>,
     /// Set when `run` starts.
     run: OnceLock<Run>,
-    /// Whether acknowledgement is explicit, so that loops never accept a job automatically.
+    /// Whether acknowledgement is explicit, so that loops never accept a message automatically.
     is_explicit: bool,
     /// Whether the hint about explicit acknowledgement has been logged.
     has_advised: AtomicBool,
 }
 
-/// A `run` call. `run` acknowledges every job itself, so a job that is dropped unacknowledged was interrupted and is
-/// handed back.
+/// A `run` call. `run` acknowledges every message itself, so a message that is dropped unacknowledged was interrupted
+/// and is handed back.
 struct Run {
-    /// Whether a rejected job stays locked until it has been written to the dead-letter topic.
+    /// Whether a rejected message stays locked until it has been written to the dead-letter topic.
     has_dead_letters: bool,
 }
 
@@ -168,14 +168,14 @@ impl NativeQueue {
         Ok(&self.opened.get()?.queue)
     }
 
-    /// Returns the next job if one is available, without waiting.
-    fn taken(slf: &Bound<'_, Self>) -> PyResult<Option<Py<Job>>> {
+    /// Returns the next message if one is available, without waiting.
+    fn taken(slf: &Bound<'_, Self>) -> PyResult<Option<Py<QueueMessage>>> {
         slf.get().release_unfinished()?;
-        slf.get().queue()?.take().map(|job| Job::create(slf, &job)).transpose()
+        slf.get().queue()?.take().map(|job| QueueMessage::create(slf, &job)).transpose()
     }
 
-    /// Waits for the next job until the deadline. Returns `None` on a timeout or if the queue was closed.
-    fn awaited(slf: &Bound<'_, Self>, deadline: Option<Instant>) -> PyResult<Option<Py<Job>>> {
+    /// Waits for the next message until the deadline. Returns `None` on a timeout or if the queue was closed.
+    fn awaited(slf: &Bound<'_, Self>, deadline: Option<Instant>) -> PyResult<Option<Py<QueueMessage>>> {
         loop {
             if let Some(job) = NativeQueue::taken(slf)? {
                 return Ok(Some(job));
@@ -213,7 +213,7 @@ impl NativeQueue {
                 deadline = timeout.map(|timeout| Instant::now() + timeout);
                 current.iter().try_for_each(|current| current.turn(py, native.get()))?;
             }
-            // Take the job only after the wait, so that a task that is cancelled while waiting holds no job.
+            // Take the message only after the wait, so that a task that is cancelled while waiting holds no message.
             if let Some(job) = NativeQueue::taken(native.bind(py))? {
                 current.iter().for_each(|current| current.set(py, &job));
                 return Ok(CoroutineStep::Done(job.into_any()));
@@ -224,7 +224,7 @@ impl NativeQueue {
     }
 }
 
-/// Waits until a job arrives, the queue has been idle for `idle`, or the deadline passes.
+/// Waits until a message arrives, the queue has been idle for `idle`, or the deadline passes.
 async fn wait_for_job(
     queue: ShareConsumer,
     idle: Option<Duration>,
@@ -248,7 +248,7 @@ impl NativeQueue {
         Ok((config.topics.iter().cloned().collect(), config.group_id.clone()))
     }
 
-    /// How many jobs were accepted, released, rejected, and decided too late.
+    /// How many messages were accepted, released, rejected, and decided too late.
     #[getter]
     fn counts(&self) -> PyResult<(u64, u64, u64, u64)> {
         let counts = self.queue()?.counts();
@@ -261,18 +261,18 @@ impl NativeQueue {
         Ok(self.queue()?.is_over())
     }
 
-    /// Return no more jobs. Those in work can still be accepted.
+    /// Return no more messages. Those in work can still be accepted.
     fn stop(&self) -> PyResult<()> {
         self.queue()?.stop();
         Ok(())
     }
 
-    /// Wait for the next job up to `timeout` seconds, or without limit; `None` if there is none.
+    /// Wait for the next message up to `timeout` seconds, or without limit; `None` if there is none.
     #[pyo3(signature = (timeout))]
     fn next(
         slf: &Bound<'_, Self>,
         #[pyo3(from_py_with = arg::timeout)] timeout: Option<f64>,
-    ) -> PyResult<Option<Py<Job>>> {
+    ) -> PyResult<Option<Py<QueueMessage>>> {
         let deadline = convert::timeout(timeout)?.map(|timeout| Instant::now() + timeout);
         NativeQueue::awaited(slf, deadline)
     }
@@ -295,9 +295,9 @@ impl NativeQueue {
         Ok(())
     }
 
-    /// Return a job that has arrived with its last delivery, also after `stop`.
-    fn take_last(slf: &Bound<'_, Self>) -> PyResult<Option<Py<Job>>> {
-        slf.get().queue()?.take_last().map(|job| Job::create(slf, &job)).transpose()
+    /// Return a message that has arrived with its last delivery, also after `stop`.
+    fn take_last(slf: &Bound<'_, Self>) -> PyResult<Option<Py<QueueMessage>>> {
+        slf.get().queue()?.take_last().map(|job| QueueMessage::create(slf, &job)).transpose()
     }
 
     /// Wait until the brokers have answered all decisions so far.
@@ -311,13 +311,13 @@ impl NativeQueue {
         Ok(Call::raw(async move { queue.flush().await }, nothing).later("AsyncQueue.flush", slf))
     }
 
-    /// Release the last jobs of loops that have ended without a decision.
+    /// Release the last messages of loops that have ended without a decision.
     fn release_unfinished(&self) -> PyResult<()> {
         self.opened.get()?.release_unfinished();
         Ok(())
     }
 
-    /// Hand all undecided jobs back, so that their deliveries do not count, and return no more.
+    /// Hand all undecided messages back, so that their deliveries do not count, and return no more.
     fn hand_back(&self) -> PyResult<()> {
         self.queue()?.hand_back();
         self.opened.get()?.is_running.send_replace(false);
@@ -325,13 +325,13 @@ impl NativeQueue {
     }
 
     /// Return the iterator of a loop.
-    fn jobs(slf: &Bound<'_, Self>) -> NativeJobs {
-        NativeJobs::new(slf)
+    fn jobs(slf: &Bound<'_, Self>) -> NativeQueueMessages {
+        NativeQueueMessages::new(slf)
     }
 
     /// Like `jobs`, for asyncio.
-    fn jobs_later(slf: &Bound<'_, Self>) -> NativeAsyncJobs {
-        NativeAsyncJobs::new(slf)
+    fn jobs_later(slf: &Bound<'_, Self>) -> NativeAsyncQueueMessages {
+        NativeAsyncQueueMessages::new(slf)
     }
 
     /// Create a producer for dead letters.
@@ -344,7 +344,7 @@ impl NativeQueue {
         AsyncProducer::make(py, &self.source, Some(&letter_configs(py)?), None)
     }
 
-    /// Report the finished jobs, release the others and leave the group.
+    /// Report the finished messages, release the others and leave the group.
     fn close(&self, py: Python<'_>) -> PyResult<()> {
         runtime::wait(py, self.opened.get()?.clone().close_now(CLOSE))
     }

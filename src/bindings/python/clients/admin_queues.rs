@@ -1,4 +1,4 @@
-//! The admin client's methods for queues: counting jobs and redriving dead-letter records.
+//! The admin client's methods for queues: counting messages and redriving dead-letter records.
 
 use pyo3::prelude::*;
 use strandline_client::consumer::Consumer;
@@ -14,7 +14,7 @@ use crate::clients::admin::{Admin, AdminState, AsyncAdmin};
 faces! {
     AdminState
     waits {
-        /// Count a queue's waiting, locked and failed jobs.
+        /// Count a queue's waiting, locked and failed messages.
         ///
         /// Parameters
         /// ----------
@@ -25,8 +25,8 @@ faces! {
         ///
         /// Returns
         /// -------
-        /// dict of TopicPartition to JobCounts
-        ///     The job counts for each partition.
+        /// dict of TopicPartition to QueueMessageCounts
+        ///     The message counts for each partition.
         ///
         /// Raises
         /// ------
@@ -38,7 +38,8 @@ faces! {
             let admin = self.source()?.owned_admin()?;
             Ok(Call::new(async move { admin.share_group_jobs(&group).await }, |py, found| {
                 let result = types::by_partition(py, &found, |jobs| {
-                    names::types::JobCounts.call(py, (jobs.start, jobs.lag, jobs.waiting(), jobs.locked, jobs.given_up))
+                    let fields = (jobs.start, jobs.lag, jobs.waiting(), jobs.locked, jobs.given_up);
+                    names::types::QueueMessageCounts.call(py, fields)
                 })?;
                 Ok(result.into_any().unbind())
             }))
@@ -60,7 +61,7 @@ faces! {
         ///
         /// Returns
         /// -------
-        /// Redriven
+        /// RedriveResult
         ///     The number of records sent and skipped.
         #[pyo3(signature = (group_id=None, dead_letter=None, *, group=None))]
         fn redrive(
@@ -81,7 +82,9 @@ faces! {
             let producer = Producer::new(source.connector()?, &values).map_err(errors::client)?;
             let admin = source.owned_admin()?;
             let sending = async move { redrive::redrive(&admin, &mut consumer, &producer, &group, &dead_letter).await };
-            Ok(Call::new(sending, |py, done| Ok(names::types::Redriven.call(py, (done.sent, done.skipped))?.unbind())))
+            Ok(Call::new(sending, |py, done| {
+                Ok(names::types::RedriveResult.call(py, (done.sent, done.skipped))?.unbind())
+            }))
         }
     }
     plain {}

@@ -319,16 +319,17 @@ macro_rules! creates_clients {
             /// Parameters
             /// ----------
             /// *topics : str, Topic or list of str or Topic
-            ///     Topics to take jobs from.
+            ///     Topics to take messages from.
             /// group_id : str
             ///     Share group to join. Each message is delivered to one member at a time.
             /// acknowledgement : {"explicit", "implicit"}, default "implicit"
-            ///     How jobs are acknowledged when you iterate over the queue. Has no effect on `process`.
+            ///     How messages are acknowledged when you iterate over the queue. Has no effect on `process`.
             ///
-            ///     - `"explicit"`: a job is accepted only by `job.accept()` or at the end of a `with job:` block.
-            ///       Advancing the loop past an unacknowledged job raises `InvalidRequestError`.
-            ///     - `"implicit"`: a job is also accepted when the loop advances or exits with `break` or `return`,
-            ///       even if your code has not finished processing the job.
+            ///     - `"explicit"`: a message is accepted only by `message.accept()` or at the end of a
+            ///       `with message:` block. Advancing the loop past an unacknowledged message raises
+            ///       `InvalidRequestError`.
+            ///     - `"implicit"`: a message is also accepted when the loop advances or exits with `break` or `return`,
+            ///       even if your code has not finished processing the message.
             /// start : {"earliest", "latest"}, optional
             ///     Where a new group starts reading. The value is saved in the group's configuration. Defaults to
             ///     the group's existing setting, or `"earliest"` if it has none.
@@ -348,7 +349,7 @@ macro_rules! creates_clients {
             /// Returns
             /// -------
             /// Queue
-            ///     The queue. Iterate over it or call `process` to receive jobs.
+            ///     The queue. Iterate over it or call `process` to receive messages.
             ///
             /// Raises
             /// ------
@@ -363,8 +364,8 @@ macro_rules! creates_clients {
             /// ...         _ = producer.send("orders", "tea")
             /// ...         _ = producer.send("orders", "jam")
             /// ...     with cluster.queue("orders", group_id="packers") as queue:
-            /// ...         with queue.next() as job:
-            /// ...             print(job.value)
+            /// ...         with queue.next() as message:
+            /// ...             print(message.value)
             /// b'tea'
             #[pyo3(signature = (*topics, group_id, acknowledgement="implicit", start=None, auto_offset_reset=None, idle_timeout=None, config=None, **configs))]
             #[allow(clippy::too_many_arguments)]
@@ -398,16 +399,17 @@ macro_rules! creates_clients {
             /// Parameters
             /// ----------
             /// *topics : str, Topic or list of str or Topic
-            ///     Topics to take jobs from.
+            ///     Topics to take messages from.
             /// group_id : str
             ///     Share group to join. Each message is delivered to one member at a time.
             /// acknowledgement : {"explicit", "implicit"}, default "implicit"
-            ///     How jobs are acknowledged when you iterate over the queue. Has no effect on `process`.
+            ///     How messages are acknowledged when you iterate over the queue. Has no effect on `process`.
             ///
-            ///     - `"explicit"`: a job is accepted only by `job.accept()` or at the end of a `with job:` block.
-            ///       Advancing the loop past an unacknowledged job raises `InvalidRequestError`.
-            ///     - `"implicit"`: a job is also accepted when the loop advances or exits with `break` or `return`,
-            ///       even if your code has not finished processing the job.
+            ///     - `"explicit"`: a message is accepted only by `message.accept()` or at the end of a
+            ///       `with message:` block. Advancing the loop past an unacknowledged message raises
+            ///       `InvalidRequestError`.
+            ///     - `"implicit"`: a message is also accepted when the loop advances or exits with `break` or `return`,
+            ///       even if your code has not finished processing the message.
             /// start : {"earliest", "latest"}, optional
             ///     Where a new group starts reading. The value is saved in the group's configuration. Defaults to
             ///     the group's existing setting, or `"earliest"` if it has none.
@@ -427,7 +429,7 @@ macro_rules! creates_clients {
             /// Returns
             /// -------
             /// AsyncQueue
-            ///     The queue. Use `async for` or await `process` to receive jobs.
+            ///     The queue. Use `async for` or await `process` to receive messages.
             ///
             /// Raises
             /// ------

@@ -329,7 +329,7 @@ impl Broker {
 impl Cluster {
     /// Remove a member from its group immediately, as if its session had timed out.
     ///
-    /// Its partitions are reassigned to the other members, and any queue jobs that it has locked are
+    /// Its partitions are reassigned to the other members, and any queue messages that it has locked are
     /// released. If the member is still running, it rejoins after its next heartbeat or commit.
     ///
     /// Parameters

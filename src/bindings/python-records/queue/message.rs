@@ -1,4 +1,4 @@
-//! A job from a queue, and its acknowledgement.
+//! A message from a queue, and its acknowledgement.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -17,8 +17,8 @@ use crate::message::{Message, MessageBatch};
 /// The time allowed for an interrupt to propagate from a loop body to the queue's `close` call.
 const UNWIND_GRACE: Duration = Duration::from_secs(1);
 
-/// Returns the outcome of a job whose processing raised an exception. Ctrl-C, cancellation and a successful
-/// `SystemExit` are clean shutdowns, not job failures. `GeneratorExit` counts as a failure, because it may hide an
+/// Returns the outcome of a message whose processing raised an exception. Ctrl-C, cancellation and a successful
+/// `SystemExit` are clean shutdowns, not message failures. `GeneratorExit` counts as a failure, because it may hide an
 /// exception in the generator's caller.
 pub(super) fn outcome_for_exception(error: &Bound<'_, PyAny>) -> ShareRecordOutcome {
     let is_failure = match error.is_instance_of::<PySystemExit>() {
@@ -28,8 +28,8 @@ pub(super) fn outcome_for_exception(error: &Bound<'_, PyAny>) -> ShareRecordOutc
     if is_failure { ShareRecordOutcome::Release } else { ShareRecordOutcome::HandBack }
 }
 
-/// A job that this process has acquired. Dropping it without an acknowledgement releases it.
-pub(super) struct AcquiredJob {
+/// A message that this process has acquired. Dropping it without an acknowledgement releases it.
+pub(super) struct AcquiredMessage {
     /// Keeps the queue open.
     pub(super) queue: Py<NativeQueue>,
     id: ShareConsumerRecordId,
@@ -37,14 +37,14 @@ pub(super) struct AcquiredJob {
     is_suspect: bool,
     is_last: bool,
     decided: Mutex<Option<ShareRecordOutcome>>,
-    /// Whether the job was rejected, but the acknowledgement is deferred until its dead letter is written.
+    /// Whether the message was rejected, but the acknowledgement is deferred until its dead letter is written.
     awaits_letter: AtomicBool,
-    /// Whether the job's loop exited without acknowledging it. See [`AcquiredJob::set_aside`].
+    /// Whether the message's loop exited without acknowledging it. See [`AcquiredMessage::set_aside`].
     is_aside: AtomicBool,
 }
 
-impl AcquiredJob {
-    /// Acknowledges the job. Repeating the same outcome has no effect, and a different outcome is an error.
+impl AcquiredMessage {
+    /// Acknowledges the message. Repeating the same outcome has no effect, and a different outcome is an error.
     pub(super) fn decide(&self, decision: ShareRecordOutcome) -> PyResult<bool> {
         let queue = self.queue.get().queue()?;
         let mut decided = self.decided.lock();
@@ -75,15 +75,15 @@ impl AcquiredJob {
         }
     }
 
-    /// Defers the job's release until the queue is next used, so that the application can still acknowledge it. If an
-    /// interrupt closes the queue first, the job is handed back.
+    /// Defers the message's release until the queue is next used, so that the application can still acknowledge it. If
+    /// an interrupt closes the queue first, the message is handed back.
     pub(super) fn set_aside(&self) -> PyResult<()> {
         self.queue.get().opened.get()?.unfinished.lock().push(self.id);
         self.is_aside.store(true, Ordering::Release);
         Ok(())
     }
 
-    /// Releases a set-aside job after [`UNWIND_GRACE`], even if the queue is never used again.
+    /// Releases a set-aside message after [`UNWIND_GRACE`], even if the queue is never used again.
     pub(super) fn release_soon(&self) -> PyResult<()> {
         let opened = Arc::downgrade(self.queue.get().opened.get()?);
         let id = self.id;
@@ -101,7 +101,7 @@ impl AcquiredJob {
     }
 }
 
-impl Drop for AcquiredJob {
+impl Drop for AcquiredMessage {
     fn drop(&mut self) {
         if self.decided.get_mut().is_none() && *self.is_aside.get_mut() {
             // This fails in a forked child, where the queue does not exist.
@@ -122,10 +122,10 @@ impl Drop for AcquiredJob {
 
 /// A `Message` delivered by a `Queue` and locked for one worker.
 ///
-/// No other group member receives the job while it is locked. The lock is renewed automatically until
-/// you acknowledge the job with `accept`, `release` or `reject`.
+/// No other group member receives the message while it is locked. The lock is renewed automatically until
+/// you acknowledge the message with `accept`, `release` or `reject`.
 ///
-/// A `with job:` block accepts the job on success and releases it on an exception, unless you have
+/// A `with message:` block accepts the message on success and releases it on an exception, unless you have
 /// already acknowledged it.
 ///
 /// Examples
@@ -135,17 +135,20 @@ impl Drop for AcquiredJob {
 /// ...     with cluster.producer() as producer:
 /// ...         _ = producer.send("mails", "welcome")
 /// ...     with cluster.queue("mails", group_id="senders") as queue:
-/// ...         with queue.next() as job:
-/// ...             print(job.value, job.deliveries)
+/// ...         with queue.next() as message:
+/// ...             print(message.value, message.deliveries)
 /// b'welcome' 1
 #[pyclass(frozen, extends = Message, module = "strandline")]
-pub struct Job(pub(super) AcquiredJob);
+pub struct QueueMessage(pub(super) AcquiredMessage);
 
-impl Job {
+impl QueueMessage {
     /// Creates the Python object for an acquired record.
-    pub(super) fn create(native: &Bound<'_, NativeQueue>, job: &queue::ShareConsumerRecord) -> PyResult<Py<Job>> {
+    pub(super) fn create(
+        native: &Bound<'_, NativeQueue>,
+        job: &queue::ShareConsumerRecord,
+    ) -> PyResult<Py<QueueMessage>> {
         let batch = Arc::new(MessageBatch::read(&job.record, native.get().source.registry().cloned()));
-        let held = AcquiredJob {
+        let held = AcquiredMessage {
             queue: native.clone().unbind(),
             id: job.id,
             deliveries: job.deliveries,
@@ -155,59 +158,59 @@ impl Job {
             awaits_letter: AtomicBool::new(false),
             is_aside: AtomicBool::new(false),
         };
-        Py::new(native.py(), PyClassInitializer::from(Message::new(&batch, 0)).add_subclass(Job(held)))
+        Py::new(native.py(), PyClassInitializer::from(Message::new(&batch, 0)).add_subclass(QueueMessage(held)))
     }
 }
 
 #[pymethods]
-impl Job {
+impl QueueMessage {
     /// The number of times this message has been delivered to the group, including this delivery.
     #[getter]
     fn deliveries(&self) -> i16 {
         self.0.deliveries
     }
 
-    /// Whether the job has been accepted, released or rejected.
+    /// Whether the message has been accepted, released or rejected.
     #[getter]
     fn decided(&self) -> bool {
         self.0.is_decided()
     }
 
-    /// Mark the job as successfully processed, so that it is not redelivered.
+    /// Mark the message as successfully processed, so that it is not redelivered.
     ///
     /// Returns
     /// -------
     /// bool
-    ///     `False` if the lock had already expired, in which case the job is redelivered. A lock expires
+    ///     `False` if the lock had already expired, in which case the message is redelivered. A lock expires
     ///     when this process cannot reach the cluster for about 30 seconds.
     ///
     /// Raises
     /// ------
     /// InvalidRequestError
-    ///     If the job has already been released or rejected.
+    ///     If the message has already been released or rejected.
     fn accept(&self) -> PyResult<bool> {
         self.0.decide(ShareRecordOutcome::Accept)
     }
 
-    /// Return the job to the queue for redelivery to any member, including this one.
+    /// Return the message to the queue for redelivery to any member, including this one.
     ///
     /// Returns
     /// -------
     /// bool
-    ///     `False` if the lock had already expired, in which case the job is redelivered. A lock expires
+    ///     `False` if the lock had already expired, in which case the message is redelivered. A lock expires
     ///     when this process cannot reach the cluster for about 30 seconds.
     fn release(&self) -> PyResult<bool> {
         self.0.decide(ShareRecordOutcome::Release)
     }
 
-    /// Mark the job as permanently failed, so that it is not redelivered.
+    /// Mark the message as permanently failed, so that it is not redelivered.
     ///
-    /// If the group has a dead-letter topic, the broker copies the job there.
+    /// If the group has a dead-letter topic, the broker copies the message there.
     ///
     /// Returns
     /// -------
     /// bool
-    ///     `False` if the lock had already expired, in which case the job is redelivered. A lock expires
+    ///     `False` if the lock had already expired, in which case the message is redelivered. A lock expires
     ///     when this process cannot reach the cluster for about 30 seconds.
     fn reject(&self) -> PyResult<bool> {
         self.0.decide(ShareRecordOutcome::Reject)
@@ -237,7 +240,7 @@ impl Job {
         self.0.awaits_letter.load(Ordering::Acquire)
     }
 
-    /// Report that the job is in the dead-letter topic.
+    /// Report that the message is in the dead-letter topic.
     fn _dead_lettered(&self) -> PyResult<bool> {
         match self.0.awaits_letter.swap(false, Ordering::AcqRel) {
             true => Ok(self.0.queue.get().queue()?.decide(self.0.id, ShareRecordOutcome::Reject)),
@@ -264,6 +267,6 @@ impl Job {
 
     fn __repr__(slf: &Bound<'_, Self>) -> PyResult<String> {
         let message = slf.as_super().get().__repr__();
-        Ok(message.replacen("Message(", &format!("Job(deliveries={}, ", slf.get().0.deliveries), 1))
+        Ok(message.replacen("Message(", &format!("QueueMessage(deliveries={}, ", slf.get().0.deliveries), 1))
     }
 }
