@@ -179,7 +179,7 @@ pub(super) fn coordinator<C: Coordinator>(
 /// Runs a coordinator's expired timers.
 fn run_due_timers<C: Coordinator>(running: Option<&Running<C>>, now: i64) {
     let Some((shard, _)) = running else { return };
-    while shard.look(Coordinator::next_deadline).unwrap().is_some_and(|deadline| deadline <= now) {
+    while shard.read(Coordinator::next_deadline).unwrap().is_some_and(|deadline| deadline <= now) {
         shard.step(now, C::on_time);
     }
 }
@@ -344,12 +344,12 @@ impl Cluster {
 
     /// Inspects the group coordinator's state, if it is running.
     pub(super) fn look_at_groups<R>(&self, inspect: impl FnOnce(&GroupCoordinatorShard) -> R) -> Option<R> {
-        self.groups.as_ref().map(|(groups, _)| groups.look(inspect).unwrap())
+        self.groups.as_ref().map(|(groups, _)| groups.read(inspect).unwrap())
     }
 
     /// Inspects the transaction coordinator's state, if it is running.
     pub(super) fn look_at_transactions<R>(&self, inspect: impl FnOnce(&TxnCoordinatorShard) -> R) -> Option<R> {
-        self.transactions.as_ref().map(|(transactions, _)| transactions.look(inspect).unwrap())
+        self.transactions.as_ref().map(|(transactions, _)| transactions.read(inspect).unwrap())
     }
 
     /// Returns a new producer id.

@@ -19,7 +19,7 @@ pub fn run(text: &[u8]) {
         let mut compact = Vec::new();
         raw::put_compact(value, &mut compact);
         assert!(check(&compact, if standard { Standard } else { Lenient }).is_ok(), "its compact form is invalid");
-        match (Type::of(value), serde_json::from_slice::<Value>(&compact)) {
+        match (Type::of_value(value), serde_json::from_slice::<Value>(&compact)) {
             (Some(Type::Object), _) => assert!(raw::members(value).is_some()),
             (Some(Type::List), _) => assert!(raw::items(value).is_some()),
             (Some(Type::Text), own) => assert_eq!(own.unwrap().as_str(), raw::string(value).as_deref()),
