@@ -35,7 +35,7 @@ pub(crate) enum AsJson {
     Value(Preparer),
     /// A JSON change event whose rows have the given type.
     Change(Connect),
-    /// An Avro or Protobuf change event whose rows are JSON strings.
+    /// An Avro or Protobuf change event whose rows are strings that hold serialized JSON.
     Documents,
 }
 

@@ -45,7 +45,7 @@ pub struct DataWriter {
     /// The open files, least recently written first.
     open: Vec<(Option<i32>, ArrowWriter<Vec<u8>>)>,
     done: Vec<WrittenDataFile>,
-    /// By field ID, the names that input arrays use for nested fields whose table name differs.
+    /// Maps a nested field's ID to its name in the input arrays, if that differs from its name in the table.
     sources: BTreeMap<i32, String>,
 }
 

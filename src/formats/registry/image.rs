@@ -204,9 +204,9 @@ impl RegistryImage {
         config_scopes(subject).iter().find_map(|scope| self.own_mode(scope)).unwrap_or(Mode::ReadWrite)
     }
 
-    /// Returns the context in which to resolve a schema ID. IDs are only unique within a context, so `hint` decides.
-    /// Tries the subject's own context, then any context where a subject of that name uses the ID, and then the default
-    /// context.
+    /// Returns the context in which to resolve a schema ID. IDs are only unique within a context, so the search starts
+    /// from `hint`, the subject named in the request. Tries that subject's context, then any context where a subject of
+    /// the same name uses the ID, and then the default context.
     pub(super) fn context_of<'a>(&'a self, id: i32, hint: &'a Subject) -> Option<&'a str> {
         let has_version = |context: &&str| {
             let subject = Subject { context: (*context).to_owned(), name: hint.name.clone() };

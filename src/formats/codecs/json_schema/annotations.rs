@@ -200,7 +200,7 @@ pub(crate) fn only_value<'a>(members: &[raw::Member<'a>]) -> Option<&'a [u8]> {
     raw::get(members, VALUE).filter(|_| members.iter().all(|(name, value)| name == VALUE || *value == b"null"))
 }
 
-/// Returns whether a [`described`] type may contain JSON strings at any depth.
+/// Returns whether a [`described`] type may contain, at any depth, a string that holds serialized JSON.
 fn has_text(kind: &DataType) -> bool {
     match kind {
         DataType::Struct(fields) => fields.iter().any(|field| is_untyped(field) || has_text(field.data_type())),
