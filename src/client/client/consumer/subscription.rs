@@ -386,8 +386,8 @@ impl AssignedPartition {
     }
 
     /// Handles an OffsetForLeaderEpoch response from the leader in `leader_epoch`. `end` is the end offset of the epoch
-    /// of the record before `from`, or -1 if unknown. Drops the buffered records if the leader's log ends that epoch
-    /// before `from`.
+    /// of the record before `from`, or -1 if unknown. Drops the buffered records if `end` is unknown or less than
+    /// `from`.
     pub(super) fn compared(&mut self, from: Offset, leader_epoch: LeaderEpoch, end: Offset) -> LogDivergence {
         let ConsumerPosition::At(position) = self.place else { return LogDivergence::Nowhere };
         if from != self.fetch_from {

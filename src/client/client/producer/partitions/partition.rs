@@ -74,7 +74,7 @@ pub(crate) struct SealedBatch {
     pub(super) created: Duration,
     /// The bytes of buffer memory reserved for the batch.
     pub(super) reserved: usize,
-    /// The number of times the batch has been sent.
+    /// The number of times the batch has been sent, excluding attempts that were rejected because of other records.
     pub(super) attempts: u32,
     /// Whether the batch may already be in the log, because an attempt got no response or an inconclusive one.
     pub(super) may_be_written: bool,
