@@ -2,9 +2,9 @@
 //! it.
 //!
 //! ```text
-//!   request --> proposed --(a majority has it)--> committed --> brokers, each at its own pace; the response
+//!   request --> proposed --(stored by a majority)--> committed --> response sent; brokers apply it asynchronously
 //!                  |
-//!                  +--(the active controller crashes)--> committed all the same, but without a response; or lost
+//!                  +--(the active controller crashes)--> either committed without a response, or lost
 //! ```
 //! Only one proposal is in flight at a time, and it is based on the image that includes all earlier proposals. The
 //! `controller` crate and Raft guarantee this, and that there is a single log. Their own tests cover both, so here both

@@ -2,8 +2,8 @@
 //! step. The log, the [`RemoteLogManager`] and the storage format are the real code.
 //!
 //! ```text
-//! leader ---- one request at a time ---------> object store: refuses, loses answers, hangs, is away for an hour
-//! earlier leaders ---- some more requests ---^
+//! leader ---- one request at a time ---------> object store (errors, lost responses, hangs, hour-long outages)
+//! former leaders ---- stale requests --------^
 //! ```
 //! | invariant | meaning |
 //! |---|---|
