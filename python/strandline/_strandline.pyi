@@ -7217,7 +7217,7 @@ class NativeQueue:
     def ended(self) -> bool:
         """Whether the queue was stopped or closed."""
     def stop(self) -> None:
-        """Return no more messages. Those in work can still be accepted."""
+        """Stop returning messages. In-flight messages can still be accepted."""
     def next(self, timeout: Duration | None) -> QueueMessage | None:
         """Wait for the next message up to `timeout` seconds, or without limit; `None` if there is none."""
     def next_later(self, timeout: Duration | None) -> Coroutine[Any, Any, QueueMessage | None]:

@@ -102,7 +102,8 @@ impl Inner {
         }
     }
 
-    /// Notifies the processor of the application's seeks, and of a close of the consumer's client.
+    /// Tells the processor whether the consumer's client has been closed, and on which partitions the application has
+    /// called `seek`.
     fn update_processor(&self, py: Python<'_>) -> PyResult<()> {
         let processing = self.processing.borrow().clone();
         let Some(processing) = processing else { return Ok(()) };

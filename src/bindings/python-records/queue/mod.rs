@@ -261,7 +261,7 @@ impl NativeQueue {
         Ok(self.queue()?.is_over())
     }
 
-    /// Return no more messages. Those in work can still be accepted.
+    /// Stop returning messages. In-flight messages can still be accepted.
     fn stop(&self) -> PyResult<()> {
         self.queue()?.stop();
         Ok(())
