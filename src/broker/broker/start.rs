@@ -457,7 +457,7 @@ impl Broker {
                 self.metadata.controller.kill().await;
                 return Err(BrokerStartError::Panicked(cause));
             }
-            // Close the metadata first, because the shutdown is clean only if that succeeds.
+            // Close the metadata first, because closing the logs marks the shutdown as clean.
             self.step("the quorum", deadline, self.metadata.controller.close()).await??;
             let partitions = self.partitions.clone();
             let closing = blocking(move || {

@@ -37,7 +37,7 @@ pub enum BucketErrorKind {
         /// The last error that the store returned.
         error: String,
     },
-    /// Any other request failed repeatedly.
+    /// Any other failure, such as a failed login, a failed background task or a request that ran out of retries.
     #[error("cannot be used: {0}")]
     Failed(String),
     /// The store accepted a create-if-absent request for an object that already existed.

@@ -225,7 +225,8 @@ impl Log {
     /// Starts a new segment at the log end offset, unless the active segment is empty.
     ///
     /// # Errors
-    /// On failure, the old segment stays active.
+    /// If the old segment cannot be closed, it stays active. If the new segment's file cannot be created, the new
+    /// segment is already active.
     pub fn roll(&mut self, now: Timestamp) -> Result<(), StorageError> {
         match self.active_segment().size() {
             0 => Ok(()),

@@ -138,7 +138,7 @@ impl Log {
     /// Removes all records and sets the log's start and end to `offset`.
     ///
     /// # Errors
-    /// After an error, the log rejects writes and must be reopened.
+    /// After an error that occurs once segment removal has begun, the log rejects writes and must be reopened.
     pub fn truncate_fully_and_start_at(&mut self, offset: Offset, now: Timestamp) -> Result<(), StorageError> {
         self.restart(offset, offset, now)
     }

@@ -198,7 +198,7 @@ impl Partition {
         Ok(self.position(&inner))
     }
 
-    /// Discards all local records, and restarts the log at the end of the records in the object store.
+    /// Discards all local records, and restarts the log at `start.offset`. Earlier records are in the object store.
     ///
     /// # Errors
     /// [`FollowerAppendError`].

@@ -125,7 +125,8 @@ async fn describe(
     DescribeShareGroupOffsetsResponseGroup { topics, group_id, ..Default::default() }
 }
 
-/// Returns the counts of locked and given-up records, which only a partition's leader knows.
+/// Returns the counts of locked records and of given-up records (rejected, dead-lettered or at the delivery limit).
+/// Only a partition's leader knows these counts.
 fn count(
     shares: &Arc<SharePartitionManager>,
     context: &RequestContext,

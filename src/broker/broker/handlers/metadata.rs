@@ -61,7 +61,7 @@ use crate::peers::controller_channel::ControllerChannel;
 
 /// How much later than a client this broker may notice that another broker has stopped.
 const FAILURE_DETECTION_LAG: Duration = Duration::from_millis(10);
-/// The age at which a connection counts as long-lived.
+/// Only connections at least this old have their responses delayed by [`FAILURE_DETECTION_LAG`].
 const LONG_LIVED_CONNECTION_AGE: Duration = Duration::from_secs(1);
 /// The maximum time to wait for the controller to fence a lost broker. The controller may have to be elected first.
 const MAX_FENCING_WAIT: Duration = Duration::from_millis(600);

@@ -26,7 +26,8 @@ impl ArchivedShareRecordCounts {
 }
 
 impl SharePartitionManager {
-    /// Returns a share partition's locked and archived record counts.
+    /// Returns a share partition's counts of locked and given-up (rejected, dead-lettered or at the delivery limit)
+    /// records.
     pub(crate) fn counts(&self, key: &SharePartitionKey) -> (i64, i64) {
         let locked = self.loaded(key).map_or(0, |led| led.locked());
         (locked, self.given_up.0.lock().get(key).copied().unwrap_or(0))

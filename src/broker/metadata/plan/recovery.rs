@@ -124,8 +124,8 @@ impl ReportedReplicaLogEnds {
         self.reports.insert(id, BrokerLogEndReport { broker_epoch, ends: ends.collect() });
     }
 
-    /// Elects leaders, where possible, for the partitions that broker `id` has reported. After the last leader reports,
-    /// the election waits up to `max_wait` for the other replicas.
+    /// Elects leaders, where possible, for the partitions that broker `id` has reported. Once a partition's last known
+    /// leader has reported, the election waits up to `max_wait` for the other replicas.
     pub fn elect(&self, image: &MetadataImage, id: NodeId, max_wait: Duration, now: Duration) -> Vec<MetadataRecord> {
         let reported = self.reports.get(&id).into_iter().flat_map(|report| report.ends.keys());
         let elected = reported.filter_map(|(topic_id, index)| {

@@ -64,7 +64,8 @@ pub struct StreamsGroupSoftState {
     pub layout: Option<Arc<Result<ConfiguredTopology, TopologyStatus>>>,
     /// The restore progress that each member has reported.
     pub restored: BTreeMap<String, Arc<TaskRestoreProgress>>,
-    /// Increases when a member's tasks or its endpoint change.
+    /// Increases when a member's endpoint changes, a member with an endpoint gets different tasks, or a member is
+    /// removed.
     pub endpoint_epoch: i32,
     /// The member that requested a shutdown of the whole application.
     pub shutdown_by: Option<String>,
