@@ -109,7 +109,7 @@ impl ColumnBuilder {
                 }
                 let bad = match array.clone().to_string_view() {
                     Ok(array) => return Ok(DecodedArrowColumn { array: Arc::new(array), bad: Vec::new() }),
-                    Err(_) => rows_that_are_no_text((0..array.len()).map(|row| array.value(row))),
+                    Err(_) => invalid_utf8_rows((0..array.len()).map(|row| array.value(row))),
                 };
                 let nulls = without(array.nulls(), array.len(), &bad);
                 let mut views = array.views().to_vec();
@@ -155,7 +155,7 @@ fn view(value: &[u8], block: u32, offset: u32) -> u128 {
     ByteView { length, prefix: u32::from_le_bytes(prefix), buffer_index: block, offset }.into()
 }
 
-fn rows_that_are_no_text<'a>(values: impl Iterator<Item = &'a [u8]>) -> Vec<(usize, Vec<u8>)> {
+fn invalid_utf8_rows<'a>(values: impl Iterator<Item = &'a [u8]>) -> Vec<(usize, Vec<u8>)> {
     let bad = values.enumerate().filter(|(_, value)| std::str::from_utf8(value).is_err());
     bad.map(|(row, value)| (row, value.to_vec())).collect()
 }
@@ -187,13 +187,13 @@ fn run(
         return Ok(DecodedArrowColumn { array: array?, bad: Vec::new() });
     }
     let rows = ends.len() - 1;
-    let bad = rows_that_are_no_text((0..rows).map(|row| &values[ends[row] as usize..ends[row + 1] as usize]));
+    let bad = invalid_utf8_rows((0..rows).map(|row| &values[ends[row] as usize..ends[row + 1] as usize]));
     // The bytes of a null cell must be valid text as well.
-    let mut mended = values.to_vec();
+    let mut sanitized = values.to_vec();
     for (row, _) in &bad {
-        mended[ends[*row] as usize..ends[*row + 1] as usize].fill(b'?');
+        sanitized[ends[*row] as usize..ends[*row + 1] as usize].fill(b'?');
     }
-    let array = build(without(nulls.as_ref(), rows, &bad), Buffer::from_vec(mended))?;
+    let array = build(without(nulls.as_ref(), rows, &bad), Buffer::from_vec(sanitized))?;
     Ok(DecodedArrowColumn { array, bad })
 }
 

@@ -29,7 +29,7 @@ use strandline_codecs::declared::{EncodedValues, RowWriter};
 use strandline_codecs::recast;
 use strandline_columns::types::{flat, per_second};
 
-const MILLIS_OF_A_DAY: i64 = 86_400_000;
+const MILLIS_PER_DAY: i64 = 86_400_000;
 
 /// The rows of a `RecordBatch`, cast to the few types that records are built from.
 pub(super) struct RowEncoder {
@@ -97,8 +97,8 @@ impl ArrowProducePlan {
         topic: &str,
         mut sink: impl FnMut(usize, Result<ProducerRecord<'_>, ClientError>),
     ) -> Result<(), ArrowError> {
-        let all = RowEncoder::new(self, batch, 0)?.each(self, topic, 0, |row, made| {
-            sink(row, made);
+        let all = RowEncoder::new(self, batch, 0)?.each(self, topic, 0, |row, record| {
+            sink(row, record);
             true
         });
         all.map(|_| ())
@@ -172,14 +172,14 @@ impl RowEncoder {
             });
             let timestamp = self.timestamp.as_ref().filter(|times| times.is_valid(row)).map(|times| times.value(row));
             let is_tombstone = self.tombstones.as_ref().is_some_and(|marks| marks.is_valid(row) && marks.value(row));
-            let made = match (problem, key.get(row, None), if is_tombstone { Ok(None) } else { value.get(row, advice) })
-            {
-                (None, Ok(key), Ok(value)) => {
-                    Ok(ProducerRecord { topic, partition, timestamp, key, value, headers: &headers })
-                }
-                (Some(problem), ..) | (None, Err(problem), _) | (None, Ok(_), Err(problem)) => Err(problem),
-            };
-            if !sink(row, made) {
+            let record =
+                match (problem, key.get(row, None), if is_tombstone { Ok(None) } else { value.get(row, advice) }) {
+                    (None, Ok(key), Ok(value)) => {
+                        Ok(ProducerRecord { topic, partition, timestamp, key, value, headers: &headers })
+                    }
+                    (Some(problem), ..) | (None, Err(problem), _) | (None, Ok(_), Err(problem)) => Err(problem),
+                };
+            if !sink(row, record) {
                 return Ok(row);
             }
         }
@@ -197,14 +197,14 @@ impl RowEncoder {
         if column.is_null(row) {
             return Ok(None);
         }
-        let fits = match column.as_primitive_opt::<Int64Type>() {
+        let converted = match column.as_primitive_opt::<Int64Type>() {
             Some(column) => i32::try_from(column.value(row)).map_err(|_| column.value(row).to_string()),
             None => {
                 let number = column.as_primitive::<UInt64Type>().value(row);
                 i32::try_from(number).map_err(|_| number.to_string())
             }
         };
-        fits.map(Some).map_err(|shown| {
+        converted.map(Some).map_err(|shown| {
             let message = format!("partition is {shown}: it must be from 0 to 2147483647");
             ClientError::Invalid(message.into())
         })
@@ -236,14 +236,14 @@ impl KeyOrValueArrowArrays {
 impl KeyOrValueRowEncoder<'_> {
     #[inline]
     fn get(&mut self, row: usize, advice: Option<&str>) -> Result<Option<&[u8]>, ClientError> {
-        let made = match self {
+        let encoded = match self {
             KeyOrValueRowEncoder::Cells(cells) => return Ok(cells.get(row)),
             KeyOrValueRowEncoder::Object(objects) => objects.write(row).map(Some),
             KeyOrValueRowEncoder::Schema(writer) => writer.write(row),
             KeyOrValueRowEncoder::Encoded(values, first, buffer) => values.value(*first + row, buffer),
             KeyOrValueRowEncoder::Lacking => Err(NO_VALUE.to_owned()),
         };
-        made.map_err(|reason| match advice {
+        encoded.map_err(|reason| match advice {
             Some(advice) => ClientError::Invalid(format!("{reason}. {advice}").into()),
             None => ClientError::Invalid(reason.into()),
         })
@@ -373,16 +373,16 @@ fn unpack(array: &ArrayRef) -> Result<ArrayRef, ArrowError> {
     };
     match array.data_type() {
         DataType::RunEndEncoded(ends, _) => match ends.data_type() {
-            DataType::Int16 => write_out::<Int16Type>(array, &kind),
-            DataType::Int32 => write_out::<Int32Type>(array, &kind),
-            _ => write_out::<Int64Type>(array, &kind),
+            DataType::Int16 => expand_runs::<Int16Type>(array, &kind),
+            DataType::Int32 => expand_runs::<Int32Type>(array, &kind),
+            _ => expand_runs::<Int64Type>(array, &kind),
         },
         _ => recast(array, &kind),
     }
 }
 
 /// Expands a run-end encoded array to this type. The values are cast before they are expanded, not after.
-fn write_out<T: RunEndIndexType>(array: &ArrayRef, kind: &DataType) -> Result<ArrayRef, ArrowError> {
+fn expand_runs<T: RunEndIndexType>(array: &ArrayRef, kind: &DataType) -> Result<ArrayRef, ArrowError> {
     let Some(runs) = array.as_run_opt::<T>() else { return recast(array, kind) };
     let values = recast(&unpack(runs.values())?, kind)?;
     let rows: UInt64Array = (0..runs.len()).map(|row| runs.get_physical_index(row) as u64).collect();
@@ -405,7 +405,7 @@ fn millis(column: &ArrayRef, plan: &ArrowProducePlan) -> Result<Int64Array, Arro
     let per_second = match flat.data_type() {
         DataType::Timestamp(unit, _) => per_second(*unit),
         DataType::Date32 => {
-            return Ok(flat.as_primitive::<Date32Type>().unary(|days| i64::from(days) * MILLIS_OF_A_DAY));
+            return Ok(flat.as_primitive::<Date32Type>().unary(|days| i64::from(days) * MILLIS_PER_DAY));
         }
         kind if kind.is_string() => return parse_millis(&flat, plan),
         _ => 1_000,
@@ -418,10 +418,12 @@ fn millis(column: &ArrayRef, plan: &ArrowProducePlan) -> Result<Int64Array, Arro
         (0, _) => {
             let overflow =
                 |seconds| format!("timestamp {seconds} is out of range: in milliseconds it must fit into 64 bits");
-            return numbers.try_unary(|it| it.checked_mul(1_000).ok_or_else(|| ArrowError::ComputeError(overflow(it))));
+            return numbers.try_unary(|seconds| {
+                seconds.checked_mul(1_000).ok_or_else(|| ArrowError::ComputeError(overflow(seconds)))
+            });
         }
-        (_, Some((_, is_cut))) if numbers.iter().flatten().any(|number| number % divisor != 0) => {
-            *is_cut.get_or_init(|| ())
+        (_, Some((_, is_truncated))) if numbers.iter().flatten().any(|number| number % divisor != 0) => {
+            *is_truncated.get_or_init(|| ())
         }
         _ => {}
     }
@@ -435,10 +437,10 @@ fn parse_millis(column: &ArrayRef, plan: &ArrowProducePlan) -> Result<Int64Array
             let problem = format!("timestamp is {text:?}: expected ISO 8601, such as \"2026-01-31T12:00:00Z\"");
             return Err(ArrowError::ParseError(problem));
         };
-        if let Some((_, is_cut)) = &plan.only_timestamp
+        if let Some((_, is_truncated)) = &plan.only_timestamp
             && nanos % 1_000_000 != 0
         {
-            is_cut.get_or_init(|| ());
+            is_truncated.get_or_init(|| ());
         }
         // A year has four digits, so the result fits.
         Ok(nanos.div_euclid(1_000_000) as i64)

@@ -126,7 +126,7 @@ impl TopicScan {
                 // The columns refer to the known fields by their indexes, so each stays in its place. One that only other
                 // records have keeps its type.
                 let by_name: HashMap<&str, &FieldRef> =
-                    all.fields().iter().map(|it| (it.name().as_str(), it)).collect();
+                    all.fields().iter().map(|field| (field.name().as_str(), field)).collect();
                 let old = known.iter().map(|field| by_name.get(field.name().as_str()).copied().unwrap_or(field));
                 let names: HashSet<&str> = names.iter().copied().collect();
                 let new = all.fields().iter().filter(|field| !names.contains(field.name().as_str()));
@@ -185,9 +185,9 @@ impl TopicScan {
             let all = self.whole_topic()?.sample(INFERRED_FROM as u64);
             all.look(form, &mut |data, header| seen.add(data, header))?;
         }
-        seen.finish((self.topic(), rows.map_or(0, |_| self.offsets())), |look| match rows {
-            None => self.look(form, look),
-            Some(_) => Ok(sample.iter().try_for_each(|(data, header)| look(data, header.as_deref()))?),
+        seen.finish((self.topic(), rows.map_or(0, |_| self.offsets())), |visit| match rows {
+            None => self.look(form, visit),
+            Some(_) => Ok(sample.iter().try_for_each(|(data, header)| visit(data, header.as_deref()))?),
         })
     }
 

@@ -46,7 +46,7 @@ impl JsonEncodingPlan {
             }
         }
         let warning =
-            columns.iter().find_map(|(_, it)| annotations::warning(it)).map(OnceLock::from).unwrap_or_default();
+            columns.iter().find_map(|(_, field)| annotations::warning(field)).map(OnceLock::from).unwrap_or_default();
         let (columns, fields) = columns.iter().map(|(index, field)| (*index, Arc::new((*field).clone()))).unzip();
         Ok(JsonEncodingPlan { columns, fields, format: style.into(), framing: None, warning })
     }

@@ -32,7 +32,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_row_is_due_by_its_distance_from_the_first() {
+    fn wait_scales_with_time_since_first_row() {
         let mut pace = ReplayRate::new(3600.0).unwrap();
         let hour = 3_600_000;
         let mut wait = |hours: i64, now| pace.wait(hours * hour, Duration::from_secs(now)).as_secs();

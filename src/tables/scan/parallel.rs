@@ -121,7 +121,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn results_are_in_the_order_of_the_parts() {
+    fn map_returns_results_in_input_order() {
         for count in [0, 1, 2, 1_000] {
             assert_eq!(map((0..count).collect(), |part| part * 2), (0..count).map(|part| part * 2).collect::<Vec<_>>());
         }

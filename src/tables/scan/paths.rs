@@ -19,17 +19,18 @@ pub struct FieldPath {
 impl FieldPath {
     /// Returns the path that `text` spells in these fields, with or without the prefix `value.`.
     pub fn find(fields: &Fields, text: &str) -> Option<FieldPath> {
-        FieldPath::spelled(fields, text).or_else(|| FieldPath::spelled(fields, text.strip_prefix("value.")?))
+        FieldPath::resolve_dotted(fields, text)
+            .or_else(|| FieldPath::resolve_dotted(fields, text.strip_prefix("value.")?))
     }
 
-    fn spelled(fields: &Fields, text: &str) -> Option<FieldPath> {
+    fn resolve_dotted(fields: &Fields, text: &str) -> Option<FieldPath> {
         if let Some((field, _)) = fields.find(text) {
             return Some(FieldPath { field, names: Vec::new() });
         }
         text.rmatch_indices('.').find_map(|(dot, _)| {
             let (field, outer) = fields.find(&text[..dot])?;
             let DataType::Struct(inner) = outer.data_type() else { return None };
-            let mut rest = FieldPath::spelled(inner, &text[dot + 1..])?;
+            let mut rest = FieldPath::resolve_dotted(inner, &text[dot + 1..])?;
             rest.names.insert(0, inner[rest.field].name().clone());
             Some(FieldPath { field, names: rest.names })
         })

@@ -144,8 +144,10 @@ impl ArrowProduceOptions {
     /// Returns the names of the columns that have a use, other than being a field of the default value.
     pub fn used(&self) -> HashSet<&String> {
         let mut used = HashSet::new();
-        for made in [&self.key, &self.value].into_iter().filter(|_| self.value != KeyOrValueColumnMapping::RestAndKey) {
-            used.extend(made.names());
+        for mapping in
+            [&self.key, &self.value].into_iter().filter(|_| self.value != KeyOrValueColumnMapping::RestAndKey)
+        {
+            used.extend(mapping.names());
         }
         used.extend(
             self.timestamp.iter().filter(|_| !self.keeps_timestamp).chain(&self.headers).chain(&self.tombstones),
@@ -184,7 +186,7 @@ impl ArrowProducePlan {
     pub fn new(schema: &Schema, options: &ArrowProduceOptions) -> Result<ArrowProducePlan, ArrowProduceError> {
         let columns = ColumnIndexByName::of(schema);
         let rest = options.rest(schema);
-        let make = |what: &str, made: &KeyOrValueColumnMapping| match made {
+        let make = |what: &str, mapping: &KeyOrValueColumnMapping| match mapping {
             KeyOrValueColumnMapping::Null => Ok(KeyOrValueEncodingPlan::Null),
             KeyOrValueColumnMapping::Column(name) => {
                 let (index, field) = columns.find(what, name)?;
@@ -210,7 +212,7 @@ impl ArrowProducePlan {
                 let (index, field) = columns.find("partition", name)?;
                 let kind = flat(field.data_type());
                 if !(kind.is_integer() || kind.is_null()) {
-                    return Err(refused("partition", field, "it must contain integers"));
+                    return Err(invalid_column("partition", field, "it must contain integers"));
                 }
                 ResolvedPartitioning::Column(index)
             }
@@ -222,7 +224,7 @@ impl ArrowProducePlan {
                     Ok(index)
                 }
                 kind if kind.is_string() => Ok(index),
-                _ => Err(refused(
+                _ => Err(invalid_column(
                     "timestamp",
                     field,
                     "it must contain timestamps, dates, ISO 8601 strings, or milliseconds since 1970 as int64",
@@ -233,14 +235,14 @@ impl ArrowProducePlan {
             let (index, field) = columns.find("headers", name)?;
             match is_headers(&flat(field.data_type())) {
                 true => Ok(index),
-                false => Err(refused("headers", field, "it must be list<struct<key: text, value: bytes>>")),
+                false => Err(invalid_column("headers", field, "it must be list<struct<key: text, value: bytes>>")),
             }
         });
         let tombstones = options.tombstones.as_ref().map(|name| {
             let (index, field) = columns.find("tombstones", name)?;
             match flat(field.data_type()) {
                 DataType::Boolean | DataType::Null => Ok(index),
-                _ => Err(refused("tombstones", field, "it must contain booleans")),
+                _ => Err(invalid_column("tombstones", field, "it must contain booleans")),
             }
         });
         let key = make("key", &options.key)?;
@@ -249,16 +251,16 @@ impl ArrowProducePlan {
             object.format.options.allow_nan = true;
         }
         let timestamp = timestamp.transpose()?;
-        let has_time = |recipe: &KeyOrValueEncodingPlan| matches!(recipe, KeyOrValueEncodingPlan::Object(it) if timestamp.is_some_and(|at| it.columns.contains(&at)));
+        let has_time = |recipe: &KeyOrValueEncodingPlan| matches!(recipe, KeyOrValueEncodingPlan::Object(object) if timestamp.is_some_and(|at| object.columns.contains(&at)));
         let only_timestamp = options.timestamp.clone().filter(|_| !has_time(&key) && !has_time(&value));
         let is_in_value = |name: &str| {
             matches!(options.value, KeyOrValueColumnMapping::Rest | KeyOrValueColumnMapping::RestAndKey)
-                && rest.iter().any(|it| it == name)
+                && rest.iter().any(|column| column == name)
         };
         Ok(ArrowProducePlan {
             untyped: None,
             declaration: None,
-            hiding: names_of_record().find(|name| is_in_value(name) && is_in_value(&format!("value.{name}"))),
+            hiding: record_column_names().find(|name| is_in_value(name) && is_in_value(&format!("value.{name}"))),
             key,
             value,
             tombstones: tombstones.transpose()?,
@@ -281,13 +283,17 @@ impl ArrowProducePlan {
     }
 }
 
-/// Adds the column at `index` as a last column `key`, cast to its type; a UUID becomes text. The original is kept if it `stays`.
-pub fn with_key(batches: impl RecordBatchReader, (index, stays): (usize, bool), key: Field) -> impl RecordBatchReader {
+/// Adds the column at `index` as a last column `key`, cast to its type; a UUID becomes text. The original is kept if it `keep_original`.
+pub fn with_key(
+    batches: impl RecordBatchReader,
+    (index, keep_original): (usize, bool),
+    key: Field,
+) -> impl RecordBatchReader {
     let schema = batches.schema();
     let kind = key.data_type().clone();
     let has_uuids = is_uuid(schema.field(index));
     let convert = move |keys: &ArrayRef| match keys.as_fixed_size_binary_opt().filter(|_| has_uuids) {
-        Some(uuids) => Ok(with_dashes(uuids)),
+        Some(uuids) => Ok(hyphenated_uuids(uuids)),
         None => match flat(keys.data_type()) {
             // Arrow is built without the database of zones, so it can show only an offset.
             DataType::Timestamp(unit, Some(zone)) if !zone.starts_with(['+', '-']) => {
@@ -296,7 +302,7 @@ pub fn with_key(batches: impl RecordBatchReader, (index, stays): (usize, bool), 
             _ => recast(keys, &kind),
         },
     };
-    let kept: Vec<usize> = (0..schema.fields().len()).filter(|at| stays || *at != index).collect();
+    let kept: Vec<usize> = (0..schema.fields().len()).filter(|at| keep_original || *at != index).collect();
     let fields: Vec<Field> = kept.iter().map(|at| schema.field(*at).clone()).chain([key]).collect();
     let batches = batches.map(move |batch| {
         let batch = batch?;
@@ -308,22 +314,22 @@ pub fn with_key(batches: impl RecordBatchReader, (index, stays): (usize, bool), 
 }
 
 /// Returns UUIDs as text.
-fn with_dashes(uuids: &FixedSizeBinaryArray) -> ArrayRef {
+fn hyphenated_uuids(uuids: &FixedSizeBinaryArray) -> ArrayRef {
     let text = |bytes: Option<&[u8]>| Some(Uuid(bytes?.try_into().ok()?).hyphenated());
     Arc::new(uuids.iter().map(text).collect::<LargeStringArray>())
 }
 
 /// Returns the names of the columns that a scan has beside the fields of its values.
-fn names_of_record() -> impl Iterator<Item = &'static str> {
+fn record_column_names() -> impl Iterator<Item = &'static str> {
     ScanColumn::ALL.into_iter().chain([ScanColumn::Error]).map(|column| column.name())
 }
 
 /// Returns the names of a value's fields. A scan shows the field `timestamp` as the column `value.timestamp`, so that column
 /// gets its name back, unless another column of the value has it.
 pub(super) fn names_in_value(columns: &[Field]) -> Vec<String> {
-    let is_of_record = |name: &&str| names_of_record().any(|own| own == *name);
+    let is_record_column = |name: &&str| record_column_names().any(|own| own == *name);
     let name = |column: &Field| {
-        let short = column.name().strip_prefix("value.").filter(is_of_record);
+        let short = column.name().strip_prefix("value.").filter(is_record_column);
         short.filter(|name| columns.iter().all(|other| other.name() != name)).unwrap_or(column.name()).to_owned()
     };
     columns.iter().map(name).collect()
@@ -353,7 +359,7 @@ fn object(
 
 pub(super) fn json_recipe(what: &str, columns: &[(usize, &Field)]) -> Result<JsonEncodingPlan, ArrowProduceError> {
     let style = if what == "key" { Style::Arrow } else { Style::Value };
-    JsonEncodingPlan::new(columns, style).map_err(|(field, instead)| refused(what, field, instead))
+    JsonEncodingPlan::new(columns, style).map_err(|(field, instead)| invalid_column(what, field, instead))
 }
 
 /// The columns of a table, by name.
@@ -387,7 +393,7 @@ impl<'a> ColumnIndexByName<'a> {
     }
 }
 
-fn refused(what: &str, field: &Field, instead: &str) -> ArrowProduceError {
+fn invalid_column(what: &str, field: &Field, instead: &str) -> ArrowProduceError {
     ArrowProduceError::Invalid(format!("{what}: column {:?} is {}: {instead}", field.name(), field.data_type()))
 }
 
@@ -420,14 +426,16 @@ pub(super) fn unpacking(kind: &DataType) -> Option<CellToBytesConversion> {
 fn check_bytes(what: &str, field: &Field) -> Result<(), ArrowProduceError> {
     match unpacking(field.data_type()) {
         Some(_) => Ok(()),
-        None if flat(field.data_type()) == DataType::UInt64 => {
-            Err(refused(what, field, "Kafka's serializers have no unsigned 64-bit numbers: cast it to int64 or text"))
-        }
+        None if flat(field.data_type()) == DataType::UInt64 => Err(invalid_column(
+            what,
+            field,
+            "Kafka's serializers have no unsigned 64-bit numbers: cast it to int64 or text",
+        )),
         None => {
             let name = field.name();
             let instead =
                 format!("it must be bytes, text or numbers: cast it, or send it as JSON with {what}=[{name:?}]");
-            Err(refused(what, field, &instead))
+            Err(invalid_column(what, field, &instead))
         }
     }
 }

@@ -30,36 +30,42 @@ impl ArrowProducePlan {
         options: &ArrowProduceOptions,
         [key, value]: [Option<Arc<DeclaredSchema>>; 2],
     ) -> Result<ArrowProducePlan, ArrowProduceError> {
-        let mut own = options.clone();
-        for (made, declared) in [(&mut own.key, &key), (&mut own.value, &value)] {
-            if let (KeyOrValueColumnMapping::Column(name), Some(_)) = (&*made, declared) {
-                *made = KeyOrValueColumnMapping::Object(vec![name.clone()]);
+        let mut adjusted = options.clone();
+        for (mapping, declared) in [(&mut adjusted.key, &key), (&mut adjusted.value, &value)] {
+            if let (KeyOrValueColumnMapping::Column(name), Some(_)) = (&*mapping, declared) {
+                *mapping = KeyOrValueColumnMapping::Object(vec![name.clone()]);
             }
         }
-        if let Some(fields) = value
-            .as_ref()
-            .and_then(|it| it.fields())
-            .filter(|_| own.value == KeyOrValueColumnMapping::Rest || own.value == KeyOrValueColumnMapping::RestAndKey)
-        {
-            let wanted: HashSet<String> = fields.into_iter().chain(own.rest(schema)).collect();
-            let names: Vec<_> =
-                schema.fields().iter().map(|it| it.name().clone()).filter(|it| wanted.contains(it)).collect();
-            own.value = if names.is_empty() { own.value } else { KeyOrValueColumnMapping::Object(names) };
+        if let Some(fields) = value.as_ref().and_then(|declared| declared.fields()).filter(|_| {
+            adjusted.value == KeyOrValueColumnMapping::Rest || adjusted.value == KeyOrValueColumnMapping::RestAndKey
+        }) {
+            let wanted: HashSet<String> = fields.into_iter().chain(adjusted.rest(schema)).collect();
+            let names: Vec<_> = schema
+                .fields()
+                .iter()
+                .map(|column| column.name().clone())
+                .filter(|column| wanted.contains(column))
+                .collect();
+            adjusted.value = if names.is_empty() { adjusted.value } else { KeyOrValueColumnMapping::Object(names) };
         }
-        let mut plan = ArrowProducePlan::new(schema, &own)?;
+        let mut plan = ArrowProducePlan::new(schema, &adjusted)?;
         plan.is_declared = key.is_some() || value.is_some();
-        for (recipe, made, declared) in [(&mut plan.key, &options.key, &key), (&mut plan.value, &options.value, &value)]
+        for (recipe, mapping, declared) in
+            [(&mut plan.key, &options.key, &key), (&mut plan.value, &options.value, &value)]
         {
             if let (KeyOrValueEncodingPlan::Object(object), Some(declared)) = (&*recipe, declared) {
                 let columns: Vec<_> =
                     object.columns.iter().copied().zip(object.fields.iter().map(AsRef::as_ref)).collect();
-                let rows =
-                    DeclaredRows::new(declared.clone(), &columns, matches!(made, KeyOrValueColumnMapping::Column(_)));
+                let rows = DeclaredRows::new(
+                    declared.clone(),
+                    &columns,
+                    matches!(mapping, KeyOrValueColumnMapping::Column(_)),
+                );
                 *recipe = KeyOrValueEncodingPlan::Schema(Box::new(rows));
             }
         }
-        [plan.has_key_id, plan.has_schema_id] =
-            [key, value].map(|it| it.is_some_and(|it| it.needs_id() || !it.prefix().is_empty()));
+        [plan.has_key_id, plan.has_schema_id] = [key, value]
+            .map(|declared| declared.is_some_and(|declared| declared.needs_id() || !declared.prefix().is_empty()));
         Ok(plan)
     }
 
@@ -85,8 +91,8 @@ impl ArrowProducePlan {
             && let Some(batch) = batches.next()
         {
             let checked = batch.and_then(|batch| {
-                let each = self.each_record(&batch, "", |row, made| {
-                    found = found.take().or_else(|| Some((before + row as u64, made.err()?.to_string())));
+                let each = self.each_record(&batch, "", |row, record| {
+                    found = found.take().or_else(|| Some((before + row as u64, record.err()?.to_string())));
                 });
                 before += batch.num_rows() as u64;
                 each

@@ -97,8 +97,8 @@ impl TopicScan {
     }
 
     fn read_as(&self, schema: SchemaRef, scan_schema: ScanSchema) -> ScanReader {
-        let of_keys = scan_schema.key_schemas.as_ref().map(|(schemas, _)| schemas);
-        scan_schema.schemas.iter().chain(of_keys).for_each(|schemas| schemas.set_topic(self.topic()));
+        let key_schemas = scan_schema.key_schemas.as_ref().map(|(schemas, _)| schemas);
+        scan_schema.schemas.iter().chain(key_schemas).for_each(|schemas| schemas.set_topic(self.topic()));
         ScanReader {
             is_parallel: scan_schema.json.is_some() && self.limit.is_none(),
             own: scan_schema.schema(),
@@ -197,11 +197,11 @@ impl TopicScan {
         while count < reader.left
             && let Some(PartitionBatchRange { partition, range, bytes, mut aborted }) = reader.next_chunk()?
         {
-            let wrong = |source| ScanError::Batch { partition: TopicPartition::clone(&partition), source };
+            let corrupt = |source| ScanError::Batch { partition: TopicPartition::clone(&partition), source };
             for batch in batches(&bytes) {
-                let batch = batch.map_err(wrong)?;
+                let batch = batch.map_err(corrupt)?;
                 let aborted = aborted.as_mut();
-                let dropped = aborted.map_or(Ok(false), |aborted| aborted.drops(&batch)).map_err(wrong)?;
+                let dropped = aborted.map_or(Ok(false), |aborted| aborted.drops(&batch)).map_err(corrupt)?;
                 if dropped
                     || batch.is_control()
                     || batch.last_offset() < range.start
@@ -213,7 +213,7 @@ impl TopicScan {
                     count += u64::try_from(batch.record_count()).unwrap_or(0);
                     continue;
                 }
-                count += self.times.find(&batch, &range).map_err(wrong)?.0;
+                count += self.times.find(&batch, &range).map_err(corrupt)?.0;
             }
         }
         Ok((count.min(self.limit.unwrap_or(u64::MAX)), reader.lost))
@@ -371,8 +371,8 @@ impl ScanReader {
                 records => Err(ScanError::Compacted { topic: self.source.topic().to_owned(), records }),
             };
         };
-        let most = self.batch_rows.min(usize::try_from(self.left).unwrap_or(usize::MAX));
-        let rows = most.min(ready.batch.num_rows() - ready.returned);
+        let max_rows = self.batch_rows.min(usize::try_from(self.left).unwrap_or(usize::MAX));
+        let rows = max_rows.min(ready.batch.num_rows() - ready.returned);
         let batch = ready.batch.slice(ready.returned, rows);
         ready.returned += rows;
         self.last_row = ready.returned.checked_sub(1).and_then(|row| ready.positions.get(row)).or(self.last_row);
@@ -417,8 +417,8 @@ impl ScanReader {
     fn collect(&mut self) -> Result<Option<DecodedArrowRows>, ScanError> {
         let scan_schema = self.scan_schema.clone();
         let selection = self.selection.clone();
-        let most = usize::try_from(self.left).unwrap_or(usize::MAX);
-        let mut rows = ArrowRowsBuilder::new(&scan_schema, self.own.clone(), most, self.may_outgrow);
+        let max_rows = usize::try_from(self.left).unwrap_or(usize::MAX);
+        let mut rows = ArrowRowsBuilder::new(&scan_schema, self.own.clone(), max_rows, self.may_outgrow);
         (rows.times, rows.selection) = (self.times, selection.as_ref());
         let max_bytes = if self.source.is_local() { BATCH_BYTES } else { REMOTE_BYTES };
         let mut sizes = BatchSizeEstimator::default();

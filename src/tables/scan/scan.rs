@@ -133,13 +133,13 @@ impl TopicScan {
             }
             bounds.retain(|bound| wanted.contains(&bound.partition));
         }
-        let begins = resolve(&source, &bounds, &start, |bound| bound.start)?;
+        let starts = resolve(&source, &bounds, &start, |bound| bound.start)?;
         let ends = resolve(&source, &bounds, &end, |bound| bound.end)?;
         let times = TimeRange { start: start.time(), end: end.time() };
 
         let mut ranges = Vec::with_capacity(bounds.len());
         let mut rests = Vec::with_capacity(bounds.len());
-        for (bound, (start, end)) in bounds.iter().zip(begins.into_iter().zip(ends)) {
+        for (bound, (start, end)) in bounds.iter().zip(starts.into_iter().zip(ends)) {
             let start = start.clamp(bound.start, bound.end);
             let end = end.clamp(bound.start, bound.end);
             ranges.push(PartitionOffsetRange { partition: bound.partition, start, end });

@@ -268,34 +268,38 @@ impl ScanSchema {
             && json.fields().is_empty()
         {
             let is_other = |name: &&str| ScanColumn::ALL.iter().all(|column| column.name() != *name);
-            let names = wanted.iter().map(|(_, shown)| shown.as_str());
-            let names = names.filter_map(|shown| shown.strip_prefix("value.").or(Some(shown).filter(is_other)));
+            let names = wanted.iter().map(|(_, source)| source.as_str());
+            let names = names.filter_map(|source| source.strip_prefix("value.").or(Some(source).filter(is_other)));
             *json = Arc::new(Schema::new(names.map(|name| Field::new(name, DataType::Null, true)).collect::<Fields>()));
         }
         let fields: Vec<String> =
             self.json.iter().flat_map(|json| json.fields()).map(|field| field.name().clone()).collect();
         let by_name: HashMap<&str, usize> =
             fields.iter().enumerate().rev().map(|(index, name)| (name.as_str(), index)).collect();
-        let find = |shown: &str| {
+        let find = |source: &str| {
             let field = |name: &str| by_name.get(name).copied().map(ScanColumn::Field);
-            let of_value = || shown.strip_prefix("value.").and_then(field);
-            ScanColumn::ALL.into_iter().find(|column| column.name() == shown).or_else(|| field(shown)).or_else(of_value)
+            let prefixed_field = || source.strip_prefix("value.").and_then(field);
+            ScanColumn::ALL
+                .into_iter()
+                .find(|column| column.name() == source)
+                .or_else(|| field(source))
+                .or_else(prefixed_field)
         };
         let mut columns = Vec::new();
         match wanted {
             None => columns.extend(ScanColumn::ALL.map(|column| (column.name().to_owned(), column))),
             Some(wanted) => {
-                for (name, shown) in wanted {
+                for (name, source) in wanted {
                     let by_path = || {
-                        self.paths.push(FieldPath::find(self.json.as_ref()?.fields(), shown)?);
+                        self.paths.push(FieldPath::find(self.json.as_ref()?.fields(), source)?);
                         Some(ScanColumn::Path(self.paths.len() - 1))
                     };
-                    let column = find(shown).or_else(by_path).ok_or_else(|| {
+                    let column = find(source).or_else(by_path).ok_or_else(|| {
                         let records = ScanColumn::ALL.iter().map(|column| column.name());
                         let names: Vec<&str> = records.chain(fields.iter().map(String::as_str)).collect();
                         let names = names.join(", ");
                         let advice = self.missing_column_advice();
-                        ScanError::Invalid(format!("there is no column {shown:?}: the columns are {names}. {advice}"))
+                        ScanError::Invalid(format!("there is no column {source:?}: the columns are {names}. {advice}"))
                     })?;
                     columns.push((name.clone(), column));
                 }
@@ -401,14 +405,14 @@ impl ScanSchema {
                 ScanColumn::Tombstone => (DataType::Boolean, false),
                 ScanColumn::Error => (DataType::Struct(error_fields()), true),
             };
-            let of_value = if let ScanColumn::Field(index) = column {
+            let value_field = if let ScanColumn::Field(index) = column {
                 self.json.as_ref().and_then(|json| json.fields().get(*index))
             } else {
                 None
             };
-            let mut metadata = of_value.map(|field| annotations::metadata(field)).unwrap_or_default();
+            let mut metadata = value_field.map(|field| annotations::metadata(field)).unwrap_or_default();
             // polars describes its Enum and Categorical types in a declared field's metadata.
-            let declared = of_value.into_iter().flat_map(|field| field.metadata().iter());
+            let declared = value_field.into_iter().flat_map(|field| field.metadata().iter());
             for (key, value) in declared.filter(|(key, _)| key.starts_with("_PL_")) {
                 metadata.insert(key.clone(), value.clone());
             }

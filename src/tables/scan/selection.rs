@@ -43,7 +43,12 @@ impl TopicScan {
     /// Returns its number of rows without its limit, if a selection decides it.
     pub(super) fn selected_rows(&self) -> Option<u64> {
         let selection = self.selection.as_ref().filter(|_| self.times.start.is_none())?;
-        Some(self.ranges.iter().map(|it| selection.within(it.partition, &(it.start..it.end)).len() as u64).sum())
+        Some(
+            self.ranges
+                .iter()
+                .map(|range| selection.within(range.partition, &(range.start..range.end)).len() as u64)
+                .sum(),
+        )
     }
 
     /// Returns the offsets of about `rows` rows at the beginning, the end and between of a range, if it has a selection.

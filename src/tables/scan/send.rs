@@ -21,9 +21,9 @@ use super::pace::ReplayRate;
 use super::plan::{ArrowProducePlan, KeyOrValueEncodingPlan};
 
 /// The number of rows that are prepared at once, because a `RecordBatch` may have any number of them.
-const SLICE: usize = 8192;
+const SLICE_ROWS: usize = 8192;
 /// The number of rows between two checks of the clock.
-const LOOK_UP: usize = 64;
+const ROWS_PER_CLOCK_CHECK: usize = 64;
 
 /// A trait object, so that the loop over the rows is compiled in this optimized crate instead of the caller's.
 type Batches<'a> = dyn Iterator<Item = Result<RecordBatch, ArrowError>> + 'a;
@@ -114,7 +114,7 @@ impl<'a> ArrowTableProducer<'a> {
 
     /// Returns the warnings about rows so far that were written otherwise than they may be meant.
     pub fn warnings(&self) -> Vec<String> {
-        let mut of_cells: Vec<String> = match &self.plan.value {
+        let mut cell_warnings: Vec<String> = match &self.plan.value {
             KeyOrValueEncodingPlan::Object(object) => object.warning.get().into_iter().cloned().collect(),
             KeyOrValueEncodingPlan::Schema(rows) => self.plan.untyped.iter().cloned().chain(rows.warnings()).collect(),
             KeyOrValueEncodingPlan::Encoded(values) => values.warnings(),
@@ -123,21 +123,26 @@ impl<'a> ArrowTableProducer<'a> {
             }
         };
         if let KeyOrValueEncodingPlan::Schema(keys) = &self.plan.key {
-            of_cells.extend(keys.warnings());
+            cell_warnings.extend(keys.warnings());
         }
-        let of_name = self.plan.hiding.map(|name| {
+        let name_warning = self.plan.hiding.map(|name| {
             format!(
                 "value: the field {name:?} gets the column {name:?}, which a scan takes from the record, and not the column \
                  \"value.{name}\": omit or rename one of them"
             )
         });
-        let of_time = self.plan.only_timestamp.iter().filter(|(_, is_cut)| is_cut.get().is_some()).map(|(name, _)| {
-            format!(
-                "timestamp: column {name:?} has fractions of a millisecond, which a record's timestamp truncates: \
+        let timestamp_warning = self
+            .plan
+            .only_timestamp
+            .iter()
+            .filter(|(_, is_truncated)| is_truncated.get().is_some())
+            .map(|(name, _)| {
+                format!(
+                    "timestamp: column {name:?} has fractions of a millisecond, which a record's timestamp truncates: \
                  keep=True keeps them in the value; or round the column"
-            )
-        });
-        of_cells.into_iter().chain(of_name).chain(of_time).collect()
+                )
+            });
+        cell_warnings.into_iter().chain(name_warning).chain(timestamp_warning).collect()
     }
 
     /// Returns the results of the rows, which are numbered from 0: complete after [`ArrowTableProducer::advance`] has returned
@@ -148,7 +153,7 @@ impl<'a> ArrowTableProducer<'a> {
 
     /// Prepares the next slice; returns `false` if there is none.
     fn prepare(&mut self, batches: &mut Batches<'_>) -> Result<bool, ArrowProduceError> {
-        let broken = |row| move |source| ArrowProduceError::Data { row, source };
+        let data_error = |row| move |source| ArrowProduceError::Data { row, source };
         // Most of the earlier rows are done by now.
         self.bulk.harvest();
         loop {
@@ -156,16 +161,17 @@ impl<'a> ArrowTableProducer<'a> {
                 Some(batch) => batch,
                 None => match batches.next() {
                     None => return Ok(false),
-                    Some(batch) => batch.map_err(broken(self.sent))?,
+                    Some(batch) => batch.map_err(data_error(self.sent))?,
                 },
             };
             let rows = batch.num_rows();
             if rows == 0 {
                 continue;
             }
-            let slice = batch.slice(0, rows.min(SLICE));
-            self.slice = Some((RowEncoder::new(&self.plan, &slice, self.sent as usize).map_err(broken(self.sent))?, 0));
-            self.batch = (rows > SLICE).then(|| batch.slice(SLICE, rows - SLICE));
+            let slice = batch.slice(0, rows.min(SLICE_ROWS));
+            self.slice =
+                Some((RowEncoder::new(&self.plan, &slice, self.sent as usize).map_err(data_error(self.sent))?, 0));
+            self.batch = (rows > SLICE_ROWS).then(|| batch.slice(SLICE_ROWS, rows - SLICE_ROWS));
             return Ok(true);
         }
     }
@@ -181,8 +187,8 @@ impl<'a> ArrowTableProducer<'a> {
         let mut failed: Option<ClientError> = None;
         let start = *next;
         let mut wait = Duration::ZERO;
-        let stopped = rows.each(&self.plan, &topic, start, |row, made| {
-            if row % LOOK_UP == LOOK_UP - 1 {
+        let stopped = rows.each(&self.plan, &topic, start, |row, encoded| {
+            if row % ROWS_PER_CLOCK_CHECK == ROWS_PER_CLOCK_CHECK - 1 {
                 if row > start && clock.monotonic() >= deadline {
                     return false;
                 }
@@ -190,7 +196,7 @@ impl<'a> ArrowTableProducer<'a> {
                 bulk.adjust_batch_size();
             }
             let number = first + row as u64;
-            let sent = match made {
+            let sent = match encoded {
                 Ok(record) => {
                     if let Some((pace, timestamp)) = self.pace.as_mut().zip(record.timestamp) {
                         wait = pace.wait(timestamp, clock.monotonic());

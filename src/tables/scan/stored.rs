@@ -16,8 +16,8 @@ use crate::source::{PartitionOffsetRange, SharedScanSource};
 use crate::{ArrowProduceError, ScanError};
 
 /// How many records at the end of a partition are looked at, and in how many partitions with records.
-const NEWEST: i64 = 20;
-const PARTITIONS: usize = 8;
+const TAIL_OFFSETS: i64 = 20;
+const MAX_PARTITIONS: usize = 8;
 
 /// Returns the schemas in `_schemas`, the topic of a registry.
 ///
@@ -59,8 +59,8 @@ pub(crate) async fn newest_messages(
 /// Returns the schemas of the newest records, each with the indexes of its message.
 fn newest_indexes(source: SharedScanSource) -> Result<HashSet<(SchemaKey, Vec<usize>)>, ScanError> {
     let scan = TopicScan::new(source, ScanOptions { read_committed: false, ..ScanOptions::default() })?;
-    let filled = scan.ranges().iter().filter(|range| range.start < range.end).take(PARTITIONS);
-    let ends: Vec<_> = filled.map(|range| PartitionOffsetRange { start: range.end - NEWEST, ..*range }).collect();
+    let filled = scan.ranges().iter().filter(|range| range.start < range.end).take(MAX_PARTITIONS);
+    let ends: Vec<_> = filled.map(|range| PartitionOffsetRange { start: range.end - TAIL_OFFSETS, ..*range }).collect();
     let mut found = HashSet::new();
     scan.within(&ends).look(ColumnForm::Value, &mut |data, header| {
         if let Ok((key, framed)) = framing::split(data, header) {

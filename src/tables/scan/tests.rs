@@ -130,7 +130,7 @@ fn any_row() -> impl Strategy<Value = Row> {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(48))]
     #[test]
-    fn a_table_has_every_record_for_each_codec_and_layout(
+    fn scan_returns_every_record_for_each_codec_and_layout(
         logs in prop::collection::vec(
             prop::collection::vec((prop::collection::vec(any_row(), 1..9), prop::sample::select(&Codec::ALL[..])), 0..12),
             1..4,
@@ -166,7 +166,7 @@ proptest! {
 }
 
 #[test]
-fn a_mapped_batch_is_read_without_a_copy() {
+fn scan_of_mapped_segment_is_zero_copy() {
     let dir = tempfile::tempdir().unwrap();
     let options = LogOptions {
         partition: TopicPartition::new("t", 0),
@@ -194,7 +194,7 @@ fn a_mapped_batch_is_read_without_a_copy() {
 }
 
 #[test]
-fn columns_are_chosen_named_and_decoded() {
+fn scan_selects_renames_and_decodes_columns() {
     let mut log = new_log(0);
     let typed =
         |offset, key: i64, value: &str| Row { key: Some(key.to_be_bytes().into()), ..row(offset, value.as_bytes()) };
@@ -216,7 +216,7 @@ fn columns_are_chosen_named_and_decoded() {
 }
 
 #[test]
-fn undecodable_values_are_reported_or_null() {
+fn undecodable_values_fail_or_become_null_per_error_policy() {
     for binary in [Binary::View, Binary::Large, Binary::Small] {
         let mut log = new_log(0);
         let bad = [&[0xff; 20][..], b"\xffx"].map(|value| row(0, value));
@@ -285,7 +285,7 @@ fn json_values_become_columns() {
 }
 
 #[test]
-fn a_scan_without_json_objects_has_the_fields_of_the_topic() {
+fn infer_json_falls_back_to_whole_topic_without_json_objects() {
     let schema = |values: &[Option<&[u8]>], start| {
         let mut log = new_log(0);
         for (offset, value) in values.iter().enumerate() {
@@ -315,7 +315,7 @@ fn a_scan_without_json_objects_has_the_fields_of_the_topic() {
 }
 
 #[test]
-fn columns_that_were_inferred_are_widened_for_all_records() {
+fn widened_scan_fits_records_missed_by_the_sample() {
     let mut log = new_log(0);
     let rows = |values: &[&str]| values.iter().map(|value| row(0, value.as_bytes())).collect::<Vec<_>>();
     let early = vec!["{\"n\":1,\"late\":null,\"inner\":{}}"; 50];
@@ -351,7 +351,7 @@ fn columns_that_were_inferred_are_widened_for_all_records() {
 }
 
 #[test]
-fn a_requested_schema_is_applied_or_refused() {
+fn reader_in_casts_to_requested_schema_or_rejects_it() {
     let mut log = new_log(0);
     append(&mut log, &[row(0, b"a value that is longer than a view")], Codec::None);
     let scan_schema = ScanSchema {
@@ -384,7 +384,7 @@ fn a_requested_schema_is_applied_or_refused() {
 }
 
 #[test]
-fn a_scan_is_a_snapshot_and_reports_deleted_records() {
+fn scan_ignores_later_appends_and_reports_deleted_records() {
     let mut log = new_log(0);
     for n in 0..40 {
         append(&mut log, &[row(n, &[b'x'; 400])], Codec::None);
@@ -405,7 +405,7 @@ fn a_scan_is_a_snapshot_and_reports_deleted_records() {
 }
 
 #[test]
-fn positions_are_offsets_or_times_within_the_log() {
+fn offset_and_time_bounds_are_clamped_to_the_log() {
     let mut log = new_log(0);
     for n in 0..10 {
         append(&mut log, &[Row { timestamp: NOW + n * 10, ..row(n, b"x") }], Codec::None);
@@ -463,7 +463,7 @@ fn read_committed_excludes_aborted_records() {
 }
 
 #[test]
-fn a_limit_and_an_empty_topic_end_early() {
+fn scan_stops_at_limit_and_handles_empty_topic() {
     let mut log = new_log(0);
     append(&mut log, &(0..9).map(|n| row(n, b"x")).collect::<Vec<_>>(), Codec::None);
     let scan9 = scan(&[log], ScanOptions { limit: Some(4), batch_rows: 3, ..ScanOptions::default() });
@@ -476,7 +476,7 @@ fn a_limit_and_an_empty_topic_end_early() {
 }
 
 #[test]
-fn splits_differ_by_one_row_and_can_be_restored_from_another_source() {
+fn splits_are_balanced_and_round_trip_through_specs() {
     let logs = [3, 0, 8].map(|count| {
         let mut log = new_log(0);
         (0..count).for_each(|n| append(&mut log, &[row(n, b"x")], Codec::None));

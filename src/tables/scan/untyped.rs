@@ -38,7 +38,9 @@ fn has_untyped(inferred: &DataType, array: &dyn Array) -> bool {
     match inferred {
         DataType::Null if array.null_count() < array.len() => arrow_cast::cast(array, &DataType::LargeUtf8)
             .is_ok_and(|texts| texts.as_string::<i64>().iter().flatten().any(is_json)),
-        DataType::List(item) => array.as_list_opt::<i32>().is_some_and(|it| has_untyped(item.data_type(), it.values())),
+        DataType::List(item) => {
+            array.as_list_opt::<i32>().is_some_and(|lists| has_untyped(item.data_type(), lists.values()))
+        }
         DataType::Struct(fields) => array.as_struct_opt().is_some_and(|structs| {
             fields.iter().zip(structs.columns()).any(|(field, array)| has_untyped(field.data_type(), array))
         }),

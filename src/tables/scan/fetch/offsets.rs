@@ -96,7 +96,7 @@ impl KafkaFetchSource {
                 speculative.as_mut().await;
                 speculative.take_output()
             };
-            if let Some(bounds) = self.in_time(finishing).await?.and_then(|found| to_ranges(&partitions, &found)) {
+            if let Some(bounds) = self.with_timeout(finishing).await?.and_then(|found| to_ranges(&partitions, &found)) {
                 return Ok(bounds);
             }
         } else {
@@ -111,7 +111,7 @@ impl KafkaFetchSource {
     }
 
     /// Applies the source's timeout to a lookup. Time that a quota adds does not count.
-    async fn in_time<T>(&self, lookup: impl Future<Output = T>) -> Result<T> {
+    async fn with_timeout<T>(&self, lookup: impl Future<Output = T>) -> Result<T> {
         let mut lookup = Some(lookup);
         retrying(&self.network, self.within, || {
             let lookup = lookup.take();
@@ -146,7 +146,7 @@ impl KafkaFetchSource {
             // A search ends by asking every coordinator which groups have read its hits.
             preconnect::to_small_cluster(network, &[BrokerConnectionPurpose::Group]);
             let lookups = join(try_bounds(network, &partitions, false), try_offsets(network, timed, false));
-            let (bounds, by_time) = client.in_time(lookups).await?;
+            let (bounds, by_time) = client.with_timeout(lookups).await?;
 
             let mut sources = Vec::new();
             for (mut source, timestamp) in topics {

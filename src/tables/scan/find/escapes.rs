@@ -4,10 +4,10 @@ use std::borrow::Cow;
 
 /// Returns a regular expression that finds a text as it is, and as JSON may write it.
 pub(super) fn pattern(text: &str) -> String {
-    text.chars().map(letter_pattern).collect()
+    text.chars().map(char_pattern).collect()
 }
 
-fn letter_pattern(letter: char) -> String {
+fn char_pattern(letter: char) -> String {
     let literal = regex::escape(&letter.to_string());
     if letter.is_ascii_alphanumeric() || letter == ' ' {
         return literal;
@@ -68,7 +68,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_text_is_found_however_json_writes_it() {
+    fn pattern_matches_literal_and_json_escaped_text() {
         let finds = |text: &str, json: &str| {
             RegexBuilder::new(&pattern(text)).case_insensitive(true).build().unwrap().is_match(json)
         };
@@ -88,7 +88,7 @@ mod tests {
     }
 
     #[test]
-    fn only_letters_are_shown_instead_of_their_escapes() {
+    fn readable_unescapes_only_non_ascii_characters_in_json() {
         for (json, shown) in [
             (r#"{"city":"K\u00f6ln"}"#, "{\"city\":\"K\u{f6}ln\"}"),
             (

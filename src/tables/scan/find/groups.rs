@@ -21,7 +21,7 @@ use crate::source::SharedScanSource;
 /// The topic with the committed offsets of all groups.
 pub const OFFSETS_TOPIC: &str = "__consumer_offsets";
 /// The number of groups that are requested at the same time.
-const AT_ONCE: usize = 256;
+const MAX_CONCURRENT_GROUPS: usize = 256;
 
 /// The groups that read each topic, with their committed offsets by partition.
 #[derive(Debug, Default)]
@@ -40,7 +40,7 @@ impl GroupOffsetsByTopic {
         Box::pin(async move {
             let mut groups = GroupOffsetsByTopic::default();
             let ids: Vec<String> = admin.list_groups().await?.into_iter().map(|group| group.id).collect();
-            for ids in ids.chunks(AT_ONCE) {
+            for ids in ids.chunks(MAX_CONCURRENT_GROUPS) {
                 let requests: Vec<_> = ids.iter().map(|id| partitions_of(admin, id)).collect();
                 for (id, found) in ids.iter().zip(join_all(requests).await) {
                     match (found.as_ref().err().and_then(ClientError::code), found) {
@@ -105,7 +105,12 @@ async fn partitions_of(admin: &Admin, id: &str) -> Result<Vec<(TopicPartition, O
     let group = group?;
     let committed: Vec<_> = match group.is_share_group() {
         true => admin.share_start_offsets(id).await?.into_iter().map(|(name, start)| (name, Some(start))).collect(),
-        false => admin.group_offsets(id, None).await?.into_iter().map(|(name, it)| (name, Some(it.offset))).collect(),
+        false => admin
+            .group_offsets(id, None)
+            .await?
+            .into_iter()
+            .map(|(name, committed)| (name, Some(committed.offset)))
+            .collect(),
     };
     let assigned = group.members.into_iter().flat_map(|member| member.assignment).map(|name| (name, None));
     Ok(assigned.chain(committed).collect())

@@ -59,7 +59,8 @@ impl TextMatcher {
     pub(super) fn may_be_in(&self, bytes: &[u8]) -> bool {
         let lower = if self.has_letters { Cow::Owned(bytes.to_ascii_lowercase()) } else { Cow::Borrowed(bytes) };
         // The Kelvin sign and the long s are the only other letters that are a case of an ASCII letter.
-        let has_other_case = || ["\u{212a}", "\u{17f}"].iter().any(|it| memmem::find(bytes, it.as_bytes()).is_some());
+        let has_other_case =
+            || ["\u{212a}", "\u{17f}"].iter().any(|letter| memmem::find(bytes, letter.as_bytes()).is_some());
         self.runs.iter().all(|run| run.find(&lower).is_some()) || (self.has_letters && has_other_case())
     }
 

@@ -176,11 +176,11 @@ impl TopicSearcher {
         let end = if times.end.is_some() { ScanBound::Latest } else { end };
         let has_early_end = end != ScanBound::Latest;
         let options = ScanOptions { start, end, read_committed: false, ..ScanOptions::default() };
-        let fixed = TopicScan::new(source.clone(), options)
+        let resolved = TopicScan::new(source.clone(), options)
             .and_then(|scan| Ok((scan, if has_early_end { source.bounds(false)? } else { Vec::new() })));
-        let (scan, bounds) = match fixed {
-            Ok(fixed) => fixed,
-            Err(error) => return self.leave_out(source.topic(), error),
+        let (scan, bounds) = match resolved {
+            Ok(resolved) => resolved,
+            Err(error) => return self.skip_topic(source.topic(), error),
         };
         let topic = Arc::new(TopicSearchInput {
             decoder: SchemaToJsonDecoder::new(source.topic(), catalog.clone()),
@@ -188,7 +188,7 @@ impl TopicSearcher {
             times,
         });
         for range in scan.ranges().iter().filter(|range| range.start < range.end) {
-            let log_end = bounds.iter().find(|it| it.partition == range.partition).map_or(range.end, |it| it.end);
+            let log_end = bounds.iter().find(|log| log.partition == range.partition).map_or(range.end, |log| log.end);
             self.total += (range.end - range.start) as u64;
             self.parts.push_back(UnsearchedOffsetRange {
                 topic: topic.clone(),
@@ -240,7 +240,7 @@ impl TopicSearcher {
                 log_start < part.log_end
             }
             Err(error) => {
-                self.leave_out(name, error)?;
+                self.skip_topic(name, error)?;
                 while self.parts.front().is_some_and(|other| Arc::ptr_eq(&other.topic, &topic))
                     && let Some(mut other) = self.parts.pop_front()
                 {
@@ -274,7 +274,7 @@ impl TopicSearcher {
     ///
     /// # Errors
     /// The given error.
-    pub fn leave_out(&mut self, topic: &str, error: ScanError) -> Result<(), ScanError> {
+    pub fn skip_topic(&mut self, topic: &str, error: ScanError) -> Result<(), ScanError> {
         let code = match &error {
             ScanError::Client(error) => error.code(),
             ScanError::Removed { .. } => Some(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION),
@@ -336,10 +336,10 @@ impl TopicSearcher {
     fn read(&mut self, part: &mut UnsearchedOffsetRange) -> Result<bool, ScanError> {
         let Some(chunk) = self.next_chunk(part)? else { return Ok(false) };
         let name = TopicPartition::new(part.topic.source.topic(), part.range.partition);
-        let wrong = |source| ScanError::Batch { partition: name.clone(), source };
+        let corrupt = |source| ScanError::Batch { partition: name.clone(), source };
         for batch in batches(&chunk.batches) {
-            let batch = batch.map_err(wrong)?;
-            self.search(&name, part, &batch).map_err(wrong)?;
+            let batch = batch.map_err(corrupt)?;
+            self.search(&name, part, &batch).map_err(corrupt)?;
             part.range.start = batch.next_offset();
         }
         if part.range.start >= part.range.end {
@@ -379,14 +379,15 @@ impl TopicSearcher {
             {
                 continue;
             }
-            let headers = record.headers.into_iter().map(|it| (matcher::shown(it.key), it.value.map(matcher::shown)));
+            let headers =
+                record.headers.into_iter().map(|header| (matcher::shown(header.key), header.value.map(matcher::shown)));
             let hit = SearchHit {
                 partition: name.clone(),
                 offset: record.offset,
                 timestamp: record.timestamp,
                 key: matcher
                     .number_of(&record)
-                    .map(|it| it.to_string())
+                    .map(|number| number.to_string())
                     .or_else(|| decoder.shown(&record, ColumnForm::Key)),
                 value: decoder.shown(&record, ColumnForm::Value),
                 headers: headers.collect(),

@@ -19,7 +19,8 @@ impl SearchResult {
     /// An error of Arrow, which these columns do not cause.
     pub fn table(&self, groups: Option<&GroupOffsetsByTopic>) -> Result<RecordBatch, ArrowError> {
         let hits = || self.hits.iter();
-        let times: TimestampMillisecondArray = hits().map(|hit| Some(hit.timestamp).filter(|it| *it != -1)).collect();
+        let times: TimestampMillisecondArray =
+            hits().map(|hit| Some(hit.timestamp).filter(|timestamp| *timestamp != -1)).collect();
         let headers = || hits().flat_map(|hit| &hit.headers);
         let pairs = StructArray::try_from(vec![
             ("key", column(headers().map(|(key, _)| Some(key)).collect::<LargeStringArray>())),

@@ -26,7 +26,7 @@ impl TopicTailReader {
     /// [`ClientError::Invalid`] for a partition that is not assigned, or a negative offset.
     pub fn seek(&mut self, offsets: &BTreeMap<i32, Offset>) -> Result<(), ClientError> {
         offsets.iter().try_for_each(|(partition, offset)| {
-            let name = self.named(*partition);
+            let name = self.topic_partition(*partition);
             self.consumer.seek(&name, *offset)?;
             self.gathered.forget(std::slice::from_ref(&name));
             self.unplaced.retain(|other| *other != name);
@@ -43,7 +43,7 @@ impl TopicTailReader {
     /// [`ClientError::Invalid`] for a partition that is not assigned.
     pub fn pause(&mut self, partitions: &[i32]) -> Result<(), ClientError> {
         partitions.iter().try_for_each(|partition| {
-            let name = [self.named(*partition)];
+            let name = [self.topic_partition(*partition)];
             self.consumer.pause(&name)?;
             let waiting = self.gathered.batches.iter().filter(|batch| **batch.partition() == name[0]);
             let first = waiting.flat_map(|batch| batch.records()).next().map(|record| record.offset);
@@ -60,7 +60,7 @@ impl TopicTailReader {
     /// # Errors
     /// [`ClientError::Invalid`] for a partition that is not assigned.
     pub fn resume(&mut self, partitions: &[i32]) -> Result<(), ClientError> {
-        let names: Vec<_> = partitions.iter().map(|partition| self.named(*partition)).collect();
+        let names: Vec<_> = partitions.iter().map(|partition| self.topic_partition(*partition)).collect();
         self.consumer.resume(&names)
     }
 
@@ -96,7 +96,7 @@ impl TopicTailReader {
         Ok((committer, of_current_topics(&self.consumer.network().view(), self.given.clone())))
     }
 
-    fn named(&self, partition: i32) -> TopicPartition {
+    fn topic_partition(&self, partition: i32) -> TopicPartition {
         TopicPartition::new(&*self.topic, partition)
     }
 }

@@ -44,7 +44,7 @@ use strandline_columns::Inference;
 /// The default of how long rows wait for more.
 pub const MAX_WAIT: Duration = Duration::from_secs(1);
 /// The longest wait of a poll, before the state of the topic is checked.
-const LOOK: Duration = Duration::from_secs(10);
+const TOPIC_CHECK_INTERVAL: Duration = Duration::from_secs(10);
 
 /// A followed topic; see the module.
 pub struct TopicTailReader {
@@ -190,14 +190,14 @@ impl TopicTailReader {
                 self.auto_commit().await?;
             }
             self.returned_at = None;
-            self.given_up();
+            self.discard_revoked_offsets();
             // The last poll may have gathered rows of a topic that was created again.
             if self.consumer.network().view().topics.contains_key(&self.topic) {
-                self.look_at_topic()?;
+                self.check_topic_metadata()?;
             }
             let deadline = timeout.map(|timeout| self.now() + timeout);
             loop {
-                self.place().await?;
+                self.position_new_partitions().await?;
                 if let Some(start) = self.start {
                     self.gathered.begin_at(start, &mut self.begun);
                 }
@@ -206,36 +206,37 @@ impl TopicTailReader {
                     return Ok(None);
                 }
                 let now = self.now();
-                let waits = self.gathered.waits(self.limits, now);
-                let left = deadline.map(|deadline| deadline.saturating_sub(now));
+                let batch_wait = self.gathered.waits(self.limits, now);
+                let time_left = deadline.map(|deadline| deadline.saturating_sub(now));
                 let has_fetched_all = self.has_fetched_to_end();
-                if has_fetched_all && waits.is_none() {
+                if has_fetched_all && batch_wait.is_none() {
                     self.finish();
                     return Ok(None);
                 }
                 let expects_no_more = has_fetched_all || !self.going.is_empty();
-                let due = waits == Some(Duration::ZERO) || (waits.is_some() && expects_no_more);
-                if due || (waits.is_some() && left == Some(Duration::ZERO)) {
-                    let of_keys = self.scan_schema.key_schemas.as_ref().map(|(schemas, _)| schemas);
-                    for schemas in self.scan_schema.schemas.iter().chain(of_keys) {
+                let due = batch_wait == Some(Duration::ZERO) || (batch_wait.is_some() && expects_no_more);
+                if due || (batch_wait.is_some() && time_left == Some(Duration::ZERO)) {
+                    let key_schemas = self.scan_schema.key_schemas.as_ref().map(|(schemas, _)| schemas);
+                    for schemas in self.scan_schema.schemas.iter().chain(key_schemas) {
                         schemas.set_topic(&self.topic);
                         schemas.load(self.gathered.batches.iter().flat_map(FetchedBatch::records)).await?;
                     }
-                    return self.hand_out().map(Some);
+                    return self.take_record_batch().map(Some);
                 }
                 let age = self.consumer.network().age();
-                let fresh = self.consumer.network().config().metadata_max_age.saturating_sub(age);
-                if fresh.is_zero() && self.consumer.config().group_id.is_none() {
+                let metadata_ttl = self.consumer.network().config().metadata_max_age.saturating_sub(age);
+                if metadata_ttl.is_zero() && self.consumer.config().group_id.is_none() {
                     self.refresh().await;
                 }
                 let end_check = self.ends.as_ref().map(|_| END_CHECK_INTERVAL);
-                let wait = [waits, left, end_check].into_iter().flatten().fold(LOOK, Duration::min);
-                let wait = wait.min(fresh.max(Duration::from_millis(100)));
-                let room = self.limits.batch_rows - self.gathered.rows;
-                let PollResult { events, batches } = match self.consumer.poll(Some(room), wait).await {
+                let wait =
+                    [batch_wait, time_left, end_check].into_iter().flatten().fold(TOPIC_CHECK_INTERVAL, Duration::min);
+                let wait = wait.min(metadata_ttl.max(Duration::from_millis(100)));
+                let max_rows = self.limits.batch_rows - self.gathered.rows;
+                let PollResult { events, batches } = match self.consumer.poll(Some(max_rows), wait).await {
                     Err(ClientError::NoOffset(name)) => {
-                        self.look_at_topic()?;
-                        return Err(self.overtaken(name).await);
+                        self.check_topic_metadata()?;
+                        return Err(self.out_of_range_error(name).await);
                     }
                     polled => polled?,
                 };
@@ -245,9 +246,9 @@ impl TopicTailReader {
                         self.gathered.push(batch, now);
                     }
                 }
-                events.into_iter().for_each(|event| self.rebalanced(event));
-                self.look_at_topic()?;
-                if left == Some(Duration::ZERO) && self.gathered.batches.is_empty() {
+                events.into_iter().for_each(|event| self.handle_rebalance(event));
+                self.check_topic_metadata()?;
+                if time_left == Some(Duration::ZERO) && self.gathered.batches.is_empty() {
                     return Ok(None);
                 }
             }
@@ -316,13 +317,13 @@ impl TopicTailReader {
     }
 
     /// Removes the offsets of revoked partitions: their rows were returned, and the caller had the chance to commit.
-    fn given_up(&mut self) {
+    fn discard_revoked_offsets(&mut self) {
         for name in std::mem::take(&mut self.going) {
             self.given.remove(&name);
         }
     }
 
-    fn rebalanced(&mut self, event: RebalanceEvent) {
+    fn handle_rebalance(&mut self, event: RebalanceEvent) {
         if let Some(events) = &mut self.events {
             events.push_back(event.clone());
         }
@@ -352,7 +353,7 @@ impl TopicTailReader {
     }
 
     /// Sets the start offset of new partitions without a committed offset, which is also their first offset to commit.
-    async fn place(&mut self) -> Result<(), ScanError> {
+    async fn position_new_partitions(&mut self) -> Result<(), ScanError> {
         if self.unplaced.is_empty() {
             return Ok(());
         }
@@ -360,7 +361,7 @@ impl TopicTailReader {
         let is_added =
             |name: &&TopicPartition| !self.begins.contains_key(&name.partition) && !committed.contains_key(name);
         let added: HashMap<_, _> = self.unplaced.iter().filter(is_added).map(|name| (name.clone(), EARLIEST)).collect();
-        let firsts = if added.is_empty() { HashMap::new() } else { self.consumer.list_offsets(&added).await? };
+        let log_starts = if added.is_empty() { HashMap::new() } else { self.consumer.list_offsets(&added).await? };
         for name in std::mem::take(&mut self.unplaced) {
             if self.gathered.stays(&name, committed.contains_key(&name)) {
                 self.begun.insert(name.partition);
@@ -368,7 +369,7 @@ impl TopicTailReader {
                 continue;
             }
             self.begun.remove(&name.partition);
-            let first = firsts.get(&name).map_or(0, |listed| listed.offset);
+            let first = log_starts.get(&name).map_or(0, |listed| listed.offset);
             let offset = self.begins.get(&name.partition).copied().unwrap_or(first);
             self.consumer.seek(&name, offset)?;
             self.positions.insert(name.partition, offset);
@@ -389,11 +390,11 @@ impl TopicTailReader {
     }
 
     /// Checks the metadata of the topic: it may have been deleted, or have more partitions.
-    fn look_at_topic(&mut self) -> Result<(), ScanError> {
+    fn check_topic_metadata(&mut self) -> Result<(), ScanError> {
         let view = self.consumer.network().view();
         let Some(topic) = view.topics.get(&self.topic) else {
             if self.met && view.errors.contains_key(&self.topic) {
-                return Err(self.gone());
+                return Err(self.topic_deleted_error());
             }
             return Ok(());
         };
@@ -402,7 +403,7 @@ impl TopicTailReader {
             self.topic_id = topic.id;
         }
         if !topic.id.is_zero() && topic.id != self.topic_id {
-            return Err(self.gone());
+            return Err(self.topic_deleted_error());
         }
         let known = self.begins.last_key_value().map_or(0, |(partition, _)| partition + 1);
         let count = topic.partitions.len() as i32;
@@ -414,7 +415,7 @@ impl TopicTailReader {
     }
 
     /// Returns why a partition cannot be read from its position.
-    async fn overtaken(&self, partition: TopicPartition) -> ScanError {
+    async fn out_of_range_error(&self, partition: TopicPartition) -> ScanError {
         let gathered = self.gathered.batches.iter().rev().find(|batch| **batch.partition() == partition);
         let from = gathered.map(FetchedBatch::next_offset);
         let from = from.or_else(|| self.given.get(&partition).map(|given| given.offset));
@@ -431,7 +432,7 @@ impl TopicTailReader {
         }
     }
 
-    fn gone(&self) -> ScanError {
+    fn topic_deleted_error(&self) -> ScanError {
         let context = format!("topic {} was deleted", self.topic);
         ClientError::kafka(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION, context).into()
     }
@@ -466,7 +467,7 @@ impl TopicTailReader {
     }
 
     /// Returns the collected rows as a record batch, up to a record that cannot be decoded: that one is reported next.
-    fn hand_out(&mut self) -> Result<RecordBatch, ScanError> {
+    fn take_record_batch(&mut self) -> Result<RecordBatch, ScanError> {
         if self.infers {
             self.infer()?;
         }
@@ -474,19 +475,19 @@ impl TopicTailReader {
         if self.widen(&decoded) {
             decoded = self.decode()?;
         }
-        let DecodedArrowRows { batch: made, failed, notices, .. } = decoded;
-        if let (0, Some(error)) = (made.num_rows(), failed) {
+        let DecodedArrowRows { batch: record_batch, failed, notices, .. } = decoded;
+        if let (0, Some(error)) = (record_batch.num_rows(), failed) {
             return Err(error);
         }
         self.notices.add(notices);
         self.returned_at = Some(self.now());
-        for batch in self.gathered.take(made.num_rows()) {
+        for batch in self.gathered.take(record_batch.num_rows()) {
             self.positions.insert(batch.partition().partition, batch.next_offset());
             let leader_epoch = batch.leader_epoch();
             let topic_id = self.topic_id;
             let committed = CommittedOffset { leader_epoch, topic_id, ..CommittedOffset::new(batch.next_offset()) };
             self.given.insert(TopicPartition::clone(batch.partition()), committed);
         }
-        Ok(made)
+        Ok(record_batch)
     }
 }

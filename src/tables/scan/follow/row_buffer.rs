@@ -148,7 +148,7 @@ mod tests {
     }
 
     #[test]
-    fn rows_are_taken_in_the_order_of_their_arrival() {
+    fn take_returns_rows_in_arrival_order() {
         let mut gathered = FetchedBatchBuffer::default();
         [(0, 2), (1, 3), (0, 1)].into_iter().for_each(|(partition, rows)| gathered.push(batch(partition, rows), at(5)));
         let taken = gathered.take(3);

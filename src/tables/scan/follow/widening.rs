@@ -22,8 +22,9 @@ use crate::schema::DecodeErrorPolicy;
 impl TopicTailReader {
     /// Widens the columns if the collected rows, which were `decoded`, need that. Returns whether a type has changed.
     pub(super) fn widen(&mut self, decoded: &DecodedArrowRows) -> bool {
-        let mut inferred = self.scan_schema.json.iter().flat_map(|json| json.fields()).filter(|it| is_inferred(it));
-        let lacks_part = |it: &FieldRef| decoded.notices.left_out.keys().any(|path| path.starts_with(it.name()));
+        let mut inferred =
+            self.scan_schema.json.iter().flat_map(|json| json.fields()).filter(|field| is_inferred(field));
+        let lacks_part = |field: &FieldRef| decoded.notices.left_out.keys().any(|path| path.starts_with(field.name()));
         if !decoded.misfits && !inferred.any(lacks_part) {
             return false;
         }
@@ -35,14 +36,14 @@ impl TopicTailReader {
                 Some((_, own))
                     if scan_schema.on_error == DecodeErrorPolicy::Raise || is_inferred(known) || !settles(own) =>
                 {
-                    grown_field(known, own)
+                    widened_field(known, own)
                 }
                 _ => known.clone(),
             };
             *json = Arc::new(Schema::new(json.fields().iter().map(wider).collect::<Fields>()));
         }
         if let Some((schemas, kind)) = &mut scan_schema.key_schemas {
-            *kind = grown(kind, field_of(&DataType::Struct(self.collected_fields(schemas)), KEY), false);
+            *kind = widened_type(kind, field_of(&DataType::Struct(self.collected_fields(schemas)), KEY), false);
         }
         self.schema = scan_schema.schema();
         std::mem::replace(&mut self.scan_schema, scan_schema) != self.scan_schema
@@ -50,9 +51,9 @@ impl TopicTailReader {
 
     /// Returns the fields that a scan of the collected rows would infer. If that fails, decoding them reports why.
     fn collected_fields(&self, schemas: &Arc<ValueSchemas>) -> Fields {
-        let each = |look: SampleVisitor<'_>| {
+        let each = |visit: SampleVisitor<'_>| {
             let records = self.gathered.batches.iter().flat_map(FetchedBatch::records);
-            records.filter_map(|record| schemas.data(&record)).try_for_each(|(data, header)| look(data, header))
+            records.filter_map(|record| schemas.data(&record)).try_for_each(|(data, header)| visit(data, header))
         };
         let mut sample = Sample::new(schemas);
         let found =
@@ -62,17 +63,17 @@ impl TopicTailReader {
 }
 
 /// Returns the field of a column as the module says.
-fn grown_field(known: &FieldRef, found: &FieldRef) -> FieldRef {
+fn widened_field(known: &FieldRef, found: &FieldRef) -> FieldRef {
     match joined(known.data_type(), found.data_type()) {
         // The marks of the later version say where its text has JSON.
         both if is_inferred(known) && both != *known.data_type() => retyped(found, both),
-        _ => retyped(known, grown(known.data_type(), found.data_type(), settles(known))),
+        _ => retyped(known, widened_type(known.data_type(), found.data_type(), settles(known))),
     }
 }
 
 /// Returns a type without new fields or conflicts. With `is_settled`, its parts without values are already shown as text.
-fn grown(known: &DataType, found: &DataType, is_settled: bool) -> DataType {
-    let content = || grown(content_of(known), content_of(found), is_settled);
+fn widened_type(known: &DataType, found: &DataType, is_settled: bool) -> DataType {
+    let content = || widened_type(content_of(known), content_of(found), is_settled);
     match (known, pair_of(known)) {
         (DataType::Null, _) => {
             if is_settled {
@@ -82,7 +83,7 @@ fn grown(known: &DataType, found: &DataType, is_settled: bool) -> DataType {
             }
         }
         (DataType::Struct(_), _) => {
-            with_children(known, |_, it| grown(it.data_type(), field_of(found, it.name()), is_settled))
+            with_children(known, |_, field| widened_type(field.data_type(), field_of(found, field.name()), is_settled))
         }
         (DataType::List(_), _) => list(content()),
         (_, Some((key, _))) => map(key.clone(), content()),

@@ -18,12 +18,12 @@ use crate::ScanError;
 use crate::source::{PartitionCursor, PartitionOffsetRange, RawRecordBatches};
 
 /// How many bytes are requested at once.
-const PART: u64 = 8 << 20;
+const PART_BYTES: u64 = 8 << 20;
 /// How many requests are in flight.
-const AHEAD: usize = 4;
+const MAX_IN_FLIGHT: usize = 4;
 /// How many bytes of unused buffers are kept until the end of the partition. The parts of a whole record batch become free
 /// together, and new memory for the next ones would cost more than reading them.
-const KEPT_BUFFERS: usize = 128 << 20;
+const BUFFER_POOL_BYTES: usize = 128 << 20;
 
 /// Bytes of a segment, or the request for them.
 pub(super) struct RemoteSegmentRangeRead<B> {
@@ -59,7 +59,7 @@ impl ObjectStoreCursor {
         range: PartitionOffsetRange,
         read_committed: bool,
     ) -> ObjectStoreCursor {
-        let source = ObjectStoreSource { files: source.files.with_buffers(KEPT_BUFFERS), ..source };
+        let source = ObjectStoreSource { files: source.files.with_buffers(BUFFER_POOL_BYTES), ..source };
         let all = source.partitions.get(&range.partition).map_or(&[][..], |state| &state.segments);
         let first = all.partition_point(|segment| segment.end <= range.start);
         let segments = first..all.partition_point(|segment| segment.start < range.end);
@@ -89,7 +89,7 @@ impl ObjectStoreCursor {
 
     /// Sends requests until enough are in flight.
     pub(super) fn request(&mut self) -> Result<(), ScanError> {
-        while self.requests.len() < AHEAD {
+        while self.requests.len() < MAX_IN_FLIGHT {
             let (segment, bytes) = match self.remaining.take() {
                 Some(remaining) => remaining,
                 None => {
@@ -97,7 +97,7 @@ impl ObjectStoreCursor {
                     (index, self.needed_bytes(self.segment(index))?)
                 }
             };
-            let end = bytes.end.min(bytes.start + PART);
+            let end = bytes.end.min(bytes.start + PART_BYTES);
             let files = self.source.files.clone();
             let object = self.segment(segment).object.clone();
             let request = self.source.runtime.spawn(async move { files.read(&object, bytes.start..end).await });
@@ -114,8 +114,8 @@ impl ObjectStoreCursor {
             return Ok(0..segment.bytes);
         }
         let source = self.source.clone();
-        let of_task = segment.clone();
-        let tail = self.wait(self.source.runtime.spawn(async move { source.tail(&of_task).await }))?;
+        let owned_segment = segment.clone();
+        let tail = self.wait(self.source.runtime.spawn(async move { source.tail(&owned_segment).await }))?;
         Ok(tail.position_before(start)..tail.position_after(end).unwrap_or(segment.bytes))
     }
 
@@ -133,7 +133,7 @@ impl ObjectStoreCursor {
             return Ok(Some(RemoteSegmentRangeRead { segment, is_last, bytes }));
         }
         // Only the batch between two parts is copied.
-        let (batch, others) = completed(&self.partial, bytes);
+        let (batch, others) = complete_batch(&self.partial, bytes);
         self.ready = (!others.is_empty()).then_some(RemoteSegmentRangeRead { segment, is_last, bytes: others });
         Ok(Some(RemoteSegmentRangeRead { segment, is_last: is_last && self.ready.is_none(), bytes: batch }))
     }
@@ -189,7 +189,7 @@ impl ObjectStoreCursor {
 }
 
 /// Returns the batch that begins with `partial` and ends in `part`, and the bytes after it.
-fn completed(partial: &Bytes, mut part: Bytes) -> (Bytes, Bytes) {
+fn complete_batch(partial: &Bytes, mut part: Bytes) -> (Bytes, Bytes) {
     let length = partial.iter().chain(&part).skip(8).take(4).fold(0, |length, byte| length << 8 | usize::from(*byte));
     let missing = (LOG_OVERHEAD + length).saturating_sub(partial.len()).min(part.len());
     let end = part.split_to(missing);

@@ -118,7 +118,7 @@ impl ScanSource for ObjectStoreSource {
     }
 
     fn offsets_for_time(&self, partitions: &[i32], timestamp: Timestamp) -> Result<BTreeMap<i32, Offset>, ScanError> {
-        let look_up = |partition: &i32| {
+        let spawn_lookup = |partition: &i32| {
             let this = self.clone();
             let partition = *partition;
             self.runtime.spawn(async move {
@@ -127,9 +127,9 @@ impl ScanSource for ObjectStoreSource {
                 found.map(|found| (partition, found)).map_err(|error| this.failed(partition, &error))
             })
         };
-        let looking: Vec<JoinHandle<_>> = partitions.iter().map(look_up).collect();
+        let lookups: Vec<JoinHandle<_>> = partitions.iter().map(spawn_lookup).collect();
         let mut offsets = BTreeMap::new();
-        for found in looking {
+        for found in lookups {
             let (partition, found) =
                 self.runtime.block_on(found).map_err(|error| ScanError::Store(error.to_string()))??;
             offsets.extend(found.map(|found| (partition, found.offset)));

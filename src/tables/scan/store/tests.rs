@@ -40,7 +40,7 @@ fn append(log: &mut Log, size: usize, options: BatchOptions) {
 }
 
 /// Copies the closed segments up to an offset to a store, and returns the topic there.
-fn copied(log: &Log, end: Offset, runtime: &Runtime) -> ObjectStoreSource {
+fn uploaded_source(log: &Log, end: Offset, runtime: &Runtime) -> ObjectStoreSource {
     let files = RemoteSegmentStore::new(Store::open("memory://", &Default::default()).unwrap());
     let name =
         RemotePartitionDir { cluster_id: "c".into(), topic: "flights".into(), topic_id: Uuid::ZERO, partition: 0 };
@@ -66,7 +66,7 @@ fn offsets(source: &ObjectStoreSource, read_committed: bool) -> Vec<Offset> {
 }
 
 #[test]
-fn aborted_records_are_left_out_before_their_marker_is_copied() {
+fn read_committed_skips_aborted_records_before_marker_is_uploaded() {
     // Each batch has a segment of its own.
     let mut log = log(300);
     let runtime = Runtime::new().unwrap();
@@ -77,27 +77,27 @@ fn aborted_records_are_left_out_before_their_marker_is_copied() {
     append(&mut log, 150, BatchOptions::default());
     log.append(marker.build(NOW, 7, 0).unwrap(), 0, AppendOrigin::Coordinator, NOW).unwrap();
     append(&mut log, 150, BatchOptions::default());
-    let source = copied(&log, 3, &runtime);
+    let source = uploaded_source(&log, 3, &runtime);
     assert_eq!([offsets(&source, true), offsets(&source, false)], [vec![0, 2], vec![0, 1, 2]]);
 }
 
 #[test]
-fn records_after_the_end_of_a_shortened_segment_are_left_out() {
+fn scan_omits_records_past_end_of_truncated_segment() {
     let mut log = log(15 << 20);
     let runtime = Runtime::new().unwrap();
     (0..6).for_each(|_| append(&mut log, 3 << 20, BatchOptions::default()));
     // The third batch is in two parts.
     for end in [1, 2, 3, 4] {
-        assert_eq!(offsets(&copied(&log, end, &runtime), true), (0..end).collect::<Vec<_>>());
+        assert_eq!(offsets(&uploaded_source(&log, end, &runtime), true), (0..end).collect::<Vec<_>>());
     }
 }
 
 #[test]
-fn a_damaged_object_is_an_error_and_not_fewer_or_other_rows() {
+fn corrupt_segment_fails_scan_instead_of_changing_rows() {
     let mut log = log(1_000);
     let runtime = Runtime::new().unwrap();
     (0..9).for_each(|_| append(&mut log, 150, BatchOptions::default()));
-    let source = copied(&log, 8, &runtime);
+    let source = uploaded_source(&log, 8, &runtime);
     let segment = &source.partitions[&0].segments[0];
     let objects = source.files.store().objects();
     let path = Path::from(&*segment.object);
@@ -115,11 +115,11 @@ fn a_damaged_object_is_an_error_and_not_fewer_or_other_rows() {
 }
 
 #[test]
-fn only_the_part_of_a_segment_between_start_and_end_is_requested() {
+fn cursor_requests_only_the_bytes_in_the_offset_range() {
     let mut log = log(30 << 20);
     let runtime = Runtime::new().unwrap();
     (0..31).for_each(|_| append(&mut log, 1 << 20, BatchOptions::default()));
-    let source = copied(&log, 29, &runtime);
+    let source = uploaded_source(&log, 29, &runtime);
     for (start, end) in [(0, 1), (12, 15), (28, 29)] {
         let mut cursor =
             ObjectStoreCursor::new(source.clone(), PartitionOffsetRange { partition: 0, start, end }, true);

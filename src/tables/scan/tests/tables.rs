@@ -71,14 +71,14 @@ fn objects(batch: &RecordBatch) -> Vec<String> {
     records(batch, &options).into_iter().map(text).collect()
 }
 
-fn refused(batch: &RecordBatch, options: ArrowProduceOptions) -> String {
+fn plan_error(batch: &RecordBatch, options: ArrowProduceOptions) -> String {
     ArrowProducePlan::new(&batch.schema(), &options).unwrap_err().to_string()
 }
 
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(32))]
     #[test]
-    fn a_scan_that_is_sent_again_becomes_the_same_records(
+    fn scanned_table_encodes_back_to_the_original_records(
         appends in prop::collection::vec(
             (prop::collection::vec(any_row(), 1..9), prop::sample::select(&Codec::ALL[..])), 1..12,
         ),
@@ -144,7 +144,7 @@ proptest! {
 }
 
 #[test]
-fn numbers_are_what_kafka_s_serializers_write() {
+fn numbers_are_encoded_like_kafka_serializers() {
     let cells = |array: ArrayRef| values(array).into_iter().map(Option::unwrap).collect::<Vec<_>>();
     assert_eq!(values(Arc::new(Int64Array::from(vec![Some(-2), None]))), [Some((-2i64).to_be_bytes().into()), None]);
     assert_eq!(cells(Arc::new(Int8Array::from(vec![-1]))), [(-1i16).to_be_bytes()]);
@@ -193,7 +193,7 @@ fn remaining_columns_become_a_json_object_with_nulls() {
 }
 
 #[test]
-fn types_without_a_json_form_of_their_own_are_written_as_what_they_mean() {
+fn extension_union_and_map_types_encode_as_natural_json() {
     let named =
         |name: &str, data_type| Field::new("v", data_type, true).with_metadata([("ARROW:extension:name", name)]);
     let json = |field: Field, array: ArrayRef| {
@@ -238,7 +238,7 @@ fn types_without_a_json_form_of_their_own_are_written_as_what_they_mean() {
 }
 
 #[test]
-fn text_that_should_be_json_fails_only_its_row() {
+fn invalid_text_in_json_column_fails_only_its_row() {
     let texts: ArrayRef = Arc::new(StringArray::from(vec!["{}", "{"]));
     let field = Field::new("v", DataType::Utf8, true).with_metadata([("ARROW:extension:name", "arrow.json")]);
     let schema = Arc::new(Schema::new(vec![field]));
@@ -272,21 +272,21 @@ fn timestamps_of_each_unit_become_milliseconds() {
 }
 
 #[test]
-fn partitions_come_from_any_integers() {
-    let placed = |array: ArrayRef| -> Vec<Result<i32, String>> {
+fn partition_column_accepts_any_integer_type() {
+    let partitions = |array: ArrayRef| -> Vec<Result<i32, String>> {
         let partition = PartitioningStrategy::Column("p".to_owned());
         let options = ArrowProduceOptions { partition, ..ArrowProduceOptions::default() };
         records(&table(vec![("p", array)]), &options).into_iter().map(|row| row.map(|row| row.partition)).collect()
     };
-    assert_eq!(placed(Arc::new(Int8Array::from(vec![Some(3), None]))), [Ok(3), Ok(-1)]);
-    let refused = |shown: &str| Err(format!("partition is {shown}: it must be from 0 to 2147483647"));
-    let most = u64::MAX.to_string();
-    assert_eq!(placed(Arc::new(UInt64Array::from(vec![1, u64::MAX]))), [Ok(1), refused(&most)]);
-    assert_eq!(placed(Arc::new(Int64Array::from(vec![-5_000_000_000]))), [refused("-5000000000")]);
+    assert_eq!(partitions(Arc::new(Int8Array::from(vec![Some(3), None]))), [Ok(3), Ok(-1)]);
+    let out_of_range = |shown: &str| Err(format!("partition is {shown}: it must be from 0 to 2147483647"));
+    let too_large = u64::MAX.to_string();
+    assert_eq!(partitions(Arc::new(UInt64Array::from(vec![1, u64::MAX]))), [Ok(1), plan_error(&too_large)]);
+    assert_eq!(partitions(Arc::new(Int64Array::from(vec![-5_000_000_000]))), [plan_error("-5000000000")]);
 }
 
 #[test]
-fn headers_are_lists_or_maps_and_an_invalid_one_fails_only_its_row() {
+fn header_lists_and_maps_encode_and_bad_headers_fail_their_row() {
     let mut map = MapBuilder::new(None, StringBuilder::new(), StringBuilder::new());
     map.keys().append_value("a");
     map.values().append_value("1");
@@ -323,7 +323,7 @@ fn headers_are_lists_or_maps_and_an_invalid_one_fails_only_its_row() {
 }
 
 #[test]
-fn invalid_options_are_refused_before_any_row_is_read() {
+fn invalid_options_are_rejected_before_any_row_is_read() {
     let batch = table(vec![
         ("a", Arc::new(StringArray::from(vec!["x"]))),
         ("big", Arc::new(UInt64Array::from(vec![1]))),
@@ -334,40 +334,41 @@ fn invalid_options_are_refused_before_any_row_is_read() {
     let default = ArrowProduceOptions::default;
     let names = |names: &[&str]| KeyOrValueColumnMapping::Object(names.iter().map(|name| (*name).to_owned()).collect());
     assert_eq!(
-        refused(&batch, ArrowProduceOptions { key: column("b"), ..default() }),
+        plan_error(&batch, ArrowProduceOptions { key: column("b"), ..default() }),
         "key: there is no column \"b\": the columns are a, big, yes, gap, numbers"
     );
     assert!(
-        refused(&batch, ArrowProduceOptions { key: column("big"), ..default() })
+        plan_error(&batch, ArrowProduceOptions { key: column("big"), ..default() })
             .starts_with("key: column \"big\" is UInt64: Kafka's serializers have no unsigned 64-bit numbers")
     );
     assert_eq!(
-        refused(&batch, ArrowProduceOptions { value: column("yes"), ..default() }),
+        plan_error(&batch, ArrowProduceOptions { value: column("yes"), ..default() }),
         "value: column \"yes\" is Boolean: it must be bytes, text or numbers: cast it, or send it as JSON with value=[\"yes\"]"
     );
     assert_eq!(
-        refused(&batch, ArrowProduceOptions { value: names(&["a", "a"]), ..default() }),
+        plan_error(&batch, ArrowProduceOptions { value: names(&["a", "a"]), ..default() }),
         "value has column \"a\" twice: name it once"
     );
     assert!(
-        refused(&batch, ArrowProduceOptions { value: names(&[]), ..default() }).starts_with("value is an empty list")
+        plan_error(&batch, ArrowProduceOptions { value: names(&[]), ..default() })
+            .starts_with("value is an empty list")
     );
     let placed = PartitioningStrategy::Column("a".to_owned());
     assert_eq!(
-        refused(&batch, ArrowProduceOptions { partition: placed, ..default() }),
+        plan_error(&batch, ArrowProduceOptions { partition: placed, ..default() }),
         "partition: column \"a\" is Utf8: it must contain integers"
     );
     assert!(
-        refused(&batch, ArrowProduceOptions { timestamp: Some("yes".to_owned()), ..default() })
+        plan_error(&batch, ArrowProduceOptions { timestamp: Some("yes".to_owned()), ..default() })
             .starts_with("timestamp: column \"yes\" is Boolean: it must contain timestamps, dates")
     );
     assert!(
-        refused(&batch, ArrowProduceOptions { headers: Some("numbers".to_owned()), ..default() })
+        plan_error(&batch, ArrowProduceOptions { headers: Some("numbers".to_owned()), ..default() })
             .contains("it must be list<struct<key: text, value: bytes>>")
     );
     let one = table(vec![("a", Arc::new(StringArray::from(vec!["x"])))]);
     assert_eq!(
-        refused(&one, ArrowProduceOptions { key: column("a"), value: KeyOrValueColumnMapping::Rest, ..default() }),
+        plan_error(&one, ArrowProduceOptions { key: column("a"), value: KeyOrValueColumnMapping::Rest, ..default() }),
         "no column is left for the value, because the other options use all of them: name a column for the value"
     );
     let twice = RecordBatch::try_new(
@@ -375,13 +376,13 @@ fn invalid_options_are_refused_before_any_row_is_read() {
         vec![one.column(0).clone(), one.column(0).clone()],
     );
     assert_eq!(
-        refused(&twice.unwrap(), ArrowProduceOptions { key: column("a"), ..default() }),
+        plan_error(&twice.unwrap(), ArrowProduceOptions { key: column("a"), ..default() }),
         "key: two columns are named \"a\": rename one of them"
     );
 }
 
 #[test]
-fn a_time_out_of_range_fails_only_its_row() {
+fn out_of_range_timestamp_in_json_fails_only_its_row() {
     let times: ArrayRef = Arc::new(TimestampMicrosecondArray::from(vec![0, 8_825_501_086_245_354_100, 1_000_000]));
     let nested: ArrayRef = Arc::new(arrow_array::StructArray::from(vec![(
         Arc::new(Field::new("at", times.data_type().clone(), true)),
